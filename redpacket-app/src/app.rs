@@ -151,7 +151,7 @@ impl App {
         Ok(Self {
             replica,
             auditor: Arc::new(Auditor::new(config, Arc::clone(&shards))),
-            directory: Directory { shards: Arc::clone(&shards) },
+            directory: Directory { shards: Arc::clone(&shards), invitation_key: keys.invitations },
             logins: Logins::new(Arc::clone(&shards), Arc::clone(&changes), config.session_ms()),
             account_passwords: PasswordVerifier::new(ledger_writer.clone()),
             passwords: PaymentPasswords::new(Arc::clone(&shards), ledger_writer),

@@ -174,10 +174,6 @@ pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
 
 // Sessions, passwords and risk.
 
-/// Maximum number of sessions of a user. A further sign-in ends the oldest one.
-pub(crate) const MAX_SESSIONS: usize = 20;
-/// Maximum number of passkeys of a user.
-pub(crate) const MAX_PASSKEYS: usize = 10;
 /// A device's name is cut to this many characters.
 pub(crate) const MAX_DEVICE_NAME_CHARS: usize = 48;
 /// Length of a username.
@@ -202,6 +198,8 @@ pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
 pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum staleness of the password hash that is read for sending a packet.
 pub(crate) const MAX_PASSWORD_STALENESS: Duration = Duration::from_secs(1);
+/// For this time at most, a user who was removed from a chat may open its packets at another node.
+pub(crate) const MAX_MEMBERSHIP_STALENESS: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
 pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.

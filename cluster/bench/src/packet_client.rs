@@ -89,27 +89,34 @@ impl PacketClient {
         Ok(())
     }
 
-    /// Creates a chat.
+    /// Creates a chat. Returns the code of its invitation.
     pub(crate) async fn create_chat(
         &self,
         chat: Id,
         name: &str,
         owner: Id,
-    ) -> Result<(), CallError> {
+    ) -> Result<Id, CallError> {
         let request =
             CreateChatRequest { chat: bytes(chat), name: name.to_owned(), owner: bytes(owner) };
         let created = self.endpoints.call(self.timeout, |channel| {
             let request = self.with_session(owner, request.clone());
             async move { RedPacketClient::new(channel).create_chat(request).await }
         });
-        created.await.map(drop)
+        let code = created.await?.chat.unwrap_or_default().invitation;
+        code.as_ref().try_into().map_err(|_| unknown_outcome("the chat has no invitation"))
     }
 
     /// Joins a chat.
-    pub(crate) async fn join_chat(&self, chat: Id, user: Id) -> Result<(), CallError> {
+    pub(crate) async fn join_chat(
+        &self,
+        chat: Id,
+        user: Id,
+        invitation: Id,
+    ) -> Result<(), CallError> {
+        let request =
+            JoinChatRequest { chat: bytes(chat), user: bytes(user), invitation: bytes(invitation) };
         let joined = self.endpoints.call(self.timeout, |channel| {
-            let request =
-                self.with_session(user, JoinChatRequest { chat: bytes(chat), user: bytes(user) });
+            let request = self.with_session(user, request.clone());
             async move { RedPacketClient::new(channel).join_chat(request).await }
         });
         joined.await.map(drop)

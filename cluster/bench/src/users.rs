@@ -135,7 +135,7 @@ impl SimulatedUsers {
         registered.buffer_unordered(CONCURRENT_USER_CALLS).try_collect::<()>().await?;
         let created =
             stream::iter(self.chats.iter().enumerate()).map(|(number, chat)| async move {
-                create_chat(client, &format!("Chat {}", number + 1), chat).await
+                create_chat(client, &chat_name(number), chat).await
             });
         created.buffer_unordered(CONCURRENT_USER_CALLS).try_collect().await
     }
@@ -349,6 +349,10 @@ impl SimulatedUsers {
     }
 }
 
+fn chat_name(position: usize) -> String {
+    format!("Chat {}", position + 1)
+}
+
 /// Creates a chat; all its members join it.
 pub(crate) async fn create_chat(
     client: &PacketClient,
@@ -356,9 +360,9 @@ pub(crate) async fn create_chat(
     chat: &SimulatedChat,
 ) -> Result<(), CallError> {
     let owner = chat.members.first().copied().unwrap_or_default();
-    client.create_chat(chat.id, name, owner).await?;
+    let invitation = client.create_chat(chat.id, name, owner).await?;
     for member in &chat.members {
-        client.join_chat(chat.id, *member).await?;
+        client.join_chat(chat.id, *member, invitation).await?;
     }
     Ok(())
 }
@@ -420,10 +424,15 @@ pub(crate) async fn run_small_load<T>(
         call_timeout: CALL_TIMEOUT,
     };
     let users = SimulatedUsers::register(cluster, settings, &mut rng).await?;
-    output::note(&format!(
-        "{count} simulated users send red packets to {CHATS} chats; code to join the first: {}",
-        hex(&users.chats[0].id)
-    ));
+    let (chat, client) = (&users.chats[0], users.control_client()?);
+    // A repeat of the creation returns the invitation.
+    if let Ok(invitation) = client.create_chat(chat.id, &chat_name(0), chat.members[0]).await {
+        output::note(&format!(
+            "{count} simulated users send red packets to {CHATS} chats; invitation to the first: {}/{}",
+            hex(&chat.id),
+            hex(&invitation)
+        ));
+    }
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     for _ in 0..count {

@@ -1,9 +1,10 @@
 //! Commands, their replies, and the rows that each command may read.
 //!
 //! Every command can be repeated: a duplicate changes nothing and gets the first reply. There are
-//! four exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
+//! five exceptions. The reply of a `Tick` lists only the packets that this command closed. Each
 //! `MarkQueued` postpones the next retry of its credit. A `PutLogin` is refused once the login has
 //! been replaced again. A command for a packet is refused once the packet has been dropped.
+//! Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,6 @@ use tercet_machine::{Key, ShardId, Tagged, TimestampMs};
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
-use crate::limits::{MAX_DROP_PACKETS, MAX_NAME_BYTES, MAX_SHARES, MAX_TICK_PACKETS};
 use crate::login::Login;
 use crate::packet::{PacketPassphraseHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
@@ -26,10 +26,9 @@ pub struct OpenPacket {
     pub packet: PacketId,
     /// The user opening it.
     pub user: UserId,
-    /// The chat of the packet, as returned by [`crate::read::grab`]. A command must name the rows
-    /// that it reads before it is applied, and the key of the user's membership row contains the
-    /// chat.
-    pub chat: Option<ChatId>,
+    /// The user's [`crate::ChatMember::membership`] in the packet's chat, which the server has read
+    /// from the shard that stores the chats.
+    pub membership: Option<u64>,
     /// The hash of the passphrase that the user entered.
     pub passphrase: Option<PacketPassphraseHash>,
 }
@@ -58,9 +57,10 @@ impl OrphanedPayment {
 }
 
 /// A command to a shard of packets. The "Refuses" lists name variants of [`Refusal`].
+/// Those of [`Command::check_sizes`] come first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
-    /// Registers a user. Refuses: `AlreadyExists`, `BadName`.
+    /// Registers a user. Refuses: `AlreadyExists`.
     #[bilrost(tag(1), message)]
     RegisterUser {
         /// The user.
@@ -70,8 +70,7 @@ pub enum Command {
         /// The displayed name.
         name: String,
     },
-    /// Creates a chat with its owner as first member. Refuses: `AlreadyExists`, `BadName`,
-    /// `UserUnknown`.
+    /// Creates a chat with its owner as first member. Refuses: `AlreadyExists`, `UserUnknown`.
     #[bilrost(tag(2), message)]
     CreateChat {
         /// The chat.
@@ -81,16 +80,19 @@ pub enum Command {
         /// The displayed name.
         name: String,
     },
-    /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `ChatFull`.
+    /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `InvitationInvalid`,
+    /// `ChatFull`.
     #[bilrost(tag(3), message)]
     JoinChat {
         /// The chat.
         chat: ChatId,
         /// The user.
         user: UserId,
+        /// The [`crate::Chat::invitation`] whose code the user has shown.
+        invitation: u64,
     },
     /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
-    /// refusals of [`crate::check_terms`]; `UserUnknown`, `ChatUnknown`, `NotMember`.
+    /// refusals of [`crate::check_terms`]; `UserUnknown`.
     #[bilrost(tag(4), message)]
     CreatePacket {
         /// The packet.
@@ -100,6 +102,8 @@ pub enum Command {
         /// The number of packets that the shard had created before the server saw money in the
         /// packet's escrow. See [`crate::retention`].
         fence: u64,
+        /// See [`crate::Packet::last_membership`].
+        last_membership: u64,
     },
     /// Claims a share of the packet's money. A user that already has a share gets it again.
     /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`,
@@ -129,7 +133,7 @@ pub enum Command {
         /// The packet.
         packet: PacketId,
     },
-    /// Drops the listed packets that are settled. Only the first [`MAX_DROP_PACKETS`] are checked.
+    /// Drops the listed packets that are settled.
     #[bilrost(tag(9), message)]
     DropPackets {
         /// The packets.
@@ -137,8 +141,7 @@ pub enum Command {
         /// See [`crate::retention::DroppedPackets::audited`].
         audited: BTreeMap<ShardId, u64>,
     },
-    /// Closes the listed packets that have expired. Only the first [`MAX_TICK_PACKETS`] are
-    /// checked.
+    /// Closes the listed packets that have expired.
     #[bilrost(tag(10), message)]
     Tick {
         /// The packets.
@@ -149,14 +152,43 @@ pub enum Command {
     /// `ShareBelowOneFen`, `ShareAboveLimit`, `UserUnknown`.
     #[bilrost(11)]
     RefundOrphanedPayment(OrphanedPayment),
-    /// Writes the next revision of a user's login. Refuses: `BadName`, `UserUnknown`,
-    /// `LoginChanged`, `UsernameTaken`.
+    /// Writes the next revision of a user's login. Refuses: `UserUnknown`, `LoginChanged`,
+    /// `UsernameTaken`.
     #[bilrost(tag(12), message)]
     PutLogin {
         /// The user.
         user: UserId,
         /// The login.
         login: Box<Login>,
+    },
+    /// Ends a user's own membership. Refuses: `SuccessorNeeded`.
+    #[bilrost(tag(13), message)]
+    LeaveChat {
+        /// The chat.
+        chat: ChatId,
+        /// The user.
+        user: UserId,
+        /// The member who becomes the owner, if the user is the owner.
+        successor: Option<UserId>,
+    },
+    /// Removes a member and replaces the invitation, which keeps its expiry. Refuses:
+    /// `ChatUnknown`, `NotOwner`, `SuccessorNeeded`.
+    #[bilrost(tag(14), message)]
+    RemoveFromChat {
+        /// The chat.
+        chat: ChatId,
+        /// The caller.
+        owner: UserId,
+        /// The member.
+        user: UserId,
+    },
+    /// Replaces the invitation of a chat. Refuses: `ChatUnknown`, `NotOwner`.
+    #[bilrost(tag(15), message)]
+    ReplaceInvitation {
+        /// The chat.
+        chat: ChatId,
+        /// The caller.
+        owner: UserId,
     },
 }
 
@@ -166,16 +198,31 @@ impl Tagged for Command {}
 impl Command {
     /// Adds the keys of all rows that the command may read.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
+        if self.check_sizes().is_err() {
+            return;
+        }
         match self {
             Self::RegisterUser { user, .. } => keys.push(rows::user(*user)),
             Self::CreateChat { chat, owner, .. } => {
-                keys.extend([rows::chat(*chat), rows::user(*owner)]);
+                keys.extend([rows::chat(*chat), rows::user(*owner), rows::chat_counter()]);
             }
-            Self::JoinChat { chat, user } => {
+            Self::JoinChat { chat, user, .. } | Self::RemoveFromChat { chat, user, .. } => {
                 keys.extend([rows::chat(*chat), rows::user(*user), rows::member(*chat, *user)]);
+                keys.push(rows::chat_counter());
+            }
+            Self::LeaveChat { chat, user, successor } => {
+                keys.extend([rows::chat(*chat), rows::member(*chat, *user)]);
+                keys.extend(successor.map(|successor| rows::member(*chat, successor)));
+            }
+            Self::ReplaceInvitation { chat, .. } => {
+                keys.extend([rows::chat(*chat), rows::chat_counter()]);
             }
             Self::CreatePacket { packet, terms, .. } => {
-                add_create_packet_keys(*packet, terms, keys);
+                keys.extend([rows::packet(*packet), rows::order(terms.order)]);
+                keys.extend([rows::user(terms.sender), rows::dropped()]);
+                if let PacketType::Direct { recipient } = terms.kind {
+                    keys.push(rows::user(recipient));
+                }
             }
             Self::OpenPacket(open) => {
                 keys.extend([
@@ -184,7 +231,6 @@ impl Command {
                     rows::user(open.user),
                     rows::claim(open.packet, open.user),
                 ]);
-                keys.extend(open.chat.map(|chat| rows::member(chat, open.user)));
             }
             Self::MarkQueued { packet, share } | Self::MarkCredited { packet, share } => {
                 keys.extend([rows::share(*packet, *share), rows::progress(*packet)]);
@@ -192,19 +238,18 @@ impl Command {
             Self::MarkRefunded { packet } => keys.push(rows::progress(*packet)),
             Self::DropPackets { packets, .. } => {
                 keys.push(rows::dropped());
-                packets.iter().take(MAX_DROP_PACKETS).for_each(|packet| packet.add_keys(keys));
+                for packet in packets {
+                    packet.add_keys(keys);
+                }
             }
             Self::Tick { packets } => {
-                for packet in packets.iter().take(MAX_TICK_PACKETS) {
+                for packet in packets {
                     keys.extend([rows::packet(*packet), rows::progress(*packet)]);
                 }
             }
             Self::PutLogin { user, login } => {
                 keys.extend([rows::user(*user), rows::login(*user)]);
-                // A username above the limit is refused before its row is read.
-                if login.username.len() <= MAX_NAME_BYTES {
-                    keys.push(rows::username(&login.username));
-                }
+                keys.push(rows::username(&login.username));
             }
             Self::RefundOrphanedPayment(payment) => {
                 keys.extend([
@@ -215,24 +260,6 @@ impl Command {
                 ]);
             }
         }
-    }
-}
-
-fn add_create_packet_keys(packet: PacketId, terms: &PacketTerms, keys: &mut Vec<Key>) {
-    keys.extend([rows::packet(packet), rows::order(terms.order), rows::user(terms.sender)]);
-    keys.push(rows::dropped());
-    if let Some(chat) = terms.kind.chat() {
-        keys.extend([rows::chat(chat), rows::member(chat, terms.sender)]);
-    }
-    match &terms.kind {
-        PacketType::Direct { recipient } => keys.push(rows::user(*recipient)),
-        // A list of more than `MAX_SHARES` users is refused before any membership is read.
-        PacketType::Exclusive { chat, users } => {
-            keys.extend(
-                users.iter().take(usize::from(MAX_SHARES)).map(|user| rows::member(*chat, *user)),
-            );
-        }
-        PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => {}
     }
 }
 

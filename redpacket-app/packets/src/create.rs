@@ -16,8 +16,7 @@ use crate::expiry::close;
 use crate::fen::Fen;
 use crate::ids::PacketId;
 use crate::limits::{
-    MAX_COVER_BYTES, MAX_GREETING_BYTES, MAX_LIFETIME_MS, MAX_SHARE_FEN, MAX_SHARES, MAX_TOTAL_FEN,
-    MIN_LIFETIME_MS, MIN_SHARE_FEN,
+    MAX_LIFETIME_MS, MAX_SHARE_FEN, MAX_SHARES, MAX_TOTAL_FEN, MIN_LIFETIME_MS, MIN_SHARE_FEN,
 };
 use crate::machine::CommandContext;
 use crate::packet::{Packet, PacketProgress, PacketTerms, PacketType};
@@ -37,12 +36,7 @@ impl Tagged for OrderPacket {}
 /// Refuses, in this order: `GreetingTooLong`, `CoverTooLong`, `BadShares`, `TooManyShares`,
 /// `ShareBelowOneFen`, `ShareAboveLimit`, `BadTotal`, `BadLifetime`, `SenderIsRecipient`.
 pub fn check_terms(terms: &PacketTerms) -> Result<(), Refusal> {
-    if terms.greeting.len() > MAX_GREETING_BYTES {
-        return Err(Refusal::GreetingTooLong);
-    }
-    if terms.cover.len() > MAX_COVER_BYTES {
-        return Err(Refusal::CoverTooLong);
-    }
+    terms.check_sizes()?;
     let has_valid_shares = match &terms.kind {
         PacketType::Direct { .. } => terms.shares == 1,
         PacketType::Exclusive { users, .. } => {
@@ -81,12 +75,14 @@ fn check_total(total: Fen, shares: u16, is_lucky: bool) -> Result<(), Refusal> {
 }
 
 /// Creates a packet. Refuses: `AlreadyExists`, `CreationTooLate`; the refusals of [`check_terms`];
-/// `UserUnknown`, `ChatUnknown`, `NotMember`.
+/// `UserUnknown`. Servers check the chat before the payment: a sender who leaves it afterwards has
+/// still sent the packet.
 pub(crate) fn create(
     context: &mut CommandContext<'_>,
     id: PacketId,
     terms: PacketTerms,
     fence: u64,
+    last_membership: u64,
 ) -> Result<Reply, Refusal> {
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms == terms;
@@ -99,8 +95,10 @@ pub(crate) fn create(
     check_terms(&terms)?;
     let sender =
         rows::get::<User>(context.rows, &rows::user(terms.sender)).ok_or(Refusal::UserUnknown)?;
-    check_members(context, &terms)?;
-    Ok(created_reply(&insert_packet(context, id, terms, sender)))
+    if let PacketType::Direct { recipient } = terms.kind {
+        context.check_user(recipient)?;
+    }
+    Ok(created_reply(&insert_packet(context, id, terms, sender, last_membership)))
 }
 
 /// Writes the rows and index entries of a new packet.
@@ -109,9 +107,11 @@ fn insert_packet(
     id: PacketId,
     terms: PacketTerms,
     mut sender: User,
+    last_membership: u64,
 ) -> Packet {
     context.counts.create(terms.total);
-    let packet = Packet { created: context.now(), terms, number: context.counts.packets };
+    let packet =
+        Packet { created: context.now(), terms, number: context.counts.packets, last_membership };
     let terms = &packet.terms;
     sender.count_sent(terms.total, context.now());
     let rows = &mut *context.rows;
@@ -123,30 +123,6 @@ fn insert_packet(
     rows.put(rows::listed(rows::SENT, terms.sender.0, packet.created, id), Bytes::new());
     rows.put(rows::recipient_list_entry(&packet, id), Bytes::new());
     packet
-}
-
-/// Checks that the recipient or the chat exists, and that the users belong to that chat.
-///
-/// Refuses: `UserUnknown` (the recipient), `ChatUnknown`, `NotMember` (the sender or a named user).
-fn check_members(context: &CommandContext<'_>, terms: &PacketTerms) -> Result<(), Refusal> {
-    if let PacketType::Direct { recipient } = terms.kind {
-        context.check_user(recipient)?;
-    }
-    let Some(chat) = terms.kind.chat() else { return Ok(()) };
-    if context.rows.get(&rows::chat(chat)).is_none() {
-        return Err(Refusal::ChatUnknown);
-    }
-    let recipients_are_members = match &terms.kind {
-        PacketType::Exclusive { users, .. } => {
-            users.iter().all(|user| context.is_member(chat, *user))
-        }
-        _ => true,
-    };
-    if recipients_are_members && context.is_member(chat, terms.sender) {
-        Ok(())
-    } else {
-        Err(Refusal::NotMember)
-    }
 }
 
 const fn created_reply(packet: &Packet) -> Reply {
@@ -191,7 +167,7 @@ pub(crate) fn refund_orphaned_payment(
         // A lifetime of zero marks the packet as orphaned: see `PacketTerms::is_orphaned`.
         lifetime_ms: 0,
     };
-    let packet = insert_packet(context, id, terms, user);
+    let packet = insert_packet(context, id, terms, user, 0);
     close(context, id, &packet, &mut PacketProgress::new(total));
     Ok(created_reply(&packet))
 }

@@ -21,7 +21,7 @@ use crate::rows::{self, ScanDirection};
 /// Closes each listed packet that has expired, and returns the refunds.
 pub(crate) fn tick(context: &mut CommandContext<'_>, packets: &[PacketId]) -> Reply {
     let mut refunds = Vec::new();
-    for id in packets.iter().copied().take(MAX_TICK_PACKETS) {
+    for id in packets.iter().copied() {
         let Ok((packet, mut progress)) = read_packet(context, id) else { continue };
         if progress.phase == PacketPhase::Live && context.now() >= packet.expires() {
             refunds.push(close(context, id, &packet, &mut progress));

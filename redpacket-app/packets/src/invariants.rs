@@ -4,7 +4,7 @@
 use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 
 use crate::audit::{AuditReport, Invariant};
-use crate::chat::Chat;
+use crate::chat::{Chat, ChatMember};
 use crate::claim::{Claim, Share};
 use crate::counts::PacketCounts;
 use crate::create::OrderPacket;
@@ -141,7 +141,7 @@ pub(crate) fn check_indexes(
     Ok(())
 }
 
-/// Checks the totals of users and the member counts of chats.
+/// Checks the totals of users and the member counts and the counter of chats.
 pub(crate) fn check_users(
     report: &mut AuditReport,
     source: &dyn RowSource,
@@ -156,10 +156,20 @@ pub(crate) fn check_users(
             totals = totals.plus(*year);
         }
     })?;
-    let mut members = 0_u64;
+    let (mut members, mut last_number) = (0_u64, 0);
     let chats = visit_rows(source, rows::CHAT, from_slice::<Chat>, &mut |chat| {
         members = members.saturating_add(u64::from(chat.members));
+        last_number = last_number.max(chat.invitation);
     })?;
+    visit_rows(source, rows::MEMBER, from_slice::<ChatMember>, &mut |member| {
+        last_number = last_number.max(member.membership);
+    })?;
+    let is_counted = last_number <= crate::read::last_membership(source)?;
+    report.check(
+        None,
+        is_counted,
+        (Invariant::Lists, "a membership or invitation is above the counter"),
+    );
     report.counts.users = users;
     report.counts.chats = chats;
     let counts = report.counts;

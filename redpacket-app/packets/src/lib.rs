@@ -45,6 +45,7 @@ mod refusal;
 mod result_cache;
 pub mod retention;
 mod rows;
+mod sizes;
 pub mod sweep;
 mod user;
 

@@ -17,6 +17,14 @@ pub const MAX_COVER_BYTES: usize = 64;
 pub const MAX_NAME_BYTES: usize = 64;
 /// Maximum number of members of a chat.
 pub const MAX_CHAT_MEMBERS: u32 = 500;
+/// Lifetime of an invitation to a chat: 7 days.
+pub const INVITATION_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum number of passkeys of a user.
+pub const MAX_PASSKEYS: usize = 10;
+/// Maximum number of sessions of a user.
+pub const MAX_SESSIONS: usize = 20;
+/// Maximum bytes of each hash, key and device name in a login. An RSA key takes up to 2 KiB.
+pub const MAX_LOGIN_FIELD_BYTES: usize = 4096;
 
 /// Default lifetime of a packet: 24 hours.
 pub const DEFAULT_LIFETIME_MS: u64 = 24 * 3_600_000;
@@ -31,6 +39,8 @@ pub const CREDIT_RETRY_MS: u64 = 60_000;
 pub const MAX_TICK_PACKETS: usize = 256;
 /// Maximum number of packets dropped by one `DropPackets`.
 pub const MAX_DROP_PACKETS: usize = 64;
+/// Maximum number of ledger shards that a `DropPackets` names.
+pub const MAX_AUDITED_SHARDS: usize = 1024;
 /// Maximum number of items in a page of a list.
 pub const MAX_PAGE_ITEMS: usize = 100;
 /// Maximum number of claims or refunds read by one sweep (see [`crate::sweep`]).
@@ -54,8 +64,7 @@ const _: () = assert!(MIN_SHARE_FEN >= 1 && MIN_SHARE_FEN < MAX_SHARE_FEN);
 const _: () = assert!(MAX_SHARES >= 1 && MAX_SHARES < 0xff);
 const _: () = assert!(MIN_LIFETIME_MS >= 1 && DEFAULT_LIFETIME_MS <= MAX_LIFETIME_MS);
 const _: () = assert!(CREDIT_RETRY_MS < DEFAULT_LIFETIME_MS);
-// CreatePacket reads a row for each named user and a few more. Tick reads two rows per packet.
-const _: () = assert!(MAX_SHARES as usize + 8 <= tercet_machine::limits::MAX_ROWS_PER_COMMAND);
+// Tick reads two rows per packet.
 const _: () = assert!(2 * MAX_TICK_PACKETS <= tercet_machine::limits::MAX_ROWS_PER_COMMAND);
 const _: () = assert!(
     MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= tercet_machine::limits::MAX_ROWS_PER_COMMAND

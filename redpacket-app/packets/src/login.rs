@@ -9,7 +9,6 @@ use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::ids::UserId;
-use crate::limits::MAX_NAME_BYTES;
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -32,8 +31,12 @@ pub struct Login {
     pub passkeys: Vec<Passkey>,
     /// The sessions, oldest first.
     pub sessions: Vec<LoginSession>,
-    /// When the recovery code last reset the password. Zero if it never has.
+    /// When a recovery code was last used. Zero if none was.
     pub recovered: TimestampMs,
+    /// Equals `recovery_hash` while the code before it is used up, and the reset of the payment
+    /// password for which it was used is not known to be complete.
+    #[bilrost(encoding(plainbytes))]
+    pub unfinished_reset: [u8; 32],
 }
 
 impl Tagged for Login {}
@@ -76,8 +79,7 @@ pub(crate) struct UsernameOwner(pub(crate) UserId);
 
 impl Tagged for UsernameOwner {}
 
-/// Writes the next revision of a login. Refuses: `BadName`, `UserUnknown`, `LoginChanged`,
-/// `UsernameTaken`.
+/// Writes the next revision of a login. Refuses: `UserUnknown`, `LoginChanged`, `UsernameTaken`.
 pub(crate) fn put(
     context: &mut CommandContext<'_>,
     user: UserId,
@@ -86,9 +88,6 @@ pub(crate) fn put(
     let stored = rows::get::<Login>(context.rows, &rows::login(user));
     if stored.as_ref() == Some(login) {
         return Ok(Reply::Done);
-    }
-    if login.username.len() > MAX_NAME_BYTES {
-        return Err(Refusal::BadName);
     }
     context.check_user(user)?;
     let stored = stored.unwrap_or_default();

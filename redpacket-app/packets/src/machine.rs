@@ -7,7 +7,7 @@ use tercet_machine::{
 
 use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
-use crate::ids::{ChatId, UserId};
+use crate::ids::UserId;
 use crate::refusal::Refusal;
 use crate::{chat, claim, create, expiry, login, open, retention, rows, user};
 
@@ -58,14 +58,20 @@ impl Machine for PacketsMachine {
 }
 
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
+    command.check_sizes()?;
     match command {
         Command::RegisterUser { user, account, name } => {
             user::register(context, user, account, name)
         }
         Command::CreateChat { chat, owner, name } => chat::create(context, chat, owner, name),
-        Command::JoinChat { chat, user } => chat::join(context, chat, user),
-        Command::CreatePacket { packet, terms, fence } => {
-            create::create(context, packet, *terms, fence)
+        Command::JoinChat { chat, user, invitation } => chat::join(context, chat, user, invitation),
+        Command::LeaveChat { chat, user, successor } => chat::leave(context, chat, user, successor),
+        Command::RemoveFromChat { chat, owner, user } => chat::remove(context, chat, owner, user),
+        Command::ReplaceInvitation { chat, owner } => {
+            chat::replace_invitation(context, chat, owner)
+        }
+        Command::CreatePacket { packet, terms, fence, last_membership } => {
+            create::create(context, packet, *terms, fence, last_membership)
         }
         Command::OpenPacket(command) => open::open(context, &command),
         Command::MarkQueued { packet, share } => claim::mark_queued(context, packet, share),
@@ -101,9 +107,5 @@ impl CommandContext<'_> {
     /// Checks that the user is registered. Refuses: `UserUnknown`.
     pub(crate) fn check_user(&self, user: UserId) -> Result<(), Refusal> {
         if self.rows.get(&rows::user(user)).is_some() { Ok(()) } else { Err(Refusal::UserUnknown) }
-    }
-
-    pub(crate) fn is_member(&self, chat: ChatId, user: UserId) -> bool {
-        self.rows.get(&rows::member(chat, user)).is_some()
     }
 }

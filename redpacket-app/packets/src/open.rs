@@ -34,11 +34,7 @@ pub(crate) fn open(
     if let Some(claim) = rows::get::<Claim>(context.rows, &claim_key) {
         return Ok(Reply::Opened(credit_of(command, &packet, &user, &claim)));
     }
-    // Only the membership in `command.chat` was loaded. If that is not the packet's chat, the user
-    // counts as a non-member.
-    let chat = packet.terms.kind.chat().filter(|chat| command.chat == Some(*chat));
-    let is_member = chat.is_some_and(|chat| context.is_member(chat, command.user));
-    if !packet.terms.kind.is_recipient(command.user, is_member) {
+    if !packet.terms.kind.is_recipient(command.user, packet.was_sent_to(command.membership)) {
         return Err(Refusal::NotRecipient);
     }
     if packet.terms.passphrase.is_some() && packet.terms.passphrase != command.passphrase {

@@ -131,11 +131,20 @@ pub struct Packet {
     pub terms: PacketTerms,
     /// Its position among all packets that the shard has created, from 1.
     pub number: u64,
+    /// The counter of memberships when the packet was sent. Later members of its chat can neither
+    /// see nor open it.
+    pub last_membership: u64,
 }
 
 impl Tagged for Packet {}
 
 impl Packet {
+    /// Whether a member of the packet's chat with this membership had joined when it was sent.
+    #[must_use]
+    pub fn was_sent_to(&self, membership: Option<u64>) -> bool {
+        membership.is_some_and(|membership| membership <= self.last_membership)
+    }
+
     /// The time from which the packet cannot be opened.
     #[must_use]
     pub const fn expires(&self) -> TimestampMs {

@@ -8,11 +8,11 @@
 
 use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
-use crate::chat::Chat;
+use crate::chat::{Chat, ChatMember};
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::counts::PacketCounts;
 use crate::ids::{ChatId, PacketId, UserId};
-use crate::limits::MAX_SHARES;
+use crate::limits::{MAX_CHAT_MEMBERS, MAX_SHARES};
 use crate::login::{Login, UsernameOwner};
 use crate::packet::{Packet, PacketProgress, PacketTerms};
 use crate::refusal::Refusal;
@@ -24,8 +24,6 @@ use crate::user::{User, YearTotals};
 pub enum GrabResult {
     /// The user can try to open the packet.
     Available {
-        /// The chat of the packet, needed to open it.
-        chat: Option<ChatId>,
         /// Number of unclaimed shares.
         shares: u16,
         /// Whether a passphrase is needed.
@@ -72,13 +70,15 @@ pub struct YearView {
     pub luckiest: u64,
 }
 
-/// Checks whether `user` could open the packet `id` at `now`. It reserves nothing.
+/// Checks whether `user` could open the packet `id` at `now`. It reserves nothing. `membership` is
+/// as in [`crate::OpenPacket`].
 ///
 /// Refuses like `OpenPacket`: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
 pub fn grab(
     source: &dyn RowSource,
     id: PacketId,
     user: UserId,
+    membership: Option<u64>,
     now: TimestampMs,
 ) -> Result<GrabResult, LoadError> {
     let Some((packet, progress)) = read_packet(source, id)? else {
@@ -98,19 +98,14 @@ pub fn grab(
             payee: account,
         }));
     }
-    let chat = packet.terms.kind.chat();
-    let is_member = match chat {
-        Some(chat) => is_member(source, chat, user)?,
-        None => false,
-    };
-    if !packet.terms.kind.is_recipient(user, is_member) {
+    if !packet.terms.kind.is_recipient(user, packet.was_sent_to(membership)) {
         return Ok(GrabResult::Refused(Refusal::NotRecipient));
     }
     if let Err(refusal) = progress.check_available(&packet, now) {
         return Ok(GrabResult::Refused(refusal));
     }
     let shares = progress.shares_left(&packet);
-    Ok(GrabResult::Available { chat, shares, needs_passphrase: packet.terms.passphrase.is_some() })
+    Ok(GrabResult::Available { shares, needs_passphrase: packet.terms.passphrase.is_some() })
 }
 
 /// A packet with its claimed shares.
@@ -180,9 +175,33 @@ pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserI
     Ok(rows::read(source, &rows::username(username))?.map(|UsernameOwner(user)| user))
 }
 
-/// Whether a user is in a chat.
-pub fn is_member(source: &dyn RowSource, chat: ChatId, user: UserId) -> Result<bool, LoadError> {
-    Ok(source.get(&rows::member(chat, user))?.is_some())
+/// The number of a user's membership in a chat, or `None` if the user is not in it.
+pub fn membership(
+    source: &dyn RowSource,
+    chat: ChatId,
+    user: UserId,
+) -> Result<Option<u64>, LoadError> {
+    Ok(rows::read::<ChatMember>(source, &rows::member(chat, user))?.map(|member| member.membership))
+}
+
+/// A number that is at least that of each membership so far, and below those of all later ones.
+pub fn last_membership(source: &dyn RowSource) -> Result<u64, LoadError> {
+    Ok(rows::read(source, &rows::chat_counter())?.unwrap_or_default())
+}
+
+/// The member who has been in a chat longest, apart from `user`.
+pub fn successor(
+    source: &dyn RowSource,
+    chat: ChatId,
+    user: UserId,
+) -> Result<Option<UserId>, LoadError> {
+    let prefix = rows::prefix(rows::MEMBER, chat.0);
+    let (range, limit) = ((&*prefix, &*prefix_end(&prefix)), MAX_CHAT_MEMBERS as usize);
+    let members = rows::scan(source, range, ScanDirection::Forward, limit, |key, value| {
+        let (_, member) = <(ChatId, UserId)>::decode(key)?;
+        Ok((from_slice::<ChatMember>(value)?.membership, member))
+    })?;
+    Ok(members.into_iter().filter(|(_, member)| *member != user).min().map(|(_, member)| member))
 }
 
 /// The counts of the shard.

@@ -57,6 +57,14 @@ tercet_machine::refusals! {
     LoginChanged = 24, "the login was changed by another request";
     /// Another user has the username.
     UsernameTaken = 25, "the username is taken: choose another one";
+    /// The invitation is wrong, has expired or was replaced.
+    InvitationInvalid = 26, "the invitation is not valid any more: ask a member for a new one";
+    /// Only the owner of a chat removes members and replaces the invitation.
+    NotOwner = 27, "only the owner of the chat may do this";
+    /// The chat would have members but no owner.
+    SuccessorNeeded = 28, "the owner cannot be removed: leave the chat, and a member takes over";
+    /// A list or a field of the command is above its limit.
+    TooLarge = 29, "a list or a field is too long";
 }
 
 impl Refusal {

@@ -129,7 +129,7 @@ pub(crate) fn drop_packets(
 ) -> Reply {
     let before = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
     let mut dropped = before.clone();
-    for listed in packets.iter().take(MAX_DROP_PACKETS) {
+    for listed in packets {
         let Some((view, settled)) = read_settled(context, listed) else { continue };
         delete_rows(context, &view, settled);
         if let Some((user, year)) = listed.luckiest {

@@ -17,6 +17,7 @@
 //!  22 packet user   Claim            44 user year                 u64: such rows that were dropped
 //!  23 packet share  Share            50                           PacketCounts
 //!                                    51                           DroppedPackets
+//!                                    52                           u64: the counter of chats
 //! ```
 //!
 //! Keys are big-endian, so the rows of a list are in the order in which they are shown. Index rows
@@ -52,6 +53,7 @@ pub(crate) const OF_CHAT: u8 = 0x43;
 pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
 const DROPPED: u8 = 0x51;
+const CHAT_COUNTER: u8 = 0x52;
 
 /// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
 /// usernames, indexes by time and counts.
@@ -181,6 +183,11 @@ pub(crate) const fn counts() -> Key {
 
 pub(crate) const fn dropped() -> Key {
     Bytes::from_static(&[DROPPED])
+}
+
+/// The last number that a membership or an invitation got.
+pub(crate) const fn chat_counter() -> Key {
+    Bytes::from_static(&[CHAT_COUNTER])
 }
 
 /// The first possible key after `key`.

@@ -11,7 +11,7 @@ use tercet_machine::{Layout, Tagged, TimestampMs};
 use crate::command::Reply;
 use crate::fen::Fen;
 use crate::ids::{AccountId, UserId};
-use crate::limits::{MAX_NAME_BYTES, MAX_YEARS, YEAR_ZONE_MS};
+use crate::limits::{MAX_YEARS, YEAR_ZONE_MS};
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;
@@ -75,12 +75,7 @@ impl User {
     }
 }
 
-/// Checks the length of the name of a user or chat. Refuses: `BadName`.
-pub(crate) const fn check_name(name: &str) -> Result<(), Refusal> {
-    if name.is_empty() || name.len() > MAX_NAME_BYTES { Err(Refusal::BadName) } else { Ok(()) }
-}
-
-/// Registers a user. Refuses: `AlreadyExists` (with another account or name), `BadName`.
+/// Registers a user. Refuses: `AlreadyExists` (with another account or name).
 pub(crate) fn register(
     context: &mut CommandContext<'_>,
     id: UserId,
@@ -92,7 +87,6 @@ pub(crate) fn register(
         let is_same = existing.account == account && existing.name == name;
         return if is_same { Ok(Reply::Done) } else { Err(Refusal::AlreadyExists) };
     }
-    check_name(&name)?;
     let user = User { account, name, registered: context.now(), years: BTreeMap::new() };
     context.rows.put(key, user.to_bytes());
     context.counts.users = context.counts.users.saturating_add(1);

@@ -1,6 +1,6 @@
 //! The keys of the cluster. All nodes share one secret, from which HKDF-SHA256 (RFC 5869) derives a
-//! separate key for each purpose: session tokens, passkey ceremonies, merchants' keys, webhooks and
-//! order ids.
+//! separate key for each purpose: session tokens, passkey ceremonies, merchants' keys, webhooks,
+//! order ids and invitations.
 //!
 //! The secret itself never leaves the node. Programs have credentials of their own, see
 //! [`super::programs`].
@@ -67,6 +67,7 @@ pub(crate) struct ClusterKeys {
     pub(crate) merchants: HmacKey,
     pub(crate) webhooks: HmacKey,
     pub(crate) orders: HmacKey,
+    pub(crate) invitations: HmacKey,
 }
 
 impl ClusterKeys {
@@ -79,6 +80,7 @@ impl ClusterKeys {
             merchants: root.derive_key("tercet merchants' keys"),
             webhooks: root.derive_key("tercet webhooks"),
             orders: root.derive_key("tercet order ids"),
+            invitations: root.derive_key("tercet invitations"),
         }
     }
 

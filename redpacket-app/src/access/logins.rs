@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use redpacket_packets::limits::MAX_SESSIONS;
 use redpacket_packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
 use tercet_machine::{LoadError, TimestampMs};
 
 use crate::access::session::UserSession;
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::limits::{
-    COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS, MAX_SESSIONS,
+    COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS,
 };
 use crate::packet::change_counters::ChangeCounters;
 use crate::shard_map::ShardMap;

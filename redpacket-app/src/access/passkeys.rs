@@ -13,6 +13,7 @@ use axum::http::Uri;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use redpacket_packets::limits::MAX_PASSKEYS;
 use redpacket_packets::{Login, Passkey, UserId};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -38,7 +39,6 @@ use crate::access::logins::{Logins, device_name};
 use crate::access::session::UserSession;
 use crate::access::sign_in::check_unchanged;
 use crate::failure::{Failure, RequestError};
-use crate::limits::MAX_PASSKEYS;
 
 /// The purpose for which the state of a sign-in is signed.
 const SIGN_IN_PURPOSE: &[u8] = b"sign in";

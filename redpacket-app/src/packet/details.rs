@@ -1,13 +1,15 @@
 //! The data for a packet's detail page: the packet, its claimed shares and the users' names.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{PacketId, Refusal, UserId};
 use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::Failure;
-use crate::packet::directory::repair_copies_for_packet;
+use crate::limits::MAX_MEMBERSHIP_STALENESS;
+use crate::packet::directory::membership_for;
 use crate::shard_map::ShardMap;
 
 /// A packet with the names of its users.
@@ -27,12 +29,13 @@ pub(crate) async fn read_details(
     user: UserId,
 ) -> Result<PacketDetails, Failure> {
     let shard = shards.packet_for(packet);
-    let read = || shard.read_linearizable(move |state| load_details(state.rows, packet, user));
-    match read().await? {
+    shard.catch_up().await?;
+    let read =
+        |membership| shard.read_local(|state| load_details(state.rows, packet, user, membership));
+    match read(membership_for(shards, packet, user, MAX_MEMBERSHIP_STALENESS).await?)? {
+        // The user may have joined just now.
         Err(Refusal::NotRecipient) => {
-            // The packet's shard may lack its copy of the user's chat membership.
-            repair_copies_for_packet(shards, packet, user).await?;
-            read().await?.map_err(Failure::from)
+            Ok(read(membership_for(shards, packet, user, Duration::ZERO).await?)??)
         }
         details => Ok(details?),
     }
@@ -43,14 +46,15 @@ fn load_details(
     rows: &dyn RowSource,
     packet: PacketId,
     user: UserId,
+    membership: Option<u64>,
 ) -> Result<Result<PacketDetails, Refusal>, LoadError> {
     let Some(view) = read::packet(rows, packet)? else { return Ok(Err(Refusal::PacketUnknown)) };
     let terms = &view.packet.terms;
-    let is_in_chat = match terms.kind.chat() {
-        Some(chat) => read::is_member(rows, chat, user)?,
-        None => false,
-    };
-    if !(is_in_chat || terms.sender == user || terms.kind.is_recipient(user, is_in_chat)) {
+    let may_see = view.packet.was_sent_to(membership)
+        || terms.sender == user
+        || terms.kind.is_recipient(user, false)
+        || view.holders().any(|holder| holder == user);
+    if !may_see {
         return Ok(Err(Refusal::NotRecipient));
     }
     let mut users = vec![terms.sender];

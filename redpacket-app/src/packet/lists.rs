@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use redpacket_packets::lists::{self, ListCursor, ListPage, PacketItem, ReceivedItem};
-use redpacket_packets::read::{self, YearView, is_member};
+use redpacket_packets::read::{self, YearView, membership};
 use redpacket_packets::{ChatId, Refusal, UserId, YearTotals};
 use tercet_machine::{LoadError, RowSource};
 
@@ -62,16 +62,16 @@ pub(crate) fn direct_to(
     })
 }
 
-/// Checks that the user is a member of the chat. Members are never removed, so only a negative
-/// local answer needs a linearizable read. Refuses: `NotMember`.
+/// Checks that the user is a member of the chat. Like the lists, a positive answer may be stale.
+/// Refuses: `NotMember`.
 pub(crate) async fn check_member(
     shards: &ShardMap,
     chat: ChatId,
     user: UserId,
 ) -> Result<(), Failure> {
     let directory = shards.directory();
-    if directory.read_local(|state| is_member(state.rows, chat, user))?
-        || directory.read_linearizable(|state| is_member(state.rows, chat, user)).await?
+    if directory.read_local(|state| membership(state.rows, chat, user))?.is_some()
+        || directory.read_linearizable(|state| membership(state.rows, chat, user)).await?.is_some()
     {
         Ok(())
     } else {
@@ -79,16 +79,23 @@ pub(crate) async fn check_member(
     }
 }
 
-/// Packets of a chat, the newest first.
+/// Packets that were sent to a chat since `user` joined it, the newest first. A user who is not in
+/// the chat gets none.
 pub(crate) fn of_chat(
     shards: &Arc<ShardMap>,
     chat: ChatId,
+    user: UserId,
     page: PageRequest,
 ) -> Result<ListPage<WithSenderName<PacketItem>>, Failure> {
-    merge_pages(shards, page, |rows| {
+    let membership = shards.directory().read_local(|state| membership(state.rows, chat, user))?;
+    let mut page = merge_pages(shards, page, |rows| {
         let shard_page = lists::of_chat(rows, chat, page.after, page.limit)?;
         add_names(rows, shard_page, |item| item.packet.terms.sender)
-    })
+    })?;
+    page.items.retain(|(_, (item, _))| item.packet.was_sent_to(membership));
+    // The list ends with the first page whose last packet is older than the membership.
+    page.next = page.next.filter(|next| page.items.last().is_some_and(|(last, _)| last == next));
+    Ok(page)
 }
 
 /// A page of a user's chats, ordered by id. It begins after the chat `after`.

@@ -12,6 +12,7 @@
 //! may be out of date is confirmed by a linearizable read.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use redpacket_packets::read::{GrabResult, grab};
@@ -23,8 +24,8 @@ use tokio::time::Instant;
 
 use crate::access::degradation::Degradation;
 use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
-use crate::packet::directory::repair_copies_for_packet;
+use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_MEMBERSHIP_STALENESS};
+use crate::packet::directory::{membership_for, repair_copies};
 use crate::packet::settle::{CreditStatus, book_or_enqueue};
 use crate::queues::Queues;
 use crate::shard_map::{PacketShard, ShardMap};
@@ -85,8 +86,8 @@ impl PacketOpener {
             return Err(refusal.into());
         }
         self.shards.packet_for(packet).downstream.check(level, Instant::now())?;
-        match self.read_grab(packet, user).await? {
-            GrabResult::Available { shares, needs_passphrase, .. } => {
+        match self.read_grab(packet, user).await?.0 {
+            GrabResult::Available { shares, needs_passphrase } => {
                 Ok(Grabbed::Available { shares, needs_passphrase })
             }
             GrabResult::Claimed(credit) => Ok(Grabbed::Claimed(credit)),
@@ -109,12 +110,13 @@ impl PacketOpener {
         }
         let shard = self.shards.packet_for(packet);
         shard.downstream.check(level, Instant::now())?;
-        let chat = match self.read_grab(packet, user).await? {
+        let (grabbed, membership) = self.read_grab(packet, user).await?;
+        match grabbed {
             GrabResult::Claimed(credit) => return self.existing_share(credit).await,
             GrabResult::Refused(refusal) => return Err(refusal.into()),
-            GrabResult::Available { chat, .. } => chat,
-        };
-        let open = Command::OpenPacket(OpenPacket { packet, user, chat, passphrase });
+            GrabResult::Available { .. } => {}
+        }
+        let open = Command::OpenPacket(OpenPacket { packet, user, membership, passphrase });
         match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 self.results.lock().insert_claim(&credit);
@@ -135,17 +137,24 @@ impl PacketOpener {
         self.results.lock().get(packet, user)
     }
 
-    /// The state of the packet for this user. A possibly stale local read is enough for "claimed"
-    /// and "sold out", which never change, and for "available", which the open checks again. Other
-    /// refusals are confirmed by a linearizable read.
-    async fn read_grab(&self, packet: PacketId, user: UserId) -> Result<GrabResult, Failure> {
+    /// The state of the packet for this user, and the user's membership in its chat. A possibly
+    /// stale local read is enough for "claimed" and "sold out", which never change, and for
+    /// "available", which the open checks again. Other refusals are confirmed by a linearizable read.
+    async fn read_grab(
+        &self,
+        packet: PacketId,
+        user: UserId,
+    ) -> Result<(GrabResult, Option<u64>), Failure> {
         let shard = self.shards.packet_for(packet);
-        let answer = shard.read_local(|state| grab(state.rows, packet, user, state.now))?;
+        let membership =
+            membership_for(&self.shards, packet, user, MAX_MEMBERSHIP_STALENESS).await?;
+        let answer =
+            shard.read_local(|state| grab(state.rows, packet, user, membership, state.now))?;
         match answer {
-            GrabResult::Available { .. } | GrabResult::Claimed(_) => Ok(answer),
+            GrabResult::Available { .. } | GrabResult::Claimed(_) => Ok((answer, membership)),
             GrabResult::Refused(Refusal::SoldOut) => {
                 self.cache_sold_out(shard, packet)?;
-                Ok(answer)
+                Ok((answer, membership))
             }
             GrabResult::Refused(_) => read_grab_linearizable(&self.shards, packet, user).await,
         }
@@ -178,22 +187,22 @@ impl PacketOpener {
     }
 }
 
-/// The current state of the packet for this user, from a linearizable read. If the packet's shard
-/// lacks the user or the chat membership, they are copied from the directory shard first.
+/// The current state of the packet for this user, and the user's membership, from linearizable
+/// reads. If the packet's shard lacks the user, the user is copied from the directory shard first.
 pub(super) async fn read_grab_linearizable(
     shards: &ShardMap,
     packet: PacketId,
     user: UserId,
-) -> Result<GrabResult, Failure> {
+) -> Result<(GrabResult, Option<u64>), Failure> {
     let shard = shards.packet_for(packet);
-    let read = || shard.read_linearizable(move |state| grab(state.rows, packet, user, state.now));
-    match read().await? {
-        GrabResult::Refused(Refusal::UserUnknown | Refusal::NotRecipient) => {
-            repair_copies_for_packet(shards, packet, user).await?;
-            read().await
-        }
-        result => Ok(result),
+    shard.catch_up().await?;
+    let membership = membership_for(shards, packet, user, Duration::ZERO).await?;
+    let read = || shard.read_local(|state| grab(state.rows, packet, user, membership, state.now));
+    if read()? == GrabResult::Refused(Refusal::UserUnknown) {
+        repair_copies(shards, shard, &[user]).await?;
+        shard.catch_up().await?;
     }
+    Ok((read()?, membership))
 }
 
 impl PacketOpener {

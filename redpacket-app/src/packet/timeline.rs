@@ -29,9 +29,8 @@ pub(crate) struct TimelineClaim {
     pub(crate) at: TimestampMs,
 }
 
-/// Reads a page of the timeline from this node's replicas, newest first. The caller must have
-/// checked that the user is a member of `chat`. Without a chat, the page has the direct packets for
-/// the user.
+/// Reads a page of the timeline from this node's replicas, newest first. Without a chat, the page
+/// has the direct packets for the user.
 pub(crate) fn read_timeline(
     shards: &Arc<ShardMap>,
     user: UserId,
@@ -39,7 +38,7 @@ pub(crate) fn read_timeline(
     page: PageRequest,
 ) -> Result<ListPage<TimelineItem>, Failure> {
     let page = match chat {
-        Some(chat) => lists::of_chat(shards, chat, page)?,
+        Some(chat) => lists::of_chat(shards, chat, user, page)?,
         None => lists::direct_to(shards, user, page)?,
     };
     let mut items = Vec::with_capacity(page.items.len());
@@ -67,7 +66,7 @@ fn claims_for(
         let shares = read::packet(rows, packet)?.into_iter().flat_map(|view| view.shares);
         return Ok(shares.map(|share| (share.user, share.claimed)).collect());
     }
-    Ok(match read::grab(rows, packet, user, item.packet.created)? {
+    Ok(match read::grab(rows, packet, user, None, item.packet.created)? {
         GrabResult::Claimed(credit) => vec![(user, credit.claimed)],
         GrabResult::Available { .. } | GrabResult::Refused(_) => Vec::new(),
     })

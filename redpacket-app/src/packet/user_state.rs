@@ -42,7 +42,8 @@ pub(crate) fn read_state(
     let page = PageRequest { after: None, limit: STATE_ITEMS };
     let mut chats = Vec::new();
     for (id, chat) in lists::chats(shards, user, None)? {
-        let newest = lists::of_chat(shards, id, PageRequest { after: None, limit: 1 })?.items.pop();
+        let newest =
+            lists::of_chat(shards, id, user, PageRequest { after: None, limit: 1 })?.items.pop();
         chats.push((id, chat, newest));
     }
     Ok(UserState {

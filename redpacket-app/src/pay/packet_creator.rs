@@ -35,6 +35,13 @@ pub(crate) struct PacketCreator {
     pub(crate) ledger_writer: LedgerWriter,
 }
 
+/// What a sender read just before it booked a payment.
+#[derive(Clone, Copy)]
+pub(crate) struct NewPayment {
+    pub(crate) fence: u64,
+    pub(crate) last_membership: u64,
+}
+
 /// What is known about the packet of a payment.
 enum Creation {
     /// It must be created, with this fence.
@@ -54,20 +61,36 @@ impl PacketCreator {
         Ok(self.shards.packet_for(packet).raft.with_machine(|machine| machine.counts().packets)?)
     }
 
-    /// Creates the packet unless it exists or was dropped. Returns its time of expiry. `fence` is
+    /// Creates the packet unless it exists or was dropped. Returns its time of expiry. `paid` is
     /// set if the caller has just booked the payment. Refuses: as [`Self::find`].
     pub(crate) async fn create(
         &self,
         packet: PacketId,
         terms: PacketTerms,
-        fence: Option<u64>,
+        paid: Option<NewPayment>,
         timeout: Duration,
     ) -> Result<TimestampMs, Failure> {
         let (payment, lifetime_ms) = ((terms.payer, terms.total), terms.lifetime_ms);
+        let fence = paid.map(|paid| paid.fence);
         let created = match self.find(packet, payment, fence, |stored| *stored == terms).await? {
             Creation::Done(created) => created,
             Creation::Missing { fence } => {
-                let command = Command::CreatePacket { packet, terms: Box::new(terms), fence };
+                let last_membership = match (paid, terms.kind.chat()) {
+                    (Some(paid), _) => paid.last_membership,
+                    (None, None) => 0,
+                    (None, Some(_)) => {
+                        let directory = self.shards.directory();
+                        let read =
+                            directory.read_linearizable(|state| read::last_membership(state.rows));
+                        directory.unless_stalled(read).await?
+                    }
+                };
+                let command = Command::CreatePacket {
+                    packet,
+                    terms: Box::new(terms),
+                    fence,
+                    last_membership,
+                };
                 self.propose(packet, &command, payment, timeout).await?
             }
         };

@@ -13,14 +13,16 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, Money, Operation, PayPacket};
-use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read};
+use redpacket_packets::{
+    ChatId, PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read,
+};
 use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::PACKET_CREATION_TIMEOUT;
 use crate::packet::directory::repair_copies;
-use crate::pay::packet_creator::PacketCreator;
+use crate::pay::packet_creator::{NewPayment, PacketCreator};
 use crate::pay::packet_order::{self, PacketOrderState};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::shard_map::ShardMap;
@@ -82,11 +84,12 @@ impl PacketSender {
     pub(crate) async fn send(&self, terms: PacketTerms) -> Result<SentPacket, Failure> {
         let packet = PacketId::of_order(terms.order);
         self.check_participants(packet, &terms).await?;
+        let last_membership = self.check_chat(&terms).await?;
         self.check_risk(&terms).await?;
         let fence = self.packet_creator.fence(packet)?;
         let is_new = self.pay(packet, &terms).await?;
-        let fence = is_new.then_some(fence);
-        match self.packet_creator.create(packet, terms, fence, PACKET_CREATION_TIMEOUT).await {
+        let paid = is_new.then_some(NewPayment { fence, last_membership });
+        match self.packet_creator.create(packet, terms, paid, PACKET_CREATION_TIMEOUT).await {
             Ok(expires) => Ok(SentPacket { packet, expires: Some(expires) }),
             // The payment is refunded: another payer has the packet id, or the packet was closed.
             Err(failure) if failure == Refusal::AlreadyExists.into() => Err(failure),
@@ -108,8 +111,8 @@ impl PacketSender {
         self.shards.packet_for(PacketId::of_order(terms.order)).downstream.check(level, now)
     }
 
-    /// Checks that the sender, the chat and the recipients exist. Users and members are never
-    /// removed, so the result still holds when the packet is created.
+    /// Checks that the sender and a direct recipient exist. Users are never removed, so
+    /// the result still holds when the packet is created.
     async fn check_participants(
         &self,
         packet: PacketId,
@@ -119,22 +122,39 @@ impl PacketSender {
         if shard.read_local(|state| validate_participants(state.rows, terms))?.is_ok() {
             return Ok(());
         }
-        // The packet's shard may lack its copies of the users or the chat.
-        repair_copies(&self.shards, shard, terms.kind.chat(), &users_of(terms)).await?;
+        // The packet's shard may lack its copies of the users.
+        repair_copies(&self.shards, shard, &users_of(terms)).await?;
         let valid =
             shard.read_linearizable(|state| validate_participants(state.rows, terms)).await?;
         valid?;
         Ok(())
     }
 
+    /// Checks that the sender and the named recipients are in the chat. Returns the packet's
+    /// `last_membership`.
+    async fn check_chat(&self, terms: &PacketTerms) -> Result<u64, Failure> {
+        let Some(chat) = terms.kind.chat() else { return Ok(0) };
+        let read = self.shards.directory().read_linearizable(|state| {
+            let members = validate_members(state.rows, chat, terms)?;
+            Ok::<_, LoadError>((members, read::last_membership(state.rows)?))
+        });
+        let (members, last_membership) = read.await?;
+        // The repeat of a paid order is not refused because somebody has left since.
+        if members.is_err() && self.is_new_order(terms).await? {
+            members?;
+        }
+        Ok(last_membership)
+    }
+
+    async fn is_new_order(&self, terms: &PacketTerms) -> Result<bool, Failure> {
+        let status = packet_order::find(&self.shards, terms.order, terms.sender).await?;
+        Ok(status.state == PacketOrderState::Absent)
+    }
+
     /// Runs the risk check, for new payments only: a repeat must return the result of the first
     /// request.
     async fn check_risk(&self, terms: &PacketTerms) -> Result<(), Failure> {
-        if !self.risk.has_client() {
-            return Ok(());
-        }
-        let status = packet_order::find(&self.shards, terms.order, terms.sender).await?;
-        if status.state != PacketOrderState::Absent {
+        if !self.risk.has_client() || !self.is_new_order(terms).await? {
             return Ok(());
         }
         let (payer, order) =
@@ -173,7 +193,7 @@ fn users_of(terms: &PacketTerms) -> Vec<UserId> {
     users
 }
 
-/// Checks that the sender, the chat and the recipients exist in the packet's shard, and that no
+/// Checks that the sender and a direct recipient exist in the packet's shard, and that no
 /// other payer has used the packet id.
 fn validate_participants(
     rows: &dyn RowSource,
@@ -185,17 +205,25 @@ fn validate_participants(
         return Ok(Err(Refusal::AlreadyExists));
     }
     let users = users_of(terms);
-    // An unknown recipient in a chat is refused below, as a non-member.
+    // An unknown recipient in a chat is refused later, as a non-member.
     let must_exist = if terms.kind.chat().is_some() { &users[..1] } else { &users[..] };
     if read::users(rows, must_exist)?.iter().any(Option::is_none) {
         return Ok(Err(Refusal::UserUnknown));
     }
-    let Some(chat) = terms.kind.chat() else { return Ok(Ok(())) };
+    Ok(Ok(()))
+}
+
+/// Checks that the chat exists, and that the sender and the named recipients are in it.
+fn validate_members(
+    rows: &dyn RowSource,
+    chat: ChatId,
+    terms: &PacketTerms,
+) -> Result<Result<(), Refusal>, LoadError> {
     if read::chat(rows, chat)?.is_none() {
         return Ok(Err(Refusal::ChatUnknown));
     }
-    for user in users {
-        if !read::is_member(rows, chat, user)? {
+    for user in users_of(terms) {
+        if read::membership(rows, chat, user)?.is_none() {
             return Ok(Err(Refusal::NotMember));
         }
     }
@@ -204,7 +232,7 @@ fn validate_participants(
 
 #[cfg(test)]
 mod tests {
-    use redpacket_packets::{AccountId, ChatId, Fen, OrderId};
+    use redpacket_packets::{AccountId, Fen, OrderId};
 
     use super::*;
 

@@ -68,7 +68,10 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     let packet_shard = replica.add_shard(ShardId(101)).await.expect("the shard opens");
     let packet_shards = vec![Arc::new(Shard::new(packet_shard, replica.recent_fsyncs()))];
     let shard_map = ShardMap::new(shards.values().cloned().collect(), packet_shards);
-    let directory = Directory { shards: Arc::new(shard_map) };
+    let directory = Directory {
+        shards: Arc::new(shard_map),
+        invitation_key: crate::access::keys::HmacKey::new([0; 32]),
+    };
     Node { _replica: replica, _data: data, shards, directory }
 }
 
@@ -144,11 +147,13 @@ async fn assert_joins_count_the_new_member(nodes: &[Node]) {
     let command = PacketsMachine::time_command();
     first.shards.directory().propose(&command, DEADLINE).await.expect("the shard serves");
     first.register(owner, "owner").await.expect("the owner is registered");
-    first.create_chat(chat, owner, "chat").await.expect("the chat is created");
+    let created = first.create_chat(chat, owner, "chat").await.expect("the chat is created");
+    let code = created.invitation.expect("a new chat has an invitation");
     for (members, node) in (2..=10_u32).zip(nodes.iter().cycle()) {
         let user = UserId(u128::from(members));
         node.directory.register(user, "user").await.expect("the user is registered");
-        assert_eq!(node.directory.join_chat(chat, user).await, Ok(members));
+        let joined = node.directory.join_chat(chat, user, code).await;
+        assert_eq!(joined.map(|view| view.chat.members), Ok(members));
     }
 }
 

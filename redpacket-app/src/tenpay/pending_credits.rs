@@ -261,11 +261,12 @@ mod tests {
         let mut store = MemoryStore::default();
         let mut host: Host<PacketsMachine> =
             store.host(ShardId(101)).expect("an empty store loads");
-        let create = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
+        let create =
+            Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 };
         let open = Command::OpenPacket(OpenPacket {
             packet,
             user: RECIPIENT,
-            chat: None,
+            membership: None,
             passphrase: None,
         });
         for (index, command) in (1..).zip([register(SENDER), register(RECIPIENT), create, open]) {

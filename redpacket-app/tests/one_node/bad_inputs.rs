@@ -5,8 +5,8 @@ use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{CloseAccountRequest, GetAccountRequest, TransferRequest};
 use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, GrabRequest, JoinChatRequest, OpenRequest, OrderRequest,
-    OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
+    BalanceRequest, CreateChatRequest, GrabRequest, OpenRequest, OrderRequest, OrderState,
+    PacketKind, RegisterUserRequest, SendPacketRequest,
 };
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
 use redpacket_proto::pay::v1::wallet_client::WalletClient;
@@ -26,7 +26,7 @@ use crate::codes::{
     PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT,
     SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger,
 };
-use crate::grpc_helpers::{assert_audit_passes, assert_refused, with_token};
+use crate::grpc_helpers::{assert_audit_passes, assert_refused, join_request, with_token};
 use crate::http_api::hex_id;
 use crate::node::{id, start};
 
@@ -68,9 +68,9 @@ async fn fixture(channel: &Channel) -> (String, i64) {
         token = phone.register_user(request).await.expect("registered").into_inner().token;
     }
     let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    phone.create_chat(chat).await.expect("created");
+    let created = phone.create_chat(chat).await.expect("created");
     for user in [RECIPIENT, CLOSED_USER] {
-        phone.join_chat(JoinChatRequest { chat: id(CHAT), user: id(user) }).await.expect("joined");
+        phone.join_chat(join_request(&created, user)).await.expect("joined");
     }
     let foreign = SendPacketRequest {
         kind: PacketKind::Direct.into(),

@@ -40,6 +40,8 @@ pub(crate) const NOT_RECIPIENT: u16 = 18;
 pub(crate) const PACKET_PASSPHRASE_WRONG: u16 = 19;
 pub(crate) const PACKET_EXPIRED: u16 = 21;
 pub(crate) const USERNAME_TAKEN: u16 = 25;
+pub(crate) const INVITATION_INVALID: u16 = 26;
+pub(crate) const NOT_OWNER: u16 = 27;
 
 // Refusals of the ledger (`redpacket_ledger::Refusal`), as the `Ledger` service reports them.
 pub(crate) const ID_REUSED: u16 = 4;

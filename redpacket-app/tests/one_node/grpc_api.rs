@@ -15,8 +15,8 @@ use redpacket_proto::ledger::v1::{
 };
 use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, CreditState, GetPacketRequest, GrabRequest, JoinChatRequest,
-    OpenRequest, OrderRequest, OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
+    BalanceRequest, CreateChatRequest, CreditState, GetPacketRequest, GrabRequest, OpenRequest,
+    OrderRequest, OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
@@ -27,7 +27,7 @@ use crate::codes::{
     SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN,
     from_ledger,
 };
-use crate::grpc_helpers::{assert_audit_passes, shard_of};
+use crate::grpc_helpers::{assert_audit_passes, join_request, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 fn new_packet(order: u128, sender: u128) -> SendPacketRequest {
@@ -52,14 +52,13 @@ async fn packets_are_sent_opened_and_audited() {
         phone.register_user(request.clone()).await.expect("registered");
         phone.register_user(request).await.expect("a repeat changes nothing");
     }
-    phone
+    let created = phone
         .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
         .await
         .expect("created");
     for user in 2..=3 {
-        let joined =
-            phone.join_chat(JoinChatRequest { chat: id(9), user: id(user) }).await.expect("joined");
-        assert_eq!(u128::from(joined.into_inner().members), user);
+        let joined = phone.join_chat(join_request(&created, user)).await.expect("joined");
+        assert_eq!(joined.into_inner().chat.map(|chat| chat.members.into()), Some(user));
     }
     let sent = phone.send_packet(new_packet(0x500, 1)).await.expect("sent").into_inner();
     assert_eq!(sent.state(), OrderState::Sent);

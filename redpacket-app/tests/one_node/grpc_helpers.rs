@@ -4,10 +4,13 @@ use redpacket_proto::admin::v1::degradation_client::DegradationClient;
 use redpacket_proto::admin::v1::{
     AuditReply, AuditRequest, DegradeRequest, audits_client::AuditsClient,
 };
+use redpacket_proto::packet::v1::{CreateChatReply, JoinChatRequest};
 use tercet_machine::ShardId;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
+
+use crate::node::id;
 
 /// The shards of the ledger that a node has by default.
 const LEDGER_SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
@@ -58,4 +61,10 @@ pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
     let audit = run(true).await;
     assert!(audit.ok, "{:?}", audit.items);
     audit
+}
+
+/// The request with which `user` joins a chat that was just created.
+pub(crate) fn join_request(created: &Response<CreateChatReply>, user: u128) -> JoinChatRequest {
+    let chat = created.get_ref().chat.clone().expect("the reply has the chat");
+    JoinChatRequest { chat: chat.chat, user: id(user), invitation: chat.invitation }
 }

@@ -130,19 +130,7 @@ fn errors_have_one_format_and_no_effect() {
     let token = node.register(1, 10_000);
     node.register(2, 10_000);
     let other_token = node.register(3, 0);
-    assert_eq!(
-        node.post(
-            "/api/chats",
-            &json!({ "user": hex_id(1), "chat": hex_id(9), "name": "chat" }),
-            None
-        )
-        .status,
-        200
-    );
-    assert_eq!(
-        node.post("/api/join", &json!({ "user": hex_id(2), "chat": hex_id(9) }), None).status,
-        200
-    );
+    crate::chats::create_chat(&node, &[2]);
     let packet = json!({
         "user": hex_id(1), "order": hex_id(0x500), "kind": "lucky", "chat": hex_id(9),
         "total_fen": 100, "shares": 1, "passphrase": "year",

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod bad_inputs;
+mod chats;
 mod closed_registration;
 mod codes;
 mod grpc_api;

@@ -40,12 +40,7 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     let node = Node::start(&["--open-registration"]);
     node.register(1, 1_000);
     node.register(2, 1_000);
-    let chat = json!({ "user": hex_id(1), "chat": hex_id(9), "name": "chat" });
-    assert_eq!(node.post("/api/chats", &chat, None).status, 200);
-    assert_eq!(
-        node.post("/api/join", &json!({ "user": hex_id(2), "chat": hex_id(9) }), None).status,
-        200
-    );
+    crate::chats::create_chat(&node, &[2]);
     let send = |user: u128, order: u128, password: &str| {
         let packet = json!({
             "user": hex_id(user), "order": hex_id(order), "kind": "lucky", "chat": hex_id(9),

@@ -14,14 +14,14 @@ use redpacket_proto::ledger::v1::{
 };
 use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::packet::v1::{
-    BalanceReply, BalanceRequest, CreateChatRequest, CreditState, JoinChatRequest,
-    ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
+    BalanceReply, BalanceRequest, CreateChatRequest, CreditState, ListReceivedRequest, OpenRequest,
+    PacketKind, RegisterUserRequest, SendPacketRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
-use crate::grpc_helpers::{assert_audit_passes, degrade, shard_of};
+use crate::grpc_helpers::{assert_audit_passes, degrade, join_request, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 const SENDER: u128 = 1;
@@ -75,9 +75,9 @@ async fn fixture(phone: &mut Phone, users: &[u128]) {
         phone.register_user(request).await.expect("registered");
     }
     let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    phone.create_chat(chat).await.expect("created");
+    let created = phone.create_chat(chat).await.expect("created");
     for user in users {
-        phone.join_chat(JoinChatRequest { chat: id(CHAT), user: id(*user) }).await.expect("joined");
+        phone.join_chat(join_request(&created, *user)).await.expect("joined");
     }
 }
 

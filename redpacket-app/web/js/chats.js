@@ -1,10 +1,10 @@
-// The list of chats, contacts, and creating, sharing and joining a chat.
+// The list of chats, contacts, and creating, sharing, joining and leaving a chat.
 
 import { html, useState } from "../../../vendor/preact.js";
 import { get, getAll, post } from "./api.js";
-import { shortTime } from "./format.js";
+import { fullTime, shortTime } from "./format.js";
 import { navigate, randomId, session, showToast, useStore, userState } from "./state.js";
-import { t } from "./text.js";
+import { errorText, t } from "./text.js";
 import { Avatar, Field, Form, Icon, InputError, Loading, Row, Screen, useLoad } from "./ui.js";
 
 export const getMembers = (chat) => getAll("/api/members", "members", { chat });
@@ -119,7 +119,7 @@ export function NewChat() {
     navigate(`chat-info/${chat}`);
   }
   function openInvitation({ link }) {
-    const id = /[0-9a-f]{32}$/.exec(link.trim());
+    const id = /[0-9a-f]{32}\/[0-9a-f]{32}$/.exec(link.trim());
     if (!id) throw new InputError(t("invalidInvitation"));
     navigate(`join/${id[0]}`);
   }
@@ -135,29 +135,47 @@ export function NewChat() {
   `;
 }
 
-export function ChatInfo({ args: [chat] }) {
-  const link = `${location.origin}/#join/${chat}`;
-  const load = () => Promise.all([get("/api/chat", { chat }), get("/api/qr", { text: link })]);
-  const { data: [info, qr] = [], error } = useLoad(load);
-  const size = useStore(userState)?.chats.find((own) => own.chat === chat)?.members;
+function Invitation({ info }) {
+  const link = `${location.origin}/#join/${info.chat}/${info.invitation}`;
+  const { data: qr, error } = useLoad(() => get("/api/qr", { text: link }));
   const copy = () => navigator.clipboard.writeText(link).then(() => showToast(t("linkCopied")));
+  if (!qr) return html`<${Loading} error=${error} />`;
+  return html`
+    <div class="form centered">
+      <img
+        class="qr"
+        src="data:image/svg+xml,${encodeURIComponent(qr.svg)}"
+        alt=${t("invitationQr")}
+      />
+      <p class="hint">${t("shareHint", fullTime(info.invitation_expires_ms))}</p>
+      <code class="code">${link}</code>
+      ${navigator.clipboard && html`<button class="button secondary" onClick=${copy}>${t("copyLink")}</button>`}
+    </div>
+  `;
+}
+
+export function ChatInfo({ args: [chat] }) {
+  const size = useStore(userState)?.chats.find((own) => own.chat === chat)?.members;
+  const { data: info, error, reload } = useLoad(() => get("/api/chat", { chat }), [size]);
+  const isOwner = info?.owner === session.value?.user;
+  const replace = () => post("/api/invitation", { chat }).then(reload);
   return html`
     <${Screen} title=${info?.name ?? t("chatInfo")} back="chat/${chat}">
       ${
-        qr
+        info && error?.outcome !== "refused"
           ? html`
-              <div class="form centered">
-                <img
-                  class="qr"
-                  src="data:image/svg+xml,${encodeURIComponent(qr.svg)}"
-                  alt=${t("invitationQr")}
-                />
-                <p class="hint">${t("shareHint")}</p>
-                <code class="code">${link}</code>
-                ${navigator.clipboard && html`<button class="button secondary" onClick=${copy}>${t("copyLink")}</button>`}
-              </div>
-              <h2>${t("members", size ?? info.members)}</h2>
-              <${Members} key=${size} chat=${chat} />
+              ${
+                info.invitation
+                  ? html`<${Invitation} key=${info.invitation} info=${info} />`
+                  : html`<p class="hint">${t("invitationExpired")}</p>`
+              }
+              ${isOwner && html`<${Form} submit=${t("newInvitation")} look="secondary" onSubmit=${replace} />`}
+              <h2>${t("members", info.members)}</h2>
+              <${Members} key=${info.members} chat=${chat} />
+              <ul class="list">
+                ${isOwner && info.members > 1 && html`<${Row} to="remove-members/${chat}" title=${t("removeMembers")} />`}
+                <${Row} to="leave/${chat}" title=${t("leaveChat")} />
+              </ul>
             `
           : html`<${Loading} error=${error} />`
       }
@@ -165,9 +183,47 @@ export function ChatInfo({ args: [chat] }) {
   `;
 }
 
-export function Join({ args: [chat] }) {
-  const { data: info, error } = useLoad(() => get("/api/chat", { chat }));
-  const join = () => post("/api/join", { chat }).then(() => navigate(`chat/${chat}`));
+export function RemoveMembers({ args: [chat] }) {
+  const { data: members, error, reload } = useLoad(() => getMembers(chat));
+  const remove = (member) =>
+    post("/api/members/remove", { chat, member }).then(reload, (error) =>
+      showToast(errorText(error)),
+    );
+  const row = ({ user, name }) => html`
+    <${Row} key=${user} title=${name} picture=${html`<${Avatar} id=${user} name=${name} />`}>
+      <button class="link" aria-label=${t("removeMember", name)} onClick=${() => remove(user)}>
+        ${t("remove")}
+      </button>
+    <//>
+  `;
+  return html`
+    <${Screen} title=${t("removeMembers")} back="chat-info/${chat}">
+      <p class="hint">${t("removeMembersHint")}</p>
+      ${
+        members
+          ? html`<ul class="list">
+              ${members.filter(({ user }) => user !== session.value?.user).map(row)}
+            </ul>`
+          : html`<${Loading} error=${error} />`
+      }
+    <//>
+  `;
+}
+
+export function Leave({ args: [chat] }) {
+  const leave = () => post("/api/leave", { chat }).then(() => navigate("chats"));
+  return html`
+    <${Screen} title=${t("leaveChat")} back="chat-info/${chat}">
+      <${Form} submit=${t("leaveChat")} onSubmit=${leave}>
+        <p class="hint">${t("leaveHint")}</p>
+      <//>
+    <//>
+  `;
+}
+
+export function Join({ args: [chat, invitation = ""] }) {
+  const { data: info, error } = useLoad(() => get("/api/chat", { chat, invitation }));
+  const join = () => post("/api/join", { chat, invitation }).then(() => navigate(`chat/${chat}`));
   return html`
     <${Screen} title=${t("invitation")} back="chats">
       ${

@@ -28,6 +28,8 @@ const SCREENS = new Map(
     "new-chat": chats.NewChat,
     "chat-info": chats.ChatInfo,
     join: chats.Join,
+    leave: chats.Leave,
+    "remove-members": chats.RemoveMembers,
     chat: Chat,
     send: SendToChat,
     "send-to": SendToPerson,

@@ -37,8 +37,11 @@ impl Run<PacketsMachine> {
             lifetime_ms: 2 * MINUTE_MS,
         };
         let packet = PacketId::of_order(order);
-        self.accept("create", &Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 });
-        let open = OpenPacket { packet, user: USER, chat: Some(CHAT), passphrase: None };
+        self.accept(
+            "create",
+            &Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 },
+        );
+        let open = OpenPacket { packet, user: USER, membership: Some(0), passphrase: None };
         let reply = self.accept("open", &Command::OpenPacket(open));
         let Reply::Opened(credit) = reply else { panic!("{reply:?}") };
         (packet, credit.share)
@@ -84,7 +87,7 @@ fn packets_cost_as_much_after_a_month() {
         run.accept("create", &Command::RegisterUser { user, account, name });
     }
     run.accept("create", &Command::CreateChat { chat: CHAT, owner: USER, name: "all".to_owned() });
-    run.accept("create", &Command::JoinChat { chat: CHAT, user: UserId(2) });
+    run.accept("create", &Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1 });
     // Its credit and its refund are never booked, so both indexes have a row before all tombstones.
     let (stuck, _) = run.create_and_open(0, 2);
     run.check_month(&["due", "credit sweep", "refund sweep"], |run| round(run, stuck));

@@ -44,14 +44,29 @@ fn commands_have_golden_bytes() {
         passphrase: Some(passphrase(0xee)),
         ..lucky(10, 300, 3)
     };
-    let opening = OpenPacket { packet, user, chat: None, passphrase: Some(passphrase(0xdd)) };
+    let opening = OpenPacket { packet, user, membership: None, passphrase: Some(passphrase(0xdd)) };
     let commands = [
         Command::RegisterUser { user, account: AccountId(3), name: "li".to_owned() },
         Command::CreateChat { chat: ChatId(4), owner: user, name: "us".to_owned() },
-        Command::JoinChat { chat: ChatId(4), user },
-        Command::CreatePacket { packet, terms: Box::new(all_terms_set), fence: 0 },
-        Command::CreatePacket { packet, terms: Box::new(direct(10, 2, 1)), fence: 0 },
-        Command::CreatePacket { packet, terms: Box::new(exclusive(10, &[2, 3], 4)), fence: 0 },
+        Command::JoinChat { chat: ChatId(4), user, invitation: 1 },
+        Command::CreatePacket {
+            packet,
+            terms: Box::new(all_terms_set),
+            fence: 0,
+            last_membership: 3,
+        },
+        Command::CreatePacket {
+            packet,
+            terms: Box::new(direct(10, 2, 1)),
+            fence: 0,
+            last_membership: 0,
+        },
+        Command::CreatePacket {
+            packet,
+            terms: Box::new(exclusive(10, &[2, 3], 4)),
+            fence: 0,
+            last_membership: 0,
+        },
         open(packet, 2),
         Command::OpenPacket(opening),
         Command::MarkQueued { packet, share: 1 },
@@ -64,6 +79,9 @@ fn commands_have_golden_bytes() {
         Command::Tick { packets: vec![packet] },
         Command::RefundOrphanedPayment(orphaned_payment(10, 300)),
         put_login(2, login("li", 1)),
+        Command::LeaveChat { chat: ChatId(4), user, successor: Some(UserId(3)) },
+        Command::RemoveFromChat { chat: ChatId(4), owner: user, user: UserId(3) },
+        Command::ReplaceInvitation { chat: ChatId(4), owner: user },
     ];
     let actual = commands.iter().map(|command| hex(&command.to_bytes()));
     assert_golden(&actual.zip(COMMANDS).collect::<Vec<_>>());
@@ -117,14 +135,14 @@ fn rows_have_golden_bytes() {
     assert_golden(&actual.into_iter().zip(ROWS).collect::<Vec<_>>());
 }
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 18] = [
     "05280510[15]020510[15]0305026c69",
     "09280510[15]040510[15]0205027573",
-    "0d240510[15]040510[15]02",
-    "119e000510[14]0a000589000510[14]0a000510[15]010510[12]acc0000105140d120510[15]c004d80304030509676f6f64206c75636b0504676f6c640520eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee0480b79828",
+    "0d260510[15]040510[15]020401",
+    "11a0000510[14]0a000589000510[14]0a000510[15]010510[12]acc0000105140d120510[15]c004d80304030509676f6f64206c75636b0504676f6c640520eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee0480b798280803",
     "11740510[14]0a0005600510[14]0a000510[15]010510[12]acc00001051405120510[15]02040204010509676f6f64206c75636b0c80b79828",
     "1199000510[14]0a000584000510[14]0a000510[15]010510[12]acc00001053811360510[15]c00510[15]020110[15]03040804020509676f6f64206c75636b0c80b79828",
-    "15360510[14]0a000510[15]020510[15]c0",
+    "15260510[14]0a000510[15]020400",
     "15460510[14]0a000510[15]020920dddddddddddddddddddddddddddddddddddddddddddddddddddddddddddddddd",
     "19140510[14]0a000401",
     "1d140510[14]0a000401",
@@ -133,6 +151,9 @@ const COMMANDS: [&str; 15] = [
     "29120510[14]0a00",
     "2d390510[14]0a000510[15]010510[12]acc0000104d803",
     "314a0510[15]020536040105026c690501b109100501a10501a20501a30501700404040505190510[15]0605017304070408",
+    "35360510[15]040510[15]020510[15]03",
+    "39360510[15]040510[15]020510[15]03",
+    "3d240510[15]040510[15]02",
 ];
 const REPLIES: [&str; 5] = [
     "0015",
@@ -141,12 +162,12 @@ const REPLIES: [&str; 5] = [
     "0d4e0510[14]0a000403040804090510[15]010510[15]050510[15]02",
     "1129280510[14]0a000510[15]01040c0409",
 ];
-const ROWS: [&str; 46] = [
+const ROWS: [&str; 47] = [
     "10[15]01 = 0510[12]acc0000105067573657220310480e78ba8b632050cea0e09040504e60004020410",
     "10[15]02 = 0510[12]acc0000205067573657220320480e78ba8b6320508ea0e050c0304be00",
-    "11[15]c0 = 0510[15]010480e78ba8b632040205086e65772079656172",
-    "12[15]c0[15]01 = 0480e78ba8b632",
-    "12[15]c0[15]02 = 0480e78ba8b632",
+    "11[15]c0 = 0510[15]010480e78ba8b632040205086e6577207965617204010480efbdc8b832",
+    "12[15]c0[15]01 = 0402",
+    "12[15]c0[15]02 = 0403",
     "13[15]01[15]c0 = ",
     "13[15]02[15]c0 = ",
     "14[14]0100 = 0110[14]0100",
@@ -155,10 +176,10 @@ const ROWS: [&str; 46] = [
     "14[14]0500 = 0110[14]0500",
     "15[15]02 = 040105026c690501b109100501a10501a20501a30501700404040505190510[15]0605017304070408",
     "166c69 = 0110[15]02",
-    "20[14]0100 = 0481e78ba8b63205600510[14]01000510[15]010510[12]acc0000105140d120510[15]c0040404020509676f6f64206c75636b0c80b798280403",
-    "20[14]0200 = 0481e78ba8b632055d0510[14]02000510[15]010510[12]acc00001051405120510[15]02040e04010509676f6f64206c75636b0c010404",
-    "20[14]0300 = 0481e78ba8b63205720510[14]03000510[15]010510[12]acc00001052611240510[15]c00510[15]02040a04010509676f6f64206c75636b0c80b798280405",
-    "20[14]0500 = 0481e78ba8b63205600510[14]05000510[15]010510[12]acc00001051405120510[15]02040204010509676f6f64206c75636b0c80b798280402",
+    "20[14]0100 = 0481e78ba8b63205600510[14]01000510[15]010510[12]acc0000105140d120510[15]c0040404020509676f6f64206c75636b0c80b7982804030403",
+    "20[14]0200 = 0481e78ba8b632055d0510[14]02000510[15]010510[12]acc00001051405120510[15]02040e04010509676f6f64206c75636b0c0104040403",
+    "20[14]0300 = 0481e78ba8b63205720510[14]03000510[15]010510[12]acc00001052611240510[15]c00510[15]02040a04010509676f6f64206c75636b0c80b7982804050403",
+    "20[14]0500 = 0481e78ba8b63205600510[14]05000510[15]010510[12]acc00001051405120510[15]02040204010509676f6f64206c75636b0c80b7982804020403",
     "21[14]0100 = 04020c020481e78ba8b6320516040104020510[15]010401",
     "21[14]0200 = 0c0e04030482e78ba8b632",
     "21[14]0300 = 080a",
@@ -188,6 +209,7 @@ const ROWS: [&str; 46] = [
     "44[15]0207ea = [7]01",
     "50 = 0402040104050401040504010401050c04e600040a04ce000402040e04020401",
     "51 = 05100c0108020d0604c80008c8000401040104010401040105020109",
+    "52 = [7]03",
 ];
 
 #[test]
@@ -197,7 +219,8 @@ fn refusal_numbers_never_change() {
         PacketUnknown ClaimUnknown AlreadyExists BadName GreetingTooLong CoverTooLong BadShares \
         TooManyShares ShareBelowOneFen ShareAboveLimit BadTotal BadLifetime SenderIsRecipient \
         UserUnknown ChatUnknown NotMember ChatFull NotRecipient WrongPassphrase SoldOut Expired \
-        CreationTooLate NothingToRefund LoginChanged UsernameTaken";
+        CreationTooLate NothingToRefund LoginChanged UsernameTaken InvitationInvalid NotOwner \
+        SuccessorNeeded TooLarge";
     for (number, name) in (1..).zip(golden.split(' ')) {
         let actual = Refusal::from_number(number).map(|refusal| format!("{refusal:?}"));
         assert_eq!(actual.as_deref(), Some(name), "{number}");

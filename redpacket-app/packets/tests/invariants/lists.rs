@@ -201,7 +201,11 @@ fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
         },
         &|shard| {
             assert_eq!(
-                shard.run(&Command::JoinChat { chat: ChatId(0xc1), user: UserId(1) }),
+                shard.run(&Command::JoinChat {
+                    chat: ChatId(0xc1),
+                    user: UserId(1),
+                    invitation: 5
+                }),
                 Reply::Done
             );
         },

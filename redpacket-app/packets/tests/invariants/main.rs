@@ -1,6 +1,7 @@
 //! Tests of the invariants of red packets.
 
 mod audits;
+mod chats;
 mod draw;
 mod expiry;
 mod golden;
@@ -15,3 +16,4 @@ mod refusals;
 mod result_cache;
 mod retention;
 mod shard;
+mod sizes;

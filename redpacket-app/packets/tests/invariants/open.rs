@@ -137,9 +137,9 @@ fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     let packet = shard.send(lucky(1, 100, 1));
     let rows_before = shard.store.clone();
     let grab = |shard: &TestShard, user| {
-        read::grab(&shard.store, packet, UserId(user), shard.now).expect("rows")
+        read::grab(&shard.store, packet, UserId(user), Some(0), shard.now).expect("rows")
     };
-    let available = GrabResult::Available { chat: Some(CHAT), shares: 1, needs_passphrase: false };
+    let available = GrabResult::Available { shares: 1, needs_passphrase: false };
     assert_eq!((grab(&shard, 2), grab(&shard, 3)), (available, available));
     assert_eq!(shard.store, rows_before);
     let credit = shard.open(packet, 2).expect("a share is left");

@@ -18,7 +18,8 @@ fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
     shard.advance(5);
     assert_eq!(shard.run(&refund_command), created, "a repeat changes nothing");
 
-    let late_create = Command::CreatePacket { packet, terms: Box::new(lost_terms), fence: 0 };
+    let late_create =
+        Command::CreatePacket { packet, terms: Box::new(lost_terms), fence: 0, last_membership: 0 };
     assert_eq!(shard.expect_refusal(&late_create), Refusal::AlreadyExists);
     assert_eq!(
         shard.open(packet, 2),

@@ -40,10 +40,10 @@ fn command() -> impl Strategy<Value = Command> {
     let share = || (packet(), 1_u16..=4);
     prop_oneof![
         3 => any_terms().prop_map(|terms| {
-            Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms), fence: 0 }
+            Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms), fence: 0, last_membership: 0 }
         }),
         12 => (packet(), 1..=USERS + 1).prop_map(|(packet, user)| {
-            Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), passphrase: None })
+            Command::OpenPacket(OpenPacket { packet, user: UserId(user), membership: Some(0), passphrase: None })
         }),
         2 => share().prop_map(|(packet, share)| Command::MarkQueued { packet, share }),
         3 => share().prop_map(|(packet, share)| Command::MarkCredited { packet, share }),

@@ -10,8 +10,8 @@ use redpacket_packets::{
 };
 
 use crate::shard::{
-    CHAT, TestShard, account, direct, exclusive, login, lucky, open, order, orphaned_payment,
-    passphrase, put_login, register, terms,
+    CHAT, SENDER, TestShard, account, direct, exclusive, login, lucky, open, order,
+    orphaned_payment, passphrase, put_login, register, terms,
 };
 
 /// A shard with the packets 1 (random shares, still open), 2 (sold out), 3 (expired), 4 (with a
@@ -42,6 +42,7 @@ fn create(terms: PacketTerms) -> Command {
         packet: PacketId::of_order(terms.order),
         terms: Box::new(terms),
         fence: 0,
+        last_membership: 0,
     }
 }
 
@@ -53,11 +54,11 @@ fn register_as(user: u128, name: &str) -> Command {
     }
 }
 
-fn open_in(number: u128, user: u128, chat: Option<ChatId>) -> Command {
+fn open_in(number: u128, user: u128, membership: Option<u64>) -> Command {
     Command::OpenPacket(OpenPacket {
         packet: id(number),
         user: UserId(user),
-        chat,
+        membership,
         passphrase: None,
     })
 }
@@ -70,7 +71,12 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
     vec![
         (create(lucky(1, 301, 3)), Refusal::AlreadyExists),
         (
-            Command::CreatePacket { packet: id(9), terms: Box::new(lucky(1, 300, 3)), fence: 0 },
+            Command::CreatePacket {
+                packet: id(9),
+                terms: Box::new(lucky(1, 300, 3)),
+                fence: 0,
+                last_membership: 0,
+            },
             Refusal::AlreadyExists,
         ),
         (
@@ -101,15 +107,13 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
         (create(direct(9, 1, 100)), Refusal::SenderIsRecipient),
         (create(direct(9, 99, 100)), Refusal::UserUnknown),
         (create(PacketTerms { sender: missing_user, ..lucky(9, 9, 9) }), Refusal::UserUnknown),
-        (create(terms(9, PacketType::GroupLucky { chat: ChatId(9) }, 9, 9)), Refusal::ChatUnknown),
-        (create(PacketTerms { sender: UserId(5), ..lucky(9, 9, 9) }), Refusal::NotMember),
-        (create(exclusive(9, &[2, 5], 100)), Refusal::NotMember),
     ]
 }
 
 /// Other commands that are refused.
 fn other_refusals() -> Vec<(Command, Refusal)> {
     let missing_user = UserId(99);
+    let leave_to = |successor| Command::LeaveChat { chat: CHAT, user: SENDER, successor };
     vec![
         (open(id(9), 2), Refusal::PacketUnknown),
         (Command::MarkRefunded { packet: id(9) }, Refusal::PacketUnknown),
@@ -131,19 +135,37 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (register_as(9, ""), Refusal::BadName),
         (register_as(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
         (open(id(1), 99), Refusal::UserUnknown),
-        (Command::JoinChat { chat: CHAT, user: missing_user }, Refusal::UserUnknown),
+        (Command::JoinChat { chat: CHAT, user: missing_user, invitation: 1 }, Refusal::UserUnknown),
         (
             Command::CreateChat { chat: ChatId(9), owner: missing_user, name: "n".to_owned() },
             Refusal::UserUnknown,
         ),
-        (Command::JoinChat { chat: ChatId(9), user: UserId(2) }, Refusal::ChatUnknown),
+        (
+            Command::JoinChat { chat: ChatId(9), user: UserId(2), invitation: 1 },
+            Refusal::ChatUnknown,
+        ),
         (put_login(2, login(&"n".repeat(MAX_NAME_BYTES + 1), 1)), Refusal::BadName),
         (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
         (put_login(1, login("ann", 3)), Refusal::LoginChanged),
         (put_login(2, login("ann", 1)), Refusal::UsernameTaken),
-        (open(id(1), 5), Refusal::NotRecipient),
+        (
+            Command::JoinChat { chat: CHAT, user: UserId(5), invitation: 2 },
+            Refusal::InvitationInvalid,
+        ),
+        (Command::ReplaceInvitation { chat: CHAT, owner: UserId(2) }, Refusal::NotOwner),
+        (
+            Command::RemoveFromChat { chat: CHAT, owner: UserId(2), user: UserId(3) },
+            Refusal::NotOwner,
+        ),
+        (
+            Command::RemoveFromChat { chat: CHAT, owner: SENDER, user: SENDER },
+            Refusal::SuccessorNeeded,
+        ),
+        (leave_to(None), Refusal::SuccessorNeeded),
+        (leave_to(Some(SENDER)), Refusal::SuccessorNeeded),
+        (leave_to(Some(UserId(5))), Refusal::SuccessorNeeded),
         (open_in(1, 2, None), Refusal::NotRecipient),
-        (open_in(1, 2, Some(ChatId(9))), Refusal::NotRecipient),
+        (open_in(1, 2, Some(99)), Refusal::NotRecipient),
         (open_in(5, 3, None), Refusal::NotRecipient),
         (open_in(5, 1, None), Refusal::NotRecipient),
         (open(id(4), 2), Refusal::WrongPassphrase),
@@ -176,8 +198,10 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 #[test]
 fn every_refusal_has_a_cause_and_changes_nothing() {
     let mut shard = shard();
-    // `ChatFull` needs a large chat, so it has a test of its own. So has `CreationTooLate`.
-    let mut covered = vec![Refusal::ChatFull, Refusal::CreationTooLate];
+    // `ChatFull` needs a large chat, so it has a test of its own. So have `CreationTooLate` and
+    // `TooLarge`. Only servers refuse with `NotMember`.
+    let mut covered =
+        vec![Refusal::ChatFull, Refusal::CreationTooLate, Refusal::TooLarge, Refusal::NotMember];
     for (command, refusal) in refused_creates().into_iter().chain(other_refusals()) {
         let before: Vec<_> =
             shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -198,15 +222,18 @@ fn a_full_chat_refuses_new_members() {
     let mut shard = TestShard::with_users(u128::from(MAX_CHAT_MEMBERS));
     shard.run(&register(UserId(1_000)));
     assert_eq!(
-        shard.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000) }),
+        shard.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000), invitation: 1 }),
         Refusal::ChatFull
     );
-    assert_eq!(shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2) }), Reply::Done);
+    assert_eq!(
+        shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1 }),
+        Reply::Done
+    );
     shard.check();
 }
 
 #[test]
-fn a_create_returns_the_refusal_with_the_lowest_number() {
+fn a_create_is_checked_in_the_documented_order() {
     // Each fix removes the reason of the previous refusal.
     let long = "x".repeat(500);
     let mut invalid_terms = PacketTerms {
@@ -217,10 +244,10 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         lifetime_ms: 0,
         ..terms(1, PacketType::GroupEqual { chat: ChatId(9) }, 0, 0)
     };
-    let fixes: [(Refusal, Fix); 11] = [
-        (Refusal::AlreadyExists, |terms| terms.order = order(9)),
+    let fixes: [(Refusal, Fix); 10] = [
         (Refusal::GreetingTooLong, |terms| terms.greeting.clear()),
         (Refusal::CoverTooLong, |terms| terms.cover.clear()),
+        (Refusal::AlreadyExists, |terms| terms.order = order(9)),
         (Refusal::BadShares, |terms| terms.shares = 101),
         (Refusal::TooManyShares, |terms| terms.shares = 3),
         (Refusal::ShareBelowOneFen, |terms| terms.total = Fen(60_001)),
@@ -228,15 +255,12 @@ fn a_create_returns_the_refusal_with_the_lowest_number() {
         (Refusal::BadTotal, |terms| terms.total = Fen(99)),
         (Refusal::BadLifetime, |terms| terms.lifetime_ms = DEFAULT_LIFETIME_MS),
         (Refusal::UserUnknown, |terms| terms.sender = UserId(5)),
-        (Refusal::ChatUnknown, |terms| terms.kind = PacketType::GroupEqual { chat: CHAT }),
     ];
     let mut shard = shard();
     for (refusal, fix) in fixes {
         assert_eq!(shard.expect_refusal(&create(invalid_terms.clone())), refusal);
         fix(&mut invalid_terms);
     }
-    assert_eq!(shard.expect_refusal(&create(invalid_terms.clone())), Refusal::NotMember);
-    invalid_terms.sender = UserId(2);
     assert!(matches!(shard.run(&create(invalid_terms)), Reply::Created { .. }));
 }
 
@@ -248,7 +272,8 @@ fn an_open_returns_the_refusal_with_the_lowest_number() {
     let packet = shard.send(sold_out);
     let attempt = |user, byte| {
         let passphrase = Some(passphrase(byte));
-        Command::OpenPacket(OpenPacket { packet, user: UserId(user), chat: Some(CHAT), passphrase })
+        let membership = (user != 5).then_some(0);
+        Command::OpenPacket(OpenPacket { packet, user: UserId(user), membership, passphrase })
     };
     assert!(matches!(shard.run(&attempt(2, 1)), Reply::Opened(_)));
     shard.advance(1);
@@ -275,7 +300,7 @@ fn a_repeated_create_returns_the_same_reply() {
 #[test]
 fn refusals_are_numbered_without_gaps_and_have_different_texts() {
     let numbers: Vec<u16> = Refusal::ALL.iter().map(|refusal| refusal.number()).collect();
-    assert_eq!(numbers, (1..=25).collect::<Vec<u16>>());
+    assert_eq!(numbers, (1..=29).collect::<Vec<u16>>());
     let mut texts: Vec<String> = Refusal::ALL.iter().map(ToString::to_string).collect();
     texts.sort();
     texts.dedup();

@@ -81,7 +81,10 @@ fn late_commands_for_a_dropped_packet_change_nothing() {
     let before = shard.store.clone();
     let terms = Box::new(lucky(1, 100, 2));
     for (command, refusal) in [
-        (Command::CreatePacket { packet, terms, fence: 0 }, Refusal::CreationTooLate),
+        (
+            Command::CreatePacket { packet, terms, fence: 0, last_membership: 0 },
+            Refusal::CreationTooLate,
+        ),
         (Command::RefundOrphanedPayment(orphaned_payment(1, 100)), Refusal::CreationTooLate),
         (open(packet, 2), Refusal::PacketUnknown),
         (Command::MarkQueued { packet, share: 1 }, Refusal::ClaimUnknown),

@@ -44,7 +44,7 @@ impl TestShard {
         assert_eq!(shard.run(&chat), Reply::Done);
         for user in 2..=users {
             assert_eq!(
-                shard.run(&Command::JoinChat { chat: CHAT, user: UserId(user) }),
+                shard.run(&Command::JoinChat { chat: CHAT, user: UserId(user), invitation: 1 }),
                 Reply::Done
             );
         }
@@ -68,11 +68,17 @@ impl TestShard {
         }
     }
 
-    /// Creates a packet and returns its id.
+    /// Creates a packet for the present members, and returns its id.
     pub(crate) fn send(&mut self, terms: PacketTerms) -> PacketId {
         let packet = PacketId::of_order(terms.order);
         let fence = self.host.machine().counts().packets;
-        let reply = self.run(&Command::CreatePacket { packet, terms: Box::new(terms), fence });
+        let last_membership = redpacket_packets::read::last_membership(&self.store).expect("rows");
+        let reply = self.run(&Command::CreatePacket {
+            packet,
+            terms: Box::new(terms),
+            fence,
+            last_membership,
+        });
         assert!(matches!(reply, Reply::Created { .. }), "the packet was refused: {reply:?}");
         packet
     }
@@ -143,7 +149,7 @@ pub(crate) fn open(packet: PacketId, user: u128) -> Command {
     Command::OpenPacket(OpenPacket {
         packet,
         user: UserId(user),
-        chat: Some(CHAT),
+        membership: Some(0),
         passphrase: None,
     })
 }
@@ -215,6 +221,7 @@ pub(crate) fn login(username: &str, revision: u64) -> Login {
         passkeys: vec![passkey],
         sessions: vec![session],
         recovered: TimestampMs(0),
+        unfinished_reset: [0; 32],
     }
 }
 

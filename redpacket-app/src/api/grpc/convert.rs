@@ -80,9 +80,14 @@ fn grpc_code(refusal: Refusal) -> Code {
             Code::NotFound
         }
         Refusal::Packets(P::AlreadyExists | P::UsernameTaken) => Code::AlreadyExists,
-        Refusal::Packets(P::NotMember | P::NotRecipient | P::WrongPassphrase) => {
-            Code::PermissionDenied
-        }
+        Refusal::Packets(
+            P::NotMember
+            | P::NotRecipient
+            | P::WrongPassphrase
+            | P::InvitationInvalid
+            | P::NotOwner,
+        ) => Code::PermissionDenied,
+        Refusal::Packets(P::TooLarge) => Code::InvalidArgument,
         Refusal::Packets(P::ChatFull) => Code::ResourceExhausted,
         // Both state machines list their errors for invalid arguments first.
         Refusal::Packets(refusal) if refusal <= P::SenderIsRecipient => Code::InvalidArgument,
@@ -155,7 +160,7 @@ pub(in crate::api) fn bearer(value: &str) -> Option<&str> {
 pub(in crate::api) struct CheckedAddress(pub(in crate::api) IpAddr);
 
 /// The client's address, or `None` if it is unknown, as for a closed connection.
-pub(super) fn address<T>(request: &Request<T>) -> Option<IpAddr> {
+pub(in crate::api) fn address<T>(request: &Request<T>) -> Option<IpAddr> {
     if let Some(CheckedAddress(address)) = request.extensions().get() {
         return Some(*address);
     }

@@ -6,8 +6,8 @@ use redpacket_ledger::{IdempotencyKey, StatementLine as LedgerLine};
 use redpacket_packets::lists::{PacketItem, ReceivedItem};
 use redpacket_packets::read::{PacketView, YearView};
 use redpacket_packets::{
-    Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId, PacketPhase,
-    PacketProgress, PacketType, Share,
+    ChatId, Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId,
+    PacketPhase, PacketProgress, PacketType, Share,
 };
 use redpacket_proto::packet::v1 as wire;
 use redpacket_proto::packet::v1::{
@@ -18,6 +18,7 @@ use tercet_machine::Layout as _;
 
 use super::convert::wire_id;
 use crate::packet::details::PacketDetails;
+use crate::packet::directory::ChatView;
 use crate::packet::open::OpenedShare;
 use crate::packet::settle::CreditStatus;
 use crate::pay::packet_order::{PacketOrderState, PacketOrderStatus};
@@ -256,4 +257,16 @@ pub(in crate::api) fn transfer_id(key: IdempotencyKey) -> Bytes {
 /// The order state after a payment: `Sent` if the packet is already created, otherwise `Paid`.
 pub(super) const fn paid_state(is_created: bool) -> wire::OrderState {
     if is_created { OrderState::Sent } else { OrderState::Paid }
+}
+
+pub(super) fn chat(id: ChatId, view: ChatView) -> wire::Chat {
+    let ChatView { chat, invitation } = view;
+    wire::Chat {
+        chat: wire_id(id.0),
+        name: chat.name,
+        members: chat.members,
+        owner: wire_id(chat.owner.0),
+        invitation: invitation.map(wire_id).unwrap_or_default(),
+        invitation_expires_ms: chat.invitation_expires.0,
+    }
 }

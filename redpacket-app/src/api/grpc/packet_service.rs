@@ -9,11 +9,13 @@ use std::time::Duration;
 use redpacket_packets::{ChatId, OrderId, UserId};
 use redpacket_proto::packet::v1::red_packet_server::RedPacket;
 use redpacket_proto::packet::v1::{
-    BalanceReply, BalanceRequest, CreateChatReply, CreateChatRequest, GetPacketReply,
-    GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest, ListChatReply,
-    ListChatRequest, ListReceivedReply, ListReceivedRequest, ListSentReply, ListSentRequest,
-    OpenReply, OpenRequest, OrderReply, OrderRequest, RegisterUserReply, RegisterUserRequest,
-    SendPacketReply, SendPacketRequest, StatementReply, StatementRequest,
+    BalanceReply, BalanceRequest, CreateChatReply, CreateChatRequest, GetChatReply, GetChatRequest,
+    GetPacketReply, GetPacketRequest, GrabReply, GrabRequest, JoinChatReply, JoinChatRequest,
+    LeaveChatReply, LeaveChatRequest, ListChatReply, ListChatRequest, ListReceivedReply,
+    ListReceivedRequest, ListSentReply, ListSentRequest, OpenReply, OpenRequest, OrderReply,
+    OrderRequest, RegisterUserReply, RegisterUserRequest, RemoveFromChatReply,
+    RemoveFromChatRequest, ReplaceInvitationReply, ReplaceInvitationRequest, SendPacketReply,
+    SendPacketRequest, StatementReply, StatementRequest,
 };
 use tercet_proto::traces;
 use tokio::time::Instant;
@@ -55,16 +57,64 @@ impl RedPacket for ApiService {
         let (_admitted, owner) =
             self.admit(&request, |request| &request.owner, RequestClass::List).await?;
         let CreateChatRequest { chat, name, .. } = request.into_inner();
-        let chat = ChatId(decode::id(&chat).map_err(packet_status)?);
-        reply(app.directory.create_chat(chat, owner, &name).await.map(|()| CreateChatReply {}))
+        let chat = decode::chat(&chat).map_err(packet_status)?;
+        let view = app.directory.create_chat(chat, owner, &name).await;
+        reply(view.map(|view| CreateChatReply { chat: Some(encode::chat(chat, view)) }))
+    }
+
+    async fn get_chat(&self, request: Request<GetChatRequest>) -> Reply<GetChatReply> {
+        let app = self.app()?;
+        let (_admitted, user) =
+            self.admit(&request, |request| &request.user, RequestClass::List).await?;
+        let GetChatRequest { chat, invitation, .. } = request.into_inner();
+        let chat = decode::chat(&chat).map_err(packet_status)?;
+        let code = (!invitation.is_empty()).then(|| decode::id(&invitation)).transpose();
+        let view = app.directory.chat(chat, user, code.map_err(packet_status)?).await;
+        reply(view.map(|view| GetChatReply { chat: Some(encode::chat(chat, view)) }))
     }
 
     async fn join_chat(&self, request: Request<JoinChatRequest>) -> Reply<JoinChatReply> {
         let app = self.app()?;
         let (_admitted, user) =
             self.admit(&request, |request| &request.user, RequestClass::List).await?;
-        let chat = ChatId(decode::id(&request.get_ref().chat).map_err(packet_status)?);
-        reply(app.directory.join_chat(chat, user).await.map(|members| JoinChatReply { members }))
+        let JoinChatRequest { chat, invitation, .. } = request.into_inner();
+        let chat = decode::chat(&chat).map_err(packet_status)?;
+        let code = decode::id(&invitation).map_err(packet_status)?;
+        let view = app.directory.join_chat(chat, user, code).await;
+        reply(view.map(|view| JoinChatReply { chat: Some(encode::chat(chat, view)) }))
+    }
+
+    async fn leave_chat(&self, request: Request<LeaveChatRequest>) -> Reply<LeaveChatReply> {
+        let app = self.app()?;
+        let (_admitted, user) =
+            self.admit(&request, |request| &request.user, RequestClass::List).await?;
+        let chat = decode::chat(&request.get_ref().chat).map_err(packet_status)?;
+        reply(app.directory.leave_chat(chat, user).await.map(|()| LeaveChatReply {}))
+    }
+
+    async fn remove_from_chat(
+        &self,
+        request: Request<RemoveFromChatRequest>,
+    ) -> Reply<RemoveFromChatReply> {
+        let app = self.app()?;
+        let (_admitted, owner) =
+            self.admit(&request, |request| &request.owner, RequestClass::List).await?;
+        let chat = decode::chat(&request.get_ref().chat).map_err(packet_status)?;
+        let member = decode::user(&request.get_ref().member).map_err(packet_status)?;
+        let view = app.directory.remove_from_chat(chat, owner, member).await;
+        reply(view.map(|view| RemoveFromChatReply { chat: Some(encode::chat(chat, view)) }))
+    }
+
+    async fn replace_invitation(
+        &self,
+        request: Request<ReplaceInvitationRequest>,
+    ) -> Reply<ReplaceInvitationReply> {
+        let app = self.app()?;
+        let (_admitted, owner) =
+            self.admit(&request, |request| &request.owner, RequestClass::List).await?;
+        let chat = decode::chat(&request.get_ref().chat).map_err(packet_status)?;
+        let view = app.directory.replace_invitation(chat, owner).await;
+        reply(view.map(|view| ReplaceInvitationReply { chat: Some(encode::chat(chat, view)) }))
     }
 
     async fn send_packet(&self, request: Request<SendPacketRequest>) -> Reply<SendPacketReply> {
@@ -183,7 +233,7 @@ impl RedPacket for ApiService {
         let chat = ChatId(decode::id(&chat).map_err(packet_status)?);
         let page = convert::page(&cursor, limit).map_err(packet_status)?;
         lists::check_member(&app.shards, chat, user).await.map_err(packet_status)?;
-        let page = lists::of_chat(&app.shards, chat, page).map_err(packet_status)?;
+        let page = lists::of_chat(&app.shards, chat, user, page).map_err(packet_status)?;
         let packets = page.items.iter();
         let packets =
             packets.map(|(position, (item, name))| encode::item(position.packet, item, name));

@@ -11,8 +11,8 @@ use redpacket_packets::limits::MAX_PAGE_ITEMS;
 use redpacket_packets::lists::{ListCursor, ListPage};
 use redpacket_packets::{ChatId, UserId};
 use redpacket_proto::packet::v1::{
-    Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet, PacketKind, PacketState,
-    Received, YearTotals,
+    Chat, Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet, PacketKind,
+    PacketState, Received, YearTotals,
 };
 use redpacket_proto::pay::v1::{Order, OrderState};
 use serde_json::{Value, json};
@@ -260,6 +260,15 @@ pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
 
 pub(super) fn chat((id, chat): &(ChatId, redpacket_packets::Chat)) -> Value {
     json!({ "chat": format!("{:032x}", id.0), "name": chat.name, "members": chat.members })
+}
+
+pub(super) fn chat_details(chat: Option<Chat>) -> Value {
+    let chat = chat.unwrap_or_default();
+    json!({
+        "chat": to_hex(&chat.chat), "name": chat.name, "members": chat.members,
+        "owner": to_hex(&chat.owner), "invitation": to_hex(&chat.invitation),
+        "invitation_expires_ms": chat.invitation_expires_ms,
+    })
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 //! it, so both protocols share rules, sessions and admission control.
 
 use axum::Json;
-use redpacket_packets::{ChatId, Refusal, UserId, read};
+use redpacket_packets::{ChatId, UserId};
 use redpacket_proto::packet::v1::red_packet_server::RedPacket as _;
 use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, GetPacketRequest, GrabRequest, JoinChatRequest,
-    ListReceivedRequest, ListSentRequest, OpenRequest, OrderRequest, OrderState,
-    RegisterUserRequest, SendPacketRequest,
+    BalanceRequest, CreateChatRequest, GetChatRequest, GetPacketRequest, GrabRequest,
+    JoinChatRequest, LeaveChatRequest, ListReceivedRequest, ListSentRequest, OpenRequest,
+    OrderRequest, OrderState, RegisterUserRequest, RemoveFromChatRequest, ReplaceInvitationRequest,
+    SendPacketRequest,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -29,6 +30,7 @@ pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 pub(super) struct PhoneQuery {
     pub(super) user: String,
     pub(super) chat: String,
+    invitation: String,
     /// The content of a QR code.
     text: String,
     packet: String,
@@ -45,6 +47,8 @@ pub(super) struct PhoneCommand {
     name: String,
     fund_fen: i64,
     chat: String,
+    invitation: String,
+    member: String,
     packet: String,
     passphrase: String,
 }
@@ -89,14 +93,40 @@ pub(super) async fn balance(Get(call, query): Get<PhoneQuery>) -> JsonReply {
 pub(super) async fn create_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request =
         CreateChatRequest { chat: id(&command.chat), name: command.name, owner: id(&command.user) };
-    call.api.create_chat(call.grpc_request(request)).await?;
-    Ok(Json(json!({})))
+    let reply = call.api.create_chat(call.grpc_request(request)).await?.into_inner();
+    Ok(Json(json::chat_details(reply.chat)))
 }
 
 pub(super) async fn join_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
-    let request = JoinChatRequest { chat: id(&command.chat), user: id(&command.user) };
+    let request = JoinChatRequest {
+        chat: id(&command.chat),
+        user: id(&command.user),
+        invitation: id(&command.invitation),
+    };
     let reply = call.api.join_chat(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({ "members": reply.members })))
+    Ok(Json(json::chat_details(reply.chat)))
+}
+
+pub(super) async fn leave_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
+    let request = LeaveChatRequest { chat: id(&command.chat), user: id(&command.user) };
+    call.api.leave_chat(call.grpc_request(request)).await?;
+    Ok(Json(json!({})))
+}
+
+pub(super) async fn remove_from_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
+    let request = RemoveFromChatRequest {
+        chat: id(&command.chat),
+        owner: id(&command.user),
+        member: id(&command.member),
+    };
+    let reply = call.api.remove_from_chat(call.grpc_request(request)).await?.into_inner();
+    Ok(Json(json::chat_details(reply.chat)))
+}
+
+pub(super) async fn replace_invitation(Post(call, command): Post<PhoneCommand>) -> JsonReply {
+    let request = ReplaceInvitationRequest { chat: id(&command.chat), owner: id(&command.user) };
+    let reply = call.api.replace_invitation(call.grpc_request(request)).await?.into_inner();
+    Ok(Json(json::chat_details(reply.chat)))
 }
 
 pub(super) async fn send(Post(call, packet): Post<NewPacket>) -> JsonReply {
@@ -196,15 +226,14 @@ pub(super) async fn timeline(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     Ok(Json(json::timeline(&read_timeline(&app.shards, user, chat, page)?, user)))
 }
 
-/// The name and size of a chat. Non-members may read them too: knowing a chat's id counts as an
-/// invitation.
 pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, _) = call.admit(&query.user, RequestClass::List).await?;
-    let chat = decode::chat(&id(&query.chat))?;
-    let read = app.shards.directory().read_linearizable(|state| read::chat(state.rows, chat));
-    let row = read.await?.ok_or(Failure::from(Refusal::ChatUnknown))?;
-    Ok(Json(json::chat(&(chat, row))))
+    let request = GetChatRequest {
+        chat: id(&query.chat),
+        user: id(&query.user),
+        invitation: id(&query.invitation),
+    };
+    let reply = call.api.get_chat(call.grpc_request(request)).await?.into_inner();
+    Ok(Json(json::chat_details(reply.chat)))
 }
 
 pub(super) async fn qr_code(Get(call, query): Get<PhoneQuery>) -> JsonReply {

@@ -66,7 +66,7 @@ impl Cluster {
             let (user, account) = (UserId(user), AccountId(user));
             cluster.run(&Command::RegisterUser { user, account, name: name.clone() });
             cluster.run(&Command::CreateChat { chat: CHAT, owner: user, name });
-            cluster.run(&Command::JoinChat { chat: CHAT, user });
+            cluster.run(&Command::JoinChat { chat: CHAT, user, invitation: 1 });
         }
         cluster
     }
@@ -114,6 +114,7 @@ impl Cluster {
             packet: id(packet),
             terms: Box::new(terms),
             fence: u64::MAX,
+            last_membership: 0,
         });
     }
 
@@ -127,7 +128,7 @@ impl Cluster {
         self.run(&Command::OpenPacket(OpenPacket {
             packet,
             user,
-            chat: Some(CHAT),
+            membership: Some(0),
             passphrase: None,
         }));
     }

@@ -1,5 +1,5 @@
 //! The directory is the packet shard that stores users, chats and chat members. The other packet
-//! shards hold copies of these. This test checks that a shard that lacks the copies gets them when
+//! shards hold copies of the users. This test checks that a shard that lacks the copies gets them when
 //! it needs them.
 
 use std::collections::BTreeMap;
@@ -51,7 +51,11 @@ async fn chat_members_can_send_see_and_grab_in_a_shard_that_lacks_their_copies()
         |user: UserId| Command::RegisterUser { user, account: AccountId(user.0), name: "n".into() };
     let mut commands = [owner, sender, opener, reader, stranger].map(register).to_vec();
     commands.push(Command::CreateChat { chat: CHAT, owner, name: "chat".into() });
-    commands.extend([sender, opener, reader].map(|user| Command::JoinChat { chat: CHAT, user }));
+    commands.extend([sender, opener, reader].map(|user| Command::JoinChat {
+        chat: CHAT,
+        user,
+        invitation: 1,
+    }));
     // Write to the directory only, so that the other shard has no copies.
     for command in &commands {
         propose(shards.directory(), command).await.expect("the directory accepts it");
@@ -73,17 +77,19 @@ async fn chat_members_can_send_see_and_grab_in_a_shard_that_lacks_their_copies()
         passphrase: None,
         lifetime_ms: 3_600_000,
     });
-    let (shard, create) =
-        (shards.packet_for(packet), Command::CreatePacket { packet, terms, fence: 0 });
+    let (shard, create) = (
+        shards.packet_for(packet),
+        Command::CreatePacket { packet, terms, fence: 0, last_membership: u64::MAX },
+    );
     assert_eq!(propose(shard, &create).await, Err(Refusal::UserUnknown.into()));
-    repair_copies(&shards, shard, Some(CHAT), &[sender]).await.expect("the copies are repaired");
+    repair_copies(&shards, shard, &[sender]).await.expect("the copies are repaired");
     let created = shard.propose(&create, COMMAND_TIMEOUT).await.expect("the shard replies").reply;
     assert!(matches!(created, Reply::Created { .. }), "{created:?}");
 
     let grabbed = read_grab_linearizable(&shards, packet, opener).await;
-    assert!(matches!(grabbed, Ok(GrabResult::Available { shares: 2, .. })), "{grabbed:?}");
+    assert!(matches!(grabbed, Ok((GrabResult::Available { shares: 2, .. }, _))), "{grabbed:?}");
     read_details(&shards, packet, reader).await.expect("a member sees the packet");
     let refused = read_grab_linearizable(&shards, packet, stranger).await;
-    assert_eq!(refused, Ok(GrabResult::Refused(Refusal::NotRecipient)));
+    assert_eq!(refused, Ok((GrabResult::Refused(Refusal::NotRecipient), None)));
     assert_eq!(read_details(&shards, packet, stranger).await, Err(Refusal::NotRecipient.into()));
 }

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
-use crate::shard::{Shard, TimeCommand};
+use crate::shard::{TimeCommand, Shard};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account};
 
@@ -114,8 +114,10 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards
         passphrase: None,
         lifetime_ms: 3_600_000,
     });
-    run(Command::CreatePacket { packet, terms, fence: 0 }).await.expect("the shard serves");
-    let open = OpenPacket { packet, user, chat: None, passphrase: None };
+    run(Command::CreatePacket { packet, terms, fence: 0, last_membership: 0 })
+        .await
+        .expect("the shard serves");
+    let open = OpenPacket { packet, user, membership: None, passphrase: None };
     run(Command::OpenPacket(open)).await.expect("the shard serves");
     timeout(DEADLINE, queue.accept()).await.expect("the credit is sent").expect("a connection");
 

@@ -89,7 +89,8 @@ pub(crate) async fn create_packet(
     packet: PacketId,
     terms: PacketTerms,
 ) -> bool {
-    let command = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0 };
+    let command =
+        Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 };
     match client.call(env, &env.packets, &command).await.map(|response| response.reply) {
         Some(Reply::Created { .. }) => true,
         None => false,
@@ -140,7 +141,7 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
         let packet = newest[client.rng.random_range(0..newest.len())];
         let user = UserId(client.rng.random_range(1..=USERS));
         let command =
-            Command::OpenPacket(OpenPacket { packet, user, chat: Some(CHAT), passphrase: None });
+            Command::OpenPacket(OpenPacket { packet, user, membership: Some(0), passphrase: None });
         match client.call(&env, &env.packets, &command).await.map(|response| response.reply) {
             Some(Reply::Opened(credit)) => {
                 env.history.lock().opened.entry((packet, user)).or_default().push(credit);

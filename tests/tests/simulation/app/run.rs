@@ -183,7 +183,7 @@ async fn prepare(env: &Environment, mut client: AppClient) {
     };
     let mut commands: Vec<Command> = users.clone().map(register).collect();
     commands.push(Command::CreateChat { chat: CHAT, owner: UserId(1), name: "all".to_owned() });
-    commands.extend(users.map(|user| Command::JoinChat { chat: CHAT, user }));
+    commands.extend(users.map(|user| Command::JoinChat { chat: CHAT, user, invitation: 1 }));
     for command in commands {
         let reply = client.call(env, &env.packets, &command).await.map(|response| response.reply);
         if reply != Some(Reply::Done) {

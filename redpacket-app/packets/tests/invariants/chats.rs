@@ -1,0 +1,106 @@
+//! Invitations, leaving and removal, and which packets a member can open.
+
+use redpacket_packets::limits::INVITATION_LIFETIME_MS;
+use redpacket_packets::{Chat, Command, OpenPacket, PacketId, Refusal, Reply, UserId, read};
+
+use crate::shard::{CHAT, SENDER, TestShard, lucky, register};
+
+const GUEST: UserId = UserId(9);
+const INVALID: Reply = Reply::Refused(Refusal::InvitationInvalid);
+
+/// Users 1 to 3 are in the chat, and [`GUEST`] is not.
+fn shard() -> TestShard {
+    let mut shard = TestShard::with_users(3);
+    shard.run(&register(GUEST));
+    shard
+}
+
+fn chat(shard: &TestShard) -> Chat {
+    read::chat(&shard.store, CHAT).expect("rows").expect("the chat exists")
+}
+
+fn join(shard: &mut TestShard, user: UserId, invitation: u64) -> Reply {
+    shard.run(&Command::JoinChat { chat: CHAT, user, invitation })
+}
+
+fn leave(shard: &mut TestShard, user: UserId) {
+    let successor = read::successor(&shard.store, CHAT, user).expect("rows");
+    assert_eq!(shard.run(&Command::LeaveChat { chat: CHAT, user, successor }), Reply::Done);
+    shard.check();
+}
+
+/// Opens a packet with the user's present membership, as a server does.
+fn can_open(shard: &mut TestShard, packet: PacketId, user: UserId) -> bool {
+    let membership = read::membership(&shard.store, CHAT, user).expect("rows");
+    let open = OpenPacket { packet, user, membership, passphrase: None };
+    matches!(shard.run(&Command::OpenPacket(open)), Reply::Opened(_))
+}
+
+#[test]
+fn an_invitation_expires_and_only_its_replacement_is_valid() {
+    let mut shard = shard();
+    let first = chat(&shard).invitation;
+    shard.advance(INVITATION_LIFETIME_MS);
+    assert_eq!(join(&mut shard, GUEST, first), INVALID);
+    assert_eq!(join(&mut shard, UserId(2), first), Reply::Done, "a repeat");
+    shard.run(&Command::ReplaceInvitation { chat: CHAT, owner: SENDER });
+    shard.advance(INVITATION_LIFETIME_MS - 1);
+    assert_eq!(join(&mut shard, GUEST, first), INVALID);
+    let second = chat(&shard).invitation;
+    assert_eq!(join(&mut shard, GUEST, second), Reply::Done);
+}
+
+#[test]
+fn a_removed_member_cannot_open_or_return_even_after_leaving_first() {
+    for leaves_first in [false, true] {
+        let (mut shard, user) = (shard(), UserId(2));
+        let (before, packet) = (chat(&shard), shard.send(lucky(1, 100, 3)));
+        if leaves_first {
+            leave(&mut shard, user);
+        }
+        shard.advance(1);
+        let removal = Command::RemoveFromChat { chat: CHAT, owner: SENDER, user };
+        assert_eq!(shard.run(&removal), Reply::Done);
+        assert_eq!(join(&mut shard, user, before.invitation), INVALID);
+        assert!(!can_open(&mut shard, packet, user));
+        let after = chat(&shard);
+        assert_eq!((after.members, after.invitation_expires), (2, before.invitation_expires));
+        shard.check();
+    }
+}
+
+#[test]
+fn a_member_opens_only_packets_sent_after_joining_even_within_one_millisecond() {
+    let mut shard = shard();
+    let earlier = shard.send(lucky(1, 100, 3));
+    leave(&mut shard, UserId(2));
+    for user in [GUEST, UserId(2)] {
+        assert_eq!(join(&mut shard, user, 1), Reply::Done);
+    }
+    let later = shard.send(lucky(2, 100, 3));
+    for (user, expected) in
+        [(GUEST, [false, true]), (UserId(2), [false, true]), (UserId(3), [true; 2])]
+    {
+        assert_eq!([earlier, later].map(|packet| can_open(&mut shard, packet, user)), expected);
+    }
+}
+
+#[test]
+fn the_oldest_member_succeeds_the_owner_and_the_last_one_leaves_no_row() {
+    let mut shard = shard();
+    let packet = shard.send(lucky(1, 100, 3));
+    leave(&mut shard, UserId(2));
+    join(&mut shard, UserId(2), 1);
+    for (user, successor) in [(SENDER, UserId(3)), (UserId(3), UserId(2))] {
+        leave(&mut shard, user);
+        assert_eq!(chat(&shard).owner, successor);
+    }
+    leave(&mut shard, UserId(2));
+    leave(&mut shard, UserId(2));
+    assert!(shard.store.rows().all(|(key, _)| !matches!(key.first(), Some(0x11..=0x13))));
+
+    // Anybody can use the id again, and gets nothing of the old chat.
+    shard.run(&Command::CreateChat { chat: CHAT, owner: GUEST, name: "mine".to_owned() });
+    assert!(!can_open(&mut shard, packet, GUEST));
+    assert_eq!(join(&mut shard, SENDER, 1), INVALID);
+}
