@@ -18,7 +18,7 @@ export async function signUpAndJoinByQrCode(world) {
   await ann.press("Create");
   const invitation = await scanQrCode(ann.page.getByAltText("QR code of the invitation"));
   assert.equal(invitation, await ann.page.locator("code").innerText());
-  world.chat = invitation.split("/").at(-1);
+  world.chat = invitation.split("/").at(-2);
 
   // The invitation survives the sign-up. This phone has animations.
   const ben = (world.ben = await Phone.open(world.browser, invitation, { reducedMotion: null }));
@@ -161,7 +161,8 @@ export async function recoverAccount({ ann, tablet, recoveryCode }) {
   await tablet.fill({ "Recovery code": newCode, "New digits": "246802", "Once more": "246802" });
   await tablet.inspect("pay-password");
   await tablet.press("Save");
-  await tablet.sees("Last recovery of this account");
+  assert.notEqual(await tablet.saveRecoveryCode(), newCode);
+  await tablet.sees("A recovery code was last used");
   await tablet.follow("Recovery code");
   await tablet.fill({ Password: "a new password", "Payment password": "246802" });
   await tablet.press("Create a new code");
@@ -206,4 +207,32 @@ export async function installAndStartOffline({ browser, url }) {
   await phone.page.reload();
   await phone.isOn("Sign in");
   await phone.page.context().close();
+}
+
+export async function removeAndLeave({ ann, ben }) {
+  const readInvitation = () => ann.page.locator("code").innerText();
+  await ann.go("new-chat");
+  await ann.fill({ "Chat name": "Club" });
+  await ann.press("Create");
+  const invitation = await readInvitation();
+  const route = invitation.split("#")[1];
+  await ben.go(route);
+  await ben.press("Join chat");
+  await ben.isOn("Club (2)");
+
+  await ann.follow("Remove members");
+  await ann.press("Remove Ben");
+  await ann.page.getByRole("button", { name: "Remove Ben" }).waitFor({ state: "detached" });
+  await ben.go(route);
+  await ben.sees("This invitation is not valid");
+
+  await ann.go(`chat-info/${route.split("/")[1]}`);
+  const second = await readInvitation();
+  assert.notEqual(second, invitation);
+  await ann.press("Replace invitation");
+  await ann.page.getByText(second).waitFor({ state: "detached" });
+  await ann.follow("Leave chat");
+  await ann.press("Leave chat");
+  await ann.isOn("Chats");
+  await ann.page.getByText("Club").waitFor({ state: "detached" });
 }

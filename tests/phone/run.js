@@ -38,6 +38,7 @@ const STEPS = [
   payments.buyAtTheShop,
   payments.followTheMerchantGuide,
   payments.findAnEntryInTheStatement,
+  accounts.removeAndLeave,
   accounts.usePasskey,
   accounts.endSessions,
   accounts.recoverAccount,

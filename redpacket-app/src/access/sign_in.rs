@@ -3,8 +3,9 @@
 //! A sign-in or recovery fails in the same way, and after the same work, whether the username
 //! exists or not. Only a sign-up shows that a username is taken.
 //!
-//! A *recovery code* is a random secret with which a user can reset a forgotten password. The
-//! client generates it, so a sign-up or recovery with a lost reply can be repeated.
+//! A *recovery code* is a random secret with which a user can reset a forgotten password or
+//! payment password, once. The client generates it, so a sign-up or recovery with a lost reply can
+//! be repeated.
 
 use std::net::IpAddr;
 
@@ -19,6 +20,7 @@ use crate::app::App;
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::ids::{derive_id, wallet_of};
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
+use crate::pay::payment_passwords::check_strength;
 
 /// Scope of the attempt counters for account passwords. Payment passwords use scope 0.
 const ACCOUNT_PASSWORD_SCOPE: u128 = 1;
@@ -124,11 +126,7 @@ pub(crate) async fn recover(
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     check_new_password(&form.password, &username)?;
-    let (code_hash, new_code_hash) =
-        (recovery_hash(&form.recovery_code)?, recovery_hash(&form.new_recovery_code)?);
-    if new_code_hash == code_hash {
-        return Err(RequestError::RecoveryCodeReused.into());
-    }
+    let (code_hash, new_code_hash) = recovery_hashes(&form.recovery_code, &form.new_recovery_code)?;
     app.admission.check_sign_in(address)?;
     let (user, found) = app.logins.find(&username).await?.ok_or(RequestError::RecoveryCodeWrong)?;
     let session = if found.recovery_hash == code_hash {
@@ -225,17 +223,53 @@ pub(crate) async fn replace_recovery_code(
     update.await
 }
 
-/// Refuses: `RecoveryCodeWrong`.
-pub(crate) async fn check_recovery_code(
+/// Sets the payment password without the current one, and replaces the recovery code. The code is
+/// used up first, so an interrupted reset cannot leave it valid. A repeat completes the reset.
+///
+/// Refuses: `PasswordWeak`, `PasswordCommon`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
+/// `LockedOut`.
+pub(crate) async fn reset_pay_password(
     app: &App,
     user: UserId,
-    code: &str,
+    (code, new_code): (&str, &str),
+    pay_password: &str,
 ) -> Result<(), Failure> {
-    if app.logins.get(user).await?.recovery_hash == recovery_hash(code)? {
+    check_strength(pay_password)?;
+    let (code_hash, new_code_hash) = recovery_hashes(code, new_code)?;
+    let mut is_unfinished = false;
+    let use_code = app.logins.update(user, |login, now| {
+        if login.recovery_hash == code_hash {
+            login.recovery_hash = new_code_hash;
+            login.unfinished_reset = new_code_hash;
+            login.recovered = now;
+        } else if login.recovery_hash != new_code_hash {
+            return Err(RequestError::RecoveryCodeWrong.into());
+        }
+        is_unfinished = login.unfinished_reset == new_code_hash;
         Ok(())
-    } else {
-        Err(RequestError::RecoveryCodeWrong.into())
+    });
+    use_code.await?;
+    if !is_unfinished {
+        // The repeat of a complete reset has the password that was set, and changes nothing.
+        return app.passwords.check(user, pay_password).await.map_err(|failure| {
+            let is_wrong = [RequestError::PasswordWrong, RequestError::PasswordMissing]
+                .into_iter()
+                .any(|error| failure == error.into());
+            if is_wrong { RequestError::RecoveryCodeWrong.into() } else { failure }
+        });
     }
+    app.passwords.reset(user, pay_password).await.map_err(after_commit)?;
+    let finish = app.logins.update(user, |login, _| {
+        login.unfinished_reset = [0; 32];
+        Ok(())
+    });
+    finish.await.map_err(after_commit)
+}
+
+/// The hashes of a code and of its replacement. Refuses: `RecoveryCodeWrong`, `RecoveryCodeReused`.
+fn recovery_hashes(code: &str, new_code: &str) -> Result<([u8; 32], [u8; 32]), RequestError> {
+    let hashes = (recovery_hash(code)?, recovery_hash(new_code)?);
+    if hashes.0 == hashes.1 { Err(RequestError::RecoveryCodeReused) } else { Ok(hashes) }
 }
 
 /// Checks that the password has not changed since it was verified. Refuses: `SignInFailed`.

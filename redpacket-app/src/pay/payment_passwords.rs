@@ -49,10 +49,9 @@ impl PaymentPasswords {
         self.replace(user, stored.as_ref(), password).await
     }
 
-    /// Sets the password without the current one, and ends a lockout. The caller has checked the
-    /// recovery code. Refuses: `PasswordWeak`, `PasswordCommon`.
+    /// Sets the password without the current one, and ends a lockout. The caller has checked its
+    /// strength, and used up the recovery code.
     pub(crate) async fn reset(&self, user: UserId, password: &str) -> Result<(), Failure> {
-        check_strength(password)?;
         let stored = self.read_hash(user, Duration::ZERO).await?;
         self.replace(user, stored.as_ref(), password).await?;
         self.verifier.clear_attempts(attempt_counter_of(user)).await;
@@ -136,7 +135,7 @@ const fn attempt_counter_of(user: UserId) -> PasswordCheck {
 }
 
 /// Refuses: `PasswordWeak`, `PasswordCommon`.
-fn check_strength(password: &str) -> Result<(), RequestError> {
+pub(crate) fn check_strength(password: &str) -> Result<(), RequestError> {
     let digits = <[u8; 6]>::try_from(password.as_bytes()).ok();
     let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_digit));
     if is_common(digits.ok_or(RequestError::PasswordWeak)?) {

@@ -181,7 +181,7 @@ fn guesses_lock_known_and_unknown_usernames_alike_and_recovery_ends_the_lock() {
     );
     assert_eq!(sign_in(&node, "ann", NEW_PASSWORD).status_and_code(), OK);
 
-    let reset = |code| json!({ "recovery_code": code, "pay_password": "246802" });
+    let reset = |code| json!({ "recovery_code": code, "new_recovery_code": other_code, "pay_password": "246802" });
     assert_eq!(
         new_device.post("/api/account/pay-password", reset(RECOVERY_CODE)),
         RECOVERY_CODE_WRONG
@@ -218,4 +218,35 @@ fn repeat_of_a_recovery_needs_its_password_and_changes_nothing() {
     assert!(first.account().body["recovered_ms"].as_u64() > Some(0));
     let states = [owner, first, repeat].map(|device| device.account().status_and_code());
     assert_eq!(states, [BAD_TOKEN, OK, OK]);
+}
+
+#[test]
+fn reset_of_the_payment_password_uses_up_the_code_and_tells_the_owner() {
+    let node = Node::start(&[]);
+    let owner = Device::new(&node, &node.post("/api/sign-up", &sign_up_form("ann"), None));
+    assert_eq!(owner.post("/api/pay-password", json!({ "password": "135790" })), OK);
+    let reset = |code: &str, new_code: &str, pay_password: &str| {
+        let form = json!({ "recovery_code": code, "new_recovery_code": new_code, "pay_password": pay_password });
+        owner.post("/api/account/pay-password", form)
+    };
+    let third_code = &"e".repeat(32);
+    assert_eq!(reset(RECOVERY_CODE, "", "246802"), RECOVERY_CODE_WRONG);
+    assert_eq!(reset(RECOVERY_CODE, RECOVERY_CODE, "246802"), (400, 20_043));
+    assert_eq!(reset(RECOVERY_CODE, NEW_RECOVERY_CODE, "1"), (400, codes::PAY_PASSWORD_WEAK));
+    assert_eq!(reset(third_code, RECOVERY_CODE, "246802"), RECOVERY_CODE_WRONG, "a false repeat");
+    assert_eq!(owner.account().body["recovered_ms"], 0);
+
+    assert_eq!([(); 2].map(|()| reset(RECOVERY_CODE, NEW_RECOVERY_CODE, "246802")), [OK; 2]);
+    assert!(owner.account().body["recovered_ms"].as_u64() > Some(0));
+    for new_code in [NEW_RECOVERY_CODE, third_code] {
+        assert_eq!(reset(RECOVERY_CODE, new_code, "135790"), RECOVERY_CODE_WRONG);
+    }
+    let form = json!({
+        "username": "ann", "password": NEW_PASSWORD, "recovery_code": RECOVERY_CODE,
+        "new_recovery_code": third_code,
+    });
+    assert_eq!(node.post("/api/recover", &form, None).status_and_code(), RECOVERY_CODE_WRONG);
+    let change = json!({ "current_password": "246802", "password": "135790" });
+    assert_eq!(owner.post("/api/pay-password", change), OK);
+    assert_eq!(reset(NEW_RECOVERY_CODE, third_code, "246802"), OK);
 }

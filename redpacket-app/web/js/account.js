@@ -202,12 +202,16 @@ export function ChangePassword() {
 
 export function PayPassword({ args: [mode] }) {
   const { data: account, error } = useAccount();
+  const [code] = useState(randomId);
   async function submit({ current_password, recovery_code, password, repeated }) {
     if (password !== repeated) throw new InputError(t("pinsDiffer"));
-    if (recovery_code)
-      await post("/api/account/pay-password", { recovery_code, pay_password: password });
-    else
+    if (recovery_code) {
+      const codes = { recovery_code, new_recovery_code: code };
+      await post("/api/account/pay-password", { ...codes, pay_password: password });
+      newRecoveryCode.set(code);
+    } else {
       await post("/api/pay-password", { current_password: current_password ?? password, password });
+    }
     showToast(t("payPasswordSet"));
     navigate("me");
   }

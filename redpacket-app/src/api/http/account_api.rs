@@ -195,10 +195,8 @@ pub(super) async fn replace_recovery_code(Post(call, command): Post<AccountComma
 pub(super) async fn reset_pay_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
     let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
-    let reset = async {
-        sign_in::check_recovery_code(app, user, &command.recovery_code).await?;
-        app.passwords.reset(user, &command.pay_password).await
-    };
+    let codes = (command.recovery_code.as_str(), command.new_recovery_code.as_str());
+    let reset = sign_in::reset_pay_password(app, user, codes, &command.pay_password);
     change_reply(&call, user, "ResetPayPassword", reset.await)
 }
 
