@@ -234,7 +234,7 @@ impl Config {
     /// be found, and would be opened and funded again.
     pub(crate) fn shard_mismatch(&self, existing: &BTreeSet<ShardId>) -> Option<String> {
         // A node that was stopped during its first start has only some of its shards. Shards are
-        // opened from the highest id down, so a suffix of the expected shards is accepted. A node
+        // created from the highest id down, so a suffix of the expected shards is accepted. A node
         // that has served has shard 1, and the only suffix with shard 1 is the whole list.
         let expected: Vec<_> = self.ledger_shard_ids().chain(self.packet_shard_ids()).collect();
         if expected.iter().rev().take(existing.len()).eq(existing.iter().rev()) {

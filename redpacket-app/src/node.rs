@@ -4,12 +4,14 @@
 //! The node listens before it joins its shards, because nodes that start together elect their
 //! leaders over these connections. Until the services have started, the API answers "not applied".
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use tercet_machine::ShardId;
 use tercet_net::{ConnectionLimiter, Shutdown};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -17,6 +19,7 @@ use tercet_replica::{
 };
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::access::keys;
@@ -25,7 +28,7 @@ use crate::app::{App, AppCell};
 use crate::config::Config;
 use crate::limits::MAX_CONNECTIONS;
 use crate::restore::restore;
-use crate::shard::Shard;
+use crate::shard::{AppMachine, Shard};
 use crate::shard_map::ShardMap;
 use crate::tenpay::journal_publisher::JournalEncoder;
 use crate::tls_setup::TlsSetup;
@@ -203,19 +206,41 @@ fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
         .map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
-/// Opens this node's replica of each shard, from the highest id down. [`Config::shard_mismatch`]
-/// depends on this order.
-async fn join_shards(config: &Config, replica: &RaftNode) -> Result<ShardMap, StartError> {
-    let (mut ledger, mut packets) = (Vec::new(), Vec::new());
-    for id in config.packet_shard_ids().rev() {
-        packets.push(Arc::new(Shard::new(replica.add_shard(id).await?, replica.recent_fsyncs())));
-    }
-    for id in config.ledger_shard_ids().rev() {
-        ledger.push(Arc::new(Shard::new(replica.add_shard(id).await?, replica.recent_fsyncs())));
-    }
+/// Opens this node's replica of each shard. Those that are stored open side by side. New ones have
+/// nothing to replay, and follow from the highest id down: [`Config::shard_mismatch`] depends on it.
+async fn join_shards(config: &Config, replica: &Arc<RaftNode>) -> Result<ShardMap, StartError> {
+    let stored = replica.stored_shards()?;
+    let packets = open_shards(replica, config.packet_shard_ids(), &stored);
+    let ledger = open_shards(replica, config.ledger_shard_ids(), &stored);
+    let packets = packets.await?;
+    let shards = ShardMap::new(ledger.await?, packets);
     replica.start_serving();
     replica.reclaim_leadership();
-    Ok(ShardMap::new(ledger, packets))
+    Ok(shards)
+}
+
+/// Begins to open the stored shards at once. The future creates the others, and waits for all.
+fn open_shards<M: AppMachine>(
+    replica: &Arc<RaftNode>,
+    ids: impl DoubleEndedIterator<Item = ShardId>,
+    stored: &BTreeSet<ShardId>,
+) -> impl Future<Output = Result<Vec<Arc<Shard<M>>>, StartError>> {
+    let open = move |id| {
+        let replica = Arc::clone(replica);
+        async move {
+            let raft = replica.add_shard(id).await?;
+            Ok::<_, StartError>(Arc::new(Shard::new(raft, replica.recent_fsyncs())))
+        }
+    };
+    let (old, new): (Vec<_>, Vec<_>) = ids.rev().partition(|id| stored.contains(id));
+    let opening: JoinSet<_> = old.into_iter().map(open).collect();
+    async move {
+        let mut shards = opening.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        for id in new {
+            shards.push(open(id).await?);
+        }
+        Ok(shards)
+    }
 }
 
 fn server_error(exit: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {

@@ -37,21 +37,33 @@ use crate::limits::{
 };
 use crate::retry_budget::RetryBudget;
 
-/// A state machine that has a command without any effect. A follower proposes that command to get a
-/// log entry with the current time, see [`Shard::refresh_time`].
-pub(crate) trait TimeCommand: Machine {
+/// A state machine of the payment app.
+pub(crate) trait AppMachine: Machine {
+    /// A command without any effect. A follower proposes it to get a log entry with the current
+    /// time, see [`Shard::refresh_time`].
     fn time_command() -> Self::Command;
+
+    /// Refuses a command that is above a limit of size.
+    fn check_sizes(command: &Self::Command) -> Result<(), Failure>;
 }
 
-impl TimeCommand for LedgerMachine {
+impl AppMachine for LedgerMachine {
     fn time_command() -> redpacket_ledger::Command {
         redpacket_ledger::Command::Tick(Vec::new())
     }
+
+    fn check_sizes(command: &Self::Command) -> Result<(), Failure> {
+        Ok(command.check_sizes()?)
+    }
 }
 
-impl TimeCommand for PacketsMachine {
+impl AppMachine for PacketsMachine {
     fn time_command() -> redpacket_packets::Command {
         redpacket_packets::Command::Tick { packets: Vec::new() }
+    }
+
+    fn check_sizes(command: &Self::Command) -> Result<(), Failure> {
+        Ok(command.check_sizes()?)
     }
 }
 
@@ -79,7 +91,7 @@ pub(crate) struct Shard<M: Machine> {
     probe: Semaphore,
 }
 
-impl<M: TimeCommand> Shard<M> {
+impl<M: AppMachine> Shard<M> {
     pub(crate) fn new(raft: RaftGroup<M>, fsyncs: Fsyncs) -> Self {
         let downstream = Arc::new(Downstream::new(Instant::now()));
         raft.set_admission_controller(downstream.clone());
@@ -125,7 +137,8 @@ impl<M: TimeCommand> Shard<M> {
     }
 
     /// Proposes a command to the leader, and retries it until there is a reply or `timeout` has
-    /// passed. A refusal by the state machine is part of the reply, not an error.
+    /// passed. A refusal by the state machine is part of the reply, not an error. An oversized
+    /// command is refused with an error, and never reaches the log.
     pub(crate) async fn propose(
         &self,
         command: &M::Command,
@@ -142,6 +155,7 @@ impl<M: TimeCommand> Shard<M> {
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
+        M::check_sizes(command)?;
         let began = std::time::Instant::now();
         let applied = self.propose_with_retries(level, command, timeout).await;
         let index = applied.as_ref().ok().map(|applied| applied.commit.index);

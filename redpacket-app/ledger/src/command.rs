@@ -9,8 +9,12 @@ use tercet_machine::{Key, Tagged};
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
-use crate::limits::{MAX_BATCH_ITEMS, MAX_TICK_HOLDS};
+use crate::limits::{
+    MAX_BATCH_ITEMS, MAX_DETAILS_BYTES, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES,
+    MAX_PASSWORD_HASH_BYTES, MAX_TICK_HOLDS,
+};
 use crate::operation::{BatchItem, CreditShare, Operation};
+use crate::refusal::Refusal;
 use crate::row_key::{KeyList, RowKey};
 use crate::rows;
 
@@ -50,19 +54,23 @@ pub struct DueHold {
 }
 
 impl Command {
-    /// Whether the command has more items than allowed. Such a command still decodes, so that it is
-    /// refused and does not halt the shard.
-    pub(crate) const fn is_too_large(&self) -> bool {
+    /// Checks the sizes and counts. They need no state, so a server checks them before it proposes
+    /// the command, and a replica before it reads a row. A command above a limit still decodes, so
+    /// that it is refused as a whole and does not halt the shard.
+    ///
+    /// Refuses: `BatchTooLarge`, `DetailsTooLarge`.
+    pub fn check_sizes(&self) -> Result<(), Refusal> {
         match self {
-            Self::Single(_) | Self::Published(_) => false,
-            Self::Batch(items) => items.len() > MAX_BATCH_ITEMS,
-            Self::Tick(due) => due.len() > MAX_TICK_HOLDS,
+            Self::Single(operation) => operation.check_sizes(),
+            Self::Batch(items) => BatchItem::check_sizes(items),
+            Self::Tick(due) if due.len() > MAX_TICK_HOLDS => Err(Refusal::BatchTooLarge),
+            Self::Tick(_) | Self::Published(_) => Ok(()),
         }
     }
 
     /// Appends the keys of the rows that the command reads.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
-        if self.is_too_large() {
+        if self.check_sizes().is_err() {
             return;
         }
         let operations = if let Self::Batch(items) = self { items.len() } else { 1 };
@@ -83,7 +91,32 @@ impl Command {
     }
 }
 
+impl BatchItem {
+    /// As [`Command::check_sizes`], for the items of one caller before they join those of others.
+    pub fn check_sizes(items: &[Self]) -> Result<(), Refusal> {
+        if items.len() > MAX_BATCH_ITEMS {
+            return Err(Refusal::BatchTooLarge);
+        }
+        items.iter().try_for_each(|item| item.operation.check_sizes())
+    }
+}
+
 impl Operation {
+    /// All other operations have a fixed size. Refuses: `DetailsTooLarge`.
+    fn check_sizes(&self) -> Result<(), Refusal> {
+        let fits = match self {
+            Self::PayPacket(pay) => pay.details.len() <= MAX_DETAILS_BYTES,
+            Self::PlaceOrder(place) => {
+                place.number.len() <= MAX_ORDER_NUMBER_BYTES
+                    && place.subject.len() <= MAX_ORDER_SUBJECT_BYTES
+            }
+            Self::RefundOrder(refund) => refund.number.len() <= MAX_ORDER_NUMBER_BYTES,
+            Self::SetPasswordHash(set) => (1..=MAX_PASSWORD_HASH_BYTES).contains(&set.hash.len()),
+            _ => true,
+        };
+        if fits { Ok(()) } else { Err(Refusal::DetailsTooLarge) }
+    }
+
     /// Appends the keys of the rows that the operation reads, at most `MAX_KEYS_PER_OPERATION`.
     fn keys(&self, list: &mut KeyList) {
         let mut add = |key: RowKey| list.push(&key);

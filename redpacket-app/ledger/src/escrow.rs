@@ -22,7 +22,6 @@ use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, OrderId, PacketId};
-use crate::limits::MAX_DETAILS_BYTES;
 use crate::money::{Currency, Fen};
 use crate::operation::{CreditShare, PayPacket, RefundPacket};
 use crate::refusal::Refusal;
@@ -63,9 +62,6 @@ impl Transaction<'_> {
     pub(crate) fn pay_packet(&mut self, pay: &PayPacket) -> OperationResult {
         let PayPacket { order, packet, payer, money, ref details } = *pay;
         money.amount.check_amount()?;
-        if details.len() > MAX_DETAILS_BYTES {
-            return Err(Refusal::DetailsTooLarge);
-        }
         let mut debit = self.debit_account(payer, money.currency)?;
         let escrow = AccountKey::Escrow(packet);
         if self.account(escrow).is_some() {

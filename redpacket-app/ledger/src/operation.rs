@@ -391,7 +391,7 @@ pub struct VoidHold {
 
 /// Pays for a packet: debits the payer, credits the escrow, and puts "packet paid" into the outbox.
 ///
-/// Refuses: `IdReused`, `OrderCancelled`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`,
+/// Refuses: `DetailsTooLarge`, `IdReused`, `OrderCancelled`, `AmountNotPositive`, `AmountTooLarge`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `PacketExists`,
 /// `InsufficientFunds`, `PaymentLimit`, `DayLimit`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -485,7 +485,7 @@ pub struct RetrySuspenseItem {
 
 /// Places an order of a merchant of this shard.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`,
+/// Refuses: `DetailsTooLarge`, `IdReused`, `AmountNotPositive`, `AmountTooLarge`,
 /// `DurationInvalid`, `AccountUnknown`, `AccountClosed`, `CurrencyMismatch`, `NotMerchant`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PlaceOrder {
@@ -544,7 +544,7 @@ pub struct CloseOrder {
 /// If the payer's account cannot be credited, the money goes to the suspense account; the operation
 /// still succeeds.
 ///
-/// Refuses: `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `DetailsTooLarge`, `ShardInvalid`,
+/// Refuses: `DetailsTooLarge`, `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `ShardInvalid`,
 /// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
 /// `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]

@@ -23,9 +23,7 @@ use crate::account::{AccountKey, CustomerKind};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
-use crate::limits::{
-    MAX_CODE, MAX_ORDER_LIFETIME_MS, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES,
-};
+use crate::limits::{MAX_CODE, MAX_ORDER_LIFETIME_MS};
 use crate::money::{Fen, Money};
 use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder};
 use crate::refusal::Refusal;
@@ -153,9 +151,6 @@ impl Transaction<'_> {
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
         money.amount.check_amount()?;
-        if number.len() > MAX_ORDER_NUMBER_BYTES || subject.len() > MAX_ORDER_SUBJECT_BYTES {
-            return Err(Refusal::DetailsTooLarge);
-        }
         if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_LIFETIME_MS {
             return Err(Refusal::DurationInvalid);
         }
@@ -281,9 +276,6 @@ impl Transaction<'_> {
         let RefundOrder { id, order, merchant, payer, to_shard, money, number: ref refund_number } =
             *refund;
         money.amount.check_amount()?;
-        if refund_number.len() > MAX_ORDER_NUMBER_BYTES {
-            return Err(Refusal::DetailsTooLarge);
-        }
         check_shard(to_shard)?;
         let debit = self.debit_account(merchant, money.currency)?;
         debit.check_available(money.amount)?;

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::Fingerprint;
-use crate::limits::{MAX_PASSWORD_HASH_BYTES, PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
+use crate::limits::{PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
 use crate::operation::{PasswordCheck, SetPasswordHash};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -73,9 +73,6 @@ impl PasswordAttempts {
 
 impl Transaction<'_> {
     pub(crate) fn set_password_hash(&mut self, set: &SetPasswordHash) -> OperationResult {
-        if set.hash.is_empty() || set.hash.len() > MAX_PASSWORD_HASH_BYTES {
-            return Err(Refusal::DetailsTooLarge);
-        }
         self.unclosed_customer(set.account)?;
         let key = rows::password_hash(set.account);
         let current: Option<PasswordHash> = self.get(key);

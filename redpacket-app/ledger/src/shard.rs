@@ -16,7 +16,6 @@ use crate::ids::{JournalNumber, TransferId};
 use crate::journal::ChainHash;
 use crate::limits::MAX_TICK_HOLDS;
 use crate::money::Currency;
-use crate::refusal::Refusal;
 use crate::reply::{Reply, ReplyBody};
 use crate::state::{BalanceSums, LedgerCounts, State};
 use crate::transaction::{BatchCache, Transaction};
@@ -98,8 +97,8 @@ impl Machine for LedgerMachine {
 
     fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Reply {
         let (at, first) = (context.now, self.state.last.next());
-        let body = if command.is_too_large() {
-            ReplyBody::Single(Err(Refusal::BatchTooLarge))
+        let body = if let Err(refusal) = command.check_sizes() {
+            ReplyBody::Single(Err(refusal))
         } else {
             let mut transaction =
                 Transaction::begin(context, &mut self.state, &mut self.cache, rows);

@@ -187,8 +187,8 @@ impl LedgerWriter {
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations in a shard. Refuses: `ShardUnknown`. Errors: also `NotApplied` for new
-    /// business while disks are nearly full.
+    /// Executes operations in a shard. Refuses: `ShardUnknown`; as [`BatchItem::check_sizes`].
+    /// Errors: also `NotApplied` for new business while disks are nearly full.
     pub(crate) async fn execute_batch(
         &self,
         shard_id: ShardId,
@@ -197,6 +197,7 @@ impl LedgerWriter {
     ) -> Result<LedgerReply, Failure> {
         let batcher = self.batchers.get(&shard_id).ok_or(RequestError::ShardUnknown)?;
         let shard = self.shards.ledger_by_shard(shard_id).ok_or(RequestError::ShardUnknown)?;
+        BatchItem::check_sizes(&items)?;
         if items.iter().any(|item| is_new_business(&item.operation)) {
             shard.raft.check_disk_space()?;
         }

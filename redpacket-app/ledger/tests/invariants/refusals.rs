@@ -7,15 +7,17 @@ use redpacket_ledger::limits::{
     MAX_HOLD_MS, MAX_PENDING_CREDITS_PER_ACCOUNT, MAX_TICK_HOLDS,
 };
 use redpacket_ledger::{
-    AccountId, AccountKey, BatchItem, Command, Currency, DueHold, Money, Operation,
-    OperationResult, Refusal, ReplyBody, TransferId,
+    AccountId, AccountKey, BatchItem, Command, Currency, DueHold, Fingerprint, LedgerMachine,
+    Money, Operation, OperationResult, PayPacket, PlaceOrder, RefundOrder, Refusal, ReplyBody,
+    SetPasswordHash, TransferId,
 };
-use tercet_machine::{Layout, ShardId};
+use tercet_machine::{Layout, Machine as _, ShardId};
 
 use crate::shard::{
     ANN, BEN, DAN, EVE, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD,
     add_pending, booked, credit, cross_shard_transfer, fund, hold, hold_for, limit, open, pay,
-    post, refund, refused, restrict, retry, retry_credit, settle, share, transfer, void, withdraw,
+    place, post, refund, refund_order, refused, restrict, retry, retry_credit, settle, share,
+    transfer, void, withdraw,
 };
 
 /// A shard with the state that the tables need. Order 1 paid for packet 1, order 9 is cancelled,
@@ -217,11 +219,11 @@ fn refused_operations_move_no_money() {
 fn the_first_failing_check_decides_the_refusal() {
     use Refusal as R;
     let table = [
+        (with_long_details(pay(9, 1, NOBODY, -1)), R::DetailsTooLarge),
         (fund(1, NOBODY, 0), R::IdReused),
         (pay(9, 1, NOBODY, -1), R::OrderCancelled),
         (transfer(20, NOBODY, NOBODY, -1), R::AmountNotPositive),
-        (with_long_details(pay(20, 1, NOBODY, MAX_AMOUNT_FEN + 1)), R::AmountTooLarge),
-        (with_long_details(pay(20, 1, NOBODY, 1)), R::DetailsTooLarge),
+        (pay(20, 1, NOBODY, MAX_AMOUNT_FEN + 1), R::AmountTooLarge),
         (hold(20, NOBODY, NOBODY, 1, 0), R::DurationInvalid),
         (credit(share(3, 1), BEN, BEN, ShardId::DIRECTORY, 1), R::ShardInvalid),
         (transfer(20, NOBODY, NOBODY, 1), R::SameAccount),
@@ -338,6 +340,43 @@ fn a_command_that_is_too_large_is_refused() {
     let credit = AccountKey::Customer(AccountId(2));
     let due = DueHold { hold: TransferId(1), debit: AccountId(1), credit };
     assert_eq!(shard.run(&Command::Tick(vec![due; MAX_TICK_HOLDS + 1])), reply);
+    assert_eq!(shard.all_rows(), before);
+}
+
+#[test]
+fn an_oversized_field_is_refused_before_any_row_is_read() {
+    let large = || Bytes::from(vec![b'x'; 1 << 20]);
+    let (
+        Operation::PayPacket(payment),
+        Operation::PlaceOrder(order),
+        Operation::RefundOrder(refund),
+    ) = (pay(1, 1, ANN, 300), place(1, SHOP, 1), refund_order(1, 1, SHOP, (ANN, HERE), 1))
+    else {
+        panic!("the constructors return these operations");
+    };
+    let password = SetPasswordHash {
+        account: AccountId(ANN),
+        previous: Fingerprint::default(),
+        hash: large(),
+    };
+    let mut shard = shard();
+    let before = shard.all_rows();
+    // These are all fields of variable size. Order 1 is paid, so its stored result is not compared.
+    for operation in [
+        Operation::PayPacket(PayPacket { details: large(), ..payment }),
+        Operation::PlaceOrder(PlaceOrder { number: large(), ..order.clone() }),
+        Operation::PlaceOrder(PlaceOrder { subject: large(), ..order }),
+        Operation::RefundOrder(RefundOrder { number: large(), ..refund }),
+        Operation::SetPasswordHash(password),
+    ] {
+        let items = [fund(99, ANN, 1), operation.clone()].map(BatchItem::single);
+        for command in [Command::Single(operation), Command::Batch(items.into())] {
+            let mut keys = Vec::new();
+            LedgerMachine::default().keys(&command, &mut keys);
+            assert_eq!((keys.len(), command.check_sizes()), (0, Err(Refusal::DetailsTooLarge)));
+            assert_eq!(shard.run(&command), ReplyBody::Single(refused(Refusal::DetailsTooLarge)));
+        }
+    }
     assert_eq!(shard.all_rows(), before);
 }
 

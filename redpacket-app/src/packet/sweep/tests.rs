@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
-use crate::shard::{TimeCommand, Shard};
+use crate::shard::{AppMachine, Shard};
 use crate::shard_map::ShardMap;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account};
 
@@ -25,7 +25,7 @@ const HEALTHY: ShardId = ShardId(2);
 const HANGING_REFUNDS: u128 = 1_000;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-async fn open<M: TimeCommand>(node: &RaftNode, shard: ShardId) -> Arc<Shard<M>> {
+async fn open<M: AppMachine>(node: &RaftNode, shard: ShardId) -> Arc<Shard<M>> {
     let shard = node.add_shard(shard).await;
     Arc::new(Shard::new(shard.expect("the shard opens"), node.recent_fsyncs()))
 }
