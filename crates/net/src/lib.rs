@@ -24,6 +24,7 @@ mod schema;
 mod server_connection;
 mod shutdown;
 mod socket;
+mod unread_response;
 mod write_timeout;
 
 pub use acceptor::Acceptor;
@@ -46,3 +47,4 @@ pub use tercet_tls::{
     AUTHORITY_FILE, CERT_CHECK_INTERVAL, CERTIFICATE_FILE, CertName, CertReloader, CertStatus,
     Connector, KEY_FILE, Protocol, Stream, TlsError,
 };
+pub use unread_response::{Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, holding};

@@ -10,6 +10,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
 use http_body::Body as _;
 use tokio::time::{Sleep, sleep};
 
@@ -106,6 +109,18 @@ impl RequestMessages {
             Some(first)
         });
         first.await.ok().flatten().unwrap_or(Err(MessageError::Incomplete))
+    }
+
+    /// Reads the only message of a call, and passes the call on. The message counts until the call
+    /// is answered.
+    pub async fn run_charged(
+        request: Request,
+        next: Next,
+        limits: MessageLimits,
+    ) -> Result<Response, MessageError> {
+        let (parts, body) = request.into_parts();
+        let ChargedMessage { frame, permit: _permit } = Self::read_one(body, limits).await?;
+        Ok(next.run(Request::from_parts(parts, frame.into())).await)
     }
 
     /// The next message, or `None` after the last one and after an error. Cancel-safe.

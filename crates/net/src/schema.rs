@@ -1,6 +1,6 @@
 //! Estimates the memory of a decoded protobuf message from its bytes, before it is decoded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -21,6 +21,8 @@ pub struct Schema {
     messages: Vec<BTreeMap<u32, Field>>,
     /// The positions in `messages`, by the full name of a message and by the path of a method.
     names: BTreeMap<String, usize>,
+    /// The paths of the methods that have exactly one reply.
+    unary: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,16 +78,24 @@ impl Schema {
             fields.collect()
         };
         let messages = all.iter().map(fields).collect();
+        let mut unary = BTreeSet::new();
         for (file, service) in
             files.iter().flat_map(|file| std::iter::repeat(file).zip(&file.service))
         {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                unary.extend((!method.server_streaming()).then(|| path.clone()));
                 let request = names.get(method.input_type()).copied();
                 names.extend(request.map(|request| (path, request)));
             }
         }
-        Self { messages, names }
+        Self { messages, names, unary }
+    }
+
+    /// Whether `path` is a method with exactly one reply.
+    #[must_use]
+    pub fn has_one_reply(&self, path: &str) -> bool {
+        self.unary.contains(path)
     }
 
     /// A message by its name, such as `.cmq.Envelope`, or the request of a method by its path, such

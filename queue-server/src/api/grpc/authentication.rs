@@ -5,16 +5,14 @@
 
 use std::sync::{Arc, LazyLock};
 
-use axum::body::Body;
 use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use http_body_util::BodyExt as _;
 use tercet_net::{
     Budget, BudgetPermit, MessageError, MessageLimits, PeerInfo, RequestMessages, Schema,
-    SharedBudget,
+    SharedBudget, holding,
 };
 use tercet_proto::credentials::Credentials;
 use tercet_proto::limits::MAX_WIRE_BYTES;
@@ -87,28 +85,6 @@ fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
     budget.hold(bytes).ok_or_else(|| message_error_status(MessageError::BudgetExhausted))
 }
 
-/// Keeps `permit` until the response has ended.
-fn holding(response: Response, permit: BudgetPermit) -> Response {
-    response.map(|body| {
-        Body::new(body.map_frame(move |frame| {
-            let _permit = &permit;
-            frame
-        }))
-    })
-}
-
-/// Reads the only message of a call, and passes the call on. The message counts until it is answered.
-async fn run_charged(
-    request: HttpRequest,
-    next: Next,
-    limits: MessageLimits,
-) -> Result<Response, Status> {
-    let (parts, body) = request.into_parts();
-    let message = RequestMessages::read_one(body, limits).await.map_err(message_error_status)?;
-    let _permit = message.permit;
-    Ok(next.run(HttpRequest::from_parts(parts, message.frame.into())).await)
-}
-
 /// Runs a call that is not a stream, within its timeout and the budget for its response.
 async fn run_unary(
     request: HttpRequest,
@@ -124,13 +100,13 @@ async fn run_unary(
         otel.name = request.uri().path().trim_start_matches('/'),
         otel.kind = "server",
     );
-    let call = run_charged(request, next, limits).instrument(span);
+    let call = RequestMessages::run_charged(request, next, limits).instrument(span);
     let response = tokio::time::timeout(GRPC_CALL_TIMEOUT, call).await;
     // From here on the actual size of the response counts.
     drop(reservation);
     let response =
         response.map_err(|_| ServiceError::unknown("the call was not answered in time"))?;
-    Ok(response_buffer::buffer_unary(response?, responses).await)
+    Ok(response_buffer::buffer_unary(response.map_err(message_error_status)?, responses).await)
 }
 
 /// The authenticated caller of a request.
@@ -164,7 +140,8 @@ async fn serve(
         let budget = authentication.health_checks.of(&format!("{:?}", peer.address));
         let (permit, max_bytes) = (hold(&budget, call_bytes)?, MAX_GRPC_PUBLIC_REQUEST_BYTES);
         let limits = MessageLimits { budget, message_type, max_bytes, timeout };
-        return Ok(holding(run_charged(request, next, limits).await?, permit));
+        let response = RequestMessages::run_charged(request, next, limits).await;
+        return Ok(holding(response.map_err(message_error_status)?, permit));
     }
     let caller = authentication.caller(request.headers(), &peer)?;
     peer.protection.for_client(caller.name());
@@ -199,6 +176,7 @@ async fn serve(
 #[cfg(test)]
 mod tests {
     use axum::Router;
+    use axum::body::Body;
     use axum::middleware::from_fn_with_state;
     use hyper::service::Service as _;
     use hyper_util::service::TowerToHyperService;

@@ -1,132 +1,35 @@
-//! Limits unread responses: their total size, and how long each of them is kept.
-//!
-//! With HTTP/2 a client can send many requests and keep its connection alive without ever opening
-//! its flow-control window, so that the responses pile up in the server.
+//! Limits the unread responses of calls and streams; see [`ResponseLimits`].
 
 use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use hyper::body::{Body as _, Frame};
-use parking_lot::Mutex;
-use tercet_net::{Budget, BudgetPermit};
+use hyper::body::Frame;
+use tercet_net::{Budget, BudgetPermit, Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered};
 use tercet_proto::outcome::{Hint, unknown};
 use tercet_proto::queue::v1::Message;
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
-use crate::api::budget::hold_response;
 use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 
 /// A chunk of a stream takes no further reply at this size.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// A buffered response with its permit. It is removed either when the client reads it or when the
-/// timeout ends.
-struct Buffered<T>(Arc<Slot<T>>);
-
-type Slot<T> = Mutex<Option<(T, BudgetPermit)>>;
-
-impl<T> Buffered<T> {
-    fn new(value: T, permit: BudgetPermit) -> Self {
-        Self(Arc::new(Mutex::new(Some((value, permit)))))
-    }
-
-    fn take(&self) -> Option<(T, BudgetPermit)> {
-        self.0.lock().take()
-    }
-}
-
-impl<T> Clone for Buffered<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-fn read_timeout_error() -> Status {
-    unknown("the response was not read in time", Hint::default())
-}
-
 /// Limits the response of a call that is not a stream. If the budget is exhausted, a large response
 /// is replaced by an error with the outcome `unknown`, because the call may have been applied.
 pub(super) async fn buffer_unary(response: Response, budget: &Budget) -> Response {
-    let (parts, mut rest) = response.into_parts();
-    // The response is encoded here, so that its size is known.
-    let first_frame =
-        match std::future::poll_fn(|context| Pin::new(&mut rest).poll_frame(context)).await {
-            Some(Ok(frame)) => frame,
-            Some(Err(error)) => return Status::from_error(error.into()).into_http(),
-            None => return Response::from_parts(parts, Body::empty()),
-        };
-    let bytes = first_frame.data_ref().map_or(0, Bytes::len);
-    let Some(permit) = hold_response(budget, bytes) else {
-        return unknown("too many responses are unread", Hint::default()).into_http();
+    let limits = ResponseLimits {
+        min_counted_bytes: MIN_COUNTED_RESPONSE_BYTES,
+        timeout: WRITE_STALL_TIMEOUT,
+        to_status: |text| unknown(text, Hint::default()),
     };
-    let buffered = Buffered::new(first_frame, permit);
-    let expiry_task = (bytes >= MIN_COUNTED_RESPONSE_BYTES).then(|| {
-        let buffered = buffered.clone();
-        let task = tokio::spawn(async move {
-            sleep(WRITE_STALL_TIMEOUT).await;
-            drop(buffered.take());
-        });
-        task.abort_handle()
-    });
-    Response::from_parts(
-        parts,
-        Body::new(BufferedBody { first: Some(buffered), sending: None, rest, expiry_task }),
-    )
-}
-
-/// The body of a buffered response.
-struct BufferedBody {
-    /// The encoded message, until the client reads it.
-    first: Option<Buffered<Frame<Bytes>>>,
-    /// The permit for the frame that is being sent.
-    sending: Option<BudgetPermit>,
-    /// The frames after the message, which are the trailers.
-    rest: Body,
-    /// The task that drops the message if the client does not read it in time.
-    expiry_task: Option<AbortHandle>,
-}
-
-impl hyper::body::Body for BufferedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(match first.take() {
-                Some((frame, permit)) => {
-                    self.sending = Some(permit);
-                    Ok(frame)
-                }
-                None => Err(axum::Error::new(read_timeout_error())),
-            }));
-        }
-        // The next poll means that the previous item was sent.
-        self.sending = None;
-        Pin::new(&mut self.rest).poll_frame(context)
-    }
-}
-
-impl Drop for BufferedBody {
-    fn drop(&mut self) {
-        drop(self.first.take().and_then(|first| first.take()));
-        if let Some(task) = &self.expiry_task {
-            task.abort();
-        }
-    }
+    limits.buffer(response, budget).await
 }
 
 /// The size of received messages in a reply. Headers and attributes count too, because they can be
@@ -188,7 +91,7 @@ pub(super) struct ReplySender<T> {
     sender: mpsc::Sender<Result<Buffered<T>, Status>>,
     /// Weak references to the replies that may still wait in the channel, so that they can be freed
     /// if the client stops reading.
-    unread: VecDeque<Weak<Slot<T>>>,
+    unread: VecDeque<WeakBuffered<T>>,
     budget: Budget,
 }
 
@@ -206,7 +109,7 @@ pub(super) fn reply_stream<T: Send + 'static>(
             let slot: Result<Buffered<T>, Status> = receiver.recv().await?;
             Some(match slot.map(|buffered| buffered.take()) {
                 Ok(Some((reply, permit))) => (Ok(reply), (receiver, Some(permit))),
-                Ok(None) => (Err(read_timeout_error()), (receiver, None)),
+                Ok(None) => (Err(unknown(NOT_READ_IN_TIME, Hint::default())), (receiver, None)),
                 Err(status) => (Err(status), (receiver, None)),
             })
         },
@@ -222,10 +125,10 @@ impl<T> ReplySender<T> {
             return Err(SendFailure::Disconnected);
         }
         let buffered = Buffered::new(reply, permit);
-        while self.unread.front().is_some_and(|slot| slot.strong_count() == 0) {
+        while self.unread.front().is_some_and(WeakBuffered::is_dropped) {
             self.unread.pop_front();
         }
-        self.unread.push_back(Arc::downgrade(&buffered.0));
+        self.unread.push_back(buffered.downgrade());
         self.sender.try_send(Ok(buffered)).map_err(|_| SendFailure::Disconnected)
     }
 
@@ -242,8 +145,7 @@ impl<T> ReplySender<T> {
         let room = timeout(WRITE_STALL_TIMEOUT, self.sender.reserve_many(count)).await;
         let has_room = room.is_ok_and(|room| room.is_ok());
         if !has_room {
-            let waiting = self.unread.drain(..).filter_map(|slot| slot.upgrade());
-            waiting.for_each(|slot| drop(Buffered(slot).take()));
+            self.unread.drain(..).for_each(|reply| reply.discard());
         }
         has_room
     }
@@ -261,7 +163,10 @@ impl<T> ReplySender<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tercet_proto::outcome::{Outcome, outcome_of};
+    use tokio::time::sleep;
 
     use super::*;
 
