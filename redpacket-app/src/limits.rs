@@ -259,7 +259,7 @@ pub(crate) const MAX_CONNECTIONS: usize = 32_768;
 /// Connections of one user that are protected from eviction, because anyone can sign up.
 pub(crate) const MAX_PROTECTED_CONNECTIONS_PER_USER: usize = 16;
 /// A client that reads nothing for this long is disconnected.
-const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// No timeout for the first bytes: [`HTTP_HEADER_TIMEOUT`] covers them.
 pub(crate) const HTTP_CONNECTION_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { first_bytes: None, blocked_write: WRITE_STALL_TIMEOUT };
@@ -291,19 +291,25 @@ pub(crate) const GRPC_CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// Timeout for the body of a gRPC call.
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Memory for incomplete request bodies of all programs and operators. Further calls are rejected.
-pub(crate) const MAX_GRPC_HELD_BYTES: usize = 256 * 1024 * 1024;
-/// The part of [`MAX_GRPC_HELD_BYTES`] that one certificate or address may use.
-pub(crate) const MAX_GRPC_CALLER_HELD_BYTES: usize = MAX_GRPC_HELD_BYTES / 4;
-/// Memory for incomplete request bodies of users and merchants, and the quota of one address.
-/// Callers without credentials have a separate budget of the same size. The HTTP API has budgets of
-/// the same sizes.
-pub(crate) const MAX_GRPC_OPEN_HELD_BYTES: usize = 32 * 1024 * 1024;
-pub(crate) const MAX_GRPC_OPEN_ADDRESS_HELD_BYTES: usize = MAX_GRPC_OPEN_HELD_BYTES / 16;
+/// Memory for the requests and unread responses of all programs and operators. Further calls are
+/// rejected. The HTTP API has its own budgets of the same sizes.
+pub(crate) const MAX_TRUSTED_BYTES: usize = 512 * 1024 * 1024;
+/// The part of it that one certificate or address may use.
+pub(crate) const MAX_TRUSTED_SHARE_BYTES: usize = MAX_TRUSTED_BYTES / 4;
+/// The same for all users and merchants, and for each of them.
+pub(crate) const MAX_CUSTOMER_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_CUSTOMER_SHARE_BYTES: usize = 4 * 1024 * 1024;
+/// The same for all callers without credentials, and for each address.
+pub(crate) const MAX_ANONYMOUS_BYTES: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_ANONYMOUS_SHARE_BYTES: usize = MAX_ANONYMOUS_BYTES / 16;
+/// What a call counts besides its headers and messages. This includes a response up to that size.
+pub(crate) const CALL_BYTES: usize = 4 * 1024;
+/// What a header counts besides its name and value.
+pub(crate) const HEADER_BYTES: usize = 128;
 /// Retry-after time of a call that is rejected because its body arrives too slowly or there is no
 /// memory for it.
 pub(crate) const GRPC_RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Size of health and reflection requests.
+/// Size of requests without credentials, and of those for reflection.
 pub(crate) const MAX_GRPC_OPEN_BYTES: usize = 4 * 1024;
 /// Size of the text of a QR code.
 pub(crate) const MAX_QR_TEXT_BYTES: usize = 512;

@@ -10,6 +10,7 @@ mod codes;
 mod grpc_api;
 mod grpc_helpers;
 mod http_api;
+mod memory;
 mod merchant_api;
 mod merchants;
 mod node;

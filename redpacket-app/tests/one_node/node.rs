@@ -54,6 +54,14 @@ impl Node {
         Self { process, grpc, http, data }
     }
 
+    /// The highest resident memory of the process so far.
+    pub(crate) fn peak_bytes(&self) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id()));
+        let status = status.expect("the node is running");
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        1024 * kib.and_then(|kib| kib.trim().parse::<usize>().ok()).expect("Linux reports it")
+    }
+
     /// Kills the node and starts it again with its data.
     pub(crate) fn restart(&mut self, flags: &[&str]) {
         self.process.kill().expect("the node is running");

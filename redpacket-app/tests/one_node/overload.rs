@@ -31,7 +31,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const DRIP_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of incomplete requests of the maximum size. Together they exceed the node's memory
 /// budget for requests.
-const INCOMPLETE_CALLS: usize = 20;
+const INCOMPLETE_CALLS: usize = 28;
 /// Connections that send nothing.
 const IDLE_CONNECTIONS: usize = 2_000;
 

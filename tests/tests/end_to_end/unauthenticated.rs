@@ -193,12 +193,10 @@ async fn each_service_refuses_anonymous_callers_before_reading_the_body() {
     let before = (queue.resident_bytes(), resident_bytes(app.0.id()));
     for node in [&queue.grpc, &app_grpc] {
         for (method, status) in call_all_methods(&connector, node).await {
-            // The reflection service ends its stream without an error.
-            let is_reflection = method.contains("ServerReflection");
-            assert!(is_reflection || status.code() != Code::Ok, "{method} of {node}");
+            assert!(status.code() != Code::Ok, "{method} of {node}");
             let is_replication = method.contains("Replication");
-            let is_app_admin =
-                node == &app_grpc && method.contains("admin") && !method.ends_with("Admin/Status");
+            let is_admin = method.contains("admin") && !method.ends_with("Admin/Status");
+            let is_app_admin = node == &app_grpc && (is_admin || method.contains("Reflection"));
             if is_replication || is_app_admin {
                 assert_eq!(status.code(), Code::PermissionDenied, "{method} of {node}: {status}");
             }

@@ -3,11 +3,11 @@
 //!
 //! | calls | required |
 //! |---|---|
-//! | `Admin.Status`, health, reflection | nothing |
+//! | `Admin.Status`, health | nothing |
 //! | calls of phones | a session token or a program credential |
 //! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering users and merchants | a program credential |
-//! | all others, also future ones | the certificate of an operator or of an app node that is a member; without TLS an address of this machine |
+//! | all others, also reflection and future ones | the certificate of an operator or of an app node that is a member; without TLS an address of this machine |
 //!
 //! The services then check that a token or key is still in use, and that it belongs to the user or
 //! merchant in the request.
@@ -15,11 +15,10 @@
 //! A *program* is a trusted backend client with a credential from `--program-key-file`.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
 use redpacket_ledger::AccountId;
@@ -28,26 +27,46 @@ use redpacket_proto::ledger::v1::ledger_server;
 use redpacket_proto::packet::v1::red_packet_server;
 use redpacket_proto::pay::v1::{merchants_server, wallet_server};
 use tercet_net::{
-    BodyError, BodyLimits, Budget, CertName, LimitedBody, PeerInfo, SharedBudget, is_loopback,
+    Budget, CertName, MessageError, MessageLimits, PeerInfo, RequestMessages, ResponseLimits,
+    Schema, SharedBudget, holding, is_loopback,
 };
 use tercet_proto::credentials::AUTHORIZATION;
-use tercet_proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused};
+use tercet_proto::limits::MAX_WIRE_BYTES;
+use tercet_proto::outcome::{Hint, PERMISSION_DENIED, not_applied, refused, unknown};
 use tercet_telemetry::AuditKind;
 use tonic::{Code, Status};
 
 use super::convert::{bearer, packet_status};
 use super::service::ApiService;
 use crate::api::audit_log::{AuditedCall, user_name};
+use crate::failure::RequestError;
 use crate::limits::{
-    GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, MAX_GRPC_CALLER_HELD_BYTES, MAX_GRPC_HELD_BYTES,
-    MAX_GRPC_OPEN_ADDRESS_HELD_BYTES, MAX_GRPC_OPEN_HELD_BYTES, MAX_PROTECTED_CONNECTIONS_PER_USER,
+    CALL_BYTES, GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, GRPC_STREAM_WINDOW_BYTES, HEADER_BYTES,
+    MAX_ANONYMOUS_BYTES, MAX_ANONYMOUS_SHARE_BYTES, MAX_CUSTOMER_BYTES, MAX_CUSTOMER_SHARE_BYTES,
+    MAX_GRPC_OPEN_BYTES, MAX_PROTECTED_CONNECTIONS_PER_USER, MAX_REQUEST_BYTES, MAX_TRUSTED_BYTES,
+    MAX_TRUSTED_SHARE_BYTES, WRITE_STALL_TIMEOUT,
 };
 
 // One caller can send two of the largest requests at a time.
-const _: () = assert!(MAX_GRPC_CALLER_HELD_BYTES > 2 * tercet_proto::limits::MAX_WIRE_BYTES);
+const _: () = assert!(MAX_TRUSTED_SHARE_BYTES > 2 * MAX_WIRE_BYTES);
 // A caller leaves as much of a total free as it uses, so it could not use a larger share.
-const _: () = assert!(2 * MAX_GRPC_CALLER_HELD_BYTES <= MAX_GRPC_HELD_BYTES);
-const _: () = assert!(2 * MAX_GRPC_OPEN_ADDRESS_HELD_BYTES <= MAX_GRPC_OPEN_HELD_BYTES);
+const _: () = assert!(2 * MAX_TRUSTED_SHARE_BYTES <= MAX_TRUSTED_BYTES);
+const _: () = assert!(2 * MAX_CUSTOMER_SHARE_BYTES <= MAX_CUSTOMER_BYTES);
+const _: () = assert!(2 * MAX_ANONYMOUS_SHARE_BYTES <= MAX_ANONYMOUS_BYTES);
+
+/// The only calls with a stream of requests. tonic reads it, and only while its replies are read.
+const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
+
+/// Joined protobuf messages decode as one, with the files of both.
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    Schema::new(&[tercet_proto::FILE_DESCRIPTOR_SET, redpacket_proto::FILE_DESCRIPTOR_SET].concat())
+});
+
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
+    min_counted_bytes: CALL_BYTES,
+    timeout: WRITE_STALL_TIMEOUT,
+    to_status: |text| unknown(text, Hint::default()),
+};
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,8 +88,7 @@ impl Access {
     fn of(path: &str) -> Self {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         match (service, method) {
-            ("grpc.health.v1.Health" | "grpc.reflection.v1.ServerReflection", _)
-            | ("tercet.admin.v1.Admin", "Status") => Self::Open,
+            ("grpc.health.v1.Health", _) | ("tercet.admin.v1.Admin", "Status") => Self::Open,
             (ledger_server::SERVICE_NAME, _)
             | (red_packet_server::SERVICE_NAME, "RegisterUser")
             | (merchants_server::SERVICE_NAME, "RegisterMerchant") => Self::Program,
@@ -79,11 +97,21 @@ impl Access {
             _ => Self::Operator,
         }
     }
+
+    const fn max_message_bytes(self) -> usize {
+        match self {
+            Self::Open => MAX_GRPC_OPEN_BYTES,
+            Self::User | Self::Merchant => MAX_REQUEST_BYTES,
+            Self::Program | Self::Operator => MAX_WIRE_BYTES,
+        }
+    }
 }
 
-/// An authenticated caller.
+/// A caller whose credentials were checked.
 #[derive(Clone, Copy)]
-enum Caller<'a> {
+pub(in crate::api) enum Caller<'a> {
+    /// The call needs no credentials.
+    Anonymous,
     User(UserId),
     Merchant(AccountId),
     /// The name is empty for a caller without a credential, which open registration permits.
@@ -99,39 +127,42 @@ impl Caller<'_> {
             return;
         }
         match self {
+            Self::Anonymous => {}
             Self::User(user) => {
                 protection.within_limit(&user_name(user), MAX_PROTECTED_CONNECTIONS_PER_USER);
             }
-            Self::Merchant(id) => protection.for_client(&format!("merchant {:032x}", id.0)),
+            Self::Merchant(id) => protection.for_client(&merchant_name(id)),
             Self::Program(name) => protection.for_client(&format!("program {name}")),
             Self::Operator => protection.for_client(&peer.caller_name()),
         }
     }
 }
 
-/// Authenticates calls, and limits the size of their bodies.
+fn merchant_name(merchant: AccountId) -> String {
+    format!("merchant {:032x}", merchant.0)
+}
+
+/// Authenticates calls, and limits their memory.
 pub(in crate::api) struct Authentication {
     api: ApiService,
     /// Whether the port has no TLS.
     is_plain: bool,
-    /// Memory for incomplete bodies of programs and operators.
-    trusted_bodies: SharedBudget,
-    /// Memory for incomplete bodies of users and merchants.
-    customer_bodies: SharedBudget,
-    /// Memory for incomplete bodies of callers without credentials.
-    open_bodies: SharedBudget,
+    /// Memory for the calls of programs and operators.
+    trusted: SharedBudget,
+    /// Memory for the calls of users and merchants.
+    customers: SharedBudget,
+    /// Memory for calls without credentials.
+    anonymous: SharedBudget,
 }
 
 impl Authentication {
     pub(in crate::api) fn new(api: ApiService, is_plain: bool) -> Self {
-        let small_budget =
-            || SharedBudget::new(MAX_GRPC_OPEN_HELD_BYTES, MAX_GRPC_OPEN_ADDRESS_HELD_BYTES);
         Self {
             api,
             is_plain,
-            trusted_bodies: SharedBudget::new(MAX_GRPC_HELD_BYTES, MAX_GRPC_CALLER_HELD_BYTES),
-            customer_bodies: small_budget(),
-            open_bodies: small_budget(),
+            trusted: SharedBudget::new(MAX_TRUSTED_BYTES, MAX_TRUSTED_SHARE_BYTES),
+            customers: SharedBudget::new(MAX_CUSTOMER_BYTES, MAX_CUSTOMER_SHARE_BYTES),
+            anonymous: SharedBudget::new(MAX_ANONYMOUS_BYTES, MAX_ANONYMOUS_SHARE_BYTES),
         }
     }
 
@@ -145,10 +176,10 @@ impl Authentication {
         path: &str,
         headers: &HeaderMap,
         peer: &PeerInfo,
-    ) -> Result<(), Status> {
+    ) -> Result<Caller<'_>, Status> {
         let token = headers.get(AUTHORIZATION).and_then(|value| bearer(value.to_str().ok()?));
         let caller = match access {
-            Access::Open => return Ok(()),
+            Access::Open => return Ok(Caller::Anonymous),
             Access::User => {
                 let app = self.api.app()?;
                 let now = app.recent_time().map_err(packet_status)?;
@@ -181,7 +212,7 @@ impl Authentication {
                 }
             }
         };
-        caller.map(|caller| caller.protect(peer)).inspect_err(|status| {
+        caller.inspect(|caller| caller.protect(peer)).inspect_err(|status| {
             let caller = if peer.names.is_empty() { String::new() } else { peer.caller_name() };
             let address = peer.client_address(headers);
             AuditedCall { caller: &caller, address, operation: path, subject: "" }
@@ -189,17 +220,19 @@ impl Authentication {
         })
     }
 
-    /// The caller's memory budget, keyed by its certificate, or by its address if it has none.
+    /// The caller's memory budget. A user or merchant has its own. That of others is keyed by their
+    /// certificate, or by their address if they have none.
     pub(in crate::api) fn budget(
         &self,
-        access: Access,
+        caller: Caller<'_>,
         name: Option<&CertName>,
         address: Option<IpAddr>,
     ) -> Budget {
-        let bodies = match access {
-            Access::Open => &self.open_bodies,
-            Access::User | Access::Merchant => &self.customer_bodies,
-            Access::Program | Access::Operator => &self.trusted_bodies,
+        let bodies = match caller {
+            Caller::User(user) => return self.customers.of(&user_name(user)),
+            Caller::Merchant(id) => return self.customers.of(&merchant_name(id)),
+            Caller::Anonymous => &self.anonymous,
+            Caller::Program(_) | Caller::Operator => &self.trusted,
         };
         match name {
             Some(name) => bodies.of(&name.to_string()),
@@ -231,39 +264,67 @@ fn may_operate(
     Ok(is_plain && peer.address.is_some_and(|address| is_loopback(address.ip())))
 }
 
-/// Middleware that checks a call's credentials, and limits the memory and the time for receiving
-/// its body.
+/// The memory of a call without its body.
+pub(in crate::api) fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
+    let headers =
+        headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+    CALL_BYTES + uri.path_and_query().map_or(0, |path| path.as_str().len()) + headers.sum::<usize>()
+}
+
+/// Middleware that checks a call's credentials. It charges the request until the call is answered,
+/// and the response until it is read.
 pub(super) async fn authenticate(
     State(authentication): State<Arc<Authentication>>,
     request: Request,
     next: Next,
 ) -> Response {
+    serve(&authentication, request, next).await.unwrap_or_else(Status::into_http)
+}
+
+async fn serve(
+    authentication: &Authentication,
+    request: Request,
+    next: Next,
+) -> Result<Response, Status> {
     let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-    let path = request.uri().path();
+    let (path, headers) = (request.uri().path(), request.headers());
     let access = Access::of(path);
-    if let Err(status) = authentication.check(access, path, request.headers(), &peer) {
-        return status.into_http();
-    }
+    let caller = authentication.check(access, path, headers, &peer)?;
     if access == Access::Open {
         peer.protection.count_as_stranger();
     }
-    let address = peer.address.map(|address| address.ip());
-    // Only reflection has streaming requests, and its calls are short.
-    let limits = BodyLimits {
-        budget: authentication.budget(access, peer.names.first(), address),
+    let budget = authentication.budget(caller, peer.names.first(), peer.client_address(headers));
+    let hold =
+        |bytes| budget.hold(bytes).ok_or_else(|| message_status(MessageError::BudgetExhausted));
+    let head_bytes = head_bytes(request.uri(), headers);
+    if path.starts_with(REFLECTION) {
+        let permit = hold(head_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
+        return Ok(holding(next.run(request).await, permit));
+    }
+    let (permit, has_one_reply) = (hold(head_bytes)?, SCHEMA.has_one_reply(path));
+    let limits = MessageLimits {
+        budget: budget.clone(),
+        message_type: SCHEMA.find(path),
+        max_bytes: access.max_message_bytes(),
         timeout: GRPC_BODY_TIMEOUT,
-        is_stream: false,
-        to_status: body_error,
     };
-    next.run(request.map(|body| Body::new(LimitedBody::new(body, limits)))).await
+    let mut response =
+        RequestMessages::run_charged(request, next, limits).await.map_err(message_status)?;
+    if has_one_reply {
+        response = RESPONSE_LIMITS.buffer(response, &budget).await;
+    }
+    Ok(holding(response, permit))
 }
 
-fn body_error(error: BodyError) -> Status {
-    let text = match error {
-        BodyError::BudgetExhausted => "too many large requests at once; retry later",
-        BodyError::TimedOut => "the request did not arrive in time",
-    };
-    not_applied(text, Hint { retry_after: Some(GRPC_RETRY_AFTER), ..Hint::default() })
+fn message_status(error: MessageError) -> Status {
+    match error {
+        MessageError::BudgetExhausted | MessageError::Incomplete => {
+            let hint = Hint { retry_after: Some(GRPC_RETRY_AFTER), ..Hint::default() };
+            not_applied(&error.to_string(), hint)
+        }
+        MessageError::TooLarge => packet_status(RequestError::BodyTooLarge),
+        MessageError::Compressed => Status::unimplemented(error.to_string()),
+    }
 }
 
 #[cfg(test)]
@@ -288,6 +349,7 @@ mod tests {
             ("/redpacket.pay.v1.Merchants/PlaceOrder", Access::Merchant),
             ("/redpacket.pay.v1.Merchants/RegisterMerchant", Access::Program),
             ("/grpc.health.v1.Health/Check", Access::Open),
+            ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Operator),
             ("/", Access::Operator),
             ("", Access::Operator),
         ] {

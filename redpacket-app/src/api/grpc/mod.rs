@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  connection ─> connection limits ─┬─> certificate of a node ─> Replication
-//!                                   └─> authentication, body limits ─┬─> admin, health, reflection
-//!                                                                    └─> timeout ─> RedPacket, Ledger, Merchants, Wallet
+//!                                   └─> authentication, memory limits ─┬─> admin, health, reflection
+//!                                                                      └─> timeout ─> RedPacket, Ledger, Merchants, Wallet
 //! ```
 
 mod admin;

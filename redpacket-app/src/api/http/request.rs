@@ -23,7 +23,7 @@ use super::json::{ErrorResponse, id};
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
-use crate::api::grpc::authentication::{Access, Authentication};
+use crate::api::grpc::authentication::{Access, Authentication, head_bytes};
 use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::{ApiService, decode};
 use crate::app::AppCell;
@@ -45,7 +45,8 @@ pub(super) fn access_of(path: &str) -> Access {
     }
 }
 
-/// Authenticates a request, and only then reads its body. Refuses: `BadToken`; as [`read_body`].
+/// Authenticates a request, and only then reads its body, which is charged until the call is
+/// answered. Refuses: `BadToken`; as [`read_body`].
 /// Errors: "not applied" if the body did not arrive in time.
 pub(super) async fn authenticate(
     State(authentication): State<Arc<Authentication>>,
@@ -55,16 +56,35 @@ pub(super) async fn authenticate(
     let (parts, body) = request.into_parts();
     let access = access_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
-    authentication.check(access, parts.uri.path(), &parts.headers, &peer)?;
+    let caller = authentication.check(access, parts.uri.path(), &parts.headers, &peer)?;
     // The memory budget is keyed by the client's address and not by its certificate, because on
     // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
-    let mut permit = BudgetPermit::empty(&authentication.budget(access, None, client));
+    let mut permit = BudgetPermit::empty(&authentication.budget(caller, None, client));
+    // The handler has a copy of the headers.
+    charge(&mut permit, 2 * head_bytes(&parts.uri, &parts.headers))?;
     let Ok(body) = timeout(HTTP_BODY_TIMEOUT, read_body(body, &mut permit)).await else {
         return Err(not_applied("the request did not arrive in time", Hint::default()).into());
     };
-    let body = Body::from(body?);
-    Ok(next.run(Request::from_parts(parts, body)).await)
+    let body = body?;
+    charge(&mut permit, decoding_bytes(&body))?;
+    Ok(next.run(Request::from_parts(parts, body.into())).await)
+}
+
+/// Errors: `Busy` if the memory budget is exhausted.
+fn charge(permit: &mut BudgetPermit, bytes: usize) -> Result<(), Failure> {
+    if permit.grow(bytes) { Ok(()) } else { Err(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS }) }
+}
+
+/// An upper bound of the memory that `json` takes when it is decoded. An object allocates a node of
+/// a B-tree, and an item has room for its value in a list that may be half empty.
+fn decoding_bytes(json: &[u8]) -> usize {
+    let bytes = json.iter().map(|byte| match byte {
+        b'{' => 1024,
+        b'[' | b',' => 160,
+        _ => 1,
+    });
+    bytes.sum()
 }
 
 /// Reads a body and adds its bytes to `permit`. Refuses: `BodyTooLarge`, `BadForm`. Errors: `Busy`
@@ -76,9 +96,8 @@ async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Fai
         if bytes.len() + chunk.len() > MAX_REQUEST_BYTES {
             return Err(RequestError::BodyTooLarge.into());
         }
-        if !permit.grow(chunk.len()) {
-            return Err(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS });
-        }
+        charge(permit, chunk.len())?;
+        bytes.reserve_exact(chunk.len());
         bytes.extend_from_slice(&chunk);
     }
     Ok(bytes)
