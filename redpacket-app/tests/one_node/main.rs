@@ -3,6 +3,7 @@
 //! clusters, in the `tests` crate.
 
 mod accounts;
+mod audit_log;
 mod bad_inputs;
 mod chats;
 mod closed_registration;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
 use super::service::ApiService;
+use crate::api::audit_log::OperatorCall;
 use crate::api::health::{self, node_name};
 use crate::app::App;
 use crate::failure::RequestError;
@@ -35,12 +36,12 @@ impl Admin for ApiService {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderReply>, Status> {
         let app = self.app()?;
-        let TransferLeaderRequest { shard, to } = request.into_inner();
-        let to = if to.is_empty() { None } else { Some(node_number(&to).ok_or_else(bad_node)?) };
-        let shard = ShardId(shard);
-        let transferred = app.replica.transfer_leader(shard, to).await;
-        transferred.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
-        let leader = wait_for_new_leader(app, shard).await?;
+        let call = OperatorCall::begin(
+            &request,
+            "TransferLeader",
+            format!("shard {}", request.get_ref().shard),
+        );
+        let leader = call.finish(transfer_leader(app, request.into_inner()).await)?;
         Ok(Response::new(TransferLeaderReply { leader: node_name(leader) }))
     }
 
@@ -95,6 +96,15 @@ impl Admin for ApiService {
     async fn queues(&self, _: Request<QueuesRequest>) -> Result<Response<QueuesReply>, Status> {
         Err(Status::unimplemented("only queue servers have queues"))
     }
+}
+
+/// Returns the new leader.
+async fn transfer_leader(app: &App, request: TransferLeaderRequest) -> Result<u64, Status> {
+    let TransferLeaderRequest { shard, to } = request;
+    let to = if to.is_empty() { None } else { Some(node_number(&to).ok_or_else(bad_node)?) };
+    let transferred = app.replica.transfer_leader(ShardId(shard), to).await;
+    transferred.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
+    wait_for_new_leader(app, ShardId(shard)).await
 }
 
 /// Waits until another node leads `shard`.

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::convert::packet_status;
 use super::service::ApiService;
+use crate::api::audit_log::OperatorCall;
 use crate::audit::JobState;
 
 #[tonic::async_trait]
@@ -25,7 +26,14 @@ impl Audits for ApiService {
         let state =
             app.auditor.request(request.get_ref().job, is_full).await.map_err(packet_status)?;
         let unlocked = match &state {
-            JobState::Done(report) => app.unlock_recovered(report).map_err(packet_status)?,
+            JobState::Done(report) => {
+                let call = OperatorCall::begin(
+                    &request,
+                    "Unlock",
+                    format!("audit passed={}", report.is_ok()),
+                );
+                call.finish(app.unlock_recovered(report).map_err(packet_status))?
+            }
             JobState::Running { .. } => Vec::new(),
         };
         let unlocked = unlocked.into_iter().map(|shard| shard.0).collect();

@@ -16,6 +16,7 @@ use tercet_replica::{ExportPart, ShardError};
 use tonic::{Request, Response, Status};
 
 use super::service::ApiService;
+use crate::api::audit_log::OperatorCall;
 
 #[tonic::async_trait]
 impl Backups for ApiService {
@@ -25,18 +26,19 @@ impl Backups for ApiService {
         &self,
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
+        let replica = &self.app()?.replica;
+        let call =
+            OperatorCall::begin(&request, "Backup", format!("shard {}", request.get_ref().shard));
         let BackupRequest { shard, index, known, hash_only } = request.into_inner();
         // Index 0 means any index. `known` has the hashes of the chunks that the caller already
         // has.
-        let (shard_id, at_index, replica) =
-            (ShardId(shard), (index > 0).then_some(index), &self.app()?.replica);
+        let (shard_id, at_index) = (ShardId(shard), (index > 0).then_some(index));
         let parts = if hash_only {
             replica.export_hash(shard_id, at_index)
         } else {
             replica.export(shard_id, at_index, known)
         };
-        let parts = parts.map_err(|error| to_status(&error))?;
-        tracing::info!(shard, index, hash_only, "backup of the shard requested");
+        let parts = call.finish(parts.map_err(|error| to_status(&error)))?;
         let parts =
             futures::stream::unfold(parts, async |mut parts| Some((parts.recv().await?, parts)));
         let parts = parts.map(|part| part.map(encode).map_err(|error| to_status(&error)));
@@ -47,18 +49,34 @@ impl Backups for ApiService {
         &self,
         request: Request<PauseWritesRequest>,
     ) -> Result<Response<PauseWritesReply>, Status> {
+        let replica = &self.app()?.replica;
+        let call = OperatorCall::begin(
+            &request,
+            "PauseWrites",
+            format!("shard {}", request.get_ref().shard),
+        );
         let PauseWritesRequest { shard, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
-        let paused = self.app()?.replica.pause_writes(ShardId(shard), timeout).await;
-        Ok(Response::new(PauseWritesReply { index: paused.map_err(|error| to_status(&error))? }))
+        let paused = replica.pause_writes(ShardId(shard), timeout).await;
+        Ok(Response::new(PauseWritesReply {
+            index: call.finish(paused.map_err(|error| to_status(&error)))?,
+        }))
     }
 
     async fn resume_writes(
         &self,
         request: Request<ResumeWritesRequest>,
     ) -> Result<Response<ResumeWritesReply>, Status> {
-        let resumed = self.app()?.replica.resume_writes(ShardId(request.into_inner().shard)).await;
-        Ok(Response::new(ResumeWritesReply { index: resumed.map_err(|error| to_status(&error))? }))
+        let replica = &self.app()?.replica;
+        let call = OperatorCall::begin(
+            &request,
+            "ResumeWrites",
+            format!("shard {}", request.get_ref().shard),
+        );
+        let resumed = replica.resume_writes(ShardId(request.into_inner().shard)).await;
+        Ok(Response::new(ResumeWritesReply {
+            index: call.finish(resumed.map_err(|error| to_status(&error)))?,
+        }))
     }
 }
 

@@ -5,31 +5,27 @@ use std::sync::Arc;
 
 use redpacket_proto::admin::v1::degradation_server::Degradation;
 use redpacket_proto::admin::v1::{DegradeReply, DegradeRequest};
-use tercet_net::PeerInfo;
 use tercet_proto::outcome::{API_REFUSALS, Hint, refused, unknown};
 use tonic::{Code, Request, Response, Status};
 
-use super::convert::{self, Reply};
+use super::convert::Reply;
 use super::service::ApiService;
 use crate::access::degradation::DegradationError;
-use crate::api::audit_log::AuditedCall;
+use crate::api::audit_log::OperatorCall;
 use crate::failure::RequestError;
 
 #[tonic::async_trait]
 impl Degradation for ApiService {
     async fn degrade(&self, request: Request<DegradeRequest>) -> Reply<DegradeReply> {
         let degradation = Arc::clone(&self.app()?.degradation);
-        let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-        let (caller, address) = (peer.caller_name(), convert::address(&request));
+        let subject = request.get_ref().settings.join(" ");
+        let is_change = !request.get_ref().settings.is_empty();
+        let call = is_change.then(|| OperatorCall::begin(&request, "Degrade", subject));
         let settings = request.into_inner().settings;
         // The task also writes the audit log, because it continues if the caller disconnects.
         let task = tokio::task::spawn_blocking(move || -> Reply<DegradeReply> {
-            if !settings.is_empty() {
-                let changed = degradation.change(&settings).map_err(|error| to_status(&error));
-                let subject = &settings.join(" ");
-                AuditedCall { caller: &caller, address, operation: "Degrade", subject }
-                    .log_change(changed.as_ref().err());
-                changed?;
+            if let Some(call) = call {
+                call.finish(degradation.change(&settings).map_err(|error| to_status(&error)))?;
             }
             Ok(Response::new(DegradeReply { settings: degradation.settings() }))
         });

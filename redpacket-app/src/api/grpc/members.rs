@@ -15,11 +15,17 @@ use tonic::{Code, Request, Response, Status};
 use super::admin::node_number;
 use super::convert::Reply;
 use super::service::ApiService;
+use crate::api::audit_log::OperatorCall;
 use crate::failure::RequestError;
 
 impl ApiService {
-    async fn change_member(&self, shard: u32, change: MemberChange) -> Result<(), Status> {
-        let shard = ShardId(shard);
+    async fn change_member(
+        &self,
+        shard: u32,
+        node: &str,
+        change: impl FnOnce(u64) -> MemberChange,
+    ) -> Result<(), Status> {
+        let (shard, change) = (ShardId(shard), change(node_id(node)?));
         let replica = &self.app()?.replica;
         let changed = replica.change_member(shard, change).await;
         changed.map_err(|error| to_status(replica, shard, &error))
@@ -57,9 +63,15 @@ fn node_id(text: &str) -> Result<u64, Status> {
 #[tonic::async_trait]
 impl Members for ApiService {
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberReply> {
-        let request = request.into_inner();
-        let change = MemberChange::Add { node: node_id(&request.node)?, address: request.grpc };
-        self.change_member(request.shard, change).await?;
+        let AddMemberRequest { shard, node, grpc } = request.get_ref();
+        let call = OperatorCall::begin(&request, "AddMember", format!("{node} in shard {shard}"));
+        call.finish(
+            self.change_member(*shard, node, |node| MemberChange::Add {
+                node,
+                address: grpc.clone(),
+            })
+            .await,
+        )?;
         Ok(Response::new(AddMemberReply {}))
     }
 
@@ -67,9 +79,10 @@ impl Members for ApiService {
         &self,
         request: Request<PromoteMemberRequest>,
     ) -> Reply<PromoteMemberReply> {
-        let request = request.into_inner();
-        self.change_member(request.shard, MemberChange::Promote { node: node_id(&request.node)? })
-            .await?;
+        let PromoteMemberRequest { shard, node } = request.get_ref();
+        let call =
+            OperatorCall::begin(&request, "PromoteMember", format!("{node} in shard {shard}"));
+        call.finish(self.change_member(*shard, node, |node| MemberChange::Promote { node }).await)?;
         Ok(Response::new(PromoteMemberReply {}))
     }
 
@@ -77,19 +90,19 @@ impl Members for ApiService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberReply> {
-        let request = request.into_inner();
-        self.change_member(request.shard, MemberChange::Remove { node: node_id(&request.node)? })
-            .await?;
+        let RemoveMemberRequest { shard, node } = request.get_ref();
+        let call =
+            OperatorCall::begin(&request, "RemoveMember", format!("{node} in shard {shard}"));
+        call.finish(self.change_member(*shard, node, |node| MemberChange::Remove { node }).await)?;
         Ok(Response::new(RemoveMemberReply {}))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {
-        let drained = request.into_inner().drained;
-        let stored = self.app()?.replica.drain(drained).await;
-        stored.map_err(|error| {
+        let (replica, drained) = (&self.app()?.replica, request.get_ref().drained);
+        let call = OperatorCall::begin(&request, "Drain", format!("drained={drained}"));
+        call.finish(replica.drain(drained).await.map_err(|error| {
             not_applied(&format!("cannot store the drain setting: {error}"), Hint::default())
-        })?;
-        tracing::info!(drained, "an operator changed the drain setting");
+        }))?;
         Ok(Response::new(DrainReply {}))
     }
 }
