@@ -1,7 +1,7 @@
 //! External linters. Each runs only where it is installed, and none may use the network.
 
 use serde_json::{Value, json};
-use tercet_tests::repository::read;
+use tercet_tests::repository::{read, root};
 
 use super::support::lint;
 
@@ -86,7 +86,43 @@ fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
         "exp_samples": [{ "labels": r#"{queue="orders"}"#, "value": 16 }],
     });
     let test = json!({ "interval": "1m", "input_series": input, "promql_expr_test": [case] });
-    let tests = json!({ "tests": [test] });
+    run_promtool_test(&test);
+}
+
+#[test]
+fn an_alert_names_each_quota_that_is_nearly_used_up() {
+    let mut input = Vec::new();
+    // A resource without a limit, or with a limit of zero, has no alert.
+    for (quota, node, used, limit) in [
+        ("full-*", "a", 85, Some(100)),
+        ("full-*", "b", 90, Some(100)),
+        ("half-*", "a", 50, Some(100)),
+        ("closed-*", "a", 1, Some(0)),
+        ("open-*", "a", 1_000, None),
+    ] {
+        let series = |name: &str, value: u32| {
+            let labels = format!(r#"quota="{quota}",resource="queues",instance="{node}""#);
+            json!({ "series": format!("{name}{{{labels}}}"), "values": format!("{value}x10") })
+        };
+        input.push(series("tercet_quota_used", used));
+        input.extend(limit.map(|limit| series("tercet_quota_limit", limit)));
+    }
+    let summary =
+        "90% of the limit for queues of the quota full-* is in use. Run `tercet quota list`.";
+    let alert = json!({
+        "exp_labels": { "severity": "warning", "quota": "full-*", "resource": "queues" },
+        "exp_annotations": { "summary": summary },
+    });
+    let case =
+        json!({ "alertname": "TercetQuotaNearLimit", "eval_time": "6m", "exp_alerts": [alert] });
+    run_promtool_test(
+        &json!({ "interval": "1m", "input_series": input, "alert_rule_test": [case] }),
+    );
+}
+
+fn run_promtool_test(test: &Value) {
+    let tests =
+        json!({ "rule_files": [root().join("deploy/grafana/alerts.json")], "tests": [test] });
     let folder = tempfile::tempdir().expect("create a temporary directory");
     let file = folder.path().join("tests.json");
     std::fs::write(&file, tests.to_string()).expect("write the tests");
