@@ -157,8 +157,11 @@ impl CmqHttp {
         let pending = match self.replay_cache.begin(request_key, now_s()) {
             Replay::First(pending) => pending,
             Replay::InProgress(receiver) => {
-                // A repeated request has no permit, so it must not keep its parameters in memory.
                 drop(pairs);
+                // Its headers and its connection's buffer stay in memory while it waits.
+                let Some(_permit) = self.budgets.requests(&caller).hold(body_bytes) else {
+                    return encode_error(codes::UNKNOWN.into());
+                };
                 let response = wait_for_response(receiver).await;
                 return response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()));
             }

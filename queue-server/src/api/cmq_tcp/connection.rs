@@ -31,7 +31,7 @@ use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
 use crate::api::cmq::{
     Cmq, CmqError, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes,
 };
-use crate::api::limits::WRITE_STALL_TIMEOUT;
+use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
 use crate::service::{KeyRing, Origin};
 
 /// Concurrent calls on one connection.
@@ -41,8 +41,9 @@ const MAX_CALL_BYTES: usize = 8 * MAX_ENVELOPE_BYTES;
 /// Responses that are buffered for a client that does not read. Each call has a place for its response
 /// before it starts, so no result waits outside the budget.
 const MAX_WAITING_RESPONSES: usize = MAX_CALLS + 8;
-/// What a call counts in the request budget besides its frame.
-const CALL_BYTES: usize = 2 * 1024;
+/// What a call counts in the request budget besides its frame, until its response is written. This
+/// covers a response that is too small for the response budget.
+const CALL_BYTES: usize = 2 * 1024 + MIN_COUNTED_RESPONSE_BYTES;
 /// Queues for which one connection receives transaction checks.
 const MAX_HALF_QUEUES: usize = 64;
 /// A connection that has not logged in within this time is closed.
@@ -59,6 +60,7 @@ struct FinishedCall {
     bytes: usize,
     /// The queue to which the call has sent a half message, if any.
     half_queue: Option<String>,
+    permit: Option<BudgetPermit>,
 }
 
 static SCHEMA: LazyLock<Schema> =
@@ -82,6 +84,8 @@ struct Connection {
     /// The budget for the unread responses of the connection's key pair. It is empty before the
     /// login, when all responses are too small to count.
     response_budget: Budget,
+    /// Whether a response without a permit may be unwritten. No request is read meanwhile.
+    has_uncharged_response: bool,
     in_flight: InFlight,
     in_flight_bytes: usize,
     half_queues: BTreeSet<String>,
@@ -114,6 +118,7 @@ pub(super) async fn serve<S>(
         responses,
         budgets,
         response_budget: Budget::new(0),
+        has_uncharged_response: false,
         in_flight: FuturesUnordered::new(),
         in_flight_bytes: 0,
         half_queues: BTreeSet::new(),
@@ -128,8 +133,8 @@ pub(super) async fn serve<S>(
     let _ = writing.await;
 }
 
-/// An unsent response, with its permit from the response budget.
-type QueuedResponse = (Bytes, Option<BudgetPermit>);
+/// An unsent response, with its permits from the response budget and the request budget.
+type QueuedResponse = (Bytes, [Option<BudgetPermit>; 2]);
 
 /// The client reads no more responses.
 struct Disconnected;
@@ -146,7 +151,12 @@ impl Connection {
         loop {
             let has_room =
                 self.in_flight.len() < MAX_CALLS && self.in_flight_bytes < MAX_CALL_BYTES;
-            let places = self.in_flight.len() + 1;
+            self.has_uncharged_response &= self.responses.capacity() < MAX_WAITING_RESPONSES;
+            let places = if self.has_uncharged_response {
+                MAX_WAITING_RESPONSES
+            } else {
+                self.in_flight.len() + 1
+            };
             let has_place = self.responses.capacity() >= places;
             let responses = self.responses.clone();
             let idle_deadline = Instant::now() + IDLE_TIMEOUT;
@@ -192,14 +202,19 @@ impl Connection {
 
     /// Queues a response. If the response budget is exhausted, the client gets an error with an
     /// unknown outcome instead.
-    async fn respond(&mut self, envelope: &Envelope) -> Result<(), Disconnected> {
+    async fn respond(
+        &mut self,
+        envelope: &Envelope,
+        of_request: Option<BudgetPermit>,
+    ) -> Result<(), Disconnected> {
+        self.has_uncharged_response |= of_request.is_none();
         let permit = hold_response(&self.response_budget, envelope.encoded_len());
         let frame = match permit {
             Some(_) => frame::write(envelope),
             None => frame::write(&failed(envelope, &codes::UNKNOWN.into())),
         };
         let frame = frame.ok_or(Disconnected)?;
-        self.responses.send((frame, permit)).await.map_err(|_| Disconnected)
+        self.responses.send((frame, [permit, of_request])).await.map_err(|_| Disconnected)
     }
 
     /// Sends the response of a finished call. Returns `true` if it added the connection's first
@@ -209,7 +224,7 @@ impl Connection {
     async fn finish_call(&mut self, finished: FinishedCall) -> Result<bool, Disconnected> {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(finished.bytes);
         if let Some(envelope) = &finished.envelope {
-            self.respond(envelope).await?;
+            self.respond(envelope, finished.permit).await?;
         }
         let half_queue = finished.half_queue.filter(|_| self.half_queues.len() < MAX_HALF_QUEUES);
         let is_first = self.half_queues.is_empty() && half_queue.is_some();
@@ -223,16 +238,13 @@ impl Connection {
         (request, permit): ChargedRequest,
     ) -> Result<bool, Disconnected> {
         match (request.cmd, self.calls.clone()) {
-            (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request)).await,
+            (cmd::HEARTBEAT, _) => self.respond(&reply_to(&request), permit).await,
             (cmd::AUTH, Some(_)) => {
-                self.respond(&Envelope {
-                    result: Some(result::LOGGED_IN_BEFORE),
-                    ..reply_to(&request)
-                })
-                .await
+                let result = Some(result::LOGGED_IN_BEFORE);
+                self.respond(&Envelope { result, ..reply_to(&request) }, permit).await
             }
             (cmd::AUTH, None) => self.log_in(request).await,
-            (_, None) => self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into())).await,
+            (_, None) => self.respond(&failed(&request, &codes::NOT_LOGGED_IN.into()), None).await,
             (_, Some(calls)) => {
                 let bytes = request.encoded_len();
                 self.in_flight_bytes += bytes;
@@ -251,7 +263,7 @@ impl Connection {
 
     async fn log_in(&mut self, mut request: Envelope) -> Result<(), Disconnected> {
         let Some(auth) = request.auth.take() else {
-            return self.respond(&failed(&request, &codes::REQUEST.into())).await;
+            return self.respond(&failed(&request, &codes::REQUEST.into()), None).await;
         };
         let origin =
             Origin { protocol: "cmq-tcp", address: self.peer.address.map(|peer| peer.ip()) };
@@ -264,9 +276,9 @@ impl Connection {
                 let (cmq, client) = (self.cmq.clone(), self.client.clone());
                 self.response_budget = self.budgets.responses(&caller);
                 self.calls = Some(ClientCalls { cmq, caller, client });
-                self.respond(&reply_to(&request)).await
+                self.respond(&reply_to(&request), None).await
             }
-            Err(error) => self.respond(&failed(&request, &error)).await,
+            Err(error) => self.respond(&failed(&request, &error), None).await,
         }
     }
 
@@ -294,7 +306,7 @@ impl Connection {
         for DueTransactionCheck { queue, id } in due_checks {
             let query = Query { queue_name: queue, msg_id: id };
             let (seqno, cmd) = (0, cmd::QUERY);
-            self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() })
+            self.respond(&Envelope { seqno, cmd, query: Some(query), ..Envelope::default() }, None)
                 .await?;
         }
         Ok(())
@@ -310,13 +322,13 @@ fn run_call(
     permit: Option<BudgetPermit>,
 ) -> BoxFuture<'static, FinishedCall> {
     Box::pin(async move {
-        let envelope = match permit {
-            Some(_permit) => calls.handle(&request).await,
+        let envelope = match &permit {
+            Some(_) => calls.handle(&request).await,
             None => failed(&request, &codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED)),
         };
         let half_queue = half_queue(&request).filter(|_| envelope.result == Some(0));
         let is_oneway = request.is_oneway.is_some_and(|is_oneway| is_oneway != 0);
-        FinishedCall { envelope: (!is_oneway).then_some(envelope), bytes, half_queue }
+        FinishedCall { envelope: (!is_oneway).then_some(envelope), bytes, half_queue, permit }
     })
 }
 
@@ -387,7 +399,7 @@ async fn write_responses(
     mut stream: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<QueuedResponse>,
 ) {
-    while let Some((frame, _permit)) = queued.recv().await {
+    while let Some((frame, _permits)) = queued.recv().await {
         let written = timeout(WRITE_STALL_TIMEOUT, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;

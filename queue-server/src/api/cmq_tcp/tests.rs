@@ -368,7 +368,36 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
 
     drop(response_permit);
     assert_eq!(full.call(&pull("q")).await.result, Some(0));
-    // Responses are written in order, so the earlier permits are released by now.
-    assert_eq!(full.call(&request(3, cmd::HEARTBEAT)).await.result, Some(0));
+    // A call's permits are released just after its response is written.
+    let requests = budgets.requests(&Caller::keyless("test", Origin::LOCAL));
+    let released = async {
+        while requests.used_bytes() > 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), released).await.expect("no permit is kept");
     drop((budgets.exhaust_requests("AKIDfull"), budgets.exhaust_responses("AKIDfull")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_responses_count_until_they_are_written() {
+    const PULLS: usize = 64;
+    let (node, budgets) = (node().await, Arc::new(ApiBudgets::new()));
+    let messages = vec![NewMessage { body: vec![b'x'; 3_500].into(), ..Default::default() }; PULLS];
+    run_operation(&node, SendRequest { queue: "q".to_owned(), messages, ..Default::default() })
+        .await;
+    let mut client = Client::with_budgets(&node, Arc::clone(&budgets)).log_in("AKIDx").await;
+    for _ in 0..PULLS {
+        client.send_request(&pull("q")).await;
+    }
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    loop {
+        let queue = node.service.call(&caller, GetQueueRequest { queue: "q".to_owned() }).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        if queue.expect("the queue exists").counters.unwrap_or_default().visible == 0 {
+            break;
+        }
+    }
+    // The stream takes 64 KiB, which is less than half of the responses.
+    assert!(budgets.requests(&caller).used_bytes() >= PULLS / 2 * 3_500);
 }

@@ -36,9 +36,10 @@ const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
 /// The streaming calls, which have no time limit.
 const CONSUME: &str = "/tercet.queue.v1.Queue/Consume";
 const EXCHANGE: &str = "/tercet.queue.v1.Queue/Exchange";
-/// A peek reserves memory for its response before it starts, because it reads many bodies. If the
-/// response budget is exhausted, the peek is refused.
+/// A peek or a search reserves memory for its response before it starts, because it reads many
+/// bodies. If the response budget is exhausted, the call is refused.
 const PEEK: &str = "/tercet.queue.v1.Queue/Peek";
+const SEARCH: &str = "/tercet.queue.v1.History/Search";
 /// The memory that a peek reserves. It holds the bodies twice: as read, and encoded.
 const PEEK_BYTES: usize = 2 * MAX_WIRE_BYTES;
 
@@ -92,7 +93,7 @@ async fn run_unary(
     limits: MessageLimits,
     responses: &Budget,
 ) -> Result<Response, Status> {
-    let is_peek = request.uri().path() == PEEK;
+    let is_peek = matches!(request.uri().path(), PEEK | SEARCH);
     let reservation = is_peek.then(|| reserve_response(responses, PEEK_BYTES)).transpose()?;
     let span = tercet_proto::remote_span!(
         traces::header(request.headers()),
@@ -209,6 +210,7 @@ mod tests {
             .fallback(async || vec![0_u8; MIN_COUNTED_RESPONSE_BYTES])
             .layer(from_fn_with_state(Arc::new((authentication, services)), authenticate));
         let peek = call_failure(&router, "AKIDfull", PEEK).await;
+        assert_eq!(call_failure(&router, "AKIDfull", SEARCH).await, peek);
         assert!(matches!(peek, Some(Outcome::NotApplied(_))), "{peek:?}");
         let receive = call_failure(&router, "AKIDfull", RECEIVE).await;
         assert!(matches!(receive, Some(Outcome::Unknown(_))), "{receive:?}");

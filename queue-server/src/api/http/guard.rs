@@ -21,6 +21,8 @@ pub(crate) struct Guard {
     config: Config,
     /// The large buffers of open connections, by their owners.
     buffers: SharedBudget,
+    /// The same for connections with their first large request, until it is answered.
+    arrivals: SharedBudget,
 }
 
 /// A request of a web page whose origin is allowed.
@@ -47,8 +49,8 @@ impl CorsRequest {
 
 impl Guard {
     pub(crate) fn new(config: &Config) -> Self {
-        let buffers = SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES);
-        Self { config: config.clone(), buffers }
+        let budget = || SharedBudget::new(REQUEST_BUDGET_BYTES, KEY_SHARE_BYTES);
+        Self { config: config.clone(), buffers: budget(), arrivals: budget() }
     }
 
     /// Precedes a request. If it returns a response, no protocol may see the request.
@@ -82,6 +84,10 @@ impl Guard {
     ) -> Response {
         if let Some(cors) = cors {
             cors.allow(response.headers_mut());
+        }
+        // A proxy's connection carries the requests of many callers.
+        if let Some(owner) = peer.protection.owner().filter(|_| !peer.is_proxy()) {
+            slot.charge_arrivals(|| self.arrivals.of(owner));
         }
         if !slot.charge_buffer(|| self.buffers.of(peer.protection.owner().unwrap_or_default())) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -31,7 +31,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for HttpStream<S> {
     ) -> Poll<Result<(), Error>> {
         let filled_before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        self.slot.count_read(buffer.filled().len() - filled_before);
+        if !self.slot.count_read(buffer.filled().len() - filled_before) {
+            return Poll::Ready(Err(std::io::ErrorKind::OutOfMemory.into()));
+        }
         Poll::Ready(Ok(()))
     }
 }

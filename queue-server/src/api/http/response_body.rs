@@ -24,6 +24,11 @@ struct ConnectionMemory {
     read_bytes: usize,
     /// For the read buffer, once a large request has made it grow.
     buffer: Option<BudgetPermit>,
+    /// The owner's budget for large requests that are not yet answered. Before a caller has
+    /// authenticated, the limit for the connections of strangers applies instead.
+    arrivals: Option<Budget>,
+    /// For the read buffer, until that request is answered.
+    arrival: Option<BudgetPermit>,
 }
 
 impl ResponseSlot {
@@ -32,14 +37,27 @@ impl ResponseSlot {
         self.0.lock().response = None;
     }
 
-    pub(super) fn count_read(&self, bytes: usize) {
-        self.0.lock().read_bytes += bytes;
+    /// Returns `false` if the request has become large and its owner has no room for it.
+    pub(super) fn count_read(&self, bytes: usize) -> bool {
+        let memory = &mut *self.0.lock();
+        memory.read_bytes += bytes;
+        let is_charged = memory.buffer.is_some() || memory.arrival.is_some();
+        let is_due = memory.read_bytes > LARGE_HTTP_REQUEST_BYTES && !is_charged;
+        let Some(budget) = memory.arrivals.as_ref().filter(|_| is_due) else { return true };
+        memory.arrival = budget.hold(MAX_HTTP_HEADER_BYTES);
+        memory.arrival.is_some()
+    }
+
+    /// Charges the connection's further large requests to this budget while they arrive.
+    pub(super) fn charge_arrivals(&self, budget: impl FnOnce() -> Budget) {
+        self.0.lock().arrivals.get_or_insert_with(budget);
     }
 
     /// Charges the read buffer after a large request, until the connection ends. Returns `false` if
     /// the budget has no room, so that the connection must end now.
     pub(super) fn charge_buffer(&self, budget: impl FnOnce() -> Budget) -> bool {
         let mut memory = self.0.lock();
+        memory.arrival = None;
         if std::mem::take(&mut memory.read_bytes) <= LARGE_HTTP_REQUEST_BYTES {
             return true;
         }

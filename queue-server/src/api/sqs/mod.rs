@@ -204,7 +204,7 @@ impl Sqs {
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
         let region = region.filter(|region| (1..=MAX_REGION_BYTES).contains(&region.len()));
-        let AdmittedBody { caller, bytes, hash, permit: _permit } =
+        let AdmittedBody { caller, bytes, hash, mut permit } =
             self.admit(exchange, claimed, body).await?;
         let body_bytes = bytes.len();
         let (action, params) = if is_json {
@@ -226,6 +226,9 @@ impl Sqs {
             return Err(SqsError::invalid(format!(
                 "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
             )));
+        }
+        if !permit.grow(params.overhead_bytes()) {
+            return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
         }
         if !matches!(parts.method, Method::GET | Method::POST) {
             return Err(SqsErrorKind::UnsupportedOperation.because("Use GET or POST."));

@@ -16,6 +16,8 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 
 /// The most values in one request. A full batch with all attributes has fewer than 500.
 const MAX_VALUES: usize = 4_096;
+/// The memory of a decoded value: its place in a vector that has just doubled, and an allocation.
+const VALUE_OVERHEAD_BYTES: usize = 64;
 /// The maximum depth of the tree of a query. The value of a message attribute in a batch is at the
 /// fourth level.
 const MAX_DEPTH: usize = 6;
@@ -64,6 +66,22 @@ pub(super) enum EncodedParams {
 }
 
 impl EncodedParams {
+    /// An upper bound for the memory of the decoded parameters, without their texts.
+    pub(super) fn overhead_bytes(&self) -> usize {
+        fn count(value: &Value) -> usize {
+            1 + match value {
+                Value::Object(members) => members.values().map(count).sum(),
+                Value::Array(items) => items.iter().map(count).sum(),
+                _ => 0,
+            }
+        }
+        VALUE_OVERHEAD_BYTES
+            * match self {
+                Self::Json(body) => count_separators(body).min(MAX_VALUES),
+                Self::Query(tree) => tree.values().map(count).sum(),
+            }
+    }
+
     /// As at AWS, members that the type does not have are skipped.
     pub(super) fn decode<T: DeserializeOwned>(self) -> SqsResult<T> {
         match self {
