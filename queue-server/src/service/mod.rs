@@ -52,6 +52,7 @@ pub(crate) use self::access::caller::{Caller, Origin};
 pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
+use self::access::conclusion::Access;
 pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
@@ -133,8 +134,10 @@ impl QueueService {
         let audit = operation
             .audit_subject()
             .map(|subject| AuditEntry::new(caller, O::NAME, &subject, O::AUDIT_KIND));
+        let access = Access::of(&operation).filter(|_| audit.is_none());
         // Without the box, each caller's future would be as large as the largest operation.
         let result = operation.run(self, caller).boxed().await;
+        let result = self.conclude::<O>(caller, access, result);
         if let Some(mut audit) = audit {
             if let Some(subject) = result.as_ref().ok().and_then(O::audit_subject_from_reply) {
                 audit.set_subject(subject);

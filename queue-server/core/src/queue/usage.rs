@@ -77,23 +77,6 @@ impl MessageVolume {
 }
 
 impl Command {
-    /// The messages that a send or a publish brings. Returns `None` for other commands.
-    #[must_use]
-    pub fn volume(&self) -> Option<MessageVolume> {
-        let none = MessageVolume::default();
-        match self {
-            Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
-                let sizes = messages.iter().map(|message| size(&message.body, &message.headers));
-                Some(sizes.fold(none, MessageVolume::plus_message))
-            }
-            Self::Topic(
-                TopicCommand::Publish { messages, .. }
-                | TopicCommand::PublishWithKey { messages, .. },
-            ) => Some(messages.iter().fold(none, |sum, message| sum.plus_message(message.size()))),
-            _ => None,
-        }
-    }
-
     /// For a receive, the `Redeliver` with the same arguments.
     #[must_use]
     pub fn as_redelivery(&self) -> Option<Self> {
@@ -110,6 +93,31 @@ impl Command {
 }
 
 impl QueueMachine {
+    /// The messages that a send or a publish brings, and the bytes of all their copies. Returns
+    /// `None` for other commands, and for an unknown topic.
+    #[must_use]
+    pub fn volume_of(&self, command: &Command) -> Option<MessageVolume> {
+        let sum = |sizes: &mut dyn Iterator<Item = usize>| {
+            sizes.fold(MessageVolume::default(), MessageVolume::plus_message)
+        };
+        match command {
+            Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
+                Some(sum(&mut messages.iter().map(|message| size(&message.body, &message.headers))))
+            }
+            Command::Topic(
+                TopicCommand::Publish { topic, messages }
+                | TopicCommand::PublishWithKey { topic, messages, .. },
+            ) => {
+                let matches = self.matches(self.topics.by_id.get(topic)?, messages);
+                let copies = matches.iter().flat_map(|(_, indexes)| indexes);
+                let copies =
+                    sum(&mut copies.filter_map(|index| Some(messages.get(*index)?.size())));
+                Some(MessageVolume { count: messages.len() as u64, ..copies })
+            }
+            _ => None,
+        }
+    }
+
     /// The name of the queue or topic that a command is about. Returns `None` if its id is unknown.
     #[must_use]
     pub fn subject_of<'a>(&'a self, command: &'a Command) -> Option<&'a str> {

@@ -23,7 +23,7 @@ use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 
 /// For each subscription's queue, the indexes of the matching messages.
-type Matches = Vec<(QueueId, Vec<usize>)>;
+pub(crate) type Matches = Vec<(QueueId, Vec<usize>)>;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Publish`].
@@ -121,7 +121,7 @@ impl QueueMachine {
             .unless(MessageId::new(context.shard, queue.id, last_count).is_some())
     }
 
-    fn matches(&self, topic: &Topic, messages: &[Publication]) -> Matches {
+    pub(crate) fn matches(&self, topic: &Topic, messages: &[Publication]) -> Matches {
         let kind = topic.definition.attributes.filter;
         let matching = |queue: &QueueId| {
             let filters = &self.topics.subscriptions.get(queue)?.attributes.filters;

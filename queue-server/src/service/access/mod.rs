@@ -4,6 +4,7 @@ pub(super) mod api_keys;
 pub(super) mod audit_log;
 pub(super) mod caller;
 pub(super) mod cluster_key;
+pub(super) mod conclusion;
 pub(super) mod key_file;
 pub(super) mod key_ring;
 pub(super) mod permissions;

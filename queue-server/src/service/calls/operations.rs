@@ -9,14 +9,18 @@ use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Permission};
 
+use crate::service::access::conclusion::Access;
 use crate::service::access::permissions::ServiceRequest;
 use crate::service::calls::forwarding::NamedCall;
 use crate::service::error::ServiceResult;
-use crate::service::{Caller, QueueService};
+use crate::service::{Caller, QueueService, Undelivered};
 
 /// A request that any protocol may make with [`QueueService::call`].
 pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     type Reply: Send;
+
+    /// Whether the call may wait for messages. Its permission is then checked again at its end.
+    const IS_POLL: bool = false;
 
     fn run(
         self,
@@ -28,6 +32,35 @@ pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
     fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
         let _ = reply;
         None
+    }
+
+    /// Undoes a poll of `queue` whose reply the caller may no longer see.
+    fn take_back(reply: Self::Reply, service: &QueueService, queue: String) {
+        let _ = (reply, service, queue);
+    }
+}
+
+impl ServiceOperation for ReceiveRequest {
+    type Reply = ReceiveReply;
+
+    const IS_POLL: bool = true;
+
+    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<ReceiveReply> {
+        service.receive(self).await
+    }
+
+    fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {
+        drop(Undelivered::new(service, queue, reply.messages));
+    }
+}
+
+impl ServiceOperation for TakeTransactionChecksRequest {
+    type Reply = TakeTransactionChecksReply;
+
+    const IS_POLL: bool = true;
+
+    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<Self::Reply> {
+        service.take_transaction_checks(self).await
     }
 }
 
@@ -79,11 +112,13 @@ impl QueueService {
     {
         let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
         let admitted = Self::admit(caller, &mut operation);
+        let access = Access::of(&operation);
         let result = match admitted.and_then(|()| self.locally_led_shard(&operation)) {
             Ok(Some(shard)) => operation.run_at_leader(self, &shard).boxed().await,
             Ok(None) => operation.run(self, caller).boxed().await,
             Err(error) => Err(error),
         };
+        let result = self.conclude::<O>(caller, access, result);
         self.request_durations().record(caller, <O as ServiceRequest>::NAME, started, &result);
         result
     }

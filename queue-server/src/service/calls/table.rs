@@ -89,7 +89,6 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply {
             needs(Send on queue, id all_but_wait)
-            run(take_transaction_checks)
             leader(take_transaction_checks_in on Queue queue, id request, wait |call| {
                 Duration::from_millis(call.wait_ms.into())
             }, shorten |call, waited_ms| call.wait_ms = call.wait_ms.saturating_sub(waited_ms))
@@ -122,7 +121,6 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         open_session(OpenSessionRequest) -> OpenSessionReply by session_call {}
         receive(ReceiveRequest) -> ReceiveReply by long_call {
             needs(Receive on queue, id all_but_wait)
-            run(receive)
             leader(receive_in on Queue queue, id request, wait |call| {
                 // The queue's default wait has the same upper limit.
                 Duration::from_millis(call.wait_ms.unwrap_or(tercet_proto::limits::MAX_WAIT_MS).into())

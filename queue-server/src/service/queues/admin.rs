@@ -69,6 +69,7 @@ impl QueueService {
         let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
         let attributes = default_attributes(&queue).changed(changes);
         attributes.check().and_then(|()| attributes.check_policies())?;
+        self.check_partition_quota(&queue, partitions).await?;
         let policy =
             call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
         let colocate_with = policy.map_or("", |policy| policy.queue.as_str());

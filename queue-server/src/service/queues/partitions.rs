@@ -246,6 +246,7 @@ impl QueueService {
         call: ScaleQueueRequest,
     ) -> ServiceResult<ScaleQueueReply> {
         check_partitions(call.partitions)?;
+        self.check_partition_quota(&call.queue, call.partitions).await?;
         Ok(ScaleQueueReply { shards: self.grow_partitions(&call.queue, call.partitions).await? })
     }
 

@@ -83,13 +83,36 @@ impl QueueService {
         })?)
     }
 
+    /// Checks that the quotas of `queue` allow all its partitions. The directory checks them one at a
+    /// time, so its refusal would leave the earlier ones behind. Refuses: `QueueQuotaExceeded`.
+    pub(in crate::service) async fn check_partition_quota(
+        &self,
+        queue: &str,
+        partitions: u32,
+    ) -> ServiceResult<()> {
+        if partitions <= 1 || !self.node().quotas.has_quota(queue) {
+            return Ok(());
+        }
+        let directory = self.router().directory()?;
+        let exceeded = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
+            let count = |pattern: &str| view.machine.queue_count(pattern, view.now);
+            let added = u64::from(partitions).saturating_sub(count(queue));
+            let mut quotas =
+                view.machine.quotas().filter(|quota| matches_pattern(&quota.pattern, queue));
+            quotas.find_map(|Quota { pattern, max_queues, .. }| {
+                let max = max_queues.filter(|max| added > 0 && count(pattern) + added > *max)?;
+                Some(format!("the quota {pattern} allows {max} queues, and each partition is one"))
+            })
+        });
+        exceeded.await?.map_or(Ok(()), |text| Err(ServiceRefusal::QueueQuotaExceeded.because(text)))
+    }
+
     /// Tells the directory that `queue` does not exist, so that its quotas have room for another one
     /// at once. If this fails, they have it when the name is freed, a minute later.
     /// `token` is that of the name before the call that has left it unused.
     pub(in crate::service) async fn report_unused(&self, queue: &str, token: u64) {
-        let has_quota =
-            self.node().quotas.meters.lock().keys().any(|pattern| matches_pattern(pattern, queue));
-        if has_quota && self.check_queue_exists(queue).await.is_err_and(|error| error.is_missing())
+        if self.node().quotas.has_quota(queue)
+            && self.check_queue_exists(queue).await.is_err_and(|error| error.is_missing())
         {
             let command = DirectoryCommand::ReportUnused { name: queue.to_owned(), token };
             let _ = self.router().propose(command).await;

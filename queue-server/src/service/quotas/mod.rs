@@ -126,9 +126,10 @@ impl Meter {
         let Quota { pattern, max_stored_bytes, max_sends_per_s, .. } = &self.quota;
         let stored = self.stored_bytes();
         if let Some(max) = max_stored_bytes.filter(|max| stored + volume.bytes > *max) {
+            // The text has no changing number, so that the audit log can count its repeats.
             return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
-                "the quota {pattern} allows {max} stored bytes, and {stored} are in use; consume \
-                 messages, or have it raised"
+                "the quota {pattern} allows {max} stored bytes, and these messages do not fit; \
+                 consume messages, or have it raised; see: tercet quota list"
             )));
         }
         match max_sends_per_s.filter(|_| self.tokens < 1.0) {
@@ -184,7 +185,10 @@ impl Quotas {
                     checked => checked.map_err(|refusal| share_error(team, refusal))?,
                 }
             }
-            command.volume().map_or(Ok(()), |volume| self.admit(&name, volume))?;
+            if self.has_quota(&name) {
+                let volume = shard.with_machine(|machine| machine.volume_of(command))?;
+                volume.map_or(Ok(()), |volume| self.admit(&name, volume))?;
+            }
         }
         let command = redelivery.as_ref().unwrap_or(command);
         let Some(turn) = turn else {
@@ -200,6 +204,10 @@ impl Quotas {
         };
         // A task that tokio makes yield would lose its place, and a producer's sends their order.
         Ok(Proposed { reply: tokio::task::unconstrained(in_turn).await?, may_receive, _creating })
+    }
+
+    fn has_quota(&self, name: &str) -> bool {
+        self.meters.lock().keys().any(|pattern| matches_pattern(pattern, name))
     }
 
     /// Counts a send against all quotas that match `name`, unless one of them refuses it.
