@@ -108,6 +108,8 @@ pub(crate) enum ServiceRefusal {
          init`, and start every node with --cluster-key"
     )]
     NoClusterKey = 41,
+    #[error("a field of the request would have no effect")]
+    FieldUnusable = 42,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -127,6 +129,11 @@ impl ServiceRefusal {
     pub(crate) fn because(self, text: impl ToString) -> ServiceError {
         ServiceError::Refused { number: self.number(), text: text.to_string() }
     }
+}
+
+/// Refuses a request with the text `reason`, unless all its fields would have an effect.
+pub(crate) fn ensure_honoured(is_honoured: bool, reason: &str) -> ServiceResult<()> {
+    if is_honoured { Ok(()) } else { Err(ServiceRefusal::FieldUnusable.because(reason)) }
 }
 
 impl ServiceError {

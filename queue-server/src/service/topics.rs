@@ -15,6 +15,7 @@ use tercet_replica::RaftGroup;
 use super::QueueService;
 use super::calls::forwarding::request_id;
 use super::convert::{self, ReplacedFields};
+use super::ensure_honoured;
 use super::error::{ServiceError, ServiceResult};
 use super::messages::send::durability;
 use super::metrics::request_counters::CountedRequest;
@@ -40,6 +41,7 @@ impl QueueService {
         if !is_queue_name(&call.topic) {
             return Err(Refusal::NameInvalid.into());
         }
+        ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
         requested_attributes(&call).check()?;
         let Assignment { location, token } =
             self.router().place(NameKind::Topic, &call.topic, "").await?;
@@ -102,7 +104,7 @@ impl QueueService {
         call: SubscribeRequest,
     ) -> ServiceResult<SubscribeReply> {
         let request = request_id(call.request, shard.id())?;
-        let requested = call.subscription.unwrap_or_default();
+        let requested = checked_subscription(call.subscription)?;
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
         let secret = self.new_secret(&requested)?;
@@ -123,7 +125,15 @@ impl QueueService {
         shard: &RaftGroup<QueueMachine>,
         call: SetSubscriptionRequest,
     ) -> ServiceResult<SetSubscriptionReply> {
-        let requested = call.subscription.unwrap_or_default();
+        let requested = checked_subscription(call.subscription)?;
+        ensure_honoured(
+            call.set_filters || requested.filters.is_empty(),
+            "filters needs set_filters",
+        )?;
+        ensure_honoured(
+            call.set_dead_letter_queue || requested.dead_letter_queue.is_empty(),
+            "dead_letter_queue needs set_dead_letter_queue",
+        )?;
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
         // Without a cluster key, a push could not be signed.
@@ -293,6 +303,14 @@ impl QueueService {
             .and_then(|status| self.node().cluster_keys.decrypt(&status.attributes.secret))
             .unwrap_or_default())
     }
+}
+
+/// The getters of protobuf would turn an unknown value into the default.
+fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Subscription> {
+    let wire = subscription.unwrap_or_default();
+    ensure_honoured(i32::from(wire.strategy()) == wire.strategy, "strategy has an unknown value")?;
+    ensure_honoured(i32::from(wire.format()) == wire.format, "format has an unknown value")?;
+    Ok(wire)
 }
 
 /// Leaves only the scheme and the host of a URL. Its other parts often hold a token.

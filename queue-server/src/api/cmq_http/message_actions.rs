@@ -12,7 +12,7 @@ use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
-    QUERY_INTERVAL_S, ReceiveParams, check_bodies, check_queue_name, codes,
+    ReceiveParams, check_bodies, check_queue_name, codes,
 };
 
 impl ActionCall<'_> {
@@ -31,8 +31,7 @@ impl ActionCall<'_> {
 
     async fn send(&self, queue: &str, bodies: &[&str]) -> CmqResult<Vec<u64>> {
         let is_half = self.params.flag("transaction")?.unwrap_or(false);
-        // Validated but unused: the queue's policy schedules the transaction checks.
-        self.params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
+        self.params.refuse("firstQueryInterval", "is an attribute of the queue")?;
         let bodies = checked_bodies(bodies)?;
         let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
         let delay = delay.ok().filter(|delay| *delay <= MAX_DELAY_S);

@@ -38,6 +38,12 @@ impl<'a> Params<'a> {
         self.text(name).ok_or_else(|| codes::MISSING_PARAMETER.about(name))
     }
 
+    /// Fails if the request has the parameter `name`, which would have no effect. `reason` continues
+    /// a sentence that begins with that name.
+    pub(super) fn refuse(&self, name: &str, reason: &str) -> CmqResult<()> {
+        self.text(name).map_or(Ok(()), |_| Err(codes::REQUEST.because(&format!("{name} {reason}"))))
+    }
+
     /// An integer within `range`. Errors: not a number; out of range.
     pub(super) fn number(&self, name: &str, range: &RangeInclusive<u64>) -> CmqResult<Option<u64>> {
         let Some(number) = self.signed(name)? else { return Ok(None) };

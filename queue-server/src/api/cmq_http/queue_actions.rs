@@ -183,6 +183,9 @@ impl ActionCall<'_> {
             0 => (DeadLetterCount::Received, "maxReceiveCount", RECEIVE_COUNT),
             _ => (DeadLetterCount::Age, "maxTimeToLive", TIME_TO_LIVE_S),
         };
+        let unused =
+            if count == DeadLetterCount::Age { "maxReceiveCount" } else { "maxTimeToLive" };
+        params.refuse(unused, "belongs to the other policy")?;
         let max_times =
             params.number_u32(name, &range)?.ok_or_else(|| codes::MISSING_PARAMETER.about(name))?;
         let (queue, count) = (queue.to_owned(), count.into());
@@ -191,7 +194,12 @@ impl ActionCall<'_> {
 
     fn transaction(&self) -> CmqResult<Option<TransactionPolicy>> {
         let params = &self.params;
-        let Some(is_enabled) = params.flag("transaction")? else { return Ok(None) };
+        let is_enabled = params.flag("transaction")?;
+        if is_enabled != Some(true) {
+            params.refuse("firstQueryInterval", "needs transaction=1")?;
+            params.refuse("maxQueryCount", "needs transaction=1")?;
+        }
+        let Some(is_enabled) = is_enabled else { return Ok(None) };
         let first_check_s = params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
         let max_checks = params.number_u32("maxQueryCount", &QUERY_COUNT)?;
         // An interval of 0 removes the policy.

@@ -244,6 +244,7 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
 /// Whether a send is part of a transaction. `first_check_s` is validated but not used, because the
 /// queue's policy schedules the transaction checks.
 fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
+    CmqError::ensure(is_transaction <= Some(1), codes::OUT_OF_RANGE.about("isTransaction"))?;
     let is_half = is_transaction == Some(1);
     let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;
     CmqError::ensure(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;

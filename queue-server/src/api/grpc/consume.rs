@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use crate::api::budget::message_error_status;
+use crate::service::ensure_honoured;
 use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceError, ServiceRefusal, ServiceResult,
     Undelivered,
@@ -93,6 +94,13 @@ impl Consumer {
         Ok(())
     }
 
+    fn grant_more(&mut self, request: &ConsumeRequest) -> ServiceResult<()> {
+        let is_unchanged = (request.queue.is_empty() || request.queue == self.queue)
+            && request.lease_ms.is_none_or(|lease_ms| Some(lease_ms) == self.lease_ms);
+        ensure_honoured(is_unchanged, "only the first request sets queue and lease_ms")?;
+        self.grant(request.credits)
+    }
+
     /// Serves until the client closes its side or disconnects. An error ends the stream.
     async fn serve(
         mut self,
@@ -103,7 +111,7 @@ impl Consumer {
         loop {
             while self.credits == 0 {
                 match next_request(&mut requests).await? {
-                    Some(request) => self.grant(request.credits)?,
+                    Some(request) => self.grant_more(&request)?,
                     None => return Ok(()),
                 }
             }
@@ -122,7 +130,7 @@ impl Consumer {
                     reply = &mut received => break reply?.messages,
                     // Dropping the receive cancels it.
                     request = next_request(&mut requests) => match request {
-                        Ok(Some(request)) => self.grant(request.credits)?,
+                        Ok(Some(request)) => self.grant_more(&request)?,
                         Ok(None) | Err(_) => return Ok(()),
                     },
                 }

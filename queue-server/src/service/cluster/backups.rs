@@ -9,9 +9,11 @@ use futures::stream::BoxStream;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_replica::ExportPart;
+use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::service::QueueService;
+use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceResult};
 
 impl QueueService {
@@ -37,6 +39,8 @@ impl QueueService {
         call: PauseWritesRequest,
     ) -> ServiceResult<PauseWritesReply> {
         let max_pause = Duration::from_millis(call.timeout_ms);
+        let reason = format!("timeout_ms may be at most {}", MAX_WRITE_PAUSE.as_millis());
+        ensure_honoured(max_pause <= MAX_WRITE_PAUSE, &reason)?;
         let last_index = self.node().replica().pause_writes(ShardId(call.shard), max_pause).await;
         Ok(PauseWritesReply { index: last_index.map_err(ServiceError::not_applied)? })
     }

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_SEARCH_TEXT_BYTES;
 use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
 use tercet_queue_core::{
     Command, MessageId, Permission, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates,
@@ -19,6 +20,7 @@ use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, timeout_at};
 
 use crate::service::calls::forwarding::REWIND_TIMEOUT;
+use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::queues::partitions::{QueueCall as _, merge_redrive};
 use crate::service::{Caller, QueueService, RequiredPermission, convert};
@@ -41,11 +43,20 @@ fn checked_limit(limit: u32, default: u32, max_limit: u32) -> ServiceResult<usiz
     if limit <= max_limit { Ok(limit as usize) } else { Err(ServiceRefusal::BadPage.into()) }
 }
 
+fn check_filter(filter: Option<&tercet_proto::queue::v1::MessageFilter>) -> ServiceResult<()> {
+    let Some(filter) = filter else { return Ok(()) };
+    let has_name = filter.header_value.is_empty() || !filter.header_name.is_empty();
+    ensure_honoured(has_name, "header_value needs a header_name")?;
+    let reason = format!("body_contains may have at most {MAX_SEARCH_TEXT_BYTES} bytes");
+    ensure_honoured(filter.body_contains.len() <= MAX_SEARCH_TEXT_BYTES, &reason)
+}
+
 impl QueueService {
     pub(in crate::service) async fn search(
         &self,
         call: SearchRequest,
     ) -> ServiceResult<SearchReply> {
+        check_filter(call.filter.as_ref())?;
         let limit = if call.limit == 0 { DEFAULT_MESSAGES_PER_PAGE } else { call.limit };
         let page_request = |call, after, limit| SearchRequest { after, limit, ..call };
         let read = |reply: SearchReply| (reply.messages, reply.next);
@@ -253,6 +264,7 @@ impl QueueService {
         mut call: StartRedriveRequest,
         caller: &Caller,
     ) -> ServiceResult<StartRedriveReply> {
+        check_filter(call.filter.as_ref())?;
         caller.set_scope(&mut call.scope, Permission::Send)?;
         if call.target.is_empty() && call.scope.is_some() {
             let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);

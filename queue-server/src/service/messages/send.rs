@@ -16,6 +16,7 @@ use crate::service::QueueService;
 use crate::service::calls::forwarding::{NamedCall, check_refusal};
 use crate::service::calls::router::Route;
 use crate::service::convert::{new_message, receipt_result, settlement};
+use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -289,6 +290,10 @@ impl QueueService {
         shard: &RaftGroup<QueueMachine>,
         call: SettleRequest,
     ) -> ServiceResult<SettleReply> {
+        let is_honoured = |one: &tercet_proto::queue::v1::Settlement| {
+            one.lease_ms == 0 || one.action() == tercet_proto::queue::v1::SettleAction::SetLease
+        };
+        ensure_honoured(call.settlements.iter().all(is_honoured), "lease_ms needs SET_LEASE")?;
         let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
         let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
         let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;

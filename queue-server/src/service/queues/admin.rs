@@ -14,6 +14,7 @@ use tercet_replica::RaftGroup;
 use crate::service::QueueService;
 use crate::service::calls::forwarding::request_id;
 use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
+use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::queues::partitions::{check_partitions, merge_queue};
 
@@ -42,6 +43,10 @@ impl QueueService {
         &self,
         call: LocateRequest,
     ) -> ServiceResult<LocateReply> {
+        ensure_honoured(
+            call.queue.is_empty() || call.topic.is_empty(),
+            "name a queue or a topic, not both",
+        )?;
         let (kind, name) = match call.topic.as_str() {
             "" => (NameKind::Queue, &call.queue),
             _ => (NameKind::Topic, &call.topic),
