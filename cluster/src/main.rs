@@ -56,6 +56,11 @@ fn run() -> Result<ExitCode, clap::Error> {
                     "--dir is for `tercet dev up`; keep the test server's data with --data DIR",
                 );
             }
+            if dev.contains_id("server") || dev.contains_id("context") {
+                return usage_error(
+                    "`tercet dev` starts a server; --server and --context name one",
+                );
+            }
             let mut options = DevOptions::from_arg_matches(dev)?;
             options.json = dev.get_one("output") == Some(&Output::Json);
             Ok(tercet_queue_server::run_dev(options))

@@ -55,6 +55,10 @@ pub(crate) enum DevCommand {
 
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<bool, Error> {
+    if !options.cluster.server.is_empty() || options.cluster.context.is_some() {
+        let reason = "`tercet dev` is for a local cluster; use --dir, not --server or --context";
+        return Err(Error::InvalidArgument(reason.to_owned()));
+    }
     let (path, output) = (options.cluster.directory(), options.output);
     match command {
         DevCommand::Up { layout, tls, keys } => {

@@ -46,7 +46,7 @@ pub struct ClusterOptions {
     pub(crate) server: Vec<String>,
     /// Cluster saved with `tercet context set` [env: TERCET_CONTEXT].
     #[arg(long, value_name = "NAME", global = true)]
-    context: Option<String>,
+    pub(crate) context: Option<String>,
     /// Directory of a local cluster [env: TERCET_DIR] [default: ./tercet-local].
     #[arg(long, value_name = "DIR", global = true)]
     pub(crate) dir: Option<PathBuf>,

@@ -138,6 +138,13 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             output.result(&text, &Record::default().with("topic", topic));
         }
         TopicCommand::Publish { topic, bodies, tags, routing_key, headers } => {
+            if !routing_key.is_empty()
+                && client.get_topic(&topic).await.map_err(Error::topic(&topic))?.filter()
+                    != FilterKind::Routing
+            {
+                let reason = format!("topic {topic} filters by tags; use --tag, not --routing-key");
+                return Err(Error::InvalidArgument(reason));
+            }
             let headers = headers.into_iter().collect();
             let template =
                 NewPublication { headers, tags, routing_key, ..NewPublication::default() };

@@ -168,6 +168,15 @@ pub(super) async fn send(
         dedup_id,
     } = options;
     bodies.check_dedup_id(&dedup_id)?;
+    if !dedup_id.is_empty() {
+        let attributes = client.get_queue(&queue).await.map_err(Error::queue(&queue))?.attributes;
+        if attributes.unwrap_or_default().dedup_window_s() == 0 {
+            return Err(Error::InvalidArgument(format!(
+                "queue {queue} does not deduplicate, so --dedup-id has no effect; turn it on with: \
+                 tercet queue update {queue} --dedup-window 5m"
+            )));
+        }
+    }
     let template = NewMessage {
         delay_ms: delay.map(millis),
         headers: headers.into_iter().collect(),
@@ -224,6 +233,9 @@ pub(super) async fn receive(
     output: Output,
     options: &ReceiveOptions,
 ) -> Result<bool, Error> {
+    if options.raw && output == Output::Json {
+        return Err(Error::InvalidArgument("--raw prints no JSON; leave out -o json".to_owned()));
+    }
     let (queue, until) = (&options.queue, Instant::now() + options.wait);
     let mut received = 0;
     while received < options.count {
