@@ -40,11 +40,7 @@ impl RawClient {
 
     /// Calls a method, such as `/tercet.queue.v1.Queue/Send`, with one message. Returns the first
     /// message of the response, if any.
-    pub async fn call(
-        &mut self,
-        rpc: &'static str,
-        message: Bytes,
-    ) -> Result<Option<Bytes>, Status> {
+    pub async fn call(&mut self, rpc: &str, message: Bytes) -> Result<Option<Bytes>, Status> {
         self.grpc
             .ready()
             .await
@@ -54,10 +50,8 @@ impl RawClient {
             let header = authorization.parse().expect("valid header");
             request.metadata_mut().insert("authorization", header);
         }
-        let replies = self
-            .grpc
-            .streaming(request, http::uri::PathAndQuery::from_static(rpc), BytesCodec)
-            .await?;
+        let replies =
+            self.grpc.streaming(request, rpc.parse().expect("valid path"), BytesCodec).await?;
         replies.into_inner().message().await
     }
 }

@@ -223,6 +223,12 @@ impl SingleNode {
         self.dir.path()
     }
 
+    /// The id of the node's process.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// The node's resident memory.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {

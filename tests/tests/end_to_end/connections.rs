@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use serde_json::Value;
 use tercet_client::QueueAttributes;
 use tercet_tests::local::{LocalCluster, binary, output_text, signal};
@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::fixtures::raise_open_file_limit;
 use crate::polling_clients::{Answer, HttpClient, Node, Protocol, poll, sqs_request};
 
 const QUEUE: &str = "polled";
@@ -87,13 +88,6 @@ async fn create_queue(cluster: &LocalCluster) -> [Node; 3] {
 async fn send(node: &Node) -> Answer {
     let request = sqs_request(node, "SendMessage", QUEUE, r#""MessageBody":"x""#);
     HttpClient::connect(&node.http).await.call(&request).await
-}
-
-/// Raises this process's limit of open files, and returns it.
-fn raise_open_file_limit() -> usize {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit");
-    maximum.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tercet_client::{Message, NewMessage};
 
 /// A message with a text body.
@@ -46,4 +47,11 @@ impl Drop for KillOnDrop {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Raises the limit of open files to its maximum, and returns it.
+pub(crate) fn raise_open_file_limit() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit");
+    maximum.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }

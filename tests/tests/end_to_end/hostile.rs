@@ -3,12 +3,9 @@
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use base64::Engine as _;
 use bytes::Bytes;
-use hmac::Mac as _;
 use prost::Message as _;
 use tercet_client::{NewMessage, QueueAttributes, Receive};
 use tercet_proto::queue::v1::SendRequest;
@@ -18,6 +15,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::fixtures::raise_open_file_limit;
+use crate::signed_calls::{self, local_key};
 
 /// Above the server's longest connection timeout, with a margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,28 +49,9 @@ pub(crate) async fn post_cmq(address: &str, body: &[u8]) -> String {
     send_until_closed(address, &[head.as_bytes(), body].concat()).await
 }
 
-/// Appends a signature with the local key pair to the parameters of a CMQ request. `pairs` has the
-/// form `a=1&b=2`, and its values must not need percent-encoding.
+/// Appends a signature with the local key pair to the parameters of a CMQ request.
 pub(crate) fn sign_cmq(host: &str, pairs: &str) -> String {
-    static NONCE: AtomicU64 = AtomicU64::new(1);
-    let nonce = NONCE.fetch_add(1, Ordering::Relaxed);
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .expect("clock after 1970")
-        .as_secs();
-    let pairs = format!(
-        "{pairs}&SecretId=AKIDlocal&SignatureMethod=HmacSHA256&Timestamp={now}&Nonce={nonce}"
-    );
-    let mut sorted: Vec<&str> = pairs.split('&').collect();
-    sorted.sort_by_key(|pair| pair.split('=').next());
-    let mac =
-        hmac::Hmac::<sha2::Sha256>::new_from_slice(b"local").expect("HMAC accepts any key length");
-    let mac = mac.chain_update(format!("POST{host}/?{}", sorted.join("&")));
-    let signature = base64::engine::general_purpose::STANDARD.encode(mac.finalize().into_bytes());
-    format!(
-        "{pairs}&Signature={}",
-        signature.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D")
-    )
+    signed_calls::sign_cmq(&local_key(), host, pairs)
 }
 
 /// Checks that the node serves gRPC and HTTP, and that its memory is within the limit.
@@ -265,10 +246,7 @@ async fn send_without_reading(address: &str, request: &[u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_and_request_floods_leave_room_for_other_clients() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    let highest_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, highest_limit).expect("raise the limit of open files");
+    raise_open_file_limit();
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let initial_memory = node.resident_bytes();
     let strangers = send_endless_headers(&node.http).await;

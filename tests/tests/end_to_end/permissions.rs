@@ -24,7 +24,8 @@ const KEY_WRONG: u16 = API_REFUSALS + 27;
 /// The path of a method, a request for it, and one letter for each key that may call it.
 ///
 /// The keys `s`, `r` and `m` may send to, receive from and manage the queue `orders`, respectively.
-/// The key `o` has all permissions, but only on other queues. The operator may call all methods.
+/// The key `o` has all permissions, but only on other queues. The key `v` may read all queues. The
+/// operator may call all methods.
 type MethodCase = (&'static str, Bytes, &'static str);
 
 /// Builds a list of [`MethodCase`]s from lines of the form `"Method" "letters" request;`.
@@ -47,11 +48,11 @@ fn queue_methods() -> Vec<MethodCase> {
     let name = || "orders".to_owned();
     rows! {
         ["queue.v1.Queue"]
-        "OpenSession" "srmo" OpenSessionRequest { shard: 1 };
-        "Locate" "srm" LocateRequest { queue: name(), ..LocateRequest::default() };
+        "OpenSession" "srmov" OpenSessionRequest { shard: 1 };
+        "Locate" "srmv" LocateRequest { queue: name(), ..LocateRequest::default() };
         "CreateQueue" "m" CreateQueueRequest { queue: name(), ..CreateQueueRequest::default() };
-        "ListQueues" "srmo" ListQueuesRequest::default();
-        "GetQueue" "srm" GetQueueRequest { queue: name() };
+        "ListQueues" "srmov" ListQueuesRequest::default();
+        "GetQueue" "srmv" GetQueueRequest { queue: name() };
         "SetQueueAttributes" "m" SetQueueAttributesRequest { queue: name(), ..Default::default() };
         "DeleteQueue" "m" DeleteQueueRequest { queue: name(), ..DeleteQueueRequest::default() };
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
@@ -71,17 +72,17 @@ fn queue_methods() -> Vec<MethodCase> {
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };
-        "Exchange" "srmo" ExchangeRequest::default();
+        "Exchange" "srmov" ExchangeRequest::default();
 
         ["queue.v1.Topics"]
         "CreateTopic" "m" CreateTopicRequest { topic: name(), ..CreateTopicRequest::default() };
-        "ListTopics" "srmo" ListTopicsRequest::default();
-        "GetTopic" "srm" GetTopicRequest { topic: name() };
+        "ListTopics" "srmov" ListTopicsRequest::default();
+        "GetTopic" "srmv" GetTopicRequest { topic: name() };
         "SetTopicAttributes" "m" SetTopicAttributesRequest { topic: name(), ..Default::default() };
         "DeleteTopic" "m" DeleteTopicRequest { topic: name(), ..DeleteTopicRequest::default() };
         "Subscribe" "m" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
-        "ListSubscriptions" "srm" ListSubscriptionsRequest { topic: name(), ..Default::default() };
-        "GetSubscription" "srm" GetSubscriptionRequest { topic: name(), name: name() };
+        "ListSubscriptions" "srmv" ListSubscriptionsRequest { topic: name(), ..Default::default() };
+        "GetSubscription" "srmv" GetSubscriptionRequest { topic: name(), name: name() };
         "SetSubscription" "m" SetSubscriptionRequest { topic: name(), ..Default::default() };
         "Unsubscribe" "m" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
         "Publish" "s" PublishRequest { topic: name(), ..PublishRequest::default() };
@@ -89,19 +90,19 @@ fn queue_methods() -> Vec<MethodCase> {
         ["queue.v1.History"]
         "Search" "m" SearchRequest { queue: name(), ..SearchRequest::default() };
         "Explain" "m" ExplainRequest { queue: name(), id: 1 };
-        "ListEvents" "srm" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
+        "ListEvents" "srmv" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
         "Rewind" "m" RewindRequest { queue: name(), ..RewindRequest::default() };
-        "ListDeadLetterSources" "srm" ListDeadLetterSourcesRequest {
+        "ListDeadLetterSources" "srmv" ListDeadLetterSourcesRequest {
             queue: name(), ..Default::default()
         };
         "StartRedrive" "m" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
-        "GetRedrive" "srm" GetRedriveRequest { queue: name() };
+        "GetRedrive" "srmv" GetRedriveRequest { queue: name() };
 
         ["queue.v1.Migrations"]
         "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
         "CancelMigration" "" CancelMigrationRequest { queue: name(), ..Default::default() };
-        "GetMigration" "srm" GetMigrationRequest { queue: name() };
+        "GetMigration" "srmv" GetMigrationRequest { queue: name() };
 
         ["queue.v1.Partitions"]
         "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };
@@ -112,11 +113,11 @@ fn queue_methods() -> Vec<MethodCase> {
 fn admin_methods() -> Vec<MethodCase> {
     rows! {
         ["admin.v1.Admin"]
-        "Status" "srmo" StatusRequest {};
+        "Status" "srmov" StatusRequest {};
         "TransferLeader" "" TransferLeaderRequest { shard: 99, to: String::new() };
         "StateHash" "" StateHashRequest::default();
-        "OutboxStatus" "" OutboxStatusRequest {};
-        "Queues" "" QueuesRequest {};
+        "OutboxStatus" "v" OutboxStatusRequest {};
+        "Queues" "v" QueuesRequest {};
 
         ["admin.v1.Members"]
         "AddMember" "" AddMemberRequest { shard: 99, ..AddMemberRequest::default() };
@@ -129,7 +130,7 @@ fn admin_methods() -> Vec<MethodCase> {
         "ResumeWrites" "" ResumeWritesRequest { shard: 99 };
         ["admin.v1.Quotas"]
         "SetQuota" "" tercet_proto::admin::v1::SetQuotaRequest::default();
-        "ListQuotas" "srmo" tercet_proto::admin::v1::ListQuotasRequest {};
+        "ListQuotas" "srmov" tercet_proto::admin::v1::ListQuotasRequest {};
         "DeleteQuota" "" tercet_proto::admin::v1::DeleteQuotaRequest::default();
         ["admin.v1.Keys"]
         "UpdateKey" "" tercet_proto::admin::v1::UpdateKeyRequest::default();
@@ -207,6 +208,7 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
         ('r', create_key(&node, "orders=receive")),
         ('m', create_key(&node, "ord*=manage")),
         ('o', create_key(&node, "other*=send,receive,manage")),
+        ('v', create_key(&node, "*=read")),
     ];
     let mut anonymous = RawClient::connect(&node.grpc, None).await;
     let mut wrong_secret =
@@ -240,7 +242,7 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
         );
     }
     check_audit_log(&node, &methods, &mut admin).await;
-    let [sender, _, manager, _] = keys.map(|(_, key)| key_id(&key));
+    let [sender, _, manager, ..] = keys.map(|(_, key)| key_id(&key));
     let audit_entries = audit_entries(&node);
     for (caller, outcome) in [(sender, "refused"), (manager, "done")] {
         let create = [caller.as_str(), "CreateQueue", "orders", outcome].map(str::to_owned);
@@ -251,7 +253,7 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
 /// The audit log has exactly the management calls that change something, each with its caller.
 async fn check_audit_log(node: &SingleNode, methods: &[MethodCase], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
-    let read_only_prefixes = ["Get", "List", "Audit", "StateHash", "OutboxStatus", "Queues"];
+    let read_only_prefixes = ["Get", "List", "Audit", "StateHash"];
     let management_methods = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
     let operations = management_methods.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
     let expected: BTreeSet<&str> = operations

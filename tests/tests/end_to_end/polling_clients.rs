@@ -1,20 +1,14 @@
-//! Small clients for a long poll in each protocol, with the key pair of local clusters. They never
-//! retry, so a test sees each failure.
+//! Small clients for a long poll in each protocol. They never retry, so a test sees each failure.
 
-use std::process::Command;
-use std::sync::LazyLock;
-
-use base64::Engine as _;
-use hmac::{Hmac, Mac as _};
-use prost::Message as _;
-use sha2::{Digest as _, Sha256};
+use tercet_client::Credentials;
 use tercet_proto::queue::v1::ReceiveRequest;
 use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_tests::single_node::SingleNode;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
-use crate::hostile::sign_cmq;
+use crate::signed_calls::{TcpClient, TcpCommand, bytes_field, cmq, local_key, number_field, sqs};
 
 const WAIT_S: u8 = 20;
 
@@ -25,6 +19,13 @@ pub(crate) struct Node {
     pub(crate) grpc: String,
     pub(crate) http: String,
     pub(crate) tcp: String,
+}
+
+impl Node {
+    pub(crate) fn of(node: &SingleNode) -> Self {
+        let (grpc, http, tcp) = (node.grpc.clone(), node.http.clone(), node.tcp.clone());
+        Self { pid: node.pid(), grpc, http, tcp }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,57 +88,38 @@ impl HttpClient {
     }
 }
 
-fn hmac(key: &[u8], text: &str) -> Vec<u8> {
-    let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts any key length");
-    mac.chain_update(text).finalize().into_bytes().to_vec()
-}
-
 /// A signed SQS request with a new invocation id. `fields` are JSON, without braces.
 pub(crate) fn sqs_request(node: &Node, action: &str, queue: &str, fields: &str) -> String {
-    static SIGNED_AT: LazyLock<String> = LazyLock::new(|| {
-        let date = Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).output().expect("run date");
-        String::from_utf8_lossy(&date.stdout).trim().to_owned()
-    });
-    let (host, time) = (&node.http, &*SIGNED_AT);
-    let body = format!(r#"{{"QueueUrl":"{queue}",{fields}}}"#);
-    let headers = format!("host:{host}\nx-amz-date:{time}\nx-amz-target:AmazonSQS.{action}\n");
-    let names = "host;x-amz-date;x-amz-target";
-    let canonical = format!("POST\n/\n\n{headers}\n{names}\n{:x}", Sha256::digest(&body));
-    let scope = format!("{}/us-east-1/sqs/aws4_request", &time[..8]);
-    let key = scope.split('/').fold(b"AWS4local".to_vec(), |key, part| hmac(&key, part));
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{:x}", Sha256::digest(canonical));
-    let signature: String = hmac(&key, &text).iter().map(|byte| format!("{byte:02x}")).collect();
-    format!(
-        "POST / HTTP/1.1\r\n{}authorization: AWS4-HMAC-SHA256 Credential=AKIDlocal/{scope}, \
-         SignedHeaders={names}, Signature={signature}\r\namz-sdk-invocation-id: {}\r\n\
-         content-length: {}\r\n\r\n{body}",
-        headers.replace('\n', "\r\n"),
-        rand::random::<u64>(),
-        body.len()
-    )
+    sqs(&local_key(), &node.http, action, &format!(r#"{{"QueueUrl":"{queue}",{fields}}}"#))
 }
 
-/// Polls for one message on a new connection.
+/// Polls for one message on a new connection, with the key pair of local clusters.
 pub(crate) async fn poll(protocol: Protocol, node: Node, queue: &'static str) -> Answer {
+    poll_as(local_key(), protocol, node, queue).await
+}
+
+/// As [`poll`], with any key pair.
+pub(crate) async fn poll_as(
+    key: Credentials,
+    protocol: Protocol,
+    node: Node,
+    queue: &'static str,
+) -> Answer {
     match protocol {
         Protocol::Sqs => {
-            let wait = format!(r#""WaitTimeSeconds":{WAIT_S}"#);
-            let request = sqs_request(&node, "ReceiveMessage", queue, &wait);
+            let body = format!(r#"{{"QueueUrl":"{queue}","WaitTimeSeconds":{WAIT_S}}}"#);
+            let request = sqs(&key, &node.http, "ReceiveMessage", &body);
             HttpClient::connect(&node.http).await.call(&request).await
         }
         Protocol::CmqHttp => {
             let pairs =
                 format!("Action=ReceiveMessage&queueName={queue}&pollingWaitSeconds={WAIT_S}");
-            let (host, body) = (&node.http, sign_cmq(&node.http, &pairs));
-            let length = body.len();
-            let request = format!(
-                "POST / HTTP/1.1\r\nhost: {host}\r\ncontent-length: {length}\r\n\r\n{body}"
-            );
-            let answer = HttpClient::connect(host).await.call(&request).await;
+            let request = cmq(&key, &node.http, &pairs);
+            let answer = HttpClient::connect(&node.http).await.call(&request).await;
             let has_succeeded = answer.is_empty || answer.body.contains(r#""code":0"#);
             Answer { status: if has_succeeded { 200 } else { 500 }, ..answer }
         }
-        Protocol::CmqTcp => match poll_over_tcp(&node.tcp, queue).await {
+        Protocol::CmqTcp => match poll_over_tcp(&key, &node.tcp, queue).await {
             Ok(result @ (0 | 10_200)) => succeeded(result != 0),
             other => Answer { body: format!("{other:?}"), ..Answer::default() },
         },
@@ -146,6 +128,8 @@ pub(crate) async fn poll(protocol: Protocol, node: Node, queue: &'static str) ->
             let mut client = QueueClient::new(endpoint.connect().await.expect("connect"));
             let (queue, wait_ms) = (queue.to_owned(), Some(u32::from(WAIT_S) * 1_000));
             let call = ReceiveRequest { queue, max_messages: 1, wait_ms, ..Default::default() };
+            let mut call = tonic::Request::new(call);
+            call.metadata_mut().insert("authorization", key.header().parse().expect("a header"));
             match client.receive(call).await {
                 Ok(reply) => succeeded(reply.into_inner().messages.is_empty()),
                 Err(status) => Answer { body: status.to_string(), ..Answer::default() },
@@ -158,60 +142,8 @@ fn succeeded(is_empty: bool) -> Answer {
     Answer { status: 200, is_empty, ..Answer::default() }
 }
 
-/// The fields of CMQ's envelope that a login and a poll need.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Envelope {
-    #[prost(int64, required, tag = "1")]
-    seqno: i64,
-    #[prost(int32, required, tag = "2")]
-    cmd: i32,
-    #[prost(int32, tag = "3")]
-    result: i32,
-    #[prost(message, optional, tag = "199")]
-    auth: Option<Auth>,
-    #[prost(message, optional, tag = "202")]
-    pull: Option<Pull>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Auth {
-    #[prost(string, tag = "1")]
-    secret_id: String,
-    #[prost(string, tag = "2")]
-    signature: String,
-    #[prost(string, tag = "4")]
-    signature_method: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Pull {
-    #[prost(string, tag = "1")]
-    queue_name: String,
-    #[prost(int32, tag = "2")]
-    poll_wait_seconds: i32,
-}
-
 /// Logs in and polls. Returns the result code of the poll.
-async fn poll_over_tcp(address: &str, queue: &str) -> std::io::Result<i32> {
-    const HEAD_BYTES: usize = 6;
-    let auth = Auth {
-        secret_id: "AKIDlocal".to_owned(),
-        signature: base64::engine::general_purpose::STANDARD.encode(hmac(b"local", "AKIDlocal")),
-        signature_method: "HmacSHA256".to_owned(),
-    };
-    let pull = Pull { queue_name: queue.to_owned(), poll_wait_seconds: WAIT_S.into() };
-    let (mut stream, mut result) = (TcpStream::connect(address).await?, 0);
-    for envelope in [
-        Envelope { seqno: 1, cmd: 1020, auth: Some(auth), ..Envelope::default() },
-        Envelope { seqno: 2, cmd: 1023, pull: Some(pull), ..Envelope::default() },
-    ] {
-        let length = u32::try_from(HEAD_BYTES + envelope.encoded_len()).expect("a small frame");
-        let frame = [&[0, 0][..], &length.to_le_bytes(), &envelope.encode_to_vec()].concat();
-        stream.write_all(&frame).await?;
-        stream.read_u16().await?;
-        let mut body = vec![0; stream.read_u32_le().await? as usize - HEAD_BYTES];
-        stream.read_exact(&mut body).await?;
-        result = Envelope::decode(&body[..])?.result;
-    }
-    Ok(result)
+async fn poll_over_tcp(key: &Credentials, address: &str, queue: &str) -> std::io::Result<i32> {
+    let pull = [bytes_field(1, queue), number_field(2, WAIT_S.into())];
+    Ok(TcpClient::log_in(key, address).await?.call(TcpCommand::PULL, &pull).await?.result)
 }

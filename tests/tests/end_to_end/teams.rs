@@ -1,28 +1,26 @@
-//! Teams share a node: quotas, key pairs, the cluster key, the audit log, and a hostile neighbour.
+//! Teams share a node: quotas, key pairs, the cluster key and the audit log.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use prost::Message;
-use serde_json::Value;
+use prost::Message as _;
+use serde_json::{Value, json};
 use tercet_proto::credentials::Credentials;
-use tercet_proto::queue::v1::exchange_request::Call;
-use tercet_proto::queue::v1::queue_client::QueueClient;
-use tercet_proto::queue::v1::{
-    AckRequest, CreateQueueRequest, DeleteQueueRequest, ExchangeRequest, GetQueueRequest,
-    ListQueuesReply, ListQueuesRequest, MessageState, NewMessage, PeekRequest, PurgeQueueRequest,
-    ReceiveReply, ReceiveRequest, SendRequest, SettleRequest, Settlement,
-};
+use tercet_proto::queue::v1::*;
 use tercet_tests::local::{binary, output_text, temp_dir};
 use tercet_tests::raw_grpc::RawClient;
 use tercet_tests::single_node::SingleNode;
-use tokio_stream::StreamExt as _;
+use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status};
 
-const MIB: u64 = 1 << 20;
+use crate::every_call::{cmq_calls, names_in, sns_calls, sqs_calls, tcp_calls};
+use crate::hostile_team::create_targets;
+use crate::polling_clients::{HttpClient, Node, Protocol, poll_as};
+use crate::signed_calls::{TcpClient, TcpCommand, cmq, sns, sqs};
+
+pub(crate) const MIB: u64 = 1 << 20;
 
 /// Calls the method of the service `Queue` with this name.
 macro_rules! call {
@@ -30,19 +28,26 @@ macro_rules! call {
         $client.call(concat!("/tercet.queue.v1.Queue/", $method), $request.encode_to_vec().into())
     };
 }
+pub(crate) use call;
 
 #[track_caller]
-fn operate(node: &SingleNode, args: &[&str]) -> String {
+pub(crate) fn operate(node: &SingleNode, args: &[&str]) -> String {
     let output = node.run(args, Some(&node.operator_key()));
     assert!(output.status.success(), "{args:?}: {}", output_text(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn list(node: &SingleNode, noun: &str) -> Value {
+/// As [`operate`], for a command line without quotes.
+#[track_caller]
+pub(crate) fn operate_line(node: &SingleNode, line: &str) -> String {
+    operate(node, &line.split(' ').collect::<Vec<_>>())
+}
+
+pub(crate) fn list(node: &SingleNode, noun: &str) -> Value {
     serde_json::from_str(&operate(node, &[noun, "list", "-o", "json"])).expect("a list in JSON")
 }
 
-fn create_key(node: &SingleNode, flags: &[&str]) -> Credentials {
+pub(crate) fn create_key(node: &SingleNode, flags: &[&str]) -> Credentials {
     let created = operate(node, &[&["key", "create"], flags].concat());
     let (id, secret) = created.trim().split_once(' ').expect("an id and a secret");
     Credentials::new(id, secret)
@@ -52,19 +57,19 @@ async fn team(node: &SingleNode, grant: &str) -> RawClient {
     RawClient::connect(&node.grpc, Some(&create_key(node, &["--grant", grant]))).await
 }
 
-async fn create(client: &mut RawClient, queue: &str) -> Result<(), Status> {
+pub(crate) async fn create(client: &mut RawClient, queue: &str) -> Result<(), Status> {
     let request = CreateQueueRequest { queue: queue.to_owned(), ..Default::default() };
     call!(client, "CreateQueue", request).await.map(drop)
 }
 
-async fn send(client: &mut RawClient, queue: &str, bytes: usize) -> Result<(), Status> {
+pub(crate) async fn send(client: &mut RawClient, queue: &str, bytes: usize) -> Result<(), Status> {
     let messages = vec![NewMessage { body: vec![b'x'; bytes].into(), ..NewMessage::default() }];
     let request = SendRequest { queue: queue.to_owned(), messages, ..Default::default() };
     call!(client, "Send", request).await.map(drop)
 }
 
 /// Receives and acknowledges `count` messages.
-async fn consume(client: &mut RawClient, queue: &str, count: u32) {
+pub(crate) async fn consume(client: &mut RawClient, queue: &str, count: u32) {
     let queue = queue.to_owned();
     let request =
         ReceiveRequest { queue: queue.clone(), max_messages: count, ..Default::default() };
@@ -76,7 +81,7 @@ async fn consume(client: &mut RawClient, queue: &str, count: u32) {
 }
 
 #[track_caller]
-fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+pub(crate) fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !is_done() {
         assert!(Instant::now() < deadline, "{what}");
@@ -85,7 +90,7 @@ fn wait_until(what: &str, is_done: impl Fn() -> bool) {
 }
 
 #[track_caller]
-fn assert_refused<T>(result: Result<T, Status>, code: Code, text: &str) {
+pub(crate) fn assert_refused<T>(result: Result<T, Status>, code: Code, text: &str) {
     let status = result.map(drop).expect_err("the call is refused");
     assert!(status.code() == code && status.message().contains(text), "{status:?}");
 }
@@ -246,51 +251,189 @@ async fn the_audit_log_names_key_and_address_and_believes_only_named_proxies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hostile_team_takes_little_memory_and_fails_no_call_of_another() {
-    let node = SingleNode::with_keys(&[]).wait_until_ready();
-    let key = create_key(&node, &["--grant", "evil-*=send,receive,manage"]);
-    let mut honest = team(&node, "good-*=send,receive,manage").await;
-    create(&mut honest, "good-1").await.expect("create");
-    operate(&node, &["quota", "set", "evil-*", "--queues", "5", "--stored-bytes", "20000000"]);
-    let before = node.resident_bytes();
+async fn a_quota_counts_partitions_and_copies_and_follows_messages_that_move() {
+    let node = SingleNode::with_keys(&["--shards", "2"]).wait_until_ready();
+    let key = create_key(&node, &["--grant", "bill-*=send,receive,manage"]);
+    let mut client = RawClient::connect(&node.grpc, Some(&key)).await;
+    let run = |line: &str| operate_line(&node, line);
+    let assert_over_quota = |line: &str| {
+        let output = node.run(&line.split(' ').collect::<Vec<_>>(), Some(&node.operator_key()));
+        let text = output_text(&output);
+        assert!(!output.status.success() && text.contains("quota bill-*"), "{line:.50}: {text}");
+    };
+    run("quota set bill-* --queues 3 --stored-bytes 100000");
+    run("queue create bill-dead");
+    run("queue create bill-1 --dead-letter-queue bill-dead --dead-letter-after 1");
+    assert_over_quota("queue scale bill-1 --partitions 4");
+    assert_over_quota("queue create bill-2 --partitions 2");
+    assert_eq!(list(&node, "quota")[0]["queues"], 2, "a refusal leaves no partition behind");
+    run("queue scale bill-dead --partitions 2");
 
-    // Each stream carries one large message, and then stays idle.
-    let mut streams = Vec::new();
-    for _ in 0..20 {
-        let call = Some(Call::Ack(AckRequest::default()));
-        let message = ExchangeRequest { correlation: 1, call, traceparent: "x".repeat(19 << 20) };
-        let mut request =
-            tonic::Request::new(tokio_stream::once(message).chain(tokio_stream::pending()));
-        request.metadata_mut().insert("authorization", key.header().parse().expect("a header"));
-        let endpoint = tonic::transport::Endpoint::new(format!("http://{}", node.grpc));
-        let mut client = QueueClient::new(endpoint.expect("an address").connect_lazy());
-        let mut replies = client.exchange(request).await.expect("open a stream").into_inner();
-        assert!(replies.message().await.expect("a reply").is_some());
-        streams.push(replies);
+    // Three copies of this message exceed the quota.
+    run("topic create bill-t");
+    for name in ["a", "b", "c"] {
+        run(&format!("subscription create bill-t {name} --queue bill-dead"));
     }
-    wait_until("idle streams hold no memory", || node.resident_bytes() < before + 128 * MIB);
+    assert_over_quota(&format!("topic publish bill-t {}", "x".repeat(40_000)));
 
-    let mut evil = RawClient::connect(&node.grpc, Some(&key)).await;
-    let entries = SettleRequest { settlements: vec![Settlement::default()], ..Default::default() };
-    let entries = Bytes::from(entries.encode_to_vec().repeat(9 << 20));
-    let settled = evil.call("/tercet.queue.v1.Queue/Settle", entries).await;
-    assert_refused(settled, Code::InvalidArgument, "too many");
-    let mut attacks = tokio::task::JoinSet::new();
-    for number in 0..100 {
-        let mut evil = evil.clone();
-        attacks.spawn(async move {
-            let queue = format!("evil-{}", number % 10);
-            let _ = create(&mut evil, &queue).await;
-            for bytes in [60_000; 20].into_iter().chain([2 << 20]) {
-                let _ = send(&mut evil, &queue, bytes).await;
-            }
+    send(&mut client, "bill-1", 60_000).await.expect("within the quota");
+    let assert_counted_in = async |queue: &str| {
+        let describe =
+            || serde_json::from_str::<Value>(&run(&format!("queue describe {queue} -o json")));
+        wait_until("the message arrives", || describe().expect("JSON")["visible"] == 1);
+        // A measurement from before the move must not be taken for the new one.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        wait_until("it counts once", || list(&node, "quota")[0]["stored_bytes"] == 60_128);
+        let refused = send(&mut client.clone(), "bill-1", 60_000).await;
+        assert_refused(refused, Code::ResourceExhausted, "bill-*");
+        describe().expect("JSON")["shard_ids"][0].as_u64().expect("a shard")
+    };
+    let shard = assert_counted_in("bill-1").await;
+    run(&format!("queue migrate start bill-1 --to {} --wait", 3 - shard));
+    assert_counted_in("bill-1").await;
+    let queue = "bill-1".to_owned();
+    let receive = ReceiveRequest { queue: queue.clone(), max_messages: 1, ..Default::default() };
+    let reply = call!(client.clone(), "Receive", receive).await.expect("receive");
+    let receipts =
+        vec![ReceiveReply::decode(reply.unwrap_or_default()).expect("a reply").messages[0].receipt];
+    let release = ReleaseRequest { queue, receipts, failed: true, ..Default::default() };
+    call!(client.clone(), "Release", release).await.expect("release");
+    assert_counted_in("bill-dead").await;
+    run("queue redrive start bill-dead");
+    assert_counted_in("bill-1").await;
+
+    let log = node.log();
+    let is_denial = |line: &&str| line.contains(key.id()) && line.contains("the quota bill-*");
+    assert_eq!(log.lines().filter(is_denial).count(), 1, "repeats are only counted: {log}");
+}
+
+/// A request of the console's page. With a `form` it is a POST.
+fn console_request(key: &Credentials, host: &str, path: &str, form: Option<&Value>) -> String {
+    let (method, body) = form.map_or(("GET", String::new()), |form| ("POST", form.to_string()));
+    format!(
+        "{method} /console/api{path} HTTP/1.1\r\nhost: {host}\r\norigin: http://{host}\r\n\
+         authorization: {}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        key.header(),
+        body.len()
+    )
+}
+
+/// `permissions.rs` has the same for gRPC.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reading_key_changes_nothing_and_gets_no_body_in_any_api() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    create_targets(&node);
+    let (key, host) = (create_key(&node, &["--grant", "*=read"]), &node.http);
+    let mut http = HttpClient::connect(host).await;
+    let mut requests = Vec::new();
+    // A handle of a task names its queue, so only a valid one gets as far as the permission.
+    for call in sqs_calls().into_iter().filter(|call| call.name != "CancelMessageMoveTask") {
+        requests.push((sqs(&key, host, &call.name, &call.valid), call.name, "AccessDenied"));
+    }
+    requests.extend(
+        sns_calls()
+            .into_iter()
+            .map(|call| (sns(&key, host, &call.valid), call.name, "AuthorizationError")),
+    );
+    requests.extend(
+        cmq_calls().into_iter().map(|call| (cmq(&key, host, &call.valid), call.name, "(10461)")),
+    );
+    let mut wrong = Vec::new();
+    for (request, action, denial) in requests {
+        let reads = ["Get", "List", "QueryQueue", "QueryTopic", "DescribeDeadLetter"];
+        let answer = http.call(&request).await;
+        let is_done = answer.status == 200 && !answer.body.contains(r#""message":"("#);
+        let is_read = reads.iter().any(|start| action.starts_with(start));
+        if !(if is_read { is_done } else { answer.body.contains(denial) }) {
+            wrong.push((action, answer));
+        }
+    }
+
+    let form = json!({
+        "queue": "evil-q", "confirmation": "evil-q", "body": "x", "receipt": "1", "topic": "evil-t",
+        "name": "s", "endpoint": "evil-q", "tags": [], "filters": [], "is_dry_run": false, "id": key.id(),
+    });
+    let topic_form = json!({"topic": "evil-t", "confirmation": "evil-t"});
+    let reads =
+        ["/sign-in", "/sign-out", "/quotas", "/cluster", "/queues", "/queue", "/topics", "/topic"];
+    let posts = names_in("console/mod.rs", r#"route\("([a-z/-]+)", post"#);
+    for path in names_in("console/mod.rs", r#"route\("([a-z/-]+)", (?:post|get\(\w+::)"#) {
+        let form = posts.contains(&path).then_some(if path == "/topic/delete" {
+            &topic_form
+        } else {
+            &form
+        });
+        let query = format!("{path}?queue=evil-q&topic=evil-t&id=1");
+        let answer = http.call(&console_request(&key, host, &query, form)).await;
+        if answer.status != if reads.contains(&path.as_str()) { 200 } else { 403 } {
+            wrong.push((path, answer));
+        }
+    }
+    assert!(wrong.is_empty() && posts.len() > 15, "{wrong:#?}");
+
+    let mut tcp = TcpClient::log_in(&key, &node.tcp).await.expect("log in");
+    let no_calls = [TcpCommand::AUTH, TcpCommand::HEARTBEAT, TcpCommand::QUERY];
+    for call in tcp_calls() {
+        tcp.stream.write_all(&call.valid).await.expect("write");
+        let is_denied = tcp.read().await.expect("a response").error.contains("(10461)");
+        let is_call = no_calls.iter().all(|command| command.number.to_string() != call.name);
+        assert_eq!(is_denied, is_call, "{}", call.name);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_pair_that_ends_during_a_long_poll_gets_no_message() {
+    let server = SingleNode::with_keys(&[]).wait_until_ready();
+    let node = Node::of(&server);
+    let mut sender = team(&server, "*=send,receive,manage").await;
+    for (queue, ending) in [
+        ("revoked", "key revoke ID --yes"),
+        ("expired", "key update ID --expires 1s"),
+        ("rotated", "key rotate ID"),
+        ("denied", "key grant ID --grant *=read"),
+    ] {
+        create(&mut sender, queue).await.expect("create");
+        let key = create_key(&server, &["--grant", "*=receive"]);
+        let mut console = HttpClient::connect(&node.http).await;
+        let sign_in = console_request(&key, &node.http, "/sign-in", Some(&json!({})));
+        assert_eq!(console.call(&sign_in).await.status, 200);
+        let polls = Protocol::ALL
+            .map(|protocol| tokio::spawn(poll_as(key.clone(), protocol, node.clone(), queue)));
+        let series = format!("tercet_queue_receive_requests_total{{queue=\"{queue}\"");
+        wait_until("the polls wait", || {
+            let page = server.http_get("/metrics").unwrap_or_default();
+            page.lines().any(|line| line.starts_with(&series) && line.ends_with(" 4"))
+        });
+        operate_line(&server, &ending.replace("ID", key.id()));
+        let is_refused =
+            async |console: &mut HttpClient| console.call(&sign_in).await.status == 401;
+        if queue == "expired" {
+            tokio::time::sleep(Duration::from_millis(1_100)).await;
+        }
+        assert_eq!(is_refused(&mut console).await, queue != "denied");
+
+        for _ in &polls {
+            send(&mut sender, queue, 1).await.expect("send");
+        }
+        for (poll, protocol) in polls.into_iter().zip(Protocol::ALL) {
+            let answer = poll.await.expect("join");
+            assert_ne!(answer.status, 200, "{queue}, {protocol:?}: {answer:?}");
+        }
+        wait_until("the messages return", || {
+            let described = operate_line(&server, &format!("queue describe {queue} -o json"));
+            serde_json::from_str::<Value>(&described).expect("JSON")["visible"] == 4
         });
     }
-    while !attacks.is_empty() {
-        send(&mut honest, "good-1", 1_000).await.expect("the honest send succeeds");
-        consume(&mut honest, "good-1", 1).await;
-        while attacks.try_join_next().is_some() {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_host_counts_only_from_a_named_proxy() {
+    for (proxy, status) in [("127.0.0.1", 200), ("10.0.0.1", 403)] {
+        let node = SingleNode::with_keys(&["--proxy", proxy]).wait_until_ready();
+        let request = sqs(&create_key(&node, &[]), "other.example", "ListQueues", "{}");
+        let request =
+            request.replacen("host:", &format!("host:{}\r\nx-forwarded-host:", node.http), 1);
+        let answer = HttpClient::connect(&node.http).await.call(&request).await;
+        assert_eq!(answer.status, status, "{answer:?}");
     }
-    create(&mut honest, "good-2").await.expect("the honest team has room");
-    assert_eq!(list(&node, "quota")[0]["queues"], 5);
 }

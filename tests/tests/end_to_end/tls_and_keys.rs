@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::fixtures::numbered_message;
+use crate::signed_calls::bytes_field;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const QUEUE: &str = "orders";
@@ -198,6 +199,37 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     cluster.bench_ok(&["check", "messages", "--secs", "1"]);
 
     untrusted_clients_are_refused(&cluster, &operator).await;
+    only_members_replicate_and_forward(&operator).await;
+}
+
+/// The certificate of node 99 is valid, but that node has never joined.
+async fn only_members_replicate_and_forward(operator: &Operator) {
+    const NO_BYTES: &[u8] = &[0; 4];
+    // The kind of a request to the directory, and its body.
+    let requests: [(&str, &str, &[&[u8]]); 5] = [
+        ("a proposal", "Call", &[&[8], &[0; 17], NO_BYTES]),
+        ("a read index", "Call", &[&[10]]),
+        ("a forwarded call", "Call", &[&[13], NO_BYTES]),
+        ("a log entry", "Call", &[&[14], &1_u64.to_be_bytes()]),
+        ("a stream", "Append", &[&[10]]),
+    ];
+    operator.issue(&operator.authority(), &operator.dir.join("certs/99"), ["--node", "99"]);
+    let answer = async |node: &str, address: &str, method: &str, request: &[&[u8]]| {
+        let connector = Connector::new(Some(operator.certs(node)));
+        let mut raw = RawClient::connect_with(&connector, address, None).await;
+        let frame = bytes_field(1, [&[1, 0, 0, 0, 0][..], &request.concat()].concat());
+        let path = format!("/tercet.replica.v1.Replication/{method}");
+        let response = raw.call(&path, frame.into()).await.expect("the certificate is accepted");
+        String::from_utf8_lossy(&response.expect("a response")).into_owned()
+    };
+    for address in &operator.nodes {
+        for (what, method, request) in requests {
+            let text = answer("99", address, method, request).await;
+            assert!(text.contains("node 99 is not a member"), "{what} at {address}: {text}");
+        }
+        let text = answer("2", address, "Call", requests[2].2).await;
+        assert!(!text.contains("not a member"), "{text}");
+    }
 }
 
 async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operator) {
