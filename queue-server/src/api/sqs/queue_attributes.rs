@@ -135,29 +135,6 @@ impl SqsAttributeChange {
         Ok(())
     }
 
-    /// Refuses a protection that would have no effect, unless it is among the `ignored` ones.
-    fn check_protections(&self, ignored: &[Protection]) -> SqsResult<()> {
-        let value = |name| stored_attribute(&self.set, name);
-        for (name, protection, is_requested) in [
-            (KMS_KEY, Protection::Encryption, !value(KMS_KEY).is_empty()),
-            (MANAGED_SSE, Protection::Encryption, value(MANAGED_SSE) == "true"),
-            (POLICY, Protection::DenyPolicy, has_deny_statement(value(POLICY))),
-        ] {
-            if is_requested && !ignored.contains(&protection) {
-                let (lack, setting) = match protection {
-                    Protection::Encryption => ("does not encrypt messages", "encryption"),
-                    Protection::DenyPolicy => ("does not enforce Deny statements", "deny-policy"),
-                };
-                let reason = format!(
-                    "Tercet {lack}. An operator can let it store the attribute without effect, \
-                     with the setting --ignore {setting}."
-                );
-                return Err(invalid_attribute(name, &reason));
-            }
-        }
-        Ok(())
-    }
-
     /// A queue has either a KMS key or SQS-managed encryption, so setting one of them clears the
     /// other.
     fn choose_encryption(&mut self) -> SqsResult<()> {
@@ -312,6 +289,30 @@ impl SqsCall<'_> {
         }
     }
 
+    /// Refuses a protection that would have no effect, unless it is among the `ignored` ones.
+    /// `value` returns an attribute of a queue or a topic, or an empty text.
+    pub(super) fn check_protections<'v>(&self, value: impl Fn(&str) -> &'v str) -> SqsResult<()> {
+        let ignored = &self.service.node().ignored_protections;
+        for (name, protection, is_requested) in [
+            (KMS_KEY, Protection::Encryption, !value(KMS_KEY).is_empty()),
+            (MANAGED_SSE, Protection::Encryption, value(MANAGED_SSE) == "true"),
+            (POLICY, Protection::DenyPolicy, has_deny_statement(value(POLICY))),
+        ] {
+            if is_requested && !ignored.contains(&protection) {
+                let (lack, setting) = match protection {
+                    Protection::Encryption => ("does not encrypt messages", "encryption"),
+                    Protection::DenyPolicy => ("does not enforce Deny statements", "deny-policy"),
+                };
+                let reason = format!(
+                    "Tercet {lack}. An operator can let it accept the attribute without effect, \
+                     with the setting --ignore {setting}."
+                );
+                return Err(invalid_attribute(name, &reason));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn parse_change(
         &self,
         queue: &str,
@@ -323,7 +324,7 @@ impl SqsCall<'_> {
             change.add(queue, name, value)?;
         }
         change.choose_encryption()?;
-        change.check_protections(&self.service.node().ignored_protections)?;
+        self.check_protections(|name| stored_attribute(&change.set, name))?;
         let changed_attributes = change.applied_to(current.clone());
         if stored_attribute(&changed_attributes, THROUGHPUT_LIMIT) == "perMessageGroupId"
             && !changed_attributes.dedup_per_group()

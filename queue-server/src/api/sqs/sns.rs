@@ -65,6 +65,7 @@ pub(super) struct PublishParams {
     id: Option<String>,
     message: Text,
     message_structure: Text,
+    message_deduplication_id: Text,
     subject: Text,
     message_attributes: Entries<AttributeValue>,
 }
@@ -129,6 +130,7 @@ impl SqsCall<'_> {
         if !is_queue_name(topic) {
             return Err(invalid("Topic Name", "use 1 to 80 letters, digits, '-' or '_'"));
         }
+        self.check_protections(|name| attributes.get(name).map_or("", String::as_str))?;
         let max_message_bytes = Some(MAX_PUBLICATION_BYTES);
         let attributes = Some(TopicAttributes { max_message_bytes, ..Default::default() });
         let request = CreateTopicRequest { topic: topic.into(), attributes, ..Default::default() };
@@ -191,6 +193,8 @@ impl SqsCall<'_> {
     async fn set_topic_attributes(&self, params: SnsParams) -> SqsResult<Value> {
         let topic = params.topic()?;
         self.authorize(Permission::Manage, &topic)?;
+        let (names, value) = (texts(&params.attribute_names), params.attribute_value.get());
+        self.check_protections(|name| value.filter(|_| names.contains(&name)).unwrap_or(""))?;
         self.call(GetTopicRequest { topic }).await?;
         Ok(Value::Null)
     }
@@ -369,7 +373,13 @@ fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
 
 fn parse_publication(params: PublishParams) -> SqsResult<NewPublication> {
     let mut body = parse_body(params.message.into_string(), "Message")?;
-    if params.message_structure.get() == Some("json") {
+    if params.message_deduplication_id.get().is_some() {
+        return Err(invalid("MessageDeduplicationId", "it is valid only for a FIFO topic"));
+    }
+    if let Some(structure) = params.message_structure.non_empty() {
+        if structure != "json" {
+            return Err(invalid("MessageStructure", "its only valid value is json"));
+        }
         let by_protocol: Value = decode_json(&body).unwrap_or_default();
         let Some(default) = by_protocol["default"].as_str() else {
             return Err(invalid("Message Structure", "no JSON object with a default entry"));

@@ -495,3 +495,29 @@ async fn a_kept_signing_key_ends_with_its_secret() {
     service.call(&operator, RevokeKeyRequest { id: id.clone() }).await.expect("it is revoked");
     assert_eq!(status(&rotated).await, 403);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sns_refuses_what_it_would_not_honour() {
+    let api = SqsTestApi::start(keys().with_any_key(true)).await;
+    let topic = "TopicArn=arn:aws:sns:us-east-1:000000000000:t";
+    let (create, set) = ("CreateTopic&Name=t", format!("SetTopicAttributes&{topic}"));
+    let deny = r#"{"Statement":{"Effect":"Deny"}}"#;
+    let table = [
+        (create.to_owned(), "<TopicArn>"),
+        (
+            format!("{create}&Attributes.entry.1.key=KmsMasterKeyId&Attributes.entry.1.value=k"),
+            "--ignore encryption",
+        ),
+        (format!("{set}&AttributeName=Policy&AttributeValue={deny}"), "--ignore deny-policy"),
+        (
+            format!("{set}&AttributeName=KmsMasterKeyId&AttributeValue="),
+            "<SetTopicAttributesResponse",
+        ),
+        (format!("Publish&{topic}&Message=m&MessageDeduplicationId=d"), "only for a FIFO topic"),
+        (format!("Publish&{topic}&Message=m&MessageStructure=xml"), "only valid value is json"),
+    ];
+    for (form, expected) in table {
+        let response = api.send(post("/", &[], &format!("Version=2010-03-31&Action={form}"))).await;
+        assert!(response.body.contains(expected), "{form}: {}", response.body);
+    }
+}
