@@ -300,7 +300,7 @@ def topics(urls, name):
     rule.FilterTag = ["b"]
     results["set subscription"] = status(subscription.set_attributes, rule)
     results["clear tags"] = status(subscription.clearFilterTags)
-    # The topic filters by tags, so binding keys alone are refused.
+    # The topic filters by tags, so binding keys have no effect.
     rule.FilterTag, rule.bindingKey = [], ["x.#"]
     results["set keys"] = status(subscription.set_attributes, rule)
     results["publish without a key"] = status(topic.publish_message, TopicMessage("to all"))

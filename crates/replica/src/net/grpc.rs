@@ -376,7 +376,8 @@ impl Replication for GrpcHandler {
             let router = Arc::clone(&router);
             async move { router.call_from(sender, data).await }
         };
-        Ok(Response::new(multiplexer::serve(request.into_inner(), run).map(Ok).boxed()))
+        let responses = multiplexer::serve(request.into_inner(), run, self.router.wait_closed());
+        Ok(Response::new(responses.map(Ok).boxed()))
     }
 
     async fn wait_closed(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {

@@ -23,6 +23,9 @@ use super::transport::TransportError;
 use super::wire::CallFrame;
 use crate::limits::MAX_FORWARDED_CALLS;
 
+/// A burst takes no more frames at this size. Later calls stay unsent, and can still be forgotten.
+const MAX_BURST_BYTES: usize = 256 * 1024;
+
 type Responder = oneshot::Sender<Result<Bytes, TransportError>>;
 
 /// The caller's end of a stream. Dropping it ends the stream.
@@ -192,11 +195,15 @@ impl Drop for PendingCall<'_> {
 
 /// The other end of a stream: runs each request with `run`, in a task of its own, and returns the
 /// responses. When the requests end, or the responses are dropped, all calls are cancelled. No
-/// request is read while the peer reads no responses.
+/// request is read while the peer reads no responses. Once `closed` has completed, the stream ends
+/// as soon as it has answered its calls.
 pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
     mut requests: impl Stream<Item = Result<CallFrame, Status>> + Send + Unpin,
     run: impl Fn(CallFrame) -> F + Send,
+    closed: impl Future<Output = ()> + Send,
 ) -> impl Stream<Item = CallFrame> + Send {
+    // A stream is opened for a call, which is answered even if `closed` has completed before.
+    let (mut closed, mut has_request) = (Box::pin(closed), false);
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
     in_bursts(stream::poll_fn(move |context| {
         loop {
@@ -210,9 +217,15 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
                 Poll::Pending if tasks.len() >= MAX_FORWARDED_CALLS => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => {}
             }
-            let Some(Ok(request)) = std::task::ready!(requests.poll_next_unpin(context)) else {
-                return Poll::Ready(None);
+            let request = match requests.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(request))) => request,
+                Poll::Ready(_) => return Poll::Ready(None),
+                Poll::Pending if has_request && tasks.is_empty() => {
+                    return closed.poll_unpin(context).map(|()| None);
+                }
+                Poll::Pending => return Poll::Pending,
             };
+            has_request = true;
             let id = request.id;
             if !request.is_cancelled {
                 running.insert(id, tasks.spawn(run(request).map(move |data| (id, data))));
@@ -223,14 +236,22 @@ pub(super) fn serve<F: Future<Output = Bytes> + Send + 'static>(
     }))
 }
 
-/// Lets the other tasks run once after the first item of a burst, so that their items share its
-/// write. tokio runs the most recently woken task first, which would write each item by itself.
-fn in_bursts<T: Send>(items: impl Stream<Item = T> + Send + Unpin) -> impl Stream<Item = T> + Send {
-    let bursts = stream::unfold(items.fuse(), async |mut items| {
-        let mut burst = vec![items.next().await?];
+/// Lets the other tasks run once after the first frame of a burst, so that their frames share its
+/// write. tokio runs the most recently woken task first, which would write each frame by itself.
+fn in_bursts(
+    frames: impl Stream<Item = CallFrame> + Send + Unpin,
+) -> impl Stream<Item = CallFrame> + Send {
+    let bursts = stream::unfold(frames.fuse(), async |mut frames| {
+        let first = frames.next().await?;
+        let (mut bytes, mut burst) = (first.data.len(), vec![first]);
         yield_now().await;
-        burst.extend(std::iter::from_fn(|| items.next().now_or_never().flatten()));
-        Some((stream::iter(burst), items))
+        while bytes < MAX_BURST_BYTES
+            && let Some(Some(frame)) = frames.next().now_or_never()
+        {
+            bytes += frame.data.len();
+            burst.push(frame);
+        }
+        Some((stream::iter(burst), frames))
     });
     bursts.flatten()
 }
@@ -246,7 +267,9 @@ mod tests {
     use super::*;
 
     /// A stream to a peer that answers `n` after `n` milliseconds, and reports each call that ends.
-    fn connect() -> (Multiplexer, mpsc::UnboundedReceiver<Bytes>) {
+    fn connect(
+        closed: impl Future<Output = ()> + Send + 'static,
+    ) -> (Multiplexer, mpsc::UnboundedReceiver<Bytes>) {
         struct Report(mpsc::UnboundedSender<Bytes>, Bytes);
         impl Drop for Report {
             fn drop(&mut self) {
@@ -262,14 +285,14 @@ mod tests {
             }
         };
         let open = |requests: stream::BoxStream<'static, _>| async move {
-            Ok(serve(requests.map(Ok), run).map(Ok).boxed())
+            Ok(serve(requests.map(Ok), run, closed).map(Ok).boxed())
         };
         (Multiplexer::new("peer", open), ended)
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_call_gets_its_own_response_and_a_slow_one_delays_none() {
-        let (multiplexer, mut ended) = connect();
+        let (multiplexer, mut ended) = connect(pending());
         let calls = multiplexer.calls();
         let requests: Vec<Bytes> = (0..=u8::MAX).rev().map(|ms| vec![ms].into()).collect();
         let responses = join_all(requests.iter().map(|data| calls.call(data.clone(), 0))).await;
@@ -279,7 +302,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_dropped_call_is_cancelled_or_never_sent() {
-        let (multiplexer, mut ended) = connect();
+        let (multiplexer, mut ended) = connect(pending());
         let calls = multiplexer.calls();
         assert!(calls.call(vec![1].into(), 0).now_or_never().is_none());
         assert!(timeout(Duration::from_millis(5), calls.call(vec![200].into(), 0)).await.is_err());
@@ -308,14 +331,35 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_has_closed_answers_and_then_ends_the_stream() {
+        let (multiplexer, _ended) = connect(async {});
+        assert!(multiplexer.calls().call(vec![9].into(), 0).await.is_ok());
+        sleep(Duration::from_millis(1)).await;
+        assert!(multiplexer.has_ended());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_behind_a_full_burst_stay_unsent() {
+        let open = |mut requests: stream::BoxStream<'static, _>| async move {
+            requests.next().await;
+            Err::<stream::Empty<_>, _>(Status::unavailable("gone"))
+        };
+        let multiplexer = Multiplexer::new("peer", open);
+        let (calls, large) = (multiplexer.calls(), Bytes::from(vec![0; MAX_BURST_BYTES]));
+        let (first, second) = tokio::join!(calls.call(large.clone(), 0), calls.call(large, 0));
+        assert!(matches!(first, Err(TransportError::Broken { .. })));
+        assert!(matches!(second, Err(TransportError::Unreachable { .. })));
+    }
+
     #[tokio::test]
     async fn calls_that_are_ready_together_are_written_together() {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let items = in_bursts(stream::poll_fn(move |context| receiver.poll_recv(context)));
         let writer = tokio::spawn(async { items.ready_chunks(100).boxed().next().await });
-        for item in 0..20 {
+        for id in 0..20 {
             let sender = sender.clone();
-            tokio::spawn(async move { sender.send(item) });
+            tokio::spawn(async move { sender.send(CallFrame { id, ..CallFrame::default() }) });
         }
         assert_eq!(writer.await.ok().flatten().map(|write| write.len()), Some(20));
     }
