@@ -201,8 +201,9 @@ mod tests {
     #[tokio::test]
     async fn a_body_is_read_whole_and_its_budget_given_back() {
         let buffers = BodyBuffers::new(MAX_BYTES);
-        let body = buffers.read(CLIENT_IP, Body::from("a=1")).await.expect("the body is small");
-        assert_eq!((&body.bytes[..], buffers.held_bytes()), (&b"a=1"[..], 3));
+        let text = "a".repeat(SMALL_BODY_BYTES + 1);
+        let body = buffers.read(CLIENT_IP, Body::from(text.clone())).await.expect("it fits");
+        assert_eq!((&body.bytes[..], buffers.held_bytes()), (text.as_bytes(), text.len()));
         drop(body);
         assert_eq!(buffers.held_bytes(), 0);
     }

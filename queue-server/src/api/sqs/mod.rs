@@ -152,11 +152,16 @@ impl Sqs {
         }
         let address = or_unspecified(connection.peer.client_address(&parts.headers));
         match self.unsigned_buffers.read(address, body).await {
-            Ok(RequestBody { bytes, .. }) => {
+            Ok(RequestBody { bytes, permit }) => {
                 let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
                 let is_query = has("Action") && !has("SecretId");
-                let request = Request::from_parts(parts, bytes.into());
-                if is_query { Ok(request) } else { Err(request) }
+                let mut request = Request::from_parts(parts, bytes.into());
+                if !is_query {
+                    return Err(request);
+                }
+                // The body stays charged while its request waits for the node's start.
+                request.extensions_mut().insert(Arc::new(permit));
+                Ok(request)
             }
             Err(error) => {
                 let body = Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>(error)]));
@@ -227,7 +232,8 @@ impl Sqs {
                 "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
             )));
         }
-        if !permit.grow(params.overhead_bytes()) {
+        // A send checks and drops its lists at once, and the commas in its bodies are no values.
+        if !action.starts_with("SendMessage") && !permit.grow(params.overhead_bytes()) {
             return Err(SqsErrorKind::RequestThrottled.because(REQUEST_BUDGET_EXHAUSTED));
         }
         if !matches!(parts.method, Method::GET | Method::POST) {

@@ -29,9 +29,11 @@ pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
 pub(super) struct QueueParams {
     queue_name: Text,
     attributes: Entries<Scalar>,
-    /// AWS spells this member in lower case. Some clients do not.
-    #[serde(alias = "tags")]
+    #[serde(rename = "tags")]
     tags: Entries<Scalar>,
+    /// The spelling of the query protocol, and of some clients.
+    #[serde(rename = "Tags")]
+    other_tags: Entries<Scalar>,
 }
 
 /// The parameters of ListQueues and ListDeadLetterSourceQueues.
@@ -76,7 +78,8 @@ impl SqsCall<'_> {
         let defaults = request.attributes.take().unwrap_or_default();
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);
-        add_tags(&mut attributes.metadata, params.tags.texts(), queue)?;
+        let tags = params.other_tags.texts().into_iter().chain(params.tags.texts());
+        add_tags(&mut attributes.metadata, tags.collect(), queue)?;
         request.attributes = Some(attributes);
         match self.call(request).await.map_err(SqsError::from) {
             Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {

@@ -380,11 +380,14 @@ fn parse_publication(params: PublishParams) -> SqsResult<NewPublication> {
         if structure != "json" {
             return Err(invalid("MessageStructure", "its only valid value is json"));
         }
-        let by_protocol: Value = decode_json(&body).unwrap_or_default();
-        let Some(default) = by_protocol["default"].as_str() else {
+        let Entries(mut bodies) = decode_json::<Entries<Value>>(&body).unwrap_or_default();
+        let Some(default) = bodies.remove("default") else {
             return Err(invalid("Message Structure", "no JSON object with a default entry"));
         };
-        body = parse_body(by_protocol["sqs"].as_str().unwrap_or(default).to_owned(), "Message")?;
+        let Value::String(text) = bodies.remove("sqs").unwrap_or(default) else {
+            return Err(invalid("Message Structure", "an entry is not a string"));
+        };
+        body = parse_body(text, "Message")?;
     }
     let attributes = parse_attributes(params.message_attributes)?;
     let mut message = NewPublication { body, attributes, ..Default::default() };
