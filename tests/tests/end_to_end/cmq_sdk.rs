@@ -240,7 +240,6 @@ fn topics_deliver_to_queues() {
                 assert!(starts_with(value, "6030 (10650)"), "{results}");
             }
             "delete too early" => assert!(starts_with(value, "4000 (10540)"), "{results}"),
-            "set keys" => assert!(starts_with(value, "4000 (10110)"), "{results}"),
             "arrived" => assert_eq!(*value, json!(["ok", "ok", "ok"]), "{results}"),
             _ => assert_eq!(*value, "ok", "{step}: {results}"),
         }

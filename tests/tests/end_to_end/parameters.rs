@@ -123,15 +123,6 @@ async fn cmq_refuses_parameters_without_effect() {
         (format!("{policy}&policy=1"), "maxReceiveCount"),
         ("SendMessage&queueName=q&msgBody=x&firstQueryInterval=5".into(), "firstQueryInterval"),
         ("SetTopicAttributes&topicName=t&filterType=2".into(), "filterType"),
-        (
-            "SetSubscriptionAttributes&topicName=t&subscriptionName=s&bindingKey.1=a".into(),
-            "bindingKey",
-        ),
-        (
-            "Subscribe&topicName=t&subscriptionName=new&protocol=queue&endpoint=q&bindingKey.1=a"
-                .into(),
-            "bindingKey",
-        ),
     ] {
         let answer = http.call(&cmq(&local_key(), &node.http, &format!("Action={pairs}"))).await;
         if !answer.body.contains(r#""code":4000"#) || !answer.body.contains(parameter) {

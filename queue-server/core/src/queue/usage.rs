@@ -12,6 +12,7 @@ use crate::commands::command::Command;
 use crate::commands::topic_command::TopicCommand;
 use crate::history::peek::PeekState;
 use crate::history::search::SearchCursor;
+use crate::limits::MAX_PUBLISH_BYTES;
 use crate::limits::{
     MAX_LIST_ITEMS, MAX_METADATA_BYTES, MAX_QUEUES, MAX_SUBSCRIPTIONS, MAX_TOPICS, MAX_UNSETTLED,
     MESSAGE_OVERHEAD_BYTES,
@@ -112,7 +113,9 @@ impl QueueMachine {
                 let copies = matches.iter().flat_map(|(_, indexes)| indexes);
                 let copies =
                     sum(&mut copies.filter_map(|index| Some(messages.get(*index)?.size())));
-                Some(MessageVolume { count: messages.len() as u64, ..copies })
+                // A larger publish is refused, and stores nothing.
+                let bytes = copies.bytes.min(MAX_PUBLISH_BYTES as u64);
+                Some(MessageVolume { count: messages.len() as u64, bytes })
             }
             _ => None,
         }

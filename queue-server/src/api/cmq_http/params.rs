@@ -41,7 +41,9 @@ impl<'a> Params<'a> {
     /// Fails if the request has the parameter `name`, which would have no effect. `reason` continues
     /// a sentence that begins with that name.
     pub(super) fn refuse(&self, name: &str, reason: &str) -> CmqResult<()> {
-        self.text(name).map_or(Ok(()), |_| Err(codes::REQUEST.because(&format!("{name} {reason}"))))
+        // A client that writes all its fields sends 0 for those that are not set.
+        let is_set = self.text(name).is_some_and(|text| text != "0");
+        CmqError::ensure(!is_set, codes::REQUEST.because(&format!("{name} {reason}")))
     }
 
     /// An integer within `range`. Errors: not a number; out of range.

@@ -140,7 +140,7 @@ impl ActionCall<'_> {
         let (mut subscription, filters) =
             (parse_subscription(&self.params)?, parse_filters(&self.params)?);
         let topic_reply = self.get_topic(topic.clone()).await?;
-        subscription.filters = filters.for_topic(&topic_reply)?;
+        subscription.filters = filters.for_topic(&topic_reply).unwrap_or_default();
         if subscription.format() == ContentFormat::Unspecified {
             subscription.set_format(ContentFormat::Json);
         }
@@ -155,9 +155,12 @@ impl ActionCall<'_> {
         let (mut subscription, filters) =
             (parse_subscription(&self.params)?, parse_filters(&self.params)?);
         let (topic, name) = self.subscription()?;
-        let set_filters = !(filters.tags.is_empty() && filters.binding_keys.is_empty());
-        if set_filters {
-            subscription.filters = filters.for_topic(&self.get_topic(topic.clone()).await?)?;
+        let has_filters = !(filters.tags.is_empty() && filters.binding_keys.is_empty());
+        let mut set_filters = false;
+        if has_filters
+            && let Some(filter_values) = filters.for_topic(&self.get_topic(topic.clone()).await?)
+        {
+            (subscription.filters, set_filters) = (filter_values, true);
         }
         let call = SetSubscriptionRequest {
             topic,
@@ -224,17 +227,14 @@ impl ActionCall<'_> {
 
 impl Filters {
     /// The filters that apply to this topic: binding keys if it routes by key, otherwise tags.
-    /// Tencent's Java SDK sends both kinds. The other kind alone is refused, because the subscription
-    /// would get all messages.
-    fn for_topic(self, topic: &GetTopicReply) -> CmqResult<Vec<String>> {
-        let (own, other, reason) = match topic.filter() {
-            FilterKind::Routing => (self.binding_keys, self.tags, "filterTag needs filterType=1"),
-            FilterKind::Tags | FilterKind::Unspecified => {
-                (self.tags, self.binding_keys, "bindingKey needs filterType=2")
-            }
+    /// Returns `None` if the request has none of them. Filters of the wrong kind are ignored and
+    /// not refused, because Tencent's tests of its Java SDK send them.
+    fn for_topic(self, topic: &GetTopicReply) -> Option<Vec<String>> {
+        let filter_values = match topic.filter() {
+            FilterKind::Routing => self.binding_keys,
+            FilterKind::Tags | FilterKind::Unspecified => self.tags,
         };
-        CmqError::ensure(!own.is_empty() || other.is_empty(), codes::REQUEST.because(reason))?;
-        Ok(own)
+        Some(filter_values).filter(|filter_values| !filter_values.is_empty())
     }
 }
 

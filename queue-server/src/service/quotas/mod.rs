@@ -186,6 +186,10 @@ impl Quotas {
                 }
             }
             if self.has_quota(&name) {
+                if is_publish(command) {
+                    // Its volume takes long to compute, so an exhausted quota refuses it before.
+                    self.admit(&name, MessageVolume::default())?;
+                }
                 let volume = shard.with_machine(|machine| machine.volume_of(command))?;
                 volume.map_or(Ok(()), |volume| self.admit(&name, volume))?;
             }
@@ -259,6 +263,13 @@ const fn is_creation(command: &Command) -> bool {
         Command::CreateQueue { .. }
             | Command::SetQueueAttributes { .. }
             | Command::Topic(TopicCommand::Create { .. } | TopicCommand::Subscribe { .. })
+    )
+}
+
+const fn is_publish(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Topic(TopicCommand::Publish { .. } | TopicCommand::PublishWithKey { .. })
     )
 }
 
