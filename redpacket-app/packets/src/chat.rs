@@ -1,8 +1,8 @@
 //! Chats, their members and their invitations. Only the first shard of packets stores them.
 //!
 //! Memberships and invitations get increasing numbers from one counter of that shard. A packet
-//! stores the counter's value, and is for the memberships up to it. So no clocks of two shards are
-//! compared, and a chat that reuses the id of a deleted one has none of its packets or invitations.
+//! stores the counter's value, and is for the memberships up to it. So a chat that reuses the id of
+//! a deleted one has none of its packets or invitations.
 
 use bytes::Bytes;
 use tercet_machine::{Layout, Tagged, TimestampMs};
@@ -38,6 +38,8 @@ impl Tagged for Chat {}
 pub struct ChatMember {
     /// Its number. A user who joins again gets a new one.
     pub membership: u64,
+    /// When it began.
+    pub joined: TimestampMs,
 }
 
 impl Tagged for ChatMember {}
@@ -151,7 +153,7 @@ fn next_number(context: &mut CommandContext<'_>) -> u64 {
 }
 
 fn add_member(context: &mut CommandContext<'_>, id: ChatId, mut chat: Chat, user: UserId) {
-    let member = ChatMember { membership: next_number(context) };
+    let member = ChatMember { membership: next_number(context), joined: context.now() };
     chat.members = chat.members.saturating_add(1);
     context.rows.put(rows::chat(id), chat.to_bytes());
     context.rows.put(rows::member(id, user), member.to_bytes());

@@ -189,6 +189,21 @@ pub fn last_membership(source: &dyn RowSource) -> Result<u64, LoadError> {
     Ok(rows::read(source, &rows::chat_counter())?.unwrap_or_default())
 }
 
+/// As [`last_membership`], for the members who were in a chat at an earlier `time`.
+pub fn last_membership_at(
+    source: &dyn RowSource,
+    chat: ChatId,
+    time: TimestampMs,
+) -> Result<u64, LoadError> {
+    let prefix = rows::prefix(rows::MEMBER, chat.0);
+    let (range, limit) = ((&*prefix, &*prefix_end(&prefix)), MAX_CHAT_MEMBERS as usize);
+    let members = rows::scan(source, range, ScanDirection::Forward, limit, |_, value| {
+        from_slice::<ChatMember>(value)
+    })?;
+    let earlier = members.into_iter().filter(|member| member.joined <= time);
+    Ok(earlier.map(|member| member.membership).max().unwrap_or(0))
+}
+
 /// The member who has been in a chat longest, apart from `user`.
 pub fn successor(
     source: &dyn RowSource,

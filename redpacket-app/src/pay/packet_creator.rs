@@ -44,8 +44,8 @@ pub(crate) struct NewPayment {
 
 /// What is known about the packet of a payment.
 enum Creation {
-    /// It must be created, with this fence.
-    Missing { fence: u64 },
+    /// It must be created, with this fence. `paid_at` is known unless the caller has just paid.
+    Missing { fence: u64, paid_at: Option<TimestampMs> },
     /// It was created at this time. For a dropped packet, this is the time of the payment.
     Done(TimestampMs),
 }
@@ -74,14 +74,15 @@ impl PacketCreator {
         let fence = paid.map(|paid| paid.fence);
         let created = match self.find(packet, payment, fence, |stored| *stored == terms).await? {
             Creation::Done(created) => created,
-            Creation::Missing { fence } => {
-                let last_membership = match (paid, terms.kind.chat()) {
+            Creation::Missing { fence, paid_at } => {
+                let last_membership = match (paid, terms.kind.chat().zip(paid_at)) {
                     (Some(paid), _) => paid.last_membership,
                     (None, None) => 0,
-                    (None, Some(_)) => {
+                    (None, Some((chat, paid_at))) => {
                         let directory = self.shards.directory();
-                        let read =
-                            directory.read_linearizable(|state| read::last_membership(state.rows));
+                        let read = directory.read_linearizable(|state| {
+                            read::last_membership_at(state.rows, chat, paid_at)
+                        });
                         directory.unless_stalled(read).await?
                     }
                 };
@@ -105,7 +106,7 @@ impl PacketCreator {
         let packet = PacketId::of_order(order);
         let closing = async {
             let found = self.find(packet, (payer, total), None, |stored| stored.payer == payer);
-            let Creation::Missing { fence } = found.await? else { return Ok(()) };
+            let Creation::Missing { fence, .. } = found.await? else { return Ok(()) };
             tracing::warn!(
                 packet = packet.bits(),
                 "refunding a payment whose packet was not created"
@@ -136,10 +137,11 @@ impl PacketCreator {
         // If the other path (direct or queued) ran first, the packet is usually in the local rows.
         let local_fence = self.fence(packet)?;
         let mut existing = shard.read_local(|state| read::packet(state.rows, packet))?;
-        let mut empty_escrow = None;
+        let (mut empty_escrow, mut paid_at) = (None, None);
         if existing.is_none() && fence.is_none() {
             let ledger = self.shards.ledger_for(ledger_account(payer));
             let escrow = ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await?;
+            paid_at = escrow.as_ref().map(|escrow| escrow.opened);
             empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
         }
         if empty_escrow.is_some() {
@@ -152,7 +154,9 @@ impl PacketCreator {
             }
             (Some(_), _) => self.refund_duplicate(packet, payer, total).await?,
             (None, Some(escrow)) => return Ok(Creation::Done(escrow.opened)),
-            (None, None) => return Ok(Creation::Missing { fence: fence.unwrap_or(local_fence) }),
+            (None, None) => {
+                return Ok(Creation::Missing { fence: fence.unwrap_or(local_fence), paid_at });
+            }
         }
         Err(Refusal::AlreadyExists.into())
     }

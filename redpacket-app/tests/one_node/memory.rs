@@ -39,7 +39,7 @@ async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
     // The calls wait at the ledger for their payment.
     for shard in [1, 2] {
         operator
-            .pause_writes(PauseWritesRequest { shard, timeout_ms: 30_000 })
+            .pause_writes(PauseWritesRequest { shard, timeout_ms: 10_000 })
             .await
             .expect("paused");
     }
@@ -87,7 +87,7 @@ async fn an_oversized_command_never_reaches_the_log() {
     node.wait_until_ready();
     node.register(1, 0);
     // A command that is proposed to this shard gets no reply.
-    let pause = PauseWritesRequest { shard: DIRECTORY_SHARD, timeout_ms: 30_000 };
+    let pause = PauseWritesRequest { shard: DIRECTORY_SHARD, timeout_ms: 10_000 };
     BackupsClient::new(channel.clone()).pause_writes(pause).await.expect("paused");
     let request = CreateChatRequest { chat: id(9), name: "x".repeat(60_000), owner: id(1) };
     assert_refused(RedPacketClient::new(channel).create_chat(request).await, BAD_NAME, "a name");

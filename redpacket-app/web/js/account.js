@@ -207,7 +207,13 @@ export function PayPassword({ args: [mode] }) {
     if (password !== repeated) throw new InputError(t("pinsDiffer"));
     if (recovery_code) {
       const codes = { recovery_code, new_recovery_code: code };
-      await post("/api/account/pay-password", { ...codes, pay_password: password });
+      try {
+        await post("/api/account/pay-password", { ...codes, pay_password: password });
+      } catch (failure) {
+        // The old code may be used up, so the user must see the new one.
+        if (failure.mayHaveHappened) newRecoveryCode.set(code);
+        throw failure;
+      }
       newRecoveryCode.set(code);
     } else {
       await post("/api/pay-password", { current_password: current_password ?? password, password });

@@ -104,3 +104,13 @@ fn the_oldest_member_succeeds_the_owner_and_the_last_one_leaves_no_row() {
     assert!(!can_open(&mut shard, packet, GUEST));
     assert_eq!(join(&mut shard, SENDER, 1), INVALID);
 }
+
+#[test]
+fn a_packet_that_is_created_late_is_for_the_members_at_its_payment() {
+    let mut shard = shard();
+    let (paid, before) = (chat(&shard).created, read::last_membership(&shard.store).expect("rows"));
+    shard.advance(1);
+    assert_eq!(join(&mut shard, GUEST, 1), Reply::Done);
+    let last_at = |time| read::last_membership_at(&shard.store, CHAT, time).expect("rows");
+    assert_eq!((last_at(paid), last_at(paid.plus(1))), (before, before + 1));
+}

@@ -12,6 +12,7 @@ use tercet_proto::admin::v1::{
     ResumeWritesRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied};
+use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{ExportPart, ShardError};
 use tonic::{Request, Response, Status};
 
@@ -57,6 +58,10 @@ impl Backups for ApiService {
         );
         let PauseWritesRequest { shard, timeout_ms } = request.into_inner();
         let timeout = Duration::from_millis(timeout_ms);
+        if timeout > MAX_WRITE_PAUSE {
+            let text = format!("timeout_ms may be at most {}", MAX_WRITE_PAUSE.as_millis());
+            return call.finish(Err(Status::invalid_argument(text)));
+        }
         let paused = replica.pause_writes(ShardId(shard), timeout).await;
         Ok(Response::new(PauseWritesReply {
             index: call.finish(paused.map_err(|error| to_status(&error)))?,
