@@ -108,13 +108,11 @@ async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level()
     eprintln!("{acknowledged} writes were acknowledged while nodes were replaced");
     assert!(acknowledged > 100, "too few writes under load: {acknowledged}");
     let leader = cluster.leader(SHARD).await;
-    let read = cluster.shard(leader, SHARD).read(|view| {
+    // A scan, because an ordinary read is refused so many rows that are not in memory.
+    let read = cluster.shard(leader, SHARD).scan(|rows, _| {
         let apply_count = |client, number| {
             decode_number(
-                view.rows
-                    .get(&write_count_key(client, number))
-                    .expect("the row is readable")
-                    .as_ref(),
+                rows.get(&write_count_key(client, number)).expect("the row is readable").as_ref(),
             )
         };
         histories
@@ -124,7 +122,7 @@ async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level()
             })
             .collect()
     });
-    let apply_counts: Vec<u64> = read.await.expect("the leader reads");
+    let apply_counts: Vec<u64> = read.expect("the leader reads");
     assert!(
         apply_counts.iter().all(|count| *count == 1),
         "each acknowledged write is applied once"
