@@ -154,7 +154,11 @@ impl App {
             directory: Directory { shards: Arc::clone(&shards), invitation_key: keys.invitations },
             logins: Logins::new(Arc::clone(&shards), Arc::clone(&changes), config.session_ms()),
             account_passwords: PasswordVerifier::new(ledger_writer.clone()),
-            passwords: PaymentPasswords::new(Arc::clone(&shards), ledger_writer),
+            passwords: PaymentPasswords::new(
+                Arc::clone(&shards),
+                ledger_writer,
+                keys.payment_passwords,
+            ),
             passkeys: Passkeys::new(config.public_origin(), keys.passkeys),
             origin: config.public_origin(),
             changes,
@@ -205,21 +209,20 @@ impl App {
         self.accounts.open_wallet(user, fund_fen).await
     }
 
-    /// Sends a packet, after checking the sender's payment password. `level` is the request's
+    /// Sends a packet, and checks the sender's payment password. `level` is the request's
     /// priority level for load shedding.
     ///
-    /// Refuses: as [`PacketSender::check`]; `PasswordNeeded`, `LockedOut`, `PasswordWrong`; then as
-    /// [`PacketSender::send`].
+    /// Refuses: as [`PacketSender::check`]; `PasswordNeeded`; as [`PacketSender::send`];
+    /// `LockedOut`, `PasswordWrong`.
     pub(crate) async fn send_packet(
         &self,
         terms: PacketTerms,
         password: &str,
         level: u32,
     ) -> Result<SentPacket, Failure> {
-        // Check the terms before the password, so that invalid terms do not count as an attempt.
         self.packet_sender.check(&terms, level)?;
-        self.passwords.check_if_set(terms.sender, password).await?;
-        self.packet_sender.send(terms).await
+        let send = |attempt| self.packet_sender.send(terms.clone(), attempt);
+        self.passwords.authorize(terms.sender, password, send).await
     }
 
     /// Checks that a caller with this token may put this amount into a wallet. Only trusted

@@ -190,14 +190,11 @@ pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
 /// Wrong guesses of packet passphrases after which a user is locked out, and for how long.
 pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
-/// Passwords that are hashed concurrently, counted separately for sign-ins and for payments. Each
-/// takes 19 MiB and tens of milliseconds.
+/// Passwords of accounts that are hashed concurrently. Each takes 19 MiB and tens of milliseconds.
 pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 /// Maximum number of password checks that wait for their turn, and how long each may wait.
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
 pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum staleness of the password hash that is read for sending a packet.
-pub(crate) const MAX_PASSWORD_STALENESS: Duration = Duration::from_secs(1);
 /// For this time at most, a user who was removed from a chat may open its packets at another node.
 pub(crate) const MAX_MEMBERSHIP_STALENESS: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.

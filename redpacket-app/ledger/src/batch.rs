@@ -36,6 +36,12 @@ impl Transaction<'_> {
         result
     }
 
+    /// The stored result of `operation`, if it is the repeat of one that has succeeded.
+    pub(crate) fn earlier_success(&mut self, operation: &Operation) -> Option<OperationResult> {
+        let slot = self.result_slot(operation.idempotency_key()?);
+        self.earlier_result(&slot, operation).filter(Result::is_ok)
+    }
+
     fn payer_has_pending_credits(&self, operation: &Operation) -> bool {
         let payer = operation.payer().and_then(|payer| self.account(AccountKey::Customer(payer)));
         let customer = payer.as_ref().and_then(Account::customer);
@@ -67,7 +73,7 @@ impl Transaction<'_> {
             Operation::CloseOrder(close) => self.close_order(close),
             Operation::RefundOrder(refund) => self.refund_order(refund),
             Operation::SetPasswordHash(set) => self.set_password_hash(set),
-            Operation::BeginPasswordCheck(check) => self.begin_password_check(check),
+            Operation::CheckPassword(attempt) => self.check_password(attempt),
             Operation::ClearPasswordChecks(check) => Ok(self.clear_password_checks(check)),
         }
     }
@@ -77,7 +83,14 @@ impl Transaction<'_> {
         let mut results = Vec::with_capacity(items.len());
         let mut remaining = items;
         while let Some(first) = remaining.first() {
-            if first.is_linked {
+            if let [check, item, after_item @ ..] = remaining
+                && let Operation::CheckPassword(attempt) = &check.operation
+                && check.is_linked
+                && !item.is_linked
+            {
+                results.extend(self.apply_with_password(attempt, item));
+                remaining = after_item;
+            } else if first.is_linked {
                 let linked_items = remaining.iter().take_while(|item| item.is_linked).count();
                 let is_unterminated = linked_items == remaining.len();
                 let length =
@@ -130,10 +143,7 @@ impl Transaction<'_> {
             }
         }
         for (position, item) in chain.iter().enumerate() {
-            let slot = item.operation.idempotency_key().map(|key| self.result_slot(key));
-            let earlier_success = slot
-                .and_then(|slot| self.earlier_result(&slot, &item.operation))
-                .filter(Result::is_ok);
+            let earlier_success = self.earlier_success(&item.operation);
             let own_failure = failure.filter(|(failed_position, _)| *failed_position == position);
             let refusal = own_failure.map_or(Refusal::LinkedFailed, |(_, refusal)| refusal);
             results.push(earlier_success.unwrap_or(Err(refusal)));

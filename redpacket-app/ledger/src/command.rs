@@ -189,12 +189,12 @@ impl Operation {
                 add(customer(set.account));
                 add(rows::password_hash(set.account));
             }
-            Self::BeginPasswordCheck(check) | Self::ClearPasswordChecks(check) => {
-                add(rows::password_attempts(check));
-                if let Some(slot) = check.slot {
-                    add(rows::password_slot(slot));
-                }
+            Self::CheckPassword(attempt) => {
+                add(rows::password_attempts(&attempt.counter));
+                attempt.counter.slot.map(rows::password_slot).into_iter().for_each(&mut add);
+                add(rows::password_hash(attempt.counter.account));
             }
+            Self::ClearPasswordChecks(counter) => add(rows::password_attempts(counter)),
             Self::CreditShare(credit) => add_credit_share_keys(credit, &mut add),
             Self::RefundPacket(refund) => {
                 add(account(AccountKey::Escrow(refund.packet)));

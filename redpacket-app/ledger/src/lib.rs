@@ -87,8 +87,8 @@ pub use journal::{ChainHash, HashedPage, JournalEntry, JournalPage};
 pub use money::{Currency, Fen, Money};
 pub use operation::{
     AddPendingCredit, BatchItem, CloseOrder, CreditShare, CrossShardTransfer, ExternalTransfer,
-    Hold, OpenAccount, Operation, PasswordCheck, PayOrder, PayPacket, PlaceOrder, PostHold,
-    RefundOrder, RefundPacket, RestrictAccount, RetrySuspenseItem, SetPasswordHash,
+    Hold, OpenAccount, Operation, PasswordAttempt, PasswordCheck, PayOrder, PayPacket, PlaceOrder,
+    PostHold, RefundOrder, RefundPacket, RestrictAccount, RetrySuspenseItem, SetPasswordHash,
     SetSpendingLimit, Transfer, VoidHold,
 };
 pub use order::{Order, OrderPayment, OrderState, PAYMENT_CODE, REFUND_CODE};

@@ -3,7 +3,7 @@
 //! Each operation names the accounts that it touches and their currency, so the keys of the rows
 //! that it reads are known without a lookup. A repeat never moves money twice: every operation that
 //! moves money has an idempotency key, and its repeat gets the stored result. An operation without
-//! a key is applied again. So each `BeginPasswordCheck` counts as an attempt, and a late
+//! a key is applied again. So each wrong `CheckPassword` counts as an attempt, and a late
 //! `RestrictAccount` overwrites a newer one. The "Refuses" lists name variants of
 //! [`crate::Refusal`].
 //!
@@ -95,11 +95,10 @@ pub enum Operation {
     /// See [`SetPasswordHash`].
     #[bilrost(23)]
     SetPasswordHash(SetPasswordHash),
-    /// Counts an attempt at a payment password before the hash is compared. Refuses:
-    /// `PasswordLocked`.
+    /// See [`PasswordAttempt`].
     #[bilrost(24)]
-    BeginPasswordCheck(PasswordCheck),
-    /// Resets the attempt counter after a correct password.
+    CheckPassword(PasswordAttempt),
+    /// Resets the attempt counter, which ends a lockout.
     #[bilrost(25)]
     ClearPasswordChecks(PasswordCheck),
 }
@@ -135,7 +134,7 @@ impl Operation {
             | Self::PlaceOrder(_)
             | Self::CloseOrder(_)
             | Self::SetPasswordHash(_)
-            | Self::BeginPasswordCheck(_)
+            | Self::CheckPassword(_)
             | Self::ClearPasswordChecks(_) => None,
         }
     }
@@ -240,7 +239,25 @@ pub struct SetSpendingLimit {
     pub is_initial: bool,
 }
 
-/// An attempt at a payment password.
+/// Accepts or counts an attempt at a password.
+///
+/// In a batch, it can be linked to one other operation. That one is applied only if the attempt is
+/// accepted, and otherwise gets the same refusal. It must not be part of a longer chain, whose
+/// rollback would undo the count.
+///
+/// Refuses: `PasswordChanged`, `PasswordLocked`, `PasswordWrong`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct PasswordAttempt {
+    /// The counter of wrong attempts.
+    pub counter: PasswordCheck,
+    /// For a payment password: the fingerprint of the hash that the server has read, or all zeros
+    /// if it found none. If the account has another hash, the attempt does not count.
+    pub compared_with: Option<Fingerprint>,
+    /// The server's verdict.
+    pub is_correct: bool,
+}
+
+/// Names a counter of wrong attempts at a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PasswordCheck {
     /// The account.

@@ -1,14 +1,17 @@
 //! Payment passwords: the stored hash, and the attempt counters that all servers share.
 //!
-//! The servers hash and compare; the ledger only stores the hash. A server counts an attempt before
-//! it compares, and resets the counter if the password matches. If it counted afterwards,
-//! concurrent guesses or a crash would bypass the limit.
+//! A server compares the password with the hash, and proposes its verdict as `CheckPassword`. It
+//! tells its client nothing but the ledger's answer. The ledger checks the lockout and counts in one
+//! step, so concurrent guesses get no extra attempts, and correct passwords are never counted.
 //!
 //! ```text
-//!  BeginPasswordCheck ─> compare the hash ──match──> ClearPasswordChecks
+//!  CheckPassword ─> locked? ──no──> correct? ──yes──> reset the counter, apply the linked payment
+//!                     └─ PasswordLocked  └─ count, PasswordWrong
 //! ```
 //!
-//! An attempt with an unknown username also creates a counter. To bound the number of such
+//! Invariant: during a lockout, neither the answer nor the rows depend on the verdict.
+//!
+//! A wrong attempt with an unknown username also creates a counter. To bound the number of such
 //! counters, each occupies a slot that the server picks at random from a fixed range. A new counter
 //! evicts the one in its slot, so an attacker cannot choose which counter to evict.
 //!
@@ -19,7 +22,7 @@ use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::idempotency::Fingerprint;
 use crate::limits::{PASSWORD_DELAYS_MS, PASSWORD_FREE_ATTEMPTS};
-use crate::operation::{PasswordCheck, SetPasswordHash};
+use crate::operation::{BatchItem, PasswordAttempt, PasswordCheck, SetPasswordHash};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::rows;
@@ -40,7 +43,7 @@ impl PasswordHash {
     }
 }
 
-/// The counter of attempts since the last correct password.
+/// The counter of wrong attempts since the last correct password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct PasswordAttempts {
     count: u32,
@@ -87,16 +90,45 @@ impl Transaction<'_> {
         Ok(Effect::Updated)
     }
 
-    pub(crate) fn begin_password_check(&mut self, check: &PasswordCheck) -> OperationResult {
-        let (key, now) = (rows::password_attempts(check), self.context.now);
-        let attempts: PasswordAttempts =
-            self.get(key).unwrap_or_else(|| self.create_counter(check));
-        if now < attempts.next_attempt_at() {
+    pub(crate) fn check_password(&mut self, attempt: &PasswordAttempt) -> OperationResult {
+        let PasswordAttempt { counter, compared_with, is_correct } = attempt;
+        if let Some(compared_with) = compared_with {
+            let stored: Option<PasswordHash> = self.get(rows::password_hash(counter.account));
+            if stored.map_or_else(Fingerprint::default, |hash| hash.fingerprint()) != *compared_with
+            {
+                return Err(Refusal::PasswordChanged);
+            }
+        }
+        let (key, now) = (rows::password_attempts(counter), self.context.now);
+        let attempts: Option<PasswordAttempts> = self.get(key);
+        if attempts.is_some_and(|attempts| now < attempts.next_attempt_at()) {
             return Err(Refusal::PasswordLocked);
         }
+        if *is_correct {
+            return Ok(self.clear_password_checks(counter));
+        }
+        let attempts = attempts.unwrap_or_else(|| self.create_counter(counter));
         let count = attempts.count.saturating_add(1);
         self.put(key, PasswordAttempts { count, last: now, ..attempts }.to_bytes());
-        Ok(Effect::Counted)
+        Err(Refusal::PasswordWrong)
+    }
+
+    /// Applies `item` if the password is accepted. Returns the results of the check and the item.
+    /// Unlike a chain, this rolls nothing back, so a wrong attempt stays counted.
+    pub(crate) fn apply_with_password(
+        &mut self,
+        attempt: &PasswordAttempt,
+        item: &BatchItem,
+    ) -> [OperationResult; 2] {
+        let checked = self.check_password(attempt);
+        let result = match checked {
+            Ok(_) => self.apply(&item.operation, item.is_first_attempt),
+            Err(Refusal::PasswordWrong) => checked,
+            // A server repeats a command whose reply was lost, and a lockout or a new password may
+            // come in between. What was booked must not be reported as refused.
+            Err(_) => self.earlier_success(&item.operation).unwrap_or(checked),
+        };
+        [checked, result]
     }
 
     /// Creates a counter. If it has a slot, the previous counter in that slot is evicted.
@@ -112,7 +144,8 @@ impl Transaction<'_> {
 
     pub(crate) fn clear_password_checks(&mut self, check: &PasswordCheck) -> Effect {
         let key = rows::password_attempts(check);
-        if let Some(slot) = self.get::<PasswordAttempts>(key).and_then(|attempts| attempts.slot) {
+        let Some(attempts) = self.get::<PasswordAttempts>(key) else { return Effect::Counted };
+        if let Some(slot) = attempts.slot {
             self.delete(rows::password_slot(slot));
         }
         self.delete(key);

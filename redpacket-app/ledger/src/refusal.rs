@@ -114,7 +114,8 @@ tercet_machine::refusals! {
     OrderUnpaid = 49, "the order is not paid";
     /// The refunds would exceed the payment.
     RefundTooLarge = 50, "the refunds would exceed the payment";
-    /// The stored password hash does not match [`crate::SetPasswordHash::previous`].
+    /// The stored password hash does not match [`crate::SetPasswordHash::previous`] or
+    /// [`crate::PasswordAttempt::compared_with`].
     PasswordChanged = 51, "the payment password was changed meanwhile";
     /// The transfer code is above [`crate::limits::MAX_CODE`]. Such codes are reserved for the
     /// ledger.
@@ -125,6 +126,8 @@ tercet_machine::refusals! {
         "the available balance is too low until pending credits are booked";
     /// The payment password is temporarily locked after too many wrong attempts.
     PasswordLocked = 54, "too many wrong payment passwords: wait before the next attempt";
+    /// The password is wrong, and the attempt is counted.
+    PasswordWrong = 55, "the password is wrong";
 }
 
 impl Refusal {

@@ -56,7 +56,7 @@ pub enum Effect {
     /// a reply: a repeat gets the refusal as an error.
     #[bilrost(14)]
     Refused(Refusal),
-    /// The account's count of payment password attempts was incremented or reset.
+    /// The count of wrong attempts at a password is reset.
     #[bilrost(tag(15), message)]
     Counted,
 }

@@ -1,6 +1,6 @@
 //! The keys of the cluster. All nodes share one secret, from which HKDF-SHA256 (RFC 5869) derives a
 //! separate key for each purpose: session tokens, passkey ceremonies, merchants' keys, webhooks,
-//! order ids and invitations.
+//! order ids, invitations and payment passwords.
 //!
 //! The secret itself never leaves the node. Programs have credentials of their own, see
 //! [`super::programs`].
@@ -68,6 +68,7 @@ pub(crate) struct ClusterKeys {
     pub(crate) webhooks: HmacKey,
     pub(crate) orders: HmacKey,
     pub(crate) invitations: HmacKey,
+    pub(crate) payment_passwords: HmacKey,
 }
 
 impl ClusterKeys {
@@ -81,6 +82,7 @@ impl ClusterKeys {
             webhooks: root.derive_key("tercet webhooks"),
             orders: root.derive_key("tercet order ids"),
             invitations: root.derive_key("tercet invitations"),
+            payment_passwords: root.derive_key("tercet payment passwords"),
         }
     }
 

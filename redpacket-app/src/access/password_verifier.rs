@@ -1,6 +1,6 @@
-//! Hashes passwords with Argon2id, and verifies them with a limit on wrong attempts.
+//! Hashes the passwords of accounts with Argon2id, and verifies them with a limit on wrong attempts.
 //!
-//! The ledger counts an attempt before its password is compared, so all nodes share one count.
+//! The ledger accepts or counts each attempt before its result is shown, so all nodes share one count.
 //! After a few wrong attempts the user must wait before each further one. The waits grow; see
 //! [`redpacket_ledger::limits::PASSWORD_DELAYS_MS`].
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use argon2::password_hash::{Error, PasswordHash as PhcString, SaltString};
 use argon2::{Argon2, PasswordHasher as _, PasswordVerifier as _};
 use bytes::Bytes;
-use redpacket_ledger::{Operation, PasswordCheck};
+use redpacket_ledger::{Operation, PasswordAttempt, PasswordCheck, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -20,8 +20,7 @@ use crate::limits::{
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
 
-/// Hashes and verifies passwords. Sign-ins and payments use separate verifiers, so that a flood of
-/// sign-ins does not stop payments.
+/// Hashes and verifies the passwords with which users sign in.
 pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
     /// Limits concurrent hashing, which is memory-intensive.
@@ -46,7 +45,7 @@ impl PasswordVerifier {
         hash(self.acquire_permit().await?, password).await
     }
 
-    /// Counts an attempt and compares the password. Refuses: `LockedOut`. Errors: `Busy`,
+    /// Compares the password, and counts a wrong one. Refuses: `LockedOut`. Errors: `Busy`,
     /// `NotApplied`.
     pub(crate) async fn verify(
         &self,
@@ -54,32 +53,21 @@ impl PasswordVerifier {
         stored: &Bytes,
         password: &str,
     ) -> Result<bool, Failure> {
-        // Take the permit first, so that a request rejected as busy does not count as an attempt.
-        let permit = self.acquire_permit().await?;
-        let begin = Operation::BeginPasswordCheck(counter);
-        match self.ledger_writer.execute(counter.account, begin, COMMAND_TIMEOUT).await {
-            Ok(_) => {}
-            Err(failure) if failure == redpacket_ledger::Refusal::PasswordLocked.into() => {
-                return Err(RequestError::LockedOut.into());
+        let is_correct = hash_matches(self.acquire_permit().await?, stored, password).await?;
+        let attempt = PasswordAttempt { counter, compared_with: None, is_correct };
+        match submit_attempt(&self.ledger_writer, attempt).await {
+            Ok(()) => Ok(true),
+            Err(failure) if failure == Refusal::PasswordWrong.into() => Ok(false),
+            Err(failure) if failure == Refusal::PasswordLocked.into() => {
+                Err(RequestError::LockedOut.into())
             }
-            // The attempt may be counted, but the call that needs the password did not happen.
-            Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
-            Err(failure) => return Err(failure),
+            Err(failure) => Err(failure),
         }
-        let is_match = hash_matches(permit, stored, password).await?;
-        if is_match {
-            self.clear_attempts(counter).await;
-        }
-        Ok(is_match)
     }
 
-    /// Resets the attempt counter. If that fails, the next correct password resets it.
+    /// See [`clear_attempts`].
     pub(crate) async fn clear_attempts(&self, counter: PasswordCheck) {
-        let clear = Operation::ClearPasswordChecks(counter);
-        let cleared = self.ledger_writer.execute(counter.account, clear, COMMAND_TIMEOUT).await;
-        if let Err(failure) = cleared {
-            tracing::debug!(%failure, "cannot clear the count of attempts");
-        }
+        clear_attempts(&self.ledger_writer, counter).await;
     }
 
     /// Waits for permission to compute one hash. Errors: `Busy`.
@@ -90,6 +78,28 @@ impl PasswordVerifier {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(busy()),
         }
+    }
+}
+
+/// Has the ledger accept or count an attempt. Refuses: as its `CheckPassword`. Errors: `Busy`,
+/// `NotApplied`.
+pub(crate) async fn submit_attempt(
+    ledger_writer: &LedgerWriter,
+    attempt: PasswordAttempt,
+) -> Result<(), Failure> {
+    let check = Operation::CheckPassword(attempt);
+    match ledger_writer.execute(attempt.counter.account, check, COMMAND_TIMEOUT).await {
+        // The attempt may be counted, but the call that needs the password did not happen.
+        Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
+        checked => checked.map(drop),
+    }
+}
+
+/// Resets an attempt counter. If that fails, the next correct password resets it.
+pub(crate) async fn clear_attempts(ledger_writer: &LedgerWriter, counter: PasswordCheck) {
+    let clear = Operation::ClearPasswordChecks(counter);
+    if let Err(failure) = ledger_writer.execute(counter.account, clear, COMMAND_TIMEOUT).await {
+        tracing::debug!(%failure, "cannot clear the count of attempts");
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use redpacket_ledger::{Effect, Money, Operation, PayPacket};
+use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
 use redpacket_packets::{
     ChatId, PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read,
 };
@@ -80,14 +80,18 @@ impl PacketSender {
     /// same packet, and does not create it again if it was dropped.
     ///
     /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
-    /// ledger's `PayPacket`.
-    pub(crate) async fn send(&self, terms: PacketTerms) -> Result<SentPacket, Failure> {
+    /// ledger's `CheckPassword` and `PayPacket`.
+    pub(crate) async fn send(
+        &self,
+        terms: PacketTerms,
+        attempt: PasswordAttempt,
+    ) -> Result<SentPacket, Failure> {
         let packet = PacketId::of_order(terms.order);
         self.check_participants(packet, &terms).await?;
         let last_membership = self.check_chat(&terms).await?;
         self.check_risk(&terms).await?;
         let fence = self.packet_creator.fence(packet)?;
-        let is_new = self.pay(packet, &terms).await?;
+        let is_new = self.pay(packet, &terms, attempt).await?;
         let paid = is_new.then_some(NewPayment { fence, last_membership });
         match self.packet_creator.create(packet, terms, paid, PACKET_CREATION_TIMEOUT).await {
             Ok(expires) => Ok(SentPacket { packet, expires: Some(expires) }),
@@ -163,7 +167,12 @@ impl PacketSender {
     }
 
     /// Returns whether this call has booked the payment, and not an earlier one.
-    async fn pay(&self, packet: PacketId, terms: &PacketTerms) -> Result<bool, Failure> {
+    async fn pay(
+        &self,
+        packet: PacketId,
+        terms: &PacketTerms,
+        attempt: PasswordAttempt,
+    ) -> Result<bool, Failure> {
         let payer = ledger_account(terms.payer);
         let pay = PayPacket {
             order: redpacket_ledger::OrderId(terms.order.0),
@@ -173,7 +182,10 @@ impl PacketSender {
             details: terms.to_bytes(),
         };
         let spender = (payer, terms.total.0);
-        let reply = self.pending.spend(&self.accounts, spender, Operation::PayPacket(pay)).await?;
+        let reply = self
+            .pending
+            .spend_with_password(&self.accounts, spender, Some(attempt), Operation::PayPacket(pay))
+            .await?;
         match reply.single()? {
             effect @ Effect::Booked(_) => Ok(reply.booked_at(effect).is_some()),
             Effect::Cancelled => Err(redpacket_ledger::Refusal::OrderCancelled.into()),

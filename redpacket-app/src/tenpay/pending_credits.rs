@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use redpacket_ledger::{
     AccountId, AccountKey, AddPendingCredit, BatchItem, CreditShare, LedgerView, Money, Operation,
-    PendingCredit, PendingCreditKey,
+    PasswordAttempt, PendingCredit, PendingCreditKey,
 };
 use redpacket_packets::{Credit, PacketId, read};
 use tercet_machine::{LoadError, RowSource};
@@ -144,7 +144,19 @@ impl PendingCredits {
     pub(crate) async fn spend(
         &self,
         accounts: &Accounts,
+        spender: (AccountId, i64),
+        operation: Operation,
+    ) -> Result<LedgerReply, Failure> {
+        self.spend_with_password(accounts, spender, None, operation).await
+    }
+
+    /// As [`Self::spend`], if the ledger accepts `attempt` in the same log entry. Otherwise the
+    /// answer is the refusal of the attempt.
+    pub(crate) async fn spend_with_password(
+        &self,
+        accounts: &Accounts,
         (payer, fen): (AccountId, i64),
+        attempt: Option<PasswordAttempt>,
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
         let shard = self.shards.ledger_shard(payer);
@@ -152,8 +164,13 @@ impl PendingCredits {
         // avert.
         let first_attempt =
             BatchItem { is_first_attempt: true, ..BatchItem::single(operation.clone()) };
-        let reply =
-            self.ledger_writer.execute_batch(shard, vec![first_attempt], COMMAND_TIMEOUT).await?;
+        let check = attempt.map(|attempt| BatchItem {
+            is_linked: true,
+            ..BatchItem::single(Operation::CheckPassword(attempt))
+        });
+        let items = check.into_iter().chain([first_attempt]).collect();
+        let mut reply = self.ledger_writer.execute_batch(shard, items, COMMAND_TIMEOUT).await?;
+        reply.answers.drain(..reply.answers.len().saturating_sub(1));
         if reply.answers.first() != Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited))
         {
             return Ok(reply);

@@ -17,6 +17,7 @@ mod merchants;
 mod node;
 mod orphaned_payments;
 mod overload;
+mod passwords;
 mod paying_orders;
 mod pending_credits;
 mod queues;

@@ -47,6 +47,7 @@ const ORDER_UNPAID: u16 = LEDGER_ERRORS + 49;
 const REFUND_TOO_LARGE: u16 = LEDGER_ERRORS + 50;
 // Error numbers of the payment API itself.
 const BAD_TOKEN: u16 = 20_004;
+const LOCKED_OUT: u16 = 20_023;
 const PASSWORD_MISSING: u16 = 20_024;
 const PASSWORD_WRONG: u16 = 20_025;
 const PASSWORD_WEAK: u16 = 20_026;
@@ -337,6 +338,30 @@ async fn check_wallets(app: &AppConnections, [ann, ben]: [u128; 2], order: &Byte
     assert_eq!(app.balance(ann).await, INITIAL_BALANCE_FEN, "a repeated request was booked twice");
 }
 
+/// Tries a payment password at all nodes at once, first the correct one and then a wrong one.
+async fn check_parallel_attempts(app: &AppConnections) {
+    const USER: u128 = 300;
+    app.register(USER).await;
+    app.set_password(USER, "", PASSWORD).await.expect("set the password");
+    let refusals = async |password: &str| -> Vec<u16> {
+        let calls = (1..=30).zip(app.nodes.iter().cycle()).map(|(number, node)| {
+            let password = password.to_owned();
+            let request =
+                WithdrawRequest { user: id(USER), id: id(number), amount_fen: 1, password };
+            async move { WalletClient::new(node.clone()).withdraw(request).await }
+        });
+        let refusal = |reply: Result<_, Status>| match outcome_of(&reply.err()?) {
+            Outcome::Refused { number } => Some(number),
+            _ => None,
+        };
+        futures::future::join_all(calls).await.into_iter().filter_map(refusal).collect()
+    };
+    assert_eq!(refusals(PASSWORD).await, [0_u16; 0]);
+    let guesses = refusals(OLD_PASSWORD).await;
+    let answered = guesses.iter().filter(|number| **number != LOCKED_OUT).count();
+    assert!(answered <= 5 && guesses.contains(&LOCKED_OUT), "{guesses:?}");
+}
+
 async fn check_orders(app: &AppConnections, shops: &[Shop<'_>; 2], [ann, ben]: [u128; 2]) {
     for shop in shops {
         for (number, user, other) in [("A", ann, ben), ("B", ben, ann)] {
@@ -503,6 +528,7 @@ async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     let first_order =
         shops[0].place_order("A", 300, DEFAULT_LIFETIME).await.expect("place the order").order;
     check_wallets(&app, users, &first_order).await;
+    check_parallel_attempts(&app).await;
     check_orders(&app, &shops, users).await;
     // The endpoint has answered each webhook with status 500 so far.
     assert!(endpoint.next().await.contains("order."));

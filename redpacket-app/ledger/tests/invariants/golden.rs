@@ -175,7 +175,7 @@ fn refusal_numbers_never_change() {
         InsufficientFunds MaxBalanceExceeded BalanceLimit HasHolds HasPendingCredits \
         HasLivePackets BalanceNotZero PaymentLimit DayLimit NotMerchant OrderUnknown \
         MerchantDiffers OrderDiffers OrderPaid OrderClosed OrderUnpaid RefundTooLarge \
-        PasswordChanged CodeReserved InsufficientUntilCredited PasswordLocked";
+        PasswordChanged CodeReserved InsufficientUntilCredited PasswordLocked PasswordWrong";
     for (number, name) in (1..).zip(golden.split(' ')) {
         let actual = Refusal::from_number(number).map(|refusal| format!("{refusal:?}"));
         assert_eq!(actual.as_deref(), Some(name), "{number}");

@@ -387,8 +387,8 @@ fn refusals_are_numbered_without_gaps() {
         assert_eq!(Refusal::from_bytes(&refusal.to_bytes()), Ok(*refusal));
         assert!(!refusal.to_string().is_empty());
     }
-    assert_eq!(Refusal::ALL.len(), 54);
-    for number in [0_u16, 55, u16::MAX] {
+    assert_eq!(Refusal::ALL.len(), 55);
+    for number in [0_u16, 56, u16::MAX] {
         assert!(Refusal::from_bytes(&Bytes::copy_from_slice(&number.to_be_bytes())).is_err());
     }
 }

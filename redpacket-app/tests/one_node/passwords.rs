@@ -1,0 +1,102 @@
+//! Passwords at the same moment, and what a payment password costs.
+
+use serde_json::json;
+
+use crate::codes::{LOCKED_OUT, PAY_PASSWORD_WRONG, SIGN_IN_FAILED};
+use crate::http_api::hex_id;
+use crate::node::Node;
+
+const PAY_PASSWORD: &str = "135790";
+
+/// A node on which user 1 has a payment password, and user 2 has none.
+fn start() -> Node {
+    let node = Node::start(&["--open-registration"]);
+    for user in [1, 2] {
+        node.register(user, 1_000);
+    }
+    let set = json!({ "user": hex_id(1), "password": PAY_PASSWORD });
+    assert_eq!(node.post("/api/pay-password", &set, None).status, 200);
+    node
+}
+
+/// Sends a packet to the other user. Returns the error code, or 0 if it is not refused.
+fn send(node: &Node, user: u128, number: u128, password: &str) -> u16 {
+    let packet = json!({
+        "user": hex_id(user), "order": hex_id(number << 8), "kind": "direct",
+        "recipients": [hex_id(3 - user)], "total_fen": 1, "shares": 1, "pay_password": password,
+    });
+    node.post("/api/send", &packet, None).status_and_code().1
+}
+
+/// Makes `count` calls at once. Returns their error codes, sorted.
+fn at_once(count: u128, call: impl Fn(u128) -> u16 + Sync) -> Vec<u16> {
+    let call = &call;
+    let mut codes: Vec<u16> = std::thread::scope(|scope| {
+        let calls: Vec<_> = (1..=count).map(|number| scope.spawn(move || call(number))).collect();
+        calls.into_iter().map(|call| call.join().expect("no panic")).collect()
+    });
+    codes.sort_unstable();
+    codes
+}
+
+#[test]
+fn correct_payment_passwords_at_once_all_pass_and_guesses_get_five_answers() {
+    let node = start();
+    let withdraw = |number, password| {
+        let withdrawal = json!({ "user": hex_id(1), "id": hex_id(number), "amount_fen": 1, "password": password });
+        node.post("/api/withdraw", &withdrawal, None).status_and_code().1
+    };
+    let pay = |number: u128, password| {
+        if number.is_multiple_of(2) {
+            send(&node, 1, number, password)
+        } else {
+            withdraw(number, password)
+        }
+    };
+    assert_eq!(at_once(40, |number| pay(number, PAY_PASSWORD)), [0; 40]);
+    let expected = [vec![LOCKED_OUT; 35], vec![PAY_PASSWORD_WRONG; 5]].concat();
+    assert_eq!(at_once(40, |number| pay(100 + number, "000000")), expected);
+    assert_eq!(at_once(2, |number| pay(200 + number, PAY_PASSWORD)), [LOCKED_OUT; 2]);
+    let balance = node.get(&format!("/api/balance?user={}", hex_id(1)), None);
+    assert_eq!(balance.body["balance_fen"], 960);
+}
+
+#[test]
+fn correct_sign_ins_at_once_lock_nobody_out_and_guesses_get_five_answers() {
+    let node = start();
+    let call = |path, password| {
+        let form = json!({
+            "username": "ann", "name": "Ann", "password": password, "recovery_code": "e".repeat(32),
+        });
+        node.post(path, &form, None).status_and_code().1
+    };
+    assert_eq!(call("/api/sign-up", "correct horse"), 0);
+    // With one attempt left, a correct one that was counted would lock the others out.
+    assert_eq!(at_once(4, |_| call("/api/sign-in", "a guess")), [SIGN_IN_FAILED; 4]);
+    assert_eq!(at_once(8, |_| call("/api/sign-in", "correct horse")), [0; 8]);
+    let expected = [vec![LOCKED_OUT; 3], vec![SIGN_IN_FAILED; 5]].concat();
+    assert_eq!(at_once(8, |_| call("/api/sign-in", "a guess")), expected);
+}
+
+#[test]
+fn payment_password_adds_no_log_entry_to_a_send() {
+    const SENDS: u32 = 50;
+    let node = start();
+    let applied = || -> u32 {
+        let page = node.get("/metrics", None).text;
+        let samples = page.lines().filter(|line| line.starts_with("tercet_shard_applied_index"));
+        samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).sum()
+    };
+    let [with_password, without] = [(1, PAY_PASSWORD), (2, "")].map(|(user, password)| {
+        let before = applied();
+        for number in 0..SENDS {
+            assert_eq!(send(&node, user, 100 * user + u128::from(number), password), 0);
+        }
+        applied() - before
+    });
+    // Timers may add a few entries.
+    assert!(
+        without >= SENDS && with_password < without + SENDS / 2,
+        "{SENDS} sends took {with_password} entries with a password, and {without} without"
+    );
+}
