@@ -18,8 +18,8 @@ use crate::retry_loop::CallTarget;
 /// `subscription`.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionChange {
-    /// The new endpoint, retry strategy and format. The filters and the dead-letter queue in this
-    /// value are ignored, because the two fields below set them.
+    /// The new endpoint, retry strategy, format and secret. The filters and the dead-letter queue in
+    /// this value are ignored, because the two fields below set them.
     pub subscription: Subscription,
     /// New filters; an empty list matches all messages.
     pub filters: Option<Vec<String>>,

@@ -26,6 +26,6 @@ mod tls_client;
 mod worker;
 
 pub(crate) use address_filter::AddressFilter;
-pub(crate) use signature::generate_secret;
+pub(crate) use signature::{generate_secret, is_valid_secret};
 pub(crate) use tls_client::TlsClient;
 pub(crate) use worker::run;

@@ -6,7 +6,9 @@
 //! Values from the publisher are validated before they become headers.
 
 use bytes::Bytes;
+use http::HeaderValue;
 use serde::Serialize;
+use tercet_queue_core::Header;
 
 /// CMQ's account id. A cluster has no accounts.
 const TOPIC_OWNER: u64 = 0;
@@ -19,6 +21,7 @@ pub(super) struct Notification {
     /// The message id that was returned to the publisher.
     pub(super) message_id: u64,
     pub(super) tags: Vec<String>,
+    pub(super) headers: Vec<Header>,
     /// Milliseconds since the Unix epoch.
     pub(super) published_ms: u64,
     pub(super) body: Bytes,
@@ -61,20 +64,40 @@ impl Notification {
         serde_json::to_vec(&envelope).map(Bytes::from).unwrap_or_default()
     }
 
+    fn header(&self, name: &str) -> Option<&str> {
+        let header = self.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+        header.map(|header| header.value.as_str())
+    }
+
+    /// The id by which a subscriber recognizes a repeat. A publisher that may publish an event twice
+    /// sets its own. That id must not contain the dot, which separates the parts that are signed.
+    pub(super) fn webhook_id(&self) -> String {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let id =
+            self.header("webhook-id").filter(|id| !id.is_empty() && id.bytes().all(is_allowed));
+        id.map_or_else(|| self.message_id.to_string(), str::to_owned)
+    }
+
+    /// The publisher's type for a bare body, and otherwise the one that CMQ sends.
+    pub(super) fn content_type(&self) -> HeaderValue {
+        let published = self.header("content-type").filter(|_| self.is_simplified);
+        let published = published.and_then(|text| HeaderValue::from_str(text).ok());
+        published.unwrap_or(HeaderValue::from_static("text/plain"))
+    }
+
     /// The tags as one header value. Returns `None` if there are no tags, or if a tag is not valid
     /// in a header.
-    pub(super) fn tag_header(&self) -> Option<http::HeaderValue> {
+    pub(super) fn tag_header(&self) -> Option<HeaderValue> {
         if self.tags.is_empty() {
             return None;
         }
-        http::HeaderValue::from_bytes(self.tags.join(", ").as_bytes()).ok()
+        HeaderValue::from_bytes(self.tags.join(", ").as_bytes()).ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Notification;
-    use bytes::Bytes;
+    use super::*;
 
     fn notification(body: &'static [u8]) -> Notification {
         Notification {
@@ -82,6 +105,7 @@ mod tests {
             subscription: "mysubscription".to_owned(),
             message_id: 6_942_316_962,
             tags: vec!["a".to_owned(), "b".to_owned()],
+            headers: Vec::new(),
             published_ms: 11_203_432_999,
             body: Bytes::from_static(body),
             is_simplified: false,
@@ -98,6 +122,22 @@ mod tests {
     fn a_simplified_notification_is_the_unchanged_body() {
         let body = b"\xff\x00bytes";
         assert_eq!(Notification { is_simplified: true, ..notification(body) }.content(), &body[..]);
+    }
+
+    #[test]
+    fn the_publisher_sets_id_and_content_type_if_they_are_valid() {
+        for (id, content_type, is_simplified, expected) in [
+            ("evt_1", "application/json", true, ("evt_1", "application/json")),
+            ("evt_1", "application/json", false, ("evt_1", "text/plain")),
+            ("evt.1", "a\r\nx-evil: 1", true, ("6942316962", "text/plain")),
+        ] {
+            let headers = [("webhook-id", id), ("Content-Type", content_type)]
+                .map(|(name, value)| Header { name: name.to_owned(), value: value.to_owned() });
+            let push =
+                Notification { headers: headers.into(), is_simplified, ..notification(b"x") };
+            assert_eq!(push.webhook_id(), expected.0);
+            assert_eq!(push.content_type(), expected.1);
+        }
     }
 
     #[test]

@@ -109,16 +109,17 @@ fn build_request(
     // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
     let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
     let (id, content) = (notification.message_id.to_string(), notification.content());
+    let webhook_id = notification.webhook_id();
     let sent_s = tercet_replica::system_wall_nanos() / 1_000_000_000;
     let mut request = Request::post(path)
         .header(HOST, host)
-        .header(CONTENT_TYPE, "text/plain")
+        .header(CONTENT_TYPE, notification.content_type())
         .header(USER_AGENT, CMQ_USER_AGENT)
         .header("x-cmq-request-id", &id)
         .header("x-cmq-message-id", &id)
-        .header("webhook-id", &id)
+        .header("webhook-id", &webhook_id)
         .header("webhook-timestamp", sent_s)
-        .header("webhook-signature", signatures(secrets, &id, sent_s, &content));
+        .header("webhook-signature", signatures(secrets, &webhook_id, sent_s, &content));
     if let Some(tags) = notification.tag_header() {
         request = request.header("x-cmq-message-tag", tags);
     }
@@ -137,6 +138,7 @@ mod tests {
             subscription: "s".to_owned(),
             message_id: 7,
             tags: Vec::new(),
+            headers: Vec::new(),
             published_ms: 1,
             body: Bytes::new(),
             is_simplified: true,
@@ -157,6 +159,7 @@ mod tests {
             subscription: "s".to_owned(),
             message_id: 7,
             tags: Vec::new(),
+            headers: Vec::new(),
             published_ms: 1,
             body: Bytes::from_static(b"hello"),
             is_simplified: false,

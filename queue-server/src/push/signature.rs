@@ -2,7 +2,7 @@
 //! verify them with its libraries.
 //!
 //! ```text
-//!  webhook-id         the message id, which stays the same when a push is repeated
+//!  webhook-id         the publisher's id or the message id; it is the same when a push is repeated
 //!  webhook-timestamp  the time of sending in seconds; subscribers reject old requests
 //!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
@@ -22,12 +22,20 @@ pub(crate) fn generate_secret() -> String {
     format!("{PREFIX}{}", STANDARD.encode(rand::random::<[u8; 32]>()))
 }
 
+/// Whether a subscriber may choose this secret. The specification asks for at least 24 bytes.
+pub(crate) fn is_valid_secret(secret: &str) -> bool {
+    key_of(secret).is_some_and(|key| (24..=32).contains(&key.len()))
+}
+
+fn key_of(secret: &str) -> Option<Vec<u8>> {
+    STANDARD.decode(secret.strip_prefix(PREFIX)?).ok()
+}
+
 /// The value of the header `webhook-signature`: one signature for each secret. A subscription has
 /// two secrets while its secret is being rotated.
 pub(super) fn signatures(secrets: &[String], id: &str, timestamp_s: u64, body: &[u8]) -> String {
     let signature = |secret: &String| {
-        let key = STANDARD.decode(secret.strip_prefix(PREFIX)?).ok()?;
-        let mac = Hmac::<Sha256>::new_from_slice(&key).ok()?;
+        let mac = Hmac::<Sha256>::new_from_slice(&key_of(secret)?).ok()?;
         let mac = mac.chain_update(format!("{id}.{timestamp_s}.")).chain_update(body);
         Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
     };
@@ -37,6 +45,20 @@ pub(super) fn signatures(secrets: &[String], id: &str, timestamp_s: u64, body: &
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chosen_secret_has_the_prefix_and_24_to_32_bytes() {
+        for (prefix, bytes, expected) in [
+            (PREFIX, 24, true),
+            (PREFIX, 32, true),
+            (PREFIX, 23, false),
+            (PREFIX, 33, false),
+            ("", 32, false),
+        ] {
+            let secret = format!("{prefix}{}", STANDARD.encode(vec![7; bytes]));
+            assert_eq!(is_valid_secret(&secret), expected, "{secret}");
+        }
+    }
 
     #[test]
     fn a_signature_matches_the_sample_of_the_specification() {

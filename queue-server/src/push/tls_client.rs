@@ -123,6 +123,7 @@ mod tests {
             subscription: "s".to_owned(),
             message_id: 7,
             tags: Vec::new(),
+            headers: Vec::new(),
             published_ms: 1,
             body: Bytes::from_static(b"hello"),
             is_simplified: true,

@@ -403,6 +403,7 @@ fn read_notifications(
             subscription: subscriber.name.clone(),
             message_id,
             tags,
+            headers: stored.headers,
             published_ms: stored.sent.0,
             body,
             is_simplified: subscriber.attributes.format == NotifyFormat::Simplified,

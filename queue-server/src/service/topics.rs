@@ -20,7 +20,7 @@ use super::error::{ServiceError, ServiceResult};
 use super::messages::send::durability;
 use super::metrics::request_counters::CountedRequest;
 use super::queues::lists::{page, page_limit};
-use crate::push::generate_secret;
+use crate::push::{generate_secret, is_valid_secret};
 use crate::service::Caller;
 
 /// Creates a topic in the shard that the directory has assigned. Only nodes send it.
@@ -136,15 +136,28 @@ impl QueueService {
         )?;
         let [endpoint, dead_letters] = convert::target_queues(&requested);
         let queues = [self.address_of(endpoint).await?, self.address_of(dead_letters).await?];
+        ensure_honoured(
+            !call.renew_secret || requested.secret.is_empty(),
+            "renew_secret generates a secret, so none may be given",
+        )?;
         // Without a cluster key, a push could not be signed.
         self.new_secret(&requested)?;
+        let secret = if call.renew_secret {
+            Some(generate_secret())
+        } else if requested.secret.is_empty() {
+            None
+        } else {
+            // Storing the current secret again would displace the previous one.
+            let current =
+                shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
+            let current = current.await?.map(|status| status.attributes.secret);
+            let current = current.and_then(|secret| self.node().cluster_keys.decrypt(&secret));
+            Some(requested.secret.clone()).filter(|secret| Some(secret) != current.as_ref())
+        };
         let replaced = ReplacedFields {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
-            secret: call
-                .renew_secret
-                .then(|| self.node().cluster_keys.encrypt(&generate_secret()))
-                .transpose()?,
+            secret: secret.map(|secret| self.node().cluster_keys.encrypt(&secret)).transpose()?,
         };
         let changes = convert::subscription_changes(requested, queues, replaced);
         let (topic, name) = (call.topic.clone(), call.name.clone());
@@ -170,6 +183,9 @@ impl QueueService {
 
     /// A subscription of a queue needs no secret, so it works without a cluster key.
     fn new_secret(&self, subscription: &Subscription) -> ServiceResult<EncryptedSecret> {
+        if !subscription.secret.is_empty() {
+            return self.node().cluster_keys.encrypt(&subscription.secret);
+        }
         let secret = self.node().cluster_keys.encrypt(&generate_secret());
         let is_pushed = matches!(subscription.endpoint, Some(Endpoint::Url(_)));
         if is_pushed { secret } else { Ok(secret.unwrap_or_default()) }
@@ -310,6 +326,10 @@ fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Sub
     let wire = subscription.unwrap_or_default();
     ensure_honoured(i32::from(wire.strategy()) == wire.strategy, "strategy has an unknown value")?;
     ensure_honoured(i32::from(wire.format()) == wire.format, "format has an unknown value")?;
+    ensure_honoured(
+        wire.secret.is_empty() || is_valid_secret(&wire.secret),
+        "secret must be whsec_ followed by 24 to 32 bytes in base64",
+    )?;
     Ok(wire)
 }
 

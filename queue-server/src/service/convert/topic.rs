@@ -178,6 +178,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
                 .dead_letter
                 .map(|address| address.queue)
                 .unwrap_or_default(),
+            secret: String::new(),
         }),
         subscription_id: status.queue.0,
         created_ms: status.created.0,
