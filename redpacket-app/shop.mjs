@@ -11,7 +11,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 
 const PRODUCTS = { "Jasmine tea": 1280, "Oolong tea": 2600, Mooncake: 888 };
-const MAX_WEBHOOK_AGE_S = 25 * 3600;
+const MAX_WEBHOOK_AGE_S = 5 * 60;
 const MAX_BODY_BYTES = 65_536;
 
 const [tercet, port = "0"] = process.argv.slice(2);
@@ -41,18 +41,23 @@ async function call(method, name, fields = {}) {
   }
 }
 
-/** Stores the event of a webhook. Returns whether it is genuine and recent. */
-function receiveWebhook(body) {
-  const { id, timestamp, signature, payload } = JSON.parse(body);
+/**
+ * Stores the event of a webhook. Returns whether it is genuine and recent. The library
+ * `standardwebhooks` makes the same checks; they are written out so that the shop needs no package.
+ */
+function receiveWebhook(headers, body) {
+  const [id, timestamp, signature] = ["id", "timestamp", "signature"].map(
+    (name) => headers[`webhook-${name}`],
+  );
   const secret = Buffer.from(keys.webhook_secret.replace("whsec_", ""), "base64");
-  const mac = createHmac("sha256", secret).update(`${id}.${timestamp}.${payload}`);
+  const mac = createHmac("sha256", secret).update(`${id}.${timestamp}.${body}`);
   const expected = Buffer.from(`v1,${mac.digest("base64")}`);
   const isSigned = String(signature)
     .split(" ")
     .map((one) => Buffer.from(one))
     .some((one) => one.length === expected.length && timingSafeEqual(one, expected));
-  if (!isSigned || Date.now() / 1000 - timestamp > MAX_WEBHOOK_AGE_S) return false;
-  events.set(id, JSON.parse(payload));
+  if (!isSigned || Math.abs(Date.now() / 1000 - timestamp) > MAX_WEBHOOK_AGE_S) return false;
+  events.set(id, JSON.parse(body));
   return true;
 }
 
@@ -104,16 +109,14 @@ async function homePage() {
 
 async function orderPage(number) {
   const { order, pay_url, qr_svg } = await call("GET", "order", { number });
-  const own = [...events.values()].filter((event) => event.number === number);
+  const own = [...events.values()].filter(({ data }) => data.number === number);
   const parts = [`<p>${escape(order.subject)}, ${yuan(order.amount_fen)}: ${order.state}`];
   if (order.state === "open") {
     const image = `data:image/svg+xml,${encodeURIComponent(qr_svg)}`;
     parts.push(`<p><img src="${image}" alt="QR code for the payment" width="240">`);
-    parts.push(
-      `<p>Scan the code, or <a href="${escape(pay_url)}" target="_blank">pay on this device</a>.`,
-    );
+    parts.push(`<p>Scan the code, or <a href="${escape(pay_url)}">pay on this device</a>.`);
   }
-  parts.push(...own.map(({ event, amount_fen }) => `<p>Webhook: ${event}, ${yuan(amount_fen)}`));
+  parts.push(...own.map(({ type, data }) => `<p>Webhook: ${type}, ${yuan(data.amount_fen)}`));
   if (order.state === "paid" && order.refunded_fen === 0)
     parts.push(form("/refund", number, "Refund"));
   return page(`Order ${escape(number)}`, `${parts.join("")}<p><a href="/">Back to the shop</a>`);
@@ -153,7 +156,7 @@ async function route(request, body) {
       return showOrder;
     }
     case "POST /webhook":
-      return [receiveWebhook(body) ? 204 : 403, {}, ""];
+      return [receiveWebhook(request.headers, body) ? 204 : 403, {}, ""];
     default:
       return [404, {}, "not found\n"];
   }
@@ -173,5 +176,9 @@ const server = createServer(async (request, response) => {
 });
 await once(server.listen(Number(port), "127.0.0.1"), "listening");
 const address = `http://127.0.0.1:${/** @type {any} */ (server.address()).port}`;
-keys = await call("POST", "register", { webhook_url: `${address}/webhook` });
+keys = await call("POST", "register", {
+  name: "Tea shop",
+  return_url: `${address}/order`,
+  webhook_url: `${address}/webhook`,
+});
 console.log(`Tea shop: ${address}/`);

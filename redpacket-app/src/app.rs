@@ -169,11 +169,7 @@ impl App {
             guesses: GuessLimiter::default(),
             sessions: SessionTokens::new(keys.sessions, programs, config.open_registration),
             orders,
-            webhooks: WebhookPublisher {
-                queues,
-                keys: merchant_keys.clone(),
-                dropped: Arc::default(),
-            },
+            webhooks: WebhookPublisher { queues, dropped: Arc::default() },
             merchant_keys,
             order_key: keys.orders,
             subscribers: Subscribers::default(),

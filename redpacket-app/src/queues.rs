@@ -41,6 +41,8 @@ pub(crate) const PACKET_PAID: &str = "packet-paid";
 /// The dead-letter queue for webhooks that a merchant did not accept within a day.
 pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 
+/// The queue's refusal of a subscription whose name is taken.
+const SUBSCRIPTION_EXISTS: u16 = 56;
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Client of the queue server.
@@ -135,34 +137,70 @@ impl Queues {
         self.client.publish(topic, bodies.into_iter().map(publication).collect()).await.map(|_| ())
     }
 
-    /// Subscribes a URL to the messages of a topic with a routing key, or changes the URL. Failed
-    /// requests are retried for a day. Errors: `Refused` if the URL is invalid.
+    /// Publishes JSON that is pushed under the id `webhook_id`. Errors: as [`Self::publish`].
+    pub(crate) async fn publish_webhook(
+        &self,
+        topic: &str,
+        routing_key: String,
+        webhook_id: &str,
+        body: Bytes,
+    ) -> Result<(), Error> {
+        let headers = [("webhook-id", webhook_id), ("content-type", "application/json")];
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let publication =
+            NewPublication { body, headers, routing_key, ..NewPublication::default() };
+        self.client.publish(topic, vec![publication]).await.map(|_| ())
+    }
+
+    /// Subscribes a URL to the messages of a topic with a routing key. If the subscription exists,
+    /// only its URL changes. Failed requests are retried for a day. Errors: `Refused` if the URL is
+    /// invalid.
     pub(crate) async fn subscribe_url(
         &self,
         topic: &str,
         name: &str,
         routing_key: &str,
-        url: &str,
+        (url, secret): (&str, &str),
     ) -> Result<(), Error> {
+        let endpoint = Some(Endpoint::Url(url.to_owned()));
         let subscription = Subscription {
-            endpoint: Some(Endpoint::Url(url.to_owned())),
+            endpoint: endpoint.clone(),
             filters: vec![routing_key.to_owned()],
             strategy: RetryStrategy::ExponentialDecay.into(),
             format: ContentFormat::Simplified.into(),
             dead_letter_queue: DEAD_WEBHOOKS.to_owned(),
+            secret: secret.to_owned(),
         };
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(DEAD_WEBHOOKS).await?;
-        match self.client.subscribe(topic, name, subscription.clone()).await {
-            // The refusal may mean that the subscription exists, so try to update it. With any
-            // other cause the update is refused too.
-            Err(Error::Refused { .. }) => {
-                let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
-                self.client.set_subscription(topic, name, change).await
+        match self.client.subscribe(topic, name, subscription).await {
+            Err(Error::Refused { number: SUBSCRIPTION_EXISTS, .. }) => {
+                self.change_subscription(
+                    topic,
+                    name,
+                    Subscription { endpoint, ..Subscription::default() },
+                )
+                .await
             }
             subscribed => subscribed.map(|_| ()),
         }
+    }
+
+    /// Changes the fields of a subscription that are set in `subscription`.
+    pub(crate) async fn change_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+        subscription: Subscription,
+    ) -> Result<(), Error> {
+        let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
+        self.client.set_subscription(topic, name, change).await
+    }
+
+    /// Removes a subscription with the messages that it has not delivered.
+    pub(crate) async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), Error> {
+        self.client.unsubscribe(topic, name).await
     }
 
     /// Queues a credit. Errors: `Unknown` if the queue does not confirm it in time.

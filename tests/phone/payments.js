@@ -118,23 +118,29 @@ export async function buyAtTheShop(world) {
     const link = await scanQrCode(shop.page.getByAltText("QR code for the payment"));
     world.orderNumber = (await shop.page.title()).replace("Order ", "");
     await shop.inspect("shop");
-    const payload = JSON.stringify({ event: "order.paid", number: world.orderNumber });
     const forged = {
-      id: "1",
-      timestamp: Date.now() / 1000,
-      signature: `v1,${"A".repeat(43)}=`,
-      payload,
+      method: "POST",
+      headers: {
+        "webhook-id": "1",
+        "webhook-timestamp": String(Math.round(Date.now() / 1000)),
+        "webhook-signature": `v1,${"A".repeat(43)}=`,
+      },
+      body: JSON.stringify({ type: "order.paid", data: { number: world.orderNumber } }),
     };
-    assert.equal(
-      (await fetch(`${address}webhook`, { method: "POST", body: JSON.stringify(forged) })).status,
-      403,
-    );
+    assert.equal((await fetch(`${address}webhook`, forged)).status, 403);
     const crossSite = { method: "POST", headers: { origin: "https://example.com" } };
     assert.equal((await fetch(`${address}refund`, crossSite)).status, 403);
 
     // By card, so the balance stays. A wrong password charges nothing.
     const balance = await ann.balance();
+    const leaveBy = async (button) => {
+      await ann.press(button);
+      await ann.page.waitForURL(`${address}order?number=${world.orderNumber}`);
+      await ann.page.goto(link);
+    };
     await ann.page.goto(link);
+    await ann.sees("To Tea shop");
+    await leaveBy("Cancel");
     await ann.press("Pay now");
     await ann.choose("Pay with", "Test bank card");
     await ann.sees(TEST_CARD_HINT);
@@ -146,6 +152,7 @@ export async function buyAtTheShop(world) {
     await ann.enterPin();
     await ann.sees("You have paid this order");
     await ann.inspect("order");
+    await leaveBy("Done");
     await shop.sees("Webhook: order.paid, ¥12.80");
     await shop.press("Refund");
     await shop.sees("Webhook: order.refunded, ¥12.80");
@@ -185,7 +192,7 @@ export async function followTheMerchantGuide({ ben, url }) {
     const balance = await ben.balance();
     await withProgram(command, args, variables, async (nextLine) => {
       await ben.page.goto(await nextLine());
-      const payee = `To merchant no. ${env.MERCHANT}`;
+      const payee = "To Tea house";
       await ben.sees(payee);
       await ben.press("Pay now");
       await ben.page.getByRole("dialog").getByText(payee).waitFor();
@@ -225,7 +232,7 @@ export async function findAnEntryInTheStatement({ ann, orderNumber }) {
   await ann.choose("Type", "All");
   await ann.fill({ Search: "-12.80" });
   await eventually(rows, 1);
-  await ann.follow("Purchase · Jasmine tea");
+  await ann.follow("Purchase · Tea shop · Jasmine tea");
   await ann.sees(orderNumber);
   await ann.inspect("entry");
 

@@ -68,6 +68,7 @@ impl Transaction<'_> {
             Operation::CrossShardTransfer(transfer) => self.cross_shard_transfer(transfer),
             Operation::RestrictAccount(restrict) => self.restrict_account(restrict),
             Operation::SetSpendingLimit(limit) => self.set_spending_limit(limit),
+            Operation::SetMerchant(set) => self.set_merchant(set),
             Operation::PlaceOrder(place) => self.place_order(place),
             Operation::PayOrder(pay) => self.pay_order(pay),
             Operation::CloseOrder(close) => self.close_order(close),

@@ -10,10 +10,12 @@ use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
 use crate::limits::{
-    MAX_BATCH_ITEMS, MAX_DETAILS_BYTES, MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES,
-    MAX_PASSWORD_HASH_BYTES, MAX_TICK_HOLDS,
+    MAX_BATCH_ITEMS, MAX_DETAILS_BYTES, MAX_EXPIRED_ORDERS, MAX_MERCHANT_NAME_BYTES,
+    MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES, MAX_PASSWORD_HASH_BYTES, MAX_RETURN_URL_BYTES,
+    MAX_TICK_HOLDS,
 };
-use crate::operation::{BatchItem, CreditShare, Operation};
+use crate::operation::{BatchItem, CreditShare, Operation, PasswordCheck};
+use crate::order_expiry::DueOrders;
 use crate::refusal::Refusal;
 use crate::row_key::{KeyList, RowKey};
 use crate::rows;
@@ -36,6 +38,10 @@ pub enum Command {
     /// number never decreases, and never exceeds the end of the journal.
     #[bilrost(66)]
     Published(JournalNumber),
+    /// Closes the listed orders if they are open at their deadline. The leader proposes this
+    /// command. A list that is too long is refused with `BatchTooLarge`.
+    #[bilrost(68)]
+    ExpireOrders(DueOrders),
 }
 
 tercet_machine::tagged_enum!(Command::Published(number));
@@ -64,7 +70,10 @@ impl Command {
             Self::Single(operation) => operation.check_sizes(),
             Self::Batch(items) => BatchItem::check_sizes(items),
             Self::Tick(due) if due.len() > MAX_TICK_HOLDS => Err(Refusal::BatchTooLarge),
-            Self::Tick(_) | Self::Published(_) => Ok(()),
+            Self::ExpireOrders(due) if due.orders.len() > MAX_EXPIRED_ORDERS => {
+                Err(Refusal::BatchTooLarge)
+            }
+            Self::Tick(_) | Self::Published(_) | Self::ExpireOrders(_) => Ok(()),
         }
     }
 
@@ -78,6 +87,9 @@ impl Command {
         match self {
             Self::Single(operation) => operation.keys(&mut list),
             Self::Published(_) => {}
+            Self::ExpireOrders(due) => {
+                due.orders.iter().for_each(|order| list.push(&rows::order(*order)));
+            }
             Self::Batch(items) => items.iter().for_each(|item| item.operation.keys(&mut list)),
             Self::Tick(due_holds) => {
                 for due in due_holds {
@@ -111,6 +123,10 @@ impl Operation {
                     && place.subject.len() <= MAX_ORDER_SUBJECT_BYTES
             }
             Self::RefundOrder(refund) => refund.number.len() <= MAX_ORDER_NUMBER_BYTES,
+            Self::SetMerchant(set) => {
+                set.name.as_ref().is_none_or(|name| name.len() <= MAX_MERCHANT_NAME_BYTES)
+                    && set.return_url.as_ref().is_none_or(|url| url.len() <= MAX_RETURN_URL_BYTES)
+            }
             Self::SetPasswordHash(set) => (1..=MAX_PASSWORD_HASH_BYTES).contains(&set.hash.len()),
             _ => true,
         };
@@ -165,6 +181,10 @@ impl Operation {
                 add(rows::spending_limit(limit.account));
             }
             Self::SettleOrCancel(_) => {}
+            Self::SetMerchant(set) => {
+                add(customer(set.merchant));
+                add(rows::merchant(set.merchant));
+            }
             Self::PlaceOrder(place) => {
                 add(rows::order(place.order));
                 add(customer(place.merchant));
@@ -189,11 +209,7 @@ impl Operation {
                 add(customer(set.account));
                 add(rows::password_hash(set.account));
             }
-            Self::CheckPassword(attempt) => {
-                add(rows::password_attempts(&attempt.counter));
-                attempt.counter.slot.map(rows::password_slot).into_iter().for_each(&mut add);
-                add(rows::password_hash(attempt.counter.account));
-            }
+            Self::CheckPassword(attempt) => add_password_keys(&attempt.counter, &mut add),
             Self::ClearPasswordChecks(counter) => add(rows::password_attempts(counter)),
             Self::CreditShare(credit) => add_credit_share_keys(credit, &mut add),
             Self::RefundPacket(refund) => {
@@ -234,6 +250,12 @@ impl Operation {
             _ => {}
         }
     }
+}
+
+fn add_password_keys(counter: &PasswordCheck, add: &mut dyn FnMut(RowKey)) {
+    add(rows::password_attempts(counter));
+    add(rows::password_hash(counter.account));
+    counter.slot.map(rows::password_slot).into_iter().for_each(add);
 }
 
 /// Adds the keys that a `CreditShare` reads. The payee may be in this shard or in another one. The

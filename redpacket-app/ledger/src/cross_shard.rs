@@ -148,6 +148,20 @@ pub enum LedgerRecord {
         /// The merchant's refund number.
         refund: Bytes,
     },
+    /// An event for the app's servers: an order was still open at its deadline.
+    #[bilrost(tag(5), message)]
+    OrderExpired {
+        /// The order.
+        order: OrderId,
+        /// Its merchant.
+        merchant: AccountId,
+        /// The amount.
+        money: Money,
+        /// The deadline.
+        at: TimestampMs,
+        /// The merchant's order number.
+        number: Bytes,
+    },
 }
 
 tercet_machine::tagged_enum!(LedgerRecord::PacketPaid { shard, packet });

@@ -55,6 +55,7 @@ pub mod limits;
 mod money;
 mod operation;
 mod order;
+mod order_expiry;
 mod password;
 mod pending_credit;
 mod refusal;
@@ -88,10 +89,11 @@ pub use money::{Currency, Fen, Money};
 pub use operation::{
     AddPendingCredit, BatchItem, CloseOrder, CreditShare, CrossShardTransfer, ExternalTransfer,
     Hold, OpenAccount, Operation, PasswordAttempt, PasswordCheck, PayOrder, PayPacket, PlaceOrder,
-    PostHold, RefundOrder, RefundPacket, RestrictAccount, RetrySuspenseItem, SetPasswordHash,
-    SetSpendingLimit, Transfer, VoidHold,
+    PostHold, RefundOrder, RefundPacket, RestrictAccount, RetrySuspenseItem, SetMerchant,
+    SetPasswordHash, SetSpendingLimit, Transfer, VoidHold,
 };
-pub use order::{Order, OrderPayment, OrderState, PAYMENT_CODE, REFUND_CODE};
+pub use order::{Merchant, Order, OrderPayment, OrderState, PAYMENT_CODE, REFUND_CODE};
+pub use order_expiry::DueOrders;
 pub use password::PasswordHash;
 pub use pending_credit::PendingCredit;
 pub use refusal::Refusal;

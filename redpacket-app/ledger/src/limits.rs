@@ -11,7 +11,7 @@ pub const MAX_BALANCE_FEN: i64 = 4_000_000_000_000_000_000;
 pub const MAX_BATCH_ITEMS: usize = 8192;
 /// Maximum number of rows that one operation reads.
 pub const MAX_KEYS_PER_OPERATION: usize = 8;
-/// Maximum bytes of an operation in a batch, without the description of a packet.
+/// Maximum bytes of an operation in a batch, without a packet's description or a merchant's texts.
 pub const MAX_BATCH_ITEM_BYTES: usize = 256;
 /// Maximum bytes of the description of a packet. The ledger only stores it.
 pub const MAX_DETAILS_BYTES: usize = 4096;
@@ -20,9 +20,15 @@ pub const MAX_HOLD_MS: u64 = 30 * 24 * 3_600_000;
 /// Longest time in which an order can be paid: 7 days.
 pub const MAX_ORDER_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum bytes of a merchant's order or refund number.
-pub const MAX_ORDER_NUMBER_BYTES: usize = 32;
+pub const MAX_ORDER_NUMBER_BYTES: usize = 64;
 /// Maximum bytes of the subject of an order.
 pub const MAX_ORDER_SUBJECT_BYTES: usize = 127;
+/// Maximum bytes of a merchant's name.
+pub const MAX_MERCHANT_NAME_BYTES: usize = 128;
+/// Maximum bytes of a merchant's return address.
+pub const MAX_RETURN_URL_BYTES: usize = 512;
+/// Maximum number of orders in one `ExpireOrders` command.
+pub const MAX_EXPIRED_ORDERS: usize = 256;
 /// Maximum bytes of the hash of a payment password.
 pub const MAX_PASSWORD_HASH_BYTES: usize = 128;
 /// Attempts at a payment password before the first delay. A correct password resets the counter.

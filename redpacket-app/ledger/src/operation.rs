@@ -101,6 +101,9 @@ pub enum Operation {
     /// Resets the attempt counter, which ends a lockout.
     #[bilrost(25)]
     ClearPasswordChecks(PasswordCheck),
+    /// See [`SetMerchant`].
+    #[bilrost(26)]
+    SetMerchant(SetMerchant),
 }
 
 tercet_machine::tagged_enum!(Operation::CloseAccount(account));
@@ -131,6 +134,7 @@ impl Operation {
             | Self::RemovePendingCredit(_)
             | Self::RestrictAccount(_)
             | Self::SetSpendingLimit(_)
+            | Self::SetMerchant(_)
             | Self::PlaceOrder(_)
             | Self::CloseOrder(_)
             | Self::SetPasswordHash(_)
@@ -500,6 +504,21 @@ pub struct RetrySuspenseItem {
     pub currency: Currency,
 }
 
+/// Changes the [`crate::Merchant`] row of an account. A field that is `None` keeps its value.
+///
+/// Refuses: `DetailsTooLarge`, `AccountUnknown`, `AccountClosed`, `NotMerchant`.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct SetMerchant {
+    /// The account.
+    pub merchant: AccountId,
+    /// See [`crate::Merchant::name`].
+    pub name: Option<String>,
+    /// See [`crate::Merchant::return_url`].
+    pub return_url: Option<String>,
+    /// See [`crate::Merchant::has_webhooks`].
+    pub has_webhooks: Option<bool>,
+}
+
 /// Places an order of a merchant of this shard.
 ///
 /// Refuses: `DetailsTooLarge`, `IdReused`, `AmountNotPositive`, `AmountTooLarge`,
@@ -562,8 +581,8 @@ pub struct CloseOrder {
 /// still succeeds.
 ///
 /// Refuses: `DetailsTooLarge`, `IdReused`, `AmountNotPositive`, `AmountTooLarge`, `ShardInvalid`,
-/// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `InsufficientFunds`,
-/// `OrderUnknown`, `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`.
+/// `DebitUnknown`, `DebitClosed`, `DebitFrozen`, `CurrencyMismatch`, `OrderUnknown`,
+/// `MerchantDiffers`, `OrderUnpaid`, `OrderDiffers`, `RefundTooLarge`, `InsufficientFunds`.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct RefundOrder {
     /// Idempotency key. The caller derives it from the order and the refund number.

@@ -25,7 +25,7 @@ use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
 use crate::limits::{MAX_CODE, MAX_ORDER_LIFETIME_MS};
 use crate::money::{Fen, Money};
-use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder};
+use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder, SetMerchant};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
 use crate::rows;
@@ -38,6 +38,19 @@ pub const PAYMENT_CODE: u16 = 0xff01;
 pub const REFUND_CODE: u16 = 0xff02;
 
 const _: () = assert!(MAX_CODE < PAYMENT_CODE && MAX_CODE < REFUND_CODE);
+
+/// The row of a merchant. The ledger only stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Merchant {
+    /// The name that payers see.
+    pub name: String,
+    /// Where the payer's page leads after an order, or empty.
+    pub return_url: String,
+    /// Whether the merchant has a webhook address.
+    pub has_webhooks: bool,
+}
+
+impl Tagged for Merchant {}
 
 /// The payment of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
@@ -140,6 +153,21 @@ impl Order {
 }
 
 impl Transaction<'_> {
+    pub(crate) fn set_merchant(&mut self, set: &SetMerchant) -> OperationResult {
+        let account = self.unclosed_customer(set.merchant)?;
+        if account.customer().is_none_or(|customer| customer.kind != CustomerKind::Merchant) {
+            return Err(Refusal::NotMerchant);
+        }
+        let stored: Merchant = self.get(rows::merchant(set.merchant)).unwrap_or_default();
+        let row = Merchant {
+            name: set.name.clone().unwrap_or(stored.name),
+            return_url: set.return_url.clone().unwrap_or(stored.return_url),
+            has_webhooks: set.has_webhooks.unwrap_or(stored.has_webhooks),
+        };
+        self.put(rows::merchant(set.merchant), row.to_bytes());
+        Ok(Effect::Updated)
+    }
+
     pub(crate) fn place_order(&mut self, place: &PlaceOrder) -> OperationResult {
         let PlaceOrder { order, merchant, money, lifetime_ms, ref number, ref subject } = *place;
         if let Some(existing) = self.get::<Order>(rows::order(order)) {
@@ -173,6 +201,7 @@ impl Transaction<'_> {
         };
         self.put(rows::order(order), row.to_bytes());
         self.put(rows::merchant_order(merchant, placed, order), Bytes::new());
+        self.schedule_expiry(order, row.deadline);
         self.state.counts.orders = self.state.counts.orders.saturating_add(1);
         Ok(Effect::Opened)
     }
@@ -278,11 +307,11 @@ impl Transaction<'_> {
         money.amount.check_amount()?;
         check_shard(to_shard)?;
         let debit = self.debit_account(merchant, money.currency)?;
-        debit.check_available(money.amount)?;
         let row: Order = self.get(rows::order(order)).ok_or(Refusal::OrderUnknown)?;
         let payment = row.refundable_payment(refund)?;
         let refunded = payment.refunded.plus(money.amount).filter(|sum| *sum <= row.money.amount);
         let refunded = refunded.ok_or(Refusal::RefundTooLarge)?;
+        debit.check_available(money.amount)?;
         let is_local = to_shard == self.context.shard;
         let to = if is_local {
             AccountKey::Customer(payer)

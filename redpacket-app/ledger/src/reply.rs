@@ -122,7 +122,8 @@ pub enum ReplyBody {
     /// For a batch: one result for each item, in order.
     #[bilrost(tag(2), encoding(packed<tercet_machine::Nested>))]
     Batch(Vec<OperationResult>),
-    /// For [`crate::Command::Tick`]: the number of expired holds that it ended.
+    /// For [`crate::Command::Tick`] and [`crate::Command::ExpireOrders`]: the number of holds or
+    /// orders that it ended.
     #[bilrost(3)]
     Ticked(u32),
     /// For [`crate::Command::Published`]: the last published journal entry.

@@ -19,6 +19,8 @@
 //! | 0x1d | merchant, time of placing, order | empty |
 //! | 0x1e | slot | `SlotOwner` |
 //! | 0x1f | | `State` |
+//! | 0x20 | merchant | `Merchant` |
+//! | 0x21 | deadline, order | empty |
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -47,6 +49,8 @@ pub(crate) const PASSWORD_ATTEMPTS: u8 = 0x1c;
 const MERCHANT_ORDER: u8 = 0x1d;
 const PASSWORD_SLOT: u8 = 0x1e;
 pub(crate) const STATE: u8 = 0x1f;
+const MERCHANT: u8 = 0x20;
+const ORDER_DEADLINE: u8 = 0x21;
 /// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
@@ -126,6 +130,17 @@ pub(crate) fn paid_packet(packet: PacketId) -> RowKey {
 
 pub(crate) fn order(order: OrderId) -> RowKey {
     by_id(ORDER, order.0)
+}
+
+pub(crate) fn order_deadline(deadline: TimestampMs, order: OrderId) -> RowKey {
+    let mut key = RowKey::tagged(ORDER_DEADLINE);
+    key.u64(deadline.0);
+    key.u128(order.0);
+    key
+}
+
+pub(crate) fn merchant(merchant: AccountId) -> RowKey {
+    by_id(MERCHANT, merchant.0)
 }
 
 /// The prefix of the index of a merchant's orders.

@@ -16,6 +16,7 @@ use crate::ids::{JournalNumber, TransferId};
 use crate::journal::ChainHash;
 use crate::limits::MAX_TICK_HOLDS;
 use crate::money::Currency;
+use crate::order_expiry::DueOrders;
 use crate::reply::{Reply, ReplyBody};
 use crate::state::{BalanceSums, LedgerCounts, State};
 use crate::transaction::{BatchCache, Transaction};
@@ -110,6 +111,7 @@ impl Machine for LedgerMachine {
                 }
                 Command::Batch(items) => ReplyBody::Batch(transaction.apply_batch(&items)),
                 Command::Tick(due) => ReplyBody::Ticked(transaction.tick(&due)),
+                Command::ExpireOrders(due) => ReplyBody::Ticked(transaction.expire_orders(&due)),
                 Command::Published(number) => {
                     self.state.published = self.state.published.max(number.min(self.state.last));
                     ReplyBody::Published(self.state.published)
@@ -140,6 +142,9 @@ impl Machine for LedgerMachine {
 
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
         let due = self.due_holds(rows, now)?;
-        Ok((!due.is_empty()).then_some(Command::Tick(due)))
+        if due.is_empty() {
+            return Ok(DueOrders::find(&self.state, rows, now)?.map(Command::ExpireOrders));
+        }
+        Ok(Some(Command::Tick(due)))
     }
 }

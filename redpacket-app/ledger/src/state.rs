@@ -10,6 +10,7 @@ use crate::account::AccountKey;
 use crate::ids::JournalNumber;
 use crate::journal::ChainHash;
 use crate::money::{Currency, Fen};
+use crate::order_expiry::OrderExpiry;
 use crate::rows;
 
 /// Sums of the balances of one currency, in fen. [`AccountKey`] explains the kinds of accounts.
@@ -101,6 +102,7 @@ pub(crate) struct State {
     pub(crate) published: JournalNumber,
     pub(crate) counts: LedgerCounts,
     pub(crate) sums: BTreeMap<Currency, BalanceSums>,
+    pub(crate) order_expiry: OrderExpiry,
 }
 
 impl Tagged for State {}

@@ -11,7 +11,7 @@ use crate::journal::{JournalEntry, JournalPage};
 use crate::journal_reader::JournalReader;
 use crate::limits::{MAX_PAGE_ITEMS, MAX_PENDING_CREDITS_PER_ACCOUNT};
 use crate::money::Fen;
-use crate::order::Order;
+use crate::order::{Merchant, Order};
 use crate::password::PasswordHash;
 use crate::pending_credit::PendingCredit;
 use crate::row_key::RowKey;
@@ -46,6 +46,11 @@ impl<'a> LedgerView<'a> {
     /// The spending limits of an account, or `None` if it has no limits.
     pub fn spending_limit(&self, account: AccountId) -> Result<Option<SpendingLimit>, LoadError> {
         self.get(rows::spending_limit(account))
+    }
+
+    /// A merchant of this shard. All fields are empty if none was set.
+    pub fn merchant(&self, merchant: AccountId) -> Result<Merchant, LoadError> {
+        Ok(self.get(rows::merchant(merchant))?.unwrap_or_default())
     }
 
     /// An order of a merchant of this shard.

@@ -96,4 +96,19 @@ pub(crate) enum RequestError {
     /// A recovery has the same code as its current and its new one.
     #[error("the new recovery code must differ from the current one")]
     RecoveryCodeReused = 43,
+    /// A merchant's name is missing or too long, or has invisible characters.
+    #[error("name must have 1 to 128 bytes of UTF-8, without control or invisible characters")]
+    MerchantNameInvalid = 50,
+    /// A merchant's return address is not a plain https URL.
+    #[error("return_url must be an https URL of at most 512 bytes, without user or fragment")]
+    ReturnUrlInvalid = 51,
+    /// The queue does not accept a merchant's webhook address.
+    #[error("webhook_url must be an http or https URL")]
+    WebhookUrlInvalid = 52,
+    /// A merchant's order or refund number is empty or too long.
+    #[error("number and refund must have 1 to 64 bytes of UTF-8")]
+    MerchantNumberInvalid = 53,
+    /// The subject of an order is too long.
+    #[error("subject must have at most 127 bytes of UTF-8, which are 42 Chinese characters")]
+    SubjectTooLong = 54,
 }

@@ -9,8 +9,8 @@
 //! Both are derived instead of stored, so a repeated registration returns the same values. The
 //! *generation* counts how often they were renewed. It is stored in the account's password row,
 //! which a merchant does not otherwise need. Renewing increases the generation and invalidates the
-//! former key. Webhooks are signed with the former secret too, so that a merchant can switch
-//! without losing a webhook.
+//! former key. For a day the queue signs webhooks with the former secret too, so that a merchant
+//! can switch without losing a webhook.
 
 use std::sync::Arc;
 
@@ -111,18 +111,9 @@ impl MerchantKeys {
 
     /// The secret of the merchant's webhooks, in the form of the Standard Webhooks specification.
     pub(crate) fn webhook_secret(&self, merchant: AccountId, generation: KeyGeneration) -> String {
-        format!("whsec_{}", STANDARD.encode(self.derive_webhook_secret(merchant, generation.0)))
-    }
-
-    fn derive_webhook_secret(&self, merchant: AccountId, generation: u32) -> [u8; 32] {
-        self.webhook_key.sign(&[&merchant.0.to_be_bytes(), &generation.to_be_bytes()])
-    }
-
-    /// The keys that sign the merchant's webhooks: the current one and the one before.
-    pub(crate) fn webhook_keys(&self, merchant: AccountId) -> Result<Vec<HmacKey>, Failure> {
-        let KeyGeneration(current) = self.local_generation(merchant)?;
-        let key = |generation| HmacKey::new(self.derive_webhook_secret(merchant, generation));
-        Ok((current.saturating_sub(1)..=current).rev().map(key).collect())
+        let secret =
+            self.webhook_key.sign(&[&merchant.0.to_be_bytes(), &generation.0.to_be_bytes()]);
+        format!("whsec_{}", STANDARD.encode(secret))
     }
 
     /// The merchant and generation of a key that this cluster has signed. This does not check

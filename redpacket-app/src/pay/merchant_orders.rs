@@ -17,8 +17,8 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{
-    AccountId, CloseOrder, Currency, CustomerKind, Effect, IdempotencyKey, LedgerView, OpenAccount,
-    Operation, Order, OrderId, OrderState, PayOrder, PlaceOrder, Refusal, TransferId,
+    AccountId, CloseOrder, Currency, CustomerKind, Effect, IdempotencyKey, LedgerView, Merchant,
+    OpenAccount, Operation, Order, OrderId, OrderState, PayOrder, PlaceOrder, Refusal, TransferId,
 };
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 use tokio::time::Instant;
@@ -37,6 +37,7 @@ use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 pub(crate) struct OrderView {
     pub(crate) id: OrderId,
     pub(crate) order: Order,
+    pub(crate) merchant: Merchant,
     pub(crate) now: TimestampMs,
 }
 
@@ -112,6 +113,12 @@ impl MerchantOrders {
             .await
     }
 
+    /// The current row of a merchant.
+    pub(crate) async fn merchant(&self, merchant: AccountId) -> Result<Merchant, Failure> {
+        let shard = self.shards.ledger_for(merchant);
+        shard.read_linearizable(|state| LedgerView::over(state.rows).merchant(merchant)).await
+    }
+
     /// Places an order unless it exists. Refuses: as the ledger's `PlaceOrder`.
     pub(crate) async fn place(&self, place: PlaceOrder) -> Result<OrderView, Failure> {
         let (merchant, order) = (place.merchant, place.order);
@@ -154,9 +161,10 @@ impl MerchantOrders {
         };
         let read = self.shards.ledger_for(merchant).read_linearizable_with_time(|state| {
             let orders = LedgerView::over(state.rows).orders_of(merchant, after, limit)?;
-            let views =
-                orders.into_iter().map(|(id, order)| OrderView { id, order, now: state.now });
-            Ok::<_, LoadError>(views.collect())
+            let merchant = LedgerView::over(state.rows).merchant(merchant)?;
+            let view =
+                |(id, order)| OrderView { id, order, merchant: merchant.clone(), now: state.now };
+            Ok::<_, LoadError>(orders.into_iter().map(view).collect())
         });
         read.await
     }
@@ -278,7 +286,9 @@ fn order_view(
     now: TimestampMs,
     id: OrderId,
 ) -> Result<Option<OrderView>, LoadError> {
-    Ok(LedgerView::over(rows).order(id)?.map(|order| OrderView { id, order, now }))
+    let view = LedgerView::over(rows);
+    let Some(order) = view.order(id)? else { return Ok(None) };
+    Ok(Some(OrderView { id, merchant: view.merchant(order.merchant)?, order, now }))
 }
 
 /// Why the shard `shard` has returned a payment, or `None` if it has not.

@@ -8,6 +8,7 @@
 mod common_passwords;
 pub(crate) mod merchant_keys;
 pub(crate) mod merchant_orders;
+pub(crate) mod merchant_profile;
 pub(crate) mod merchant_refunds;
 pub(crate) mod orphaned_payments;
 pub(crate) mod packet_creator;

@@ -1,12 +1,11 @@
-//! Webhooks: signed POST requests that notify a merchant of payments and refunds.
+//! Webhooks: signed POST requests that notify a merchant of paid, refunded and expired orders.
 //!
 //! ```text
-//!  outbox record ─> signed ─> topic webhooks-X ─> the merchant's subscription ─> POST, with retries
+//!  outbox record ─> topic webhooks-X ─> the merchant's subscription ─> signed POST, with retries
 //! ```
 //!
-//! The body is `{"id", "timestamp", "signature", "payload"}`. This differs from the Standard
-//! Webhooks specification, which puts the first three in headers. The signature is an HMAC over
-//! "id.timestamp.payload".
+//! They follow the Standard Webhooks specification. The subscription has the merchant's secret, and
+//! the queue signs each attempt with the current time.
 //!
 //! The queue server delivers the requests. Its subscriptions provide leases, exponential backoff
 //! for a day, throttling of slow merchants, a check of the target address, and a dead-letter queue.
@@ -14,32 +13,29 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use redpacket_ledger::{AccountId, LedgerRecord};
-use serde_json::{Value, json};
-use tercet_client::Error;
-use tercet_machine::TimestampMs;
+use serde_json::json;
+use tercet_client::{Error, Subscription};
 
-use crate::access::keys::HmacKey;
-use crate::failure::Failure;
+use crate::failure::{Failure, RequestError};
 use crate::ids::derive_id;
 use crate::limits::MAX_WEBHOOKS_IN_FLIGHT;
-use crate::pay::merchant_keys::MerchantKeys;
 use crate::queues::Queues;
 
-/// The queue's refusals for a merchant without a webhook: the topic does not exist, it has no
-/// subscription, no subscription matches, or the topic's name is unknown.
-const NO_WEBHOOK_REFUSALS: [u16; 4] = [51, 63, 64, 20_002];
+/// The queue's refusals for a merchant without a webhook: the topic or the subscription does not
+/// exist, the topic has no subscription, none matches, or the topic's name is unknown.
+const NO_WEBHOOK_REFUSALS: [u16; 5] = [51, 55, 63, 64, 20_002];
+/// The queue's refusal of a URL.
+const ENDPOINT_INVALID: u16 = 60;
 
 /// Publishes webhooks.
 #[derive(Clone)]
 pub(crate) struct WebhookPublisher {
     pub(crate) queues: Queues,
-    pub(crate) keys: MerchantKeys,
     /// Number of events that were dropped because the queue refused them.
     pub(crate) dropped: Arc<AtomicU64>,
 }
@@ -62,27 +58,54 @@ fn routing_key(merchant: AccountId) -> String {
     format!("merchant.{:032x}", merchant.0)
 }
 
+fn subscription_name(merchant: AccountId) -> String {
+    format!("m-{:032x}", merchant.0)
+}
+
 impl WebhookPublisher {
-    /// Sets the URL of a merchant's webhooks. Errors: `Refused` if the URL is invalid. After any
-    /// other error the outcome is unknown.
-    pub(crate) async fn subscribe(&self, merchant: AccountId, url: &str) -> Result<(), Error> {
-        let (name, key) = (format!("m-{:032x}", merchant.0), routing_key(merchant));
-        self.queues.subscribe_url(&topic(merchant), &name, &key, url).await
+    /// Sets the URL of a merchant's webhooks. `secret` is used only if the merchant had no URL.
+    /// Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
+    pub(crate) async fn subscribe(
+        &self,
+        merchant: AccountId,
+        url: &str,
+        secret: &str,
+    ) -> Result<(), Failure> {
+        let (name, key) = (subscription_name(merchant), routing_key(merchant));
+        match self.queues.subscribe_url(&topic(merchant), &name, &key, (url, secret)).await {
+            Err(Error::Refused { number: ENDPOINT_INVALID, .. }) => {
+                Err(RequestError::WebhookUrlInvalid.into())
+            }
+            subscribed => Ok(subscribed?),
+        }
     }
 
-    /// Publishes the events of outbox records, signed at `now`. After an error the caller must
-    /// publish all of them again.
-    pub(crate) async fn publish(
+    /// Sets the secret of a merchant's webhooks, if it has any. Errors: `Unknown`.
+    pub(crate) async fn set_secret(
         &self,
-        records: Vec<LedgerRecord>,
-        now: TimestampMs,
+        merchant: AccountId,
+        secret: &str,
     ) -> Result<(), Failure> {
+        let change = Subscription { secret: secret.to_owned(), ..Subscription::default() };
+        let name = subscription_name(merchant);
+        unless_missing(self.queues.change_subscription(&topic(merchant), &name, change).await)
+    }
+
+    /// Switches a merchant's webhooks off, also those that wait for a retry. Errors: `Unknown`.
+    pub(crate) async fn unsubscribe(&self, merchant: AccountId) -> Result<(), Failure> {
+        unless_missing(
+            self.queues.unsubscribe(&topic(merchant), &subscription_name(merchant)).await,
+        )
+    }
+
+    /// Publishes the events of outbox records. After an error the caller must publish all of them
+    /// again.
+    pub(crate) async fn publish(&self, records: Vec<LedgerRecord>) -> Result<(), Failure> {
         let events: Vec<WebhookEvent> = records.iter().filter_map(event_from_record).collect();
         let publications = events.into_iter().map(|event| async move {
-            let merchant = event.merchant;
-            let keys = self.keys.webhook_keys(merchant)?;
-            let (key, body) = (routing_key(merchant), signed_body(&event, now, &keys));
-            let published = self.queues.publish(&topic(merchant), &key, vec![body]).await;
+            let (topic, key) = (topic(event.merchant), routing_key(event.merchant));
+            let body = Bytes::from(event.payload.clone());
+            let published = self.queues.publish_webhook(&topic, key, &event.id, body).await;
             handle_publish_result(&event, published, &self.dropped).map_err(Failure::from)
         });
         futures::stream::iter(publications)
@@ -92,20 +115,12 @@ impl WebhookPublisher {
     }
 }
 
-/// The body of a webhook, signed with each of `keys`.
-fn signed_body(
-    WebhookEvent { id, payload, .. }: &WebhookEvent,
-    now: TimestampMs,
-    keys: &[HmacKey],
-) -> Bytes {
-    let timestamp = now.0 / 1000;
-    let text = format!("{id}.{timestamp}.{payload}");
-    let sign = |key: &HmacKey| format!("v1,{}", STANDARD.encode(key.sign(&[text.as_bytes()])));
-    let signature = keys.iter().map(sign).collect::<Vec<_>>().join(" ");
-    let body = json!({
-        "id": id, "timestamp": timestamp, "signature": signature, "payload": payload,
-    });
-    Bytes::from(body.to_string())
+/// A subscription that does not exist needs no change.
+fn unless_missing(changed: Result<(), Error>) -> Result<(), Failure> {
+    match changed {
+        Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => Ok(()),
+        changed => Ok(changed?),
+    }
 }
 
 /// Decides from the result of a publish whether the webhook is done. Having no subscriber counts as
@@ -137,43 +152,42 @@ fn handle_publish_result(
 fn event_from_record(record: &LedgerRecord) -> Option<WebhookEvent> {
     let id = |id: u128| format!("{id:032x}");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let event = |merchant: AccountId, parts: &[&[u8]], payload: Value| WebhookEvent {
-        merchant,
-        id: id(derive_id(parts)),
-        payload: payload.to_string(),
+    let (LedgerRecord::OrderPaid { order, merchant, money, at, number, .. }
+    | LedgerRecord::OrderRefunded { order, merchant, money, at, number, .. }
+    | LedgerRecord::OrderExpired { order, merchant, money, at, number }) = record
+    else {
+        return None;
     };
-    match record {
-        LedgerRecord::OrderPaid { order, merchant, payer, money, at, number, .. } => {
-            let payload = json!({
-                "event": "order.paid", "order": id(order.0), "merchant": id(merchant.0), "number": text(number),
-                "amount_fen": money.amount.0, "payer": id(payer.0), "at_ms": at.0,
-            });
-            Some(event(*merchant, &[b"order.paid", &order.0.to_be_bytes()], payload))
+    let mut data = json!({
+        "order": id(order.0), "merchant": id(merchant.0), "number": text(number),
+        "amount_fen": money.amount.0,
+    });
+    let (kind, refund): (&str, &[u8]) = match record {
+        LedgerRecord::OrderPaid { payer, .. } => {
+            data["payer"] = id(payer.0).into();
+            ("order.paid", b"")
         }
-        LedgerRecord::OrderRefunded {
-            order,
-            merchant,
-            money,
-            refunded,
-            at,
-            number,
-            refund,
-            ..
-        } => {
-            let payload = json!({
-                "event": "order.refunded", "order": id(order.0), "merchant": id(merchant.0), "number": text(number),
-                "amount_fen": money.amount.0, "refund": text(refund), "refunded_fen": refunded.0, "at_ms": at.0,
-            });
-            Some(event(*merchant, &[b"order.refunded", &order.0.to_be_bytes(), refund], payload))
+        LedgerRecord::OrderRefunded { refund, refunded, .. } => {
+            data["refund"] = text(refund).into();
+            data["refunded_fen"] = refunded.0.into();
+            ("order.refunded", refund)
         }
-        LedgerRecord::PacketPaid { .. } | LedgerRecord::Payment { .. } => None,
-    }
+        _ => ("order.expired", b""),
+    };
+    let timestamp = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at.0));
+    Some(WebhookEvent {
+        merchant: *merchant,
+        id: id(derive_id(&[kind.as_bytes(), &order.0.to_be_bytes(), refund])),
+        payload: json!({ "type": kind, "timestamp": timestamp.to_string(), "data": data })
+            .to_string(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use redpacket_ledger::{Money, OrderId};
-    use tercet_machine::ShardId;
+    use serde_json::Value;
+    use tercet_machine::{ShardId, TimestampMs};
 
     use super::*;
 
@@ -214,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn event_has_number_and_amount_and_a_stable_id() {
+    fn event_has_type_time_and_amount_and_a_stable_id() {
         let paid_event = event_from_record(&paid()).expect("it concerns a merchant");
         assert_eq!(
             (paid_event.merchant, topic(paid_event.merchant).as_str()),
@@ -223,67 +237,9 @@ mod tests {
         let payload: Value =
             serde_json::from_str(&paid_event.payload).expect("the payload is JSON");
         assert_eq!(
-            (&payload["event"], &payload["number"], &payload["amount_fen"]),
-            (&json!("order.paid"), &json!("A-1"), &json!(300))
+            (&payload["type"], &payload["timestamp"], &payload["data"]["amount_fen"]),
+            (&json!("order.paid"), &json!("1970-01-01T00:00:00.005Z"), &json!(300))
         );
         assert_eq!(event_from_record(&paid()), Some(paid_event), "a repeat is the same event");
-    }
-
-    #[test]
-    fn signature_covers_id_time_and_payload_and_uses_every_key() {
-        // Source: the example of the Standard Webhooks specification.
-        let secret = STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("it is base64");
-        let mut key = [0; 32];
-        key[..secret.len()].copy_from_slice(&secret);
-        let event = WebhookEvent {
-            merchant: AccountId(1),
-            id: "msg_p5jXN8AQM9LWM0D4loKWxJek".to_owned(),
-            payload: r#"{"test": 2432232314}"#.to_owned(),
-        };
-        let keys = [HmacKey::new(key), HmacKey::new([1; 32])];
-        let body: Value =
-            serde_json::from_slice(&signed_body(&event, TimestampMs(1_614_265_330_999), &keys))
-                .expect("the body is JSON");
-        assert_eq!((&body["id"], &body["timestamp"]), (&json!(event.id), &json!(1_614_265_330)));
-        assert_eq!(body["payload"], json!(event.payload));
-        let signatures: Vec<&str> =
-            body["signature"].as_str().expect("a text").split(' ').collect();
-        assert_eq!(signatures.len(), 2);
-        assert_eq!(signatures[0], "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
-        assert_ne!(signatures[0], signatures[1]);
-    }
-
-    #[test]
-    fn documented_example_accepts_a_webhook_once_and_rejects_forged_and_old_ones() {
-        let page = include_str!("../../../docs/webhooks.md");
-        let example = page.split("```python\n").nth(1).and_then(|rest| rest.split("```").next());
-        let (sent_s, keys) = (1_767_225_600, [HmacKey::new([7; 32]), HmacKey::new([8; 32])]);
-        let body = signed_body(
-            &event_from_record(&paid()).expect("an event"),
-            TimestampMs(sent_s * 1000),
-            &keys,
-        );
-        let body = json!(String::from_utf8_lossy(&body)).to_string();
-        let [current_secret, previous_secret, wrong_secret] =
-            [7, 8, 9].map(|key| format!("'whsec_{}'", STANDARD.encode([key; 32])));
-        let program = format!(
-            "{}
-body, seen = {body}, set()
-soon, late = (lambda: {sent_s} + 60), (lambda: {sent_s} + 26 * 3600)
-assert event_of(body, {current_secret}, seen, soon)['number'] == 'A-1'
-assert event_of(body, {current_secret}, seen, soon) is None
-assert event_of(body, {previous_secret}, set(), soon)['event'] == 'order.paid'
-for wrong in [(body, {wrong_secret}, soon), (body.replace('300', '301'), {current_secret}, soon), (body, {current_secret}, late)]:
-    try:
-        event_of(wrong[0], wrong[1], set(), wrong[2])
-    except ValueError:
-        continue
-    raise SystemExit('an invalid webhook was accepted')
-",
-            example.expect("the page has an example")
-        );
-        let output = std::process::Command::new("python3").args(["-c", &program]).output();
-        let output = output.expect("python3 runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -116,8 +116,14 @@ impl LedgerBatcher {
 
 /// Approximate size of an operation in the log.
 fn encoded_bytes(item: &BatchItem) -> usize {
-    let details =
-        if let Operation::PayPacket(pay) = &item.operation { pay.details.len() } else { 0 };
+    let details = match &item.operation {
+        Operation::PayPacket(pay) => pay.details.len(),
+        Operation::PlaceOrder(place) => place.number.len() + place.subject.len(),
+        Operation::SetMerchant(set) => {
+            set.name.iter().chain(&set.return_url).map(String::len).sum()
+        }
+        _ => 0,
+    };
     details + OPERATION_BYTES
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  outbox ─┬─ paid packets ─> queue "packet-paid" ─> acknowledged in the shard
-//!          └─ paid orders ──> merchants' webhooks ─> acknowledged in the shard
+//!          └─ order events ─> merchants' webhooks ─> acknowledged in the shard
 //! ```
 //!
 //! This is the transactional outbox pattern. An outbox record is written in the same log entry as
@@ -64,7 +64,11 @@ async fn relay_next(
     let (mut order_events, mut paid_packets) = (Vec::new(), Vec::new());
     for record in records {
         match LedgerRecord::from_bytes(&record.bytes) {
-            Ok(order @ (LedgerRecord::OrderPaid { .. } | LedgerRecord::OrderRefunded { .. })) => {
+            Ok(
+                order @ (LedgerRecord::OrderPaid { .. }
+                | LedgerRecord::OrderRefunded { .. }
+                | LedgerRecord::OrderExpired { .. }),
+            ) => {
                 order_events.push(order);
             }
             // The remaining records are paid packets. One that cannot be decoded goes to the queue
@@ -73,8 +77,7 @@ async fn relay_next(
         }
     }
     queues.send_paid_packets(paid_packets).await?;
-    let now = shard.read_machine(|state| state.now)?;
-    webhooks.publish(order_events, now).await?;
+    webhooks.publish(order_events).await?;
     shard.raft.acknowledge_outside(stream, last_sequence).await?;
     Ok(true)
 }

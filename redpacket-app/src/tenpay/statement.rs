@@ -18,6 +18,8 @@ pub(crate) struct LineSubject {
     pub(crate) title: String,
     /// The name of the packet's sender.
     pub(crate) sender_name: String,
+    /// The name of the order's merchant.
+    pub(crate) merchant_name: String,
 }
 
 /// The kind of a line, as the API names it.
@@ -68,6 +70,7 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
             packet: Some(packet),
             order: Some(OrderId(terms.order.0)),
             order_number: String::new(),
+            merchant_name: String::new(),
             title: terms.greeting,
             sender_name: sender.map(|sender| sender.name).unwrap_or_default(),
         })
@@ -80,6 +83,9 @@ fn order_subject(shards: &ShardMap, order: OrderId) -> Result<LineSubject, Failu
         if let Some(row) = shard.read_local(|state| LedgerView::over(state.rows).order(order))? {
             subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
             subject.title = String::from_utf8_lossy(&row.subject).into_owned();
+            let merchant =
+                shard.read_local(|state| LedgerView::over(state.rows).merchant(row.merchant));
+            subject.merchant_name = merchant?.name;
             break;
         }
     }

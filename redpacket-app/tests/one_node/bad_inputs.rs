@@ -369,7 +369,11 @@ async fn place_order_and_try_invalid_calls(
 ) -> (bytes::Bytes, String) {
     let mut keys = Vec::new();
     for merchant in [0x51_u128, 0x52] {
-        let request = RegisterMerchantRequest { merchant: id(merchant), ..Default::default() };
+        let request = RegisterMerchantRequest {
+            merchant: id(merchant),
+            name: "Tea shop".to_owned(),
+            ..Default::default()
+        };
         keys.push(merchants.register_merchant(request).await.expect("registered").into_inner().key);
     }
     let place = |amount_fen: i64| PlaceOrderRequest {
@@ -392,10 +396,10 @@ async fn place_order_and_try_invalid_calls(
         from_ledger(ID_REUSED),
         "an order number with another amount",
     );
-    let long_number = PlaceOrderRequest { number: "9".repeat(33), ..place(300) };
+    let long_number = PlaceOrderRequest { number: "9".repeat(65), ..place(300) };
     assert_refused(
         merchants.place_order(with_token(&keys[0], long_number)).await,
-        BAD_FIELD,
+        crate::codes::MERCHANT_NUMBER_INVALID,
         "a number too long",
     );
     let foreign =

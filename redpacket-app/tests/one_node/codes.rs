@@ -24,6 +24,10 @@ pub(crate) const USERNAME_INVALID: u16 = 20_036;
 pub(crate) const ACCOUNT_PASSWORD_WEAK: u16 = 20_037;
 pub(crate) const RECOVERY_CODE_WRONG: u16 = 20_038;
 pub(crate) const DAY_INVALID: u16 = 20_042;
+pub(crate) const MERCHANT_NAME_INVALID: u16 = 20_050;
+pub(crate) const RETURN_URL_INVALID: u16 = 20_051;
+pub(crate) const MERCHANT_NUMBER_INVALID: u16 = 20_053;
+pub(crate) const SUBJECT_TOO_LONG: u16 = 20_054;
 
 // Refusals of a packet shard (`redpacket_packets::Refusal`).
 pub(crate) const PACKET_UNKNOWN: u16 = 1;

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::codes::{BAD_FIELD, BAD_TOKEN, DAY_INVALID};
+use crate::codes::{
+    BAD_FIELD, BAD_FORM, BAD_TOKEN, DAY_INVALID, MERCHANT_NAME_INVALID, RETURN_URL_INVALID,
+    SUBJECT_TOO_LONG,
+};
 use crate::http_api::hex_id;
 use crate::node::Node;
 
@@ -30,8 +33,8 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     node.register(1, 10_000);
     node.post("/api/pay-password", &json!({ "user": user, "password": "135790" }), None);
     let key_of = |merchant| {
-        let keys =
-            node.post("/api/merchant/register", &json!({ "merchant": hex_id(merchant) }), None);
+        let form = json!({ "merchant": hex_id(merchant), "name": format!("Shop {merchant:x}") });
+        let keys = node.post("/api/merchant/register", &form, None);
         keys.body["key"].as_str().expect("a key").to_owned()
     };
     let (key, other_key) = (key_of(MERCHANT), key_of(0x52));
@@ -98,8 +101,49 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     let statement = |query: &str| node.get(&format!("/api/statement?user={user}&{query}"), None);
     let lines = statement("category=orders").body["lines"].clone();
     assert_eq!(column(&lines, "order_number"), json!(["A", "C", "B,\"2\"", "A"]));
+    assert_eq!(column(&lines, "merchant_name"), json!(vec!["Shop 51"; 4]));
     assert_eq!(column(&lines, "amount_fen"), json!([100, -70, -450, -300]));
     assert_eq!(column(&statement("category=transfers").body["lines"], "kind"), json!(["funded"]));
     assert_eq!(statement(&format!("from_ms={}", placed_ms + DAY_MS)).body["lines"], json!([]));
     assert_eq!(statement("category=none").status_and_code(), (400, BAD_FIELD));
+}
+
+#[test]
+fn payer_sees_the_name_and_return_address_that_a_program_has_registered() {
+    let node = Node::start(&["--open-registration"]);
+    node.register(1, 0);
+    let post = |call: &str, mut body: Value, key: Option<&str>| {
+        body["merchant"] = json!(hex_id(MERCHANT));
+        node.post(&format!("/api/merchant/{call}"), &body, key)
+    };
+    for (form, code) in [
+        (json!({}), MERCHANT_NAME_INVALID),
+        (json!({ "name": "Tea", "return_url": "javascript:alert(1)" }), RETURN_URL_INVALID),
+        (json!({ "name": "Tea", "attach": "x" }), BAD_FORM),
+    ] {
+        assert_eq!(post("register", form, None).status_and_code(), (400, code));
+    }
+    let url = "https://tea.example/back";
+    let keys = post("register", json!({ "name": "Tea", "return_url": url }), None).body;
+    let place = |field: &str, value: &str| {
+        let uuid = "123e4567-e89b-12d3-a456-426614174000";
+        post(
+            "orders",
+            json!({ "number": uuid, "amount_fen": 1, field: value }),
+            keys["key"].as_str(),
+        )
+    };
+    assert_eq!(place("return_url", "https://evil.example").status_and_code(), (400, BAD_FORM));
+    assert_eq!(place("subject", &"茶".repeat(43)).status_and_code(), (400, SUBJECT_TOO_LONG));
+    let placed = place("subject", "tea").body;
+    let order = placed["order"]["order"].as_str().expect("an id");
+    for (change, expected) in [
+        (json!({}), ["Tea", url]),
+        (json!({ "name": "Cake" }), ["Cake", url]),
+        (json!({ "return_url": "" }), ["Cake", ""]),
+    ] {
+        assert_eq!(post("register", change, None).body, keys);
+        let shown = node.get(&format!("/api/pay?user={}&order={order}", hex_id(1)), None).body;
+        assert_eq!(["merchant_name", "return_url"].map(|field| &shown["order"][field]), expected);
+    }
 }

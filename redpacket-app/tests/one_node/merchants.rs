@@ -32,8 +32,12 @@ async fn register(
     merchant: u128,
     renew_keys: bool,
 ) -> RegisterMerchantReply {
-    let request =
-        RegisterMerchantRequest { merchant: id(merchant), webhook_url: String::new(), renew_keys };
+    let request = RegisterMerchantRequest {
+        merchant: id(merchant),
+        name: "Tea shop".to_owned(),
+        renew_keys,
+        ..Default::default()
+    };
     merchants
         .register_merchant(with_token(PROGRAM_CREDENTIAL, request))
         .await

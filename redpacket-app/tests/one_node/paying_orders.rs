@@ -187,7 +187,11 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     };
     wallet.set_pay_password(set).await.expect("set");
     let mut merchants = MerchantsClient::new(channel.clone());
-    let request = RegisterMerchantRequest { merchant: id(merchant), ..Default::default() };
+    let request = RegisterMerchantRequest {
+        merchant: id(merchant),
+        name: "Tea shop".to_owned(),
+        ..Default::default()
+    };
     let key = merchants.register_merchant(request).await.expect("registered").into_inner().key;
     let place = PlaceOrderRequest {
         merchant: id(merchant),

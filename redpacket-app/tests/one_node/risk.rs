@@ -95,7 +95,11 @@ impl Fixture {
             password: PASSWORD.to_owned(),
         };
         wallet.set_pay_password(set).await.expect("set");
-        let request = RegisterMerchantRequest { merchant: id(MERCHANT), ..Default::default() };
+        let request = RegisterMerchantRequest {
+            merchant: id(MERCHANT),
+            name: "Tea shop".to_owned(),
+            ..Default::default()
+        };
         let key = merchants.register_merchant(request).await.expect("registered").into_inner().key;
         Self { merchants, wallet, phone, key }
     }

@@ -30,7 +30,7 @@ const kindOf = (line) => t(`entry_${line.kind}`);
 
 function titleOf(line) {
   if (line.kind === "share_received" && line.sender_name) return t("packetFrom", line.sender_name);
-  return line.title ? `${kindOf(line)} · ${line.title}` : kindOf(line);
+  return [kindOf(line), line.merchant_name, line.title].filter(Boolean).join(" · ");
 }
 
 function matches(line, search) {
@@ -52,12 +52,13 @@ async function exportCsv(filter) {
       line.kind,
       csvText(line.title),
       csvText(line.sender_name),
+      csvText(line.merchant_name),
       decimal(line.amount_fen),
       decimal(line.balance_fen),
       csvText(line.order_number || line.order),
       line.transfer,
     ]);
-  const header = "time,kind,title,sender,amount,balance,order,transaction";
+  const header = "time,kind,title,sender,merchant,amount,balance,order,transaction";
   // Excel needs the byte order mark to read UTF-8.
   downloadFile("statement.csv", "text/csv", `\uFEFF${[header, ...rows].join("\r\n")}\r\n`);
 }
@@ -141,6 +142,7 @@ export function Entry({ args: [number] }) {
     line &&
     [
       ["category", kindOf(line)],
+      ["merchant", line.merchant_name],
       [line.packet ? "greeting" : "subject", line.title],
       ["time", fullTime(line.booked_ms)],
       ["balanceAfter", yuan(line.balance_fen)],

@@ -69,6 +69,12 @@ export const Withdraw = () => html`<${Transfer} type="withdraw" />`;
 
 const PAID_POLL_MS = 10_000;
 
+/** Returns to the shop. Its address is registered with the server, which has checked it. */
+function leaveOrder({ return_url: url, number }) {
+  if (!url) return navigate("wallet");
+  location.assign(`${url}${url.includes("?") ? "&" : "?"}${new URLSearchParams({ number })}`);
+}
+
 export function PayOrder({ args: [id] }) {
   const changes = [useStore(activePayment), useStore(userState)?.balance?.balance_fen];
   const { data, error } = useLoad(
@@ -79,7 +85,7 @@ export function PayOrder({ args: [id] }) {
   );
   const order = error?.outcome === "refused" ? null : data?.order;
   const pay = () => {
-    const { amount_fen: fen, subject, merchant } = order;
+    const { amount_fen: fen, subject, merchant_name: merchant } = order;
     const fields = { order: id };
     startPayment({ type: "order", fen, subject, merchant, fields, next: `pay/${id}` });
   };
@@ -91,13 +97,14 @@ export function PayOrder({ args: [id] }) {
               <div class="summary">
                 <strong>${order.subject}</strong>
                 <p class="amount">${yuan(order.amount_fen)}</p>
-                <p class="payee">${t("payee", order.merchant)}</p>
+                <p class="payee">${t("payee", order.merchant_name)}</p>
                 <small>${t("orderNumber")} ${order.number}</small>
                 ${order.state === "paid" && html`<p class="credit arrived"><${Icon} name="check" />${t("orderPaid")}</p>`}
                 ${order.refunded_fen > 0 && html`<p>${t("orderRefunded", yuan(order.refunded_fen))}</p>`}
               </div>
               ${order.state === "open" && html`<button class="button primary" onClick=${pay}>${t("payNow")}</button>`}
-              ${order.state === "paid" && html`<button class="button primary" onClick=${() => navigate("wallet")}>${t("done")}</button>`}
+              ${order.state === "open" && html`<button class="button secondary" onClick=${() => leaveOrder(order)}>${t("cancel")}</button>`}
+              ${order.state === "paid" && html`<button class="button primary" onClick=${() => leaveOrder(order)}>${t("done")}</button>`}
             `
           : html`<${Loading} error=${error} />`
       }

@@ -5,13 +5,11 @@
 //! merchant, so half of the payments cross shards. Amounts are in fen (1/100 yuan).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, GetAccountRequest, OpenAccountRequest};
 use redpacket_proto::packet::v1::RegisterUserRequest;
@@ -23,11 +21,11 @@ use redpacket_proto::pay::v1::{
     PayOrderReply, PayOrderRequest, PlaceOrderRequest, Refund, RefundOrderRequest,
     RegisterMerchantRequest, SetPayPasswordRequest, TopUpRequest, WithdrawRequest,
 };
-use serde_json::Value;
-use sha2::Sha256;
+use serde_json::{Value, json};
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_tests::local::LocalCluster;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
@@ -47,6 +45,7 @@ const ORDER_UNPAID: u16 = LEDGER_ERRORS + 49;
 const REFUND_TOO_LARGE: u16 = LEDGER_ERRORS + 50;
 // Error numbers of the payment API itself.
 const BAD_TOKEN: u16 = 20_004;
+const WEBHOOK_URL_INVALID: u16 = 20_052;
 const LOCKED_OUT: u16 = 20_023;
 const PASSWORD_MISSING: u16 = 20_024;
 const PASSWORD_WRONG: u16 = 20_025;
@@ -181,17 +180,28 @@ struct Shop<'a> {
 
 impl<'a> Shop<'a> {
     async fn open(app: &'a AppConnections, merchant: u128, webhook_url: &str) -> Self {
+        Self::register(app, merchant, Some(webhook_url), false).await.expect("register")
+    }
+
+    async fn register(
+        app: &'a AppConnections,
+        merchant: u128,
+        webhook_url: Option<&str>,
+        renew_keys: bool,
+    ) -> Result<Self, u16> {
         let request = RegisterMerchantRequest {
             merchant: id(merchant),
-            webhook_url: webhook_url.to_owned(),
-            renew_keys: false,
+            name: "Tea shop".to_owned(),
+            return_url: None,
+            webhook_url: webhook_url.map(str::to_owned),
+            renew_keys,
         };
         let reply = app.call(|node| {
             let request = request.clone();
             async move { MerchantsClient::new(node).register_merchant(request).await }
         });
-        let reply = reply.await.expect("register");
-        Self { app, merchant, key: reply.key, webhook_secret: reply.webhook_secret }
+        let reply = reply.await?;
+        Ok(Self { app, merchant, key: reply.key, webhook_secret: reply.webhook_secret })
     }
 
     fn with_key<T>(&self, body: T) -> Request<T> {
@@ -285,18 +295,73 @@ impl<'a> Shop<'a> {
         }
     }
 
-    /// The event in a webhook request, if it is signed with this merchant's secret.
+    /// The event in a webhook request, if the example of docs/webhooks.md accepts it with this
+    /// merchant's secret. The example uses the library `standardwebhooks`.
     fn verified_event(&self, webhook_request: &str) -> Option<Value> {
-        let (_, body) = webhook_request.split_once("\r\n\r\n")?;
-        let body: Value = serde_json::from_str(body).ok()?;
-        let (id, payload) = (body["id"].as_str()?, body["payload"].as_str()?);
-        let key = STANDARD.decode(self.webhook_secret.strip_prefix("whsec_")?).ok()?;
-        let mut signer = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts any key length");
-        signer.update(format!("{id}.{}.{payload}", body["timestamp"]).as_bytes());
-        let signature = format!("v1,{}", STANDARD.encode(signer.finalize().into_bytes()));
-        (body["signature"] == signature.as_str())
-            .then(|| serde_json::from_str(payload).expect("parse JSON"))
+        let page = include_str!("../../../docs/webhooks.md");
+        let example = page.split("```js\n").nth(1).and_then(|rest| rest.split("```").next());
+        let (headers, body) = parse_request(webhook_request);
+        let arguments = json!([body, headers, self.webhook_secret]);
+        let program = format!(
+            "{}console.log(JSON.stringify(eventOf(...{arguments}, new Set())));",
+            example.expect("the page has an example")
+        );
+        let mut node = Command::new("node");
+        node.current_dir(tercet_tests::repository::root().join("tests"));
+        let output =
+            node.args(["--input-type=module", "-e", &program]).output().expect("node runs");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() || error.contains("No matching signature"), "{error}");
+        serde_json::from_slice(&output.stdout).ok()
     }
+}
+
+/// The headers and the body of an HTTP request.
+fn parse_request(request: &str) -> (BTreeMap<&str, &str>, &str) {
+    let (head, body) = request.split_once("\r\n\r\n").expect("a request has a head");
+    (head.lines().filter_map(|line| line.split_once(": ")).collect(), body)
+}
+
+/// Retries a webhook across a renewal of the secret, and switches webhooks off and on.
+async fn check_webhook_settings(app: &AppConnections) {
+    const MERCHANT: u128 = 400;
+    let mut endpoint = WebhookReceiver::listen(500).await;
+    let invalid = Shop::register(app, MERCHANT, Some("ftp://host"), false).await;
+    assert_eq!(invalid.err(), Some(WEBHOOK_URL_INVALID));
+    let former = Shop::open(app, MERCHANT, &endpoint.url).await;
+    former.place_order("retried", 1, 1).await.expect("place the order");
+    let first = endpoint.next().await;
+    let (headers, body) = parse_request(&first);
+    assert_eq!((headers["content-type"], headers["webhook-id"].len()), ("application/json", 32));
+    assert_eq!(former.verified_event(&first).expect("it is signed")["type"], "order.expired");
+
+    Shop::register(app, MERCHANT, None, true).await.expect("renew the keys");
+    // A repeated registration keeps the former secret valid.
+    let renewed = Shop::open(app, MERCHANT, &endpoint.url).await;
+    assert_eq!(renewed.verified_event(&first), None);
+    let retry = loop {
+        let retry = endpoint.next().await;
+        if parse_request(&retry).0["webhook-signature"].contains(' ') {
+            break retry;
+        }
+    };
+    let (retry_headers, retry_body) = parse_request(&retry);
+    assert_eq!((retry_headers["webhook-id"], retry_body), (headers["webhook-id"], body));
+    assert!(retry_headers["webhook-timestamp"] > headers["webhook-timestamp"], "signed anew");
+    assert!([&former, &renewed].iter().all(|shop| shop.verified_event(&retry).is_some()));
+
+    // Switching off drops the webhook that waits, so the next address gets only the next event.
+    for _ in 0..2 {
+        Shop::open(app, MERCHANT, "").await;
+    }
+    let mut endpoint = WebhookReceiver::listen(500).await;
+    let shop = Shop::open(app, MERCHANT, &endpoint.url).await;
+    shop.place_order("next", 1, 1).await.expect("place the order");
+    for _ in 0..3 {
+        let event = shop.verified_event(&endpoint.next().await).expect("it is signed");
+        assert_eq!(event["data"]["number"], "next");
+    }
+    Shop::open(app, MERCHANT, "").await;
 }
 
 async fn check_wallets(app: &AppConnections, [ann, ben]: [u128; 2], order: &Bytes) {
@@ -348,13 +413,14 @@ async fn check_parallel_attempts(app: &AppConnections) {
             let password = password.to_owned();
             let request =
                 WithdrawRequest { user: id(USER), id: id(number), amount_fen: 1, password };
-            async move { WalletClient::new(node.clone()).withdraw(request).await }
+            let mut wallet = WalletClient::new(node.clone());
+            async move { wallet.withdraw(request).await }
         });
         let refusal = |reply: Result<_, Status>| match outcome_of(&reply.err()?) {
             Outcome::Refused { number } => Some(number),
             _ => None,
         };
-        futures::future::join_all(calls).await.into_iter().filter_map(refusal).collect()
+        calls.collect::<JoinSet<_>>().join_all().await.into_iter().filter_map(refusal).collect()
     };
     assert_eq!(refusals(PASSWORD).await, [0_u16; 0]);
     let guesses = refusals(OLD_PASSWORD).await;
@@ -439,9 +505,9 @@ async fn expect_webhooks(
             .iter()
             .find_map(|shop| Some((shop, shop.verified_event(&webhook_request)?)))
             .unwrap_or_else(|| panic!("invalid webhook signature: {webhook_request}"));
-        assert_eq!(event["merchant"], format!("{:032x}", shop.merchant));
-        let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
-        expected.remove(&(text("event"), shop.merchant, text("number")));
+        assert_eq!(event["data"]["merchant"], format!("{:032x}", shop.merchant));
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        expected.remove(&(text(&event["type"]), shop.merchant, text(&event["data"]["number"])));
     }
 }
 
@@ -512,6 +578,9 @@ async fn check_failover(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
+    let installed =
+        Command::new(tercet_tests::repository::root().join("tests/web/install")).status();
+    assert!(installed.expect("the script runs").success(), "cannot install the web packages");
     let cluster = LocalCluster::start_with_app();
     let app = AppConnections::new(&cluster);
     let mut endpoint = WebhookReceiver::listen(500).await;
@@ -535,7 +604,9 @@ async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     endpoint.status.store(200, Ordering::Relaxed);
     let mut expected = expected_events(&shops, "order.paid", &["A", "B"]);
     expected.append(&mut expected_events(&shops, "order.refunded", &["A"]));
+    expected.append(&mut expected_events(&shops, "order.expired", &["D"]));
     expect_webhooks(&mut endpoint, &shops, expected).await;
+    check_webhook_settings(&app).await;
 
     check_failover(&cluster, &app, &shops, users).await;
     let mut total = 0;

@@ -7,11 +7,11 @@ use redpacket_ledger::limits::{
     MAX_PASSWORD_HASH_BYTES,
 };
 use redpacket_ledger::{
-    AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Money,
-    ORDER_EVENTS, Operation, OperationResult, Order, OrderId, OrderPayment, OrderState,
-    PAYMENT_CODE, PasswordHash, Refusal, SetPasswordHash, StatementQuery,
+    AccountId, Command, Currency, Effect, EntryKind, Fen, JournalNumber, LedgerRecord, Merchant,
+    Money, ORDER_EVENTS, Operation, OperationResult, Order, OrderId, OrderPayment, OrderState,
+    PAYMENT_CODE, PasswordHash, Refusal, ReplyBody, SetMerchant, SetPasswordHash, StatementQuery,
 };
-use tercet_machine::{Destination, Layout, OutboxStream, ShardId, TimestampMs};
+use tercet_machine::{Destination, Layout, Machine as _, OutboxStream, ShardId, TimestampMs};
 
 use crate::cross_shard::ShardPair;
 use crate::shard::{
@@ -170,7 +170,7 @@ fn refused_order_operations_change_nothing() {
         (refund_order(20, 8, NOBODY, BY_ANN, 1), R::DebitUnknown),
         (refund_order(20, 8, EVE, BY_ANN, 1), R::DebitClosed),
         (refund_order(20, 8, DAN, BY_ANN, 1), R::CurrencyMismatch),
-        (refund_order(20, 1, SHOP, BY_ANN, 201), R::InsufficientFunds),
+        (refund_order(20, 1, SHOP, BY_ANN, 201), R::RefundTooLarge),
         (refund_order(20, 8, SHOP, BY_ANN, 1), R::OrderUnknown),
         (refund_order(20, 1, BEN, BY_ANN, 1), R::MerchantDiffers),
         (refund_order(20, 1, SHOP, (BEN, HERE), 1), R::OrderDiffers),
@@ -544,4 +544,69 @@ fn orders_of_a_merchant_are_listed_newest_first_in_pages() {
     };
     assert_eq!((page(SHOP, None), page(SHOP, Some(1))), (vec![3, 2, 1], vec![4]));
     assert_eq!((page(KIOSK, None), page(ANN, None)), (vec![9], vec![]));
+}
+
+/// The orders that the outbox reports as expired.
+fn expired(shard: &Shard) -> Vec<u128> {
+    let records = shard.host.outbox_records(ORDER_STREAM, 1 << 20, &shard.store).expect("read");
+    let order = |bytes: &Bytes| match LedgerRecord::from_bytes(bytes) {
+        Ok(LedgerRecord::OrderExpired { order, .. }) => Some(order.0),
+        _ => None,
+    };
+    records.iter().filter_map(|record| order(&record.bytes)).collect()
+}
+
+#[test]
+fn an_order_that_is_open_at_its_deadline_is_reported_once() {
+    let mut shard = shard();
+    assert_eq!((shard.tick(), expired(&shard)), (1, vec![4]));
+    shard.now += 59_999;
+    assert_eq!(shard.tick(), 0);
+    let due = shard.host.machine().due(&shard.store, TimestampMs(shard.now + 1));
+    let due = due.expect("rows decode").expect("orders 1 to 3 are due");
+    assert_eq!(shard.run(&due), ReplyBody::Ticked(0), "the entry's time decides");
+    shard = Shard::with_rows_of(&shard);
+    shard.now += 1;
+    assert_eq!([(); 2].map(|()| shard.run(&due)), [1, 0].map(ReplyBody::Ticked));
+    assert_eq!(expired(&shard), [4, 2], "paid and closed orders do not expire");
+    assert_eq!(shard.host.machine().due(&shard.store, TimestampMs(u64::MAX)), Ok(None));
+    shard.check();
+}
+
+#[test]
+fn an_order_that_is_placed_after_the_leaders_scan_is_not_skipped() {
+    let mut shard = Shard::with_accounts(HERE);
+    shard.apply(place(1, SHOP, 10)).expect("placed");
+    let due = shard.host.machine().due(&shard.store, TimestampMs(shard.now + 60_000));
+    shard.apply(with_lifetime(place(2, SHOP, 10), 5)).expect("placed");
+    shard.now += 60_000;
+    shard.run(&due.expect("rows decode").expect("order 1 is due"));
+    assert_eq!((shard.tick(), expired(&shard)), (1, vec![1, 2]));
+}
+
+#[test]
+fn a_merchant_keeps_the_fields_that_are_not_set() {
+    let mut shard = Shard::with_accounts(HERE);
+    let set = |merchant, name: Option<&str>, return_url: Option<&str>, has_webhooks| {
+        let [name, return_url] = [name, return_url].map(|text| text.map(str::to_owned));
+        Operation::SetMerchant(SetMerchant {
+            merchant: AccountId(merchant),
+            name,
+            return_url,
+            has_webhooks,
+        })
+    };
+    let long = "x".repeat(513);
+    for (operation, expected) in [
+        (set(SHOP, Some("Tea"), Some("a"), Some(true)), Ok(Effect::Updated)),
+        (set(SHOP, None, Some("b"), None), Ok(Effect::Updated)),
+        (set(ANN, Some("Ann"), None, None), refused(Refusal::NotMerchant)),
+        (set(SHOP, Some(&long[..129]), None, None), refused(Refusal::DetailsTooLarge)),
+        (set(SHOP, None, Some(&long), None), refused(Refusal::DetailsTooLarge)),
+    ] {
+        assert_eq!(shard.apply(operation), expected);
+    }
+    let row = Merchant { name: "Tea".to_owned(), return_url: "b".to_owned(), has_webhooks: true };
+    assert_eq!(hex(&row), "05035465610501620401", "the golden bytes");
+    assert_eq!(shard.view().merchant(AccountId(SHOP)), Ok(row));
 }

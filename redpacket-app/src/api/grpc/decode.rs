@@ -187,7 +187,7 @@ fn packet_kind(request: &SendPacketRequest) -> Decoded<PacketType> {
 }
 
 /// The id of an order: given directly, or derived from the merchant's order number by `id_of`.
-/// Refuses: `BadId`, `BadField`.
+/// Refuses: `BadId`, `MerchantNumberInvalid`.
 pub(crate) fn order(
     order: &Bytes,
     number: &str,
@@ -196,17 +196,17 @@ pub(crate) fn order(
     if order.is_empty() { merchant_number(number).map(id_of) } else { id(order).map(OrderId) }
 }
 
-/// A merchant's order or refund number. Refuses: `BadField`.
+/// A merchant's order or refund number. Refuses: `MerchantNumberInvalid`.
 pub(crate) fn merchant_number(number: &str) -> Decoded<&str> {
     if number.is_empty() || number.len() > MAX_ORDER_NUMBER_BYTES {
-        Err(RequestError::BadField)
+        Err(RequestError::MerchantNumberInvalid)
     } else {
         Ok(number)
     }
 }
 
 /// A new order; `id_of` derives its id from the merchant's order number. Refuses: `BadId`,
-/// `BadField`.
+/// `MerchantNumberInvalid`, `SubjectTooLong`.
 pub(crate) fn place_order(
     request: &PlaceOrderRequest,
     id_of: impl FnOnce(&str) -> OrderId,
@@ -214,7 +214,7 @@ pub(crate) fn place_order(
     let merchant = account(&request.merchant)?;
     let number = merchant_number(&request.number)?;
     if request.subject.len() > MAX_ORDER_SUBJECT_BYTES {
-        return Err(RequestError::BadField);
+        return Err(RequestError::SubjectTooLong);
     }
     Ok(PlaceOrder {
         order: id_of(number),

@@ -30,6 +30,8 @@ pub(in crate::api) fn order(view: &OrderView) -> wire::Order {
         payer: payment.map_or_else(Bytes::new, payer),
         paid_ms: payment.map_or(0, |payment| payment.at.0),
         refunded_fen: payment.map_or(0, |payment| payment.refunded.0),
+        merchant_name: view.merchant.name.clone(),
+        return_url: view.merchant.return_url.clone(),
     }
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redpacket_ledger::{AccountId, Money, OrderId};
+use redpacket_ledger::{AccountId, Effect, Money, Operation, OrderId, SetMerchant};
 use redpacket_proto::pay::v1::merchants_server::Merchants;
 use redpacket_proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, Order, PlaceOrderRequest, Refund,
@@ -17,7 +17,8 @@ use super::convert::{self, Reply, packet_status, reply};
 use super::service::ApiService;
 use super::{decode, encode_pay as encode};
 use crate::app::App;
-use crate::failure::{Failure, RequestError};
+use crate::failure::{Failure, RequestError, after_commit};
+use crate::pay::merchant_profile::{check_name, check_return_url};
 
 #[tonic::async_trait]
 impl Merchants for ApiService {
@@ -72,7 +73,7 @@ impl Merchants for ApiService {
 }
 
 /// The id of an order, given by its id or by the merchant's order number. Refuses: `BadId`,
-/// `BadField`.
+/// `MerchantNumberInvalid`.
 fn order_id(
     app: &App,
     merchant: AccountId,
@@ -82,23 +83,52 @@ fn order_id(
     decode::order(order, number, |number| app.order_id(merchant, number))
 }
 
+/// Refuses: `BadId`, `MerchantNameInvalid`, `ReturnUrlInvalid`; as the ledger's `OpenAccount`;
+/// `WebhookUrlInvalid`.
 async fn register(
     app: &App,
     request: &RegisterMerchantRequest,
 ) -> Result<RegisterMerchantReply, Failure> {
     let merchant = decode::account(&request.merchant)?;
-    app.orders.open_merchant(merchant).await?;
-    if !request.webhook_url.is_empty() {
-        app.webhooks.subscribe(merchant, &request.webhook_url).await.map_err(|error| {
-            if error.is_call_refused() {
-                Failure::from(RequestError::BadField)
-            } else {
-                Failure::Unknown(error.to_string())
-            }
-        })?;
+    if !request.name.is_empty() || app.orders.merchant(merchant).await?.name.is_empty() {
+        check_name(&request.name)?;
     }
+    request.return_url.as_deref().filter(|url| !url.is_empty()).map_or(Ok(()), check_return_url)?;
+    app.orders.open_merchant(merchant).await?;
+    configure(app, merchant, request).await.map_err(after_commit)
+}
+
+/// Applies a registration to an open account. A repeat completes an interrupted one.
+async fn configure(
+    app: &App,
+    merchant: AccountId,
+    request: &RegisterMerchantRequest,
+) -> Result<RegisterMerchantReply, Failure> {
     let keys = &app.merchant_keys;
-    let generation = keys.generation(merchant, request.renew_keys).await?;
+    match request.webhook_url.as_deref() {
+        None => {}
+        Some("") => app.webhooks.unsubscribe(merchant).await?,
+        Some(url) => {
+            let secret = keys.webhook_secret(merchant, keys.generation(merchant, false).await?);
+            app.webhooks.subscribe(merchant, url, &secret).await?;
+        }
+    }
+    let set = Operation::SetMerchant(SetMerchant {
+        merchant,
+        name: Some(request.name.clone()).filter(|name| !name.is_empty()),
+        return_url: request.return_url.clone(),
+        has_webhooks: request.webhook_url.as_ref().map(|url| !url.is_empty()),
+    });
+    app.accounts.ledger_writer.execute_expecting(merchant, set, Effect::Updated).await?;
+    let mut generation = keys.generation(merchant, request.renew_keys).await?;
+    while app.orders.merchant(merchant).await?.has_webhooks {
+        app.webhooks.set_secret(merchant, &keys.webhook_secret(merchant, generation)).await?;
+        // This may have overwritten the secret of a concurrent renewal.
+        let current = keys.generation(merchant, false).await?;
+        if std::mem::replace(&mut generation, current) == current {
+            break;
+        }
+    }
     Ok(RegisterMerchantReply {
         key: keys.key(merchant, generation),
         webhook_secret: keys.webhook_secret(merchant, generation),

@@ -245,7 +245,8 @@ pub(super) fn merchant_order(order: &Order) -> Value {
         "order": to_hex(&order.order), "merchant": to_hex(&order.merchant), "number": order.number,
         "amount_fen": order.amount_fen, "subject": order.subject, "state": state,
         "placed_ms": order.placed_ms, "ends_ms": order.ends_ms, "paid_ms": order.paid_ms,
-        "refunded_fen": order.refunded_fen,
+        "refunded_fen": order.refunded_fen, "merchant_name": order.merchant_name,
+        "return_url": order.return_url,
     })
 }
 

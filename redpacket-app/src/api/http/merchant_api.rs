@@ -29,13 +29,22 @@ use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
 use crate::pay::reconciliation::reconciliation_file;
 
-/// The query or body of a call. Each call uses some of the fields.
+/// The body of a registration.
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Registration {
+    merchant: String,
+    name: String,
+    return_url: Option<String>,
+    webhook_url: Option<String>,
+    renew_keys: bool,
+}
+
+/// The query or body of any other call. Each call uses some of the fields.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct MerchantFields {
     merchant: String,
-    webhook_url: String,
-    renew_keys: bool,
     /// The merchant's own number for an order.
     number: String,
     amount_fen: i64,
@@ -76,9 +85,10 @@ async fn authorize(app: &App, key: Option<&str>, merchant: &str) -> Result<Accou
     Ok(merchant)
 }
 
-pub(super) async fn register(Post(call, fields): Post<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, webhook_url, renew_keys, .. } = fields;
-    let request = RegisterMerchantRequest { merchant: id(&merchant), webhook_url, renew_keys };
+pub(super) async fn register(Post(call, fields): Post<Registration>) -> JsonReply {
+    let Registration { merchant, name, return_url, webhook_url, renew_keys } = fields;
+    let merchant = id(&merchant);
+    let request = RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url };
     let reply = call.api.register_merchant(call.grpc_request(request)).await?.into_inner();
     Ok(Json(json!({ "key": reply.key, "webhook_secret": reply.webhook_secret })))
 }

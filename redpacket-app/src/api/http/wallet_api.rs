@@ -89,7 +89,7 @@ pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonRe
             "packet": subject.packet.map(|packet| id_to_hex(packet.bits())).unwrap_or_default(),
             "order": subject.order.map(|order| id_to_hex(order.0)).unwrap_or_default(),
             "order_number": subject.order_number, "title": subject.title,
-            "sender_name": subject.sender_name,
+            "sender_name": subject.sender_name, "merchant_name": subject.merchant_name,
         }));
     }
     Ok(Json(json!({ "lines": lines, "next": page.next.map_or(0, |number| number.0) })))
