@@ -84,7 +84,8 @@ fn payment_password_adds_no_log_entry_to_a_send() {
     let node = start();
     let applied = || -> u32 {
         let page = node.get("/metrics", None).text;
-        let samples = page.lines().filter(|line| line.starts_with("tercet_shard_applied_index"));
+        let samples =
+            page.lines().filter(|line| line.starts_with("tercet_app_shard_applied_index"));
         samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok()).sum()
     };
     let [with_password, without] = [(1, PAY_PASSWORD), (2, "")].map(|(user, password)| {
