@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::response::Response;
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::{Body as _, Frame};
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
@@ -156,30 +157,10 @@ impl Drop for BufferedBody {
 /// Keeps `permit` until the response has ended.
 #[must_use]
 pub fn holding(response: Response, permit: BudgetPermit) -> Response {
-    response.map(|body| Body::new(HoldingBody { body, _permit: permit }))
-}
-
-struct HoldingBody {
-    body: Body,
-    _permit: BudgetPermit,
-}
-
-impl http_body::Body for HoldingBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+    // The closure owns the permit, and is dropped with the body.
+    let hold = move |error| {
+        let _held = &permit;
+        error
+    };
+    response.map(|body| Body::new(body.map_err(hold)))
 }
