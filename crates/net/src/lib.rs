@@ -4,10 +4,12 @@
 //!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─> PeerStream
 //!                                            └─> Connector  outgoing connections
 //!  ConnectionLimiter, Budget, SharedBudget: limits on connections and memory
+//!  Admission: sheds calls that would wait for too long
 //!  Shutdown: the order in which a server ends its connections
 //! ```
 
 mod acceptor;
+mod admission;
 mod body;
 mod budget;
 mod connection_limiter;
@@ -28,6 +30,7 @@ mod unread_response;
 mod write_timeout;
 
 pub use acceptor::Acceptor;
+pub use admission::{Admission, RunningCall};
 pub use body::{BodyError, BodyLimits, LimitedBody};
 pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use connection_limiter::{ConnectionLimiter, Protection};

@@ -1,0 +1,198 @@
+//! Load shedding: a new call is refused if the calls before it would delay it for too long.
+//!
+//! A call waits for about as long as the server needs to finish the calls that are running (Little's
+//! law). So a call that may wait for 300 ms is admitted while no more calls are running than have
+//! finished in the last 300 ms. That holds for any bottleneck, also one on another node, and needs
+//! no setting for the speed of the machine.
+//!
+//! An idle server has finished nothing, and would refuse a burst. So nothing is refused while few
+//! calls are *late*.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Calls are counted in slots of this length.
+const SLOT: Duration = Duration::from_millis(50);
+/// Slots that are kept. An older call no longer counts as running, so that calls which wait for a
+/// failed node do not stop all others.
+const SLOTS: usize = 20;
+/// A call is late once it is this many slots old.
+const LATE_SLOTS: usize = 2;
+/// Up to this many late calls are no overload.
+const MAX_LATE_CALLS: u64 = 32;
+
+/// The recent calls of a server, or of one of its clients. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Admission(Arc<Mutex<RecentCalls>>);
+
+/// Counts a call as running until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct RunningCall {
+    admission: Admission,
+    /// The start of the slot in which the call began.
+    began: Instant,
+}
+
+#[derive(Debug)]
+struct RecentCalls {
+    /// The newest first.
+    slots: [Slot; SLOTS],
+    /// The start of the newest slot.
+    newest: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    /// Calls that began in this slot and are still running.
+    running: u64,
+    /// Calls that finished in this slot.
+    finished: u64,
+}
+
+impl Admission {
+    /// Whether a new call should be served, if it may wait for `max_wait` on average. A call with a
+    /// longer one is shed later. A `max_wait` near one second or above admits almost every call.
+    #[must_use]
+    pub fn admits(&self, max_wait: Duration) -> bool {
+        let mut calls = self.0.lock();
+        let slots = calls.advance();
+        let running_since = |age| slots.iter().skip(age).map(|slot| slot.running).sum::<u64>();
+        let finished = slots.iter().take(slots_in(max_wait) + 1).map(|slot| slot.finished);
+        running_since(LATE_SLOTS) <= MAX_LATE_CALLS || running_since(0) < finished.sum()
+    }
+
+    /// Counts a call. Leave out calls that wait on purpose, such as long polls, and those whose
+    /// duration a stranger controls.
+    pub fn begin(&self) -> RunningCall {
+        let mut calls = self.0.lock();
+        calls.advance()[0].running += 1;
+        RunningCall { admission: self.clone(), began: calls.newest }
+    }
+}
+
+impl Drop for RunningCall {
+    fn drop(&mut self) {
+        let mut calls = self.admission.0.lock();
+        calls.advance()[0].finished += 1;
+        let age = slots_in(calls.newest - self.began);
+        if let Some(slot) = calls.slots.get_mut(age) {
+            slot.running -= 1;
+        }
+    }
+}
+
+impl Default for RecentCalls {
+    fn default() -> Self {
+        Self { slots: [Slot::default(); SLOTS], newest: Instant::now() }
+    }
+}
+
+impl RecentCalls {
+    /// Makes the present slot the newest.
+    fn advance(&mut self) -> &mut [Slot; SLOTS] {
+        let elapsed = self.newest.elapsed();
+        if elapsed >= SLOT {
+            let passed = slots_in(elapsed);
+            self.newest += SLOT * u32::try_from(passed).unwrap_or(u32::MAX);
+            let forgotten = passed.min(SLOTS);
+            self.slots.rotate_right(forgotten);
+            self.slots.iter_mut().take(forgotten).for_each(|slot| *slot = Slot::default());
+        }
+        &mut self.slots
+    }
+}
+
+/// The whole slots in `duration`.
+fn slots_in(duration: Duration) -> usize {
+    usize::try_from(duration.as_millis() / SLOT.as_millis()).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use tokio::time::advance;
+
+    use super::*;
+
+    const MAX_WAIT: Duration = Duration::from_millis(300);
+    const STEP: Duration = Duration::from_millis(10);
+    const STEPS_PER_S: usize = 100;
+
+    /// Finishes its calls in order, `capacity` in each step.
+    struct Server {
+        admission: Admission,
+        capacity: usize,
+        running: VecDeque<(Instant, RunningCall)>,
+    }
+
+    #[derive(Debug, Default)]
+    struct Phase {
+        answered: usize,
+        refused: usize,
+        longest_wait: Duration,
+    }
+
+    impl Server {
+        fn new(capacity: usize) -> Self {
+            Self { admission: Admission::default(), capacity, running: VecDeque::new() }
+        }
+
+        /// Offers `calls` in each step.
+        async fn offer(&mut self, calls: usize, steps: usize) -> Phase {
+            let mut phase = Phase::default();
+            for _ in 0..steps {
+                for _ in 0..calls {
+                    if self.admission.admits(MAX_WAIT) {
+                        self.running.push_back((Instant::now(), self.admission.begin()));
+                    } else {
+                        phase.refused += 1;
+                    }
+                }
+                advance(STEP).await;
+                for (began, _) in self.running.drain(..self.capacity.min(self.running.len())) {
+                    phase.answered += 1;
+                    phase.longest_wait = phase.longest_wait.max(began.elapsed());
+                }
+            }
+            phase
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peak_is_shed_whatever_the_capacity() {
+        for capacity in [2, 20, 200] {
+            let mut server = Server::new(capacity);
+            let before = server.offer(capacity / 2, STEPS_PER_S).await;
+            let peak = server.offer(5 * capacity, 5 * STEPS_PER_S).await;
+            server.offer(capacity / 2, 2 * STEPS_PER_S).await;
+            let after = server.offer(capacity / 2, STEPS_PER_S).await;
+            assert_eq!(peak.answered, 5 * STEPS_PER_S * capacity, "the server never idles");
+            assert!(peak.longest_wait < Duration::from_secs(1), "{capacity}: {peak:?}");
+            assert_eq!((before.refused, after.refused), (0, 0), "{capacity}");
+            assert_eq!(after.longest_wait, before.longest_wait, "{capacity}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_server_admits_a_burst() {
+        let mut server = Server::new(100);
+        advance(Duration::from_secs(3_600)).await;
+        assert_eq!(server.offer(2_000, 1).await.refused, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_hang_do_not_stop_the_others() {
+        let (mut server, mut hanging) = (Server::new(100), Vec::new());
+        for _ in 0..5 * STEPS_PER_S {
+            hanging.push(server.admission.begin());
+            assert_eq!(server.offer(4, 1).await.refused, 0);
+        }
+        drop(hanging);
+        assert!(server.admission.0.lock().slots.iter().all(|slot| slot.running == 0));
+    }
+}
