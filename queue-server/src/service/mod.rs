@@ -48,7 +48,7 @@ use std::time::Instant;
 use futures::FutureExt as _;
 
 pub(crate) use self::access::audit_log::AuditEntry;
-pub(crate) use self::access::caller::{Caller, Origin};
+pub(crate) use self::access::caller::{Caller, DEV_CALLER, Origin};
 pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
@@ -57,6 +57,7 @@ pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
 pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
+pub(crate) use self::access::load_shedding::{CallClass, LoadShedder, OVERLOADED};
 pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
 pub(crate) use self::calls::operations::ServiceOperation;
@@ -79,6 +80,7 @@ struct ServiceState {
     router: Router,
     waiters: Arc<Waiters>,
     request_durations: RequestDurations,
+    load_shedder: LoadShedder,
     /// Round-robin counter for calls that may go to any partition of a queue.
     next_partition: AtomicU32,
 }
@@ -89,6 +91,7 @@ impl QueueService {
             router: Router::new(node),
             waiters: Arc::default(),
             request_durations: RequestDurations::default(),
+            load_shedder: LoadShedder::default(),
             next_partition: AtomicU32::new(0),
         }))
     }
@@ -99,6 +102,10 @@ impl QueueService {
 
     pub(crate) fn request_durations(&self) -> &RequestDurations {
         &self.0.request_durations
+    }
+
+    pub(crate) fn load_shedder(&self) -> &LoadShedder {
+        &self.0.load_shedder
     }
 
     /// Fails as not applied if the node is ending its waits and connections.

@@ -12,6 +12,7 @@ mod limits;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tercet_net::RunningCall;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     NameKind, Refusal, is_queue_name, partition_address, split_partition_name,
@@ -23,7 +24,7 @@ use self::error_map::item_error;
 pub(crate) use self::error_map::{authentication_error, error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
-use crate::service::{Caller, QueueService, ServiceError, ServiceOperation};
+use crate::service::{CallClass, Caller, OVERLOADED, QueueService, ServiceError, ServiceOperation};
 
 /// Maximum transaction checks that one poll takes from a queue.
 const MAX_CHECKS: u32 = 128;
@@ -100,6 +101,20 @@ impl Cmq {
     ) -> CmqResult<O::Reply> {
         let reply = timeout(RESPONSE_TIMEOUT, self.service.call(caller, operation)).await;
         reply.map_err(|_| codes::UNKNOWN)?.map_err(|error| error_of(&error, kind))
+    }
+
+    /// Sheds a call under overload. Otherwise it counts as running, unless it `may_wait`.
+    pub(crate) fn admit(
+        &self,
+        caller: &Caller,
+        class: CallClass,
+        may_wait: bool,
+    ) -> CmqResult<Option<RunningCall>> {
+        let shedder = self.service.load_shedder();
+        if shedder.sheds(caller.name(), class) {
+            return Err(codes::THROTTLED.because(OVERLOADED));
+        }
+        Ok((!may_wait).then(|| shedder.begin(caller)))
     }
 
     /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names

@@ -30,7 +30,7 @@ use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use tercet_net::{Budget, BudgetPermit};
+use tercet_net::{Budget, BudgetPermit, RunningCall};
 use tercet_proto::traces;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
@@ -51,7 +51,7 @@ use super::http::{
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::api::cmq::authentication_error;
 use crate::api::http::{head_bytes, origin_of};
-use crate::service::{Caller, KeyRing, Origin};
+use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin};
 
 /// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
@@ -108,7 +108,7 @@ impl CmqHttp {
         }
         let (origin, body_bytes) = (origin_of(parts, "cmq-http"), body_bytes + head_bytes(parts));
         if self.keys.accepts_any_key() {
-            let caller = Caller::keyless("dev", origin);
+            let caller = Caller::keyless(DEV_CALLER, origin);
             return Ok(SignedCall { action, pairs, caller, body_bytes, request_key: None });
         }
         let (caller, request_key) =
@@ -174,7 +174,7 @@ impl CmqHttp {
             }
         };
         // Only new requests are throttled, because that error means that nothing was applied.
-        let permit = match self.admit(&caller, body_bytes) {
+        let permit = match self.admit(&caller, action, body_bytes) {
             Ok(permit) => permit,
             Err(error) => {
                 let response = encode_error(error);
@@ -196,11 +196,18 @@ impl CmqHttp {
         response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()))
     }
 
-    /// Counts a call against the rate limit and the request budget of its key pair.
-    fn admit(&self, caller: &Caller, body_bytes: usize) -> CmqResult<BudgetPermit> {
+    /// Counts a call against the load, the rate limit and the request budget of its key pair.
+    fn admit(
+        &self,
+        caller: &Caller,
+        action: Action,
+        body_bytes: usize,
+    ) -> CmqResult<(BudgetPermit, Option<RunningCall>)> {
+        let class = CallClass::of_action(action.name);
+        let running = self.cmq.admit(caller, class, action.is_long_poll())?;
         caller.count_call().map_err(|_| codes::THROTTLED)?;
         let permit = self.budgets.requests(caller).hold(body_bytes);
-        permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))
+        Ok((permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))?, running))
     }
 }
 

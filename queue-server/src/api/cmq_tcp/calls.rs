@@ -13,7 +13,7 @@ use crate::api::cmq::{
     OutgoingMessages, ReceiveParams, TopicMessages, check_bodies, check_routing_key, check_tags,
     codes, key_error,
 };
-use crate::service::{Caller, RequiredPermission};
+use crate::service::{CallClass, Caller, RequiredPermission};
 
 /// The states of a half message in a confirmation. `STATE_FAILED` occurs only in responses.
 const STATE_COMMIT: i32 = 1;
@@ -62,6 +62,12 @@ impl ClientCalls {
     }
 
     async fn dispatch(&self, request: &Envelope) -> CmqResult<Envelope> {
+        let class = match request.cmd {
+            cmd::PULL | cmd::BATCH_PULL => CallClass::Receive,
+            cmd::DELETE | cmd::BATCH_DELETE => CallClass::Settle,
+            _ => CallClass::Other,
+        };
+        let _running = self.cmq.admit(&self.caller, class, matches!(class, CallClass::Receive))?;
         match request.cmd {
             cmd::SEND => self.send(request).await,
             cmd::BATCH_SEND => self.batch_send(request).await,

@@ -37,6 +37,8 @@ pub(super) async fn render(service: &QueueService) -> String {
     page.add_health(&health);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
+    let help = "Calls of SQS and CMQ that this node refused because of overload";
+    page.counter("requests_shed", help, service.load_shedder().shed_calls());
     let names =
         node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
     page.gauge("names", "Names of queues, partitions and topics in use", names.unwrap_or(0) as u64);

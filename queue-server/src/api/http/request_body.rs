@@ -110,9 +110,10 @@ impl BodyBuffers {
         self.budget.whole().used_bytes()
     }
 
-    /// Drops the body of a refused request as it arrives, for a short time.
-    pub(crate) async fn discard(&self, body: Body) {
-        let _ = timeout(DISCARD_TIMEOUT, drain(body.into_data_stream(), self.max_bytes)).await;
+    /// Drops the body of a refused request as it arrives, for a short time. Returns whether it has
+    /// ended, so that the connection can be reused.
+    pub(crate) async fn discard(&self, body: Body) -> bool {
+        timeout(DISCARD_TIMEOUT, drain(body.into_data_stream(), self.max_bytes)).await == Ok(true)
     }
 
     async fn collect(&self, peer: IpAddr, body: Body) -> Result<RequestBody, BodyReadError> {
@@ -178,15 +179,17 @@ fn cause_of(error: &(dyn Error + 'static)) -> BodyReadError {
 }
 
 /// Reads and discards the rest of a body up to a limit, so that the client gets the response
-/// instead of a reset connection.
-async fn drain(mut frames: axum::body::BodyDataStream, max_bytes: usize) {
+/// instead of a reset connection. Returns whether the body has ended.
+async fn drain(mut frames: axum::body::BodyDataStream, max_bytes: usize) -> bool {
     let mut discarded_bytes = 0;
-    while let Some(Ok(frame)) = frames.next().await {
+    while let Some(frame) = frames.next().await {
+        let Ok(frame) = frame else { return false };
         discarded_bytes += frame.len();
         if discarded_bytes > DRAIN_FACTOR * max_bytes {
-            return;
+            return false;
         }
     }
+    true
 }
 
 #[cfg(test)]

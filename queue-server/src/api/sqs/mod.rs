@@ -64,7 +64,10 @@ use super::http::{
     BodyBuffers, BodyReadError, HttpConnection, RequestBody, ResponseBody, head_bytes,
 };
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
-use crate::service::{Caller, KeyError, KeyRing, Origin, QueueService, ServiceError};
+use crate::service::{
+    CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
+    ServiceError,
+};
 
 /// Bytes of a request. JSON escaping may turn each byte of a message into six.
 const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
@@ -209,12 +212,21 @@ impl Sqs {
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
         let region = region.filter(|region| (1..=MAX_REGION_BYTES).contains(&region.len()));
+        let target = header(parts, "x-amz-target");
+        let target = target.strip_prefix("AmazonSQS.").unwrap_or(target);
+        let shedder = self.service.load_shedder();
+        // A refusal must cost little, so it precedes the signature check and the parameters.
+        let key_id = claimed.as_ref().map_or("", |claimed| claimed.key_id);
+        let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { key_id };
+        if is_json && shedder.sheds(claimed_name, CallClass::of_action(target)) {
+            exchange.is_body_read = self.buffers.discard(body).boxed().await;
+            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
+        }
         let AdmittedBody { caller, bytes, hash, mut permit } =
             self.admit(exchange, claimed, body).await?;
         let body_bytes = bytes.len();
         let (action, params) = if is_json {
-            let target = header(parts, "x-amz-target");
-            (target.strip_prefix("AmazonSQS.").unwrap_or(target).into(), EncodedParams::Json(bytes))
+            (target.into(), EncodedParams::Json(bytes))
         } else {
             let mut tree = query_tree([query.clone(), parse_form(&{ bytes })?].concat())?;
             if tree.get("Version").is_some_and(|version| version == SNS_VERSION) {
@@ -227,6 +239,11 @@ impl Sqs {
                 _ => return Err(SqsErrorKind::MissingAction.because("The request has no Action.")),
             }
         };
+        if !is_json && shedder.sheds(caller.name(), CallClass::of_action(&action)) {
+            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
+        }
+        // A receive counts itself, unless it is a long poll.
+        let _running = (action != "ReceiveMessage").then(|| shedder.begin(&caller));
         if action == "ReceiveMessage" && body_bytes > MAX_HTTP_LONG_POLL_BYTES {
             return Err(SqsError::invalid(format!(
                 "A ReceiveMessage request can have at most {MAX_HTTP_LONG_POLL_BYTES} bytes."
@@ -289,7 +306,7 @@ impl Sqs {
             Some(signature) => {
                 self.authenticate(exchange, signature, &hash).inspect_err(log_failure)?
             }
-            None => Caller::keyless("dev", origin),
+            None => Caller::keyless(DEV_CALLER, origin),
         };
         connection.peer.protection.for_client(caller.name());
         exchange.budget = Some(self.budgets.responses(&caller));

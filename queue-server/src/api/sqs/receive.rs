@@ -83,6 +83,8 @@ impl SqsCall<'_> {
         } else {
             None
         };
+        let is_short_poll = wait_ms.or_else(|| self.service.local_default_wait_s(queue)) == Some(0);
+        let _running = is_short_poll.then(|| self.service.load_shedder().begin(self.caller));
         let request = ReceiveRequest {
             request: None,
             queue: queue.to_owned(),

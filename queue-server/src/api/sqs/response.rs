@@ -87,8 +87,10 @@ impl SqsProtocol {
         }
         let (content_type, body) = match self {
             Self::Json => {
-                let json_type = format!("com.amazonaws.sqs#{}", kind.json_type());
-                (JSON, json!({"__type": json_type, "message": message}).to_string())
+                // No tree is built, because an overloaded node answers most calls with an error.
+                let message = serde_json::to_string(&message).expect("a string serializes");
+                let head = r#"{"__type":"com.amazonaws.sqs#"#;
+                (JSON, [head, kind.json_type(), r#"","message":"#, &message, "}"].concat())
             }
             _ if kind == SqsErrorKind::MissingAction => {
                 (XML, "<UnknownOperationException/>".to_owned())

@@ -433,6 +433,54 @@ async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     assert!(api.ok("ReceiveMessage", receive).await["Messages"][0].is_object());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shed_call_is_not_applied_and_costs_no_signature_check() {
+    let api = SqsTestApi::start(keys()).await;
+    api.ok("CreateQueue", json!({"QueueName": "orders"})).await;
+    let message = json!({"QueueUrl": "orders", "MessageBody": "x"});
+    let form = "Action=SendMessage&QueueUrl=orders&MessageBody=x";
+    let (shedder, mut sent) = (api.node.service.load_shedder(), 0);
+    let sender = Caller::keyless(SENDER.0, Origin::LOCAL);
+    // The calls that hang are forgotten after a second, which a slow machine may need for a round.
+    for round in 0.. {
+        assert!(round < 30, "no call was shed");
+        let _hanging: Vec<_> = (0..100).map(|_| shedder.begin(&sender)).collect();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let shed_before = shedder.shed_calls();
+        let json = api.call(SENDER, "SendMessage", message.clone()).await;
+        let forged = api.call((SENDER.0, "wrong"), "SendMessage", message.clone()).await;
+        let query = api.send(signed(post("/", &[], form), SENDER)).await;
+        api.ok("SendMessage", message.clone()).await;
+        sent += 1 + [&json, &query].iter().filter(|response| response.status == 200).count();
+        if shedder.shed_calls() == shed_before + 3 {
+            for response in [json, forged] {
+                assert_eq!(response.error(), "403 RequestThrottled RequestThrottled");
+                assert!(!response.headers.contains_key("connection"), "it can be reused");
+            }
+            assert!(query.body.contains("<Code>RequestThrottled</Code>"), "{query:?}");
+            break;
+        }
+    }
+    let names = json!({"QueueUrl": "orders", "AttributeNames": ["All"]});
+    let attributes = api.ok("GetQueueAttributes", names).await;
+    assert_eq!(attributes["Attributes"]["ApproximateNumberOfMessages"], sent.to_string());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_polls_are_no_overload() {
+    let api = SqsTestApi::start(keys()).await;
+    let attributes = json!({"ReceiveMessageWaitTimeSeconds": "1"});
+    api.ok("CreateQueue", json!({"QueueName": "q", "Attributes": attributes})).await;
+    let polls = [json!({"QueueUrl": "q"}), json!({"QueueUrl": "q", "WaitTimeSeconds": 1})];
+    let polls = polls.iter().cycle().take(200).map(|poll| api.ok("ReceiveMessage", poll.clone()));
+    let other_call = async {
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        api.ok("GetQueueUrl", json!({"QueueName": "q"})).await
+    };
+    tokio::join!(futures::future::join_all(polls), other_call);
+    assert_eq!(api.node.service.load_shedder().shed_calls(), 0);
+}
+
 /// Rejects all commands of the node's only queue shard once the topic `t` has no subscription.
 struct RejectAfterUnsubscribe(Weak<Node>);
 

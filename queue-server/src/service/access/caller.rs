@@ -17,6 +17,9 @@ use crate::service::error::{ServiceRefusal, ServiceResult};
 /// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
 const KEYLESS_OWNER: u64 = 1;
 
+/// The name of all callers of a test server that accepts any key.
+pub(crate) const DEV_CALLER: &str = "dev";
+
 /// How a call has reached the node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {

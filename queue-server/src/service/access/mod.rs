@@ -7,5 +7,6 @@ pub(super) mod cluster_key;
 pub(super) mod conclusion;
 pub(super) mod key_file;
 pub(super) mod key_ring;
+pub(super) mod load_shedding;
 pub(super) mod permissions;
 pub(super) mod rate_limits;

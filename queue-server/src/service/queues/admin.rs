@@ -201,6 +201,15 @@ impl QueueService {
         self.at_leader(GetAttributesRequest { queue: queue.to_owned() }).await
     }
 
+    /// The wait of a receive that names none, by this node's replica of the queue, if it has one.
+    pub(crate) fn local_default_wait_s(&self, queue: &str) -> Option<u32> {
+        let route = self.router().resolve_locally(NameKind::Queue, queue).ok()??;
+        let wait_s = |machine: &QueueMachine| {
+            Some(machine.attributes(machine.queue_id(queue)?)?.polling_wait_s)
+        };
+        route.shard.with_machine(wait_s).ok()?
+    }
+
     pub(in crate::service) async fn get_attributes_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
