@@ -1,13 +1,13 @@
 //! The command line of a queue node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Parser;
-use tercet_admin::placement::{REPLICAS, initial_members};
+use tercet_admin::placement::REPLICAS;
 use tercet_config::parse_member;
-use tercet_machine::{FeatureLevel, ShardId};
+use tercet_machine::FeatureLevel;
 use tercet_net::{ListenerFlags, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
@@ -126,9 +126,14 @@ pub struct Config {
     /// The log and traces.
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
-    /// Number of shards for queues. The same on every node.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
+    /// Number of shards for queues in a new cluster. The same on every node; `tercet shard add`
+    /// adds more later.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(tercet_machine::limits::MAX_SHARDS)))]
     pub shards: u32,
+    /// Zone of this node, such as a rack or a data center. With three zones or more, no zone gets a
+    /// majority of a shard's replicas.
+    #[arg(long, value_name = "NAME", value_parser = tercet_replica::parse_zone)]
+    pub zone: Option<String>,
     /// Replace a node that is down for this many seconds, preferably by a standby node; 0 =
     /// never. The same on every node.
     #[arg(long, default_value_t = 600, value_name = "SECONDS")]
@@ -229,18 +234,6 @@ impl Config {
     #[must_use]
     pub fn members(&self) -> BTreeMap<u64, String> {
         self.members.iter().cloned().collect()
-    }
-
-    /// The members with which a shard is created. The directory, which maps names to shards, is on
-    /// all nodes, because every request reads it.
-    #[must_use]
-    pub fn initial_members(&self, shard: ShardId) -> BTreeSet<u64> {
-        let nodes = self.members().into_keys().collect();
-        if shard == ShardId::DIRECTORY {
-            nodes
-        } else {
-            initial_members(&nodes, shard.0, self.replicas)
-        }
     }
 
     /// The addresses of CMQ's TCP protocol for clients.

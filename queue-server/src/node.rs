@@ -1,9 +1,8 @@
 //! The state of one server process: its shards, and whether it is ready to serve.
 //!
 //! Shard 0 is the directory, which maps names to shards. The other shards hold queues and topics. A
-//! node has a handle for every shard, even if it has no replica of it.
+//! node has a replica of the directory, and of some of the others.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,8 +10,7 @@ use parking_lot::RwLock;
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
 use tercet_queue_core::{DirectoryMachine, EncryptedSecret, QueueMachine};
-use tercet_replica::{RaftGroup, RaftNode, Role, ShardStatus, StartError};
-use tokio::task::JoinSet;
+use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartError};
 use tokio::time::sleep;
 
 use crate::config::{Config, Protection};
@@ -20,8 +18,6 @@ use crate::service::metrics::request_counters::RequestCounters;
 use crate::service::{ClusterKeys, Quotas};
 use crate::tls_listeners::TlsListeners;
 
-/// Pause before the next attempt to reopen a shard that this node has left.
-const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// How often the request counters of deleted queues and topics are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -29,7 +25,6 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Node {
     name: String,
     replica: Arc<RaftNode>,
-    shard_count: u32,
     /// See [`Config::ignore`].
     pub(crate) ignored_protections: Vec<Protection>,
     pub(crate) cluster_keys: ClusterKeys,
@@ -38,7 +33,7 @@ pub(crate) struct Node {
     tls_listeners: Arc<TlsListeners>,
     shutdown: Shutdown,
     directory: OnceLock<RaftGroup<DirectoryMachine>>,
-    queue_shards: RwLock<BTreeMap<ShardId, RaftGroup<QueueMachine>>>,
+    queue_shards: OnceLock<Replicas<QueueMachine>>,
     /// See [`Self::replacement_status`].
     replacement_status: RwLock<String>,
 }
@@ -53,7 +48,6 @@ impl Node {
         Self {
             name: config.name(),
             replica,
-            shard_count: config.shards,
             ignored_protections: config.ignore.clone(),
             cluster_keys,
             quotas: Quotas::default(),
@@ -61,54 +55,25 @@ impl Node {
             tls_listeners,
             shutdown: Shutdown::default(),
             directory: OnceLock::new(),
-            queue_shards: RwLock::default(),
+            queue_shards: OnceLock::new(),
             replacement_status: RwLock::default(),
         }
     }
 
-    /// Opens the directory and every shard of queues, whether this node is a member or not. They open
-    /// side by side, and each serves as soon as it is open.
-    pub(crate) async fn open_shards(self: &Arc<Self>, config: &Config) -> Result<(), StartError> {
-        let open = |id: ShardId| {
-            let (node, members) = (Arc::clone(self), config.initial_members(id));
-            async move {
-                if id == ShardId::DIRECTORY {
-                    // `open_shards` is called once, so the directory is not set yet.
-                    let _ = node.directory.set(node.replica.add_shard(id).await?);
-                } else {
-                    let shard = node.replica.add_shard_with_members(id, members).await?;
-                    node.queue_shards.write().insert(id, shard);
-                }
-                Ok::<(), StartError>(())
-            }
-        };
-        let mut ids: Vec<ShardId> = (0..=config.shards).map(ShardId).collect();
-        // The highest id is stored first, so that the data directory shows the number of shards.
-        let stored = self.replica.stored_shards()?;
-        if let Some(highest) = ids.pop_if(|highest| !stored.contains(highest)) {
-            open(highest).await?;
-        }
-        let mut opening: JoinSet<_> = ids.into_iter().map(open).collect();
-        while let Some(opened) = opening.join_next().await {
-            opened.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-        }
+    /// Opens the directory and the stored replicas. Later ones open when this node becomes a member.
+    pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
+        // This is called once, so neither value is set yet.
+        let _ =
+            self.directory.set(self.replica.open_directory(config.shards, config.replicas).await?);
+        let _ = self.queue_shards.set(self.replica.host_shards(|_| true).await?);
         self.replica.start_serving();
         self.replica.reclaim_leadership();
         Ok(())
     }
 
-    /// Opens a shard again whenever this node was removed from it, so that it can be added again.
-    pub(crate) async fn reopen_after_removal(&self, id: ShardId) {
-        while let Some(shard) = self.shard(id) {
-            shard.wait_removed().await;
-            match self.replica.reopen_shard(&shard).await {
-                Ok(reopened) => drop(self.queue_shards.write().insert(id, reopened)),
-                Err(error) => {
-                    tracing::warn!(shard = id.0, %error, "cannot reopen the shard; retrying");
-                    sleep(REOPEN_PAUSE).await;
-                }
-            }
-        }
+    /// Watches this node's replicas of the shards of queues. It is `None` while the node starts.
+    pub(crate) fn replicas(&self) -> Option<&Replicas<QueueMachine>> {
+        self.queue_shards.get()
     }
 
     /// Periodically removes the request counters of deleted queues and topics.
@@ -155,34 +120,31 @@ impl Node {
         *self.replacement_status.write() = status;
     }
 
+    /// This node's replica of a shard of queues.
     pub(crate) fn shard(&self, id: ShardId) -> Option<RaftGroup<QueueMachine>> {
-        self.queue_shards.read().get(&id).cloned()
+        self.replicas()?.borrow().get(&id).cloned()
     }
 
-    /// Every shard of queues.
+    /// This node's replicas of the shards of queues.
     pub(crate) fn shards(&self) -> Vec<RaftGroup<QueueMachine>> {
-        self.queue_shards.read().values().cloned().collect()
+        self.replicas().map_or_else(Vec::new, |shards| shards.borrow().values().cloned().collect())
     }
 
-    /// The shards in which a queue or topic may be created.
+    /// All shards of queues, according to this node's directory.
     pub(crate) fn shard_ids(&self) -> Vec<ShardId> {
-        (1..=self.shard_count).map(ShardId).collect()
+        (1..=self.replica.shard_count()).map(ShardId).collect()
     }
 
     pub(crate) fn directory(&self) -> Option<&RaftGroup<DirectoryMachine>> {
         self.directory.get()
     }
 
-    /// Why this node is not ready; see [`ShardStatus::not_ready_reason`].
+    /// Why this node is not ready; see [`RaftNode::not_ready_reasons`].
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
-        let mut reasons = Vec::new();
-        let shards = self.replica.status();
-        // `shard_count` does not include the directory.
-        if shards.len() <= self.shard_count as usize {
-            reasons.push(format!("{} of {} shards are open", shards.len(), self.shard_count + 1));
+        match self.replicas() {
+            Some(_) => self.replica.not_ready_reasons(),
+            None => vec!["the node is still opening its shards".to_owned()],
         }
-        reasons.extend(shards.iter().filter_map(ShardStatus::not_ready_reason));
-        reasons
     }
 
     /// The number of secrets in this node's replicas that its cluster keys cannot decrypt.

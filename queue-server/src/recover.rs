@@ -24,7 +24,7 @@ pub(crate) struct Recover {
 
 /// Runs the subcommand, and returns the exit code of [`RecoverCommand::run`].
 pub(crate) fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
-    let command = RecoverCommand { has_directory_shard: true, recover_shard, next_step: None };
+    let command = RecoverCommand { shards_per_unit: 1, recover_shard, next_step: None };
     command.run(&options.data, options.yes)
 }
 

@@ -27,25 +27,21 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let expected_shards: Vec<u32> = (ShardId::DIRECTORY.0..=config.shards).collect();
-    let shards =
-        backup.shards(NodeKind::Queue, &expected_shards).map_err(invalid)?.iter().map(|shard| {
-            let (id, backup, shard_files) =
-                (ShardId(shard.shard), Arc::clone(&backup), shard.clone());
-            ShardBackup {
-                shard: id,
-                initial_members: Some(config.initial_members(id)),
-                hash: from_hex(&shard.hash).unwrap_or_default(),
-                machine: match id {
-                    ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
-                    _ => RestoreHooks::of::<QueueMachine>(),
-                },
-                put: Box::new(move |append| {
-                    backup.read_files(&shard_files, append).map_err(std::io::Error::other)
-                }),
-            }
-        });
-    replica.restore(&shards.collect::<Vec<_>>()).await
+    let shards = backup.shards(NodeKind::Queue).map_err(invalid)?.iter().map(|shard| {
+        let (id, backup, shard_files) = (ShardId(shard.shard), Arc::clone(&backup), shard.clone());
+        ShardBackup {
+            shard: id,
+            hash: from_hex(&shard.hash).unwrap_or_default(),
+            machine: match id {
+                ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
+                _ => RestoreHooks::of::<QueueMachine>(),
+            },
+            put: Box::new(move |append| {
+                backup.read_files(&shard_files, append).map_err(std::io::Error::other)
+            }),
+        }
+    });
+    replica.restore(&shards.collect::<Vec<_>>(), config.replicas).await
 }
 
 #[cfg(test)]

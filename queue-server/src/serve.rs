@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use tercet_machine::ShardId;
 use tercet_net::ConnectionLimiter;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -126,17 +125,15 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    // The directory is a shard too.
-    let reserved = tercet_replica::limits::reserved_descriptors(config.shards as usize + 1);
-    let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let Listeners { grpc, http, tcp } = listeners;
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
-    check_shard_count(&replica, &config)?;
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }
+    let reserved = tercet_replica::limits::reserved_descriptors(replica_count(&replica, &config)?);
+    let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
@@ -176,10 +173,6 @@ pub(crate) async fn serve(
 
     let serve = async {
         node.open_shards(&config).await?;
-        (1..=config.shards).map(ShardId).for_each(|shard| {
-            let node = Arc::clone(&node);
-            tokio::spawn(async move { node.reopen_after_removal(shard).await });
-        });
         tokio::spawn(Arc::clone(&node).prune_request_counters());
         let count = node.undecryptable_secrets();
         if count > 0 {
@@ -218,16 +211,11 @@ pub(crate) async fn serve(
     }
 }
 
-/// With fewer shards than the cluster has, queues would be missing, also from backups.
-fn check_shard_count(replica: &RaftNode, config: &Config) -> Result<(), RunError> {
-    let stored = replica.stored_shards().map_err(StartError::from)?;
-    match stored.last().filter(|last| **last != ShardId::DIRECTORY) {
-        Some(ShardId(count)) if *count != config.shards => Err(RunError::Config(format!(
-            "the data directory is of a cluster with {count} shards, not {}: start with --shards {count}",
-            config.shards
-        ))),
-        _ => Ok(()),
-    }
+/// The replicas on this node, or its share of those of a new cluster. The directory counts too.
+fn replica_count(replica: &RaftNode, config: &Config) -> Result<usize, StartError> {
+    let (shards, nodes) = (config.shards as usize, config.members.len());
+    let share = (shards * config.replicas.min(nodes)).div_ceil(nodes);
+    Ok(replica.stored_shards()?.len().max(share + 1))
 }
 
 /// Fails `/readyz`, ends the waiting polls after `delay`, and waits for the calls in flight. The
@@ -251,6 +239,8 @@ pub(crate) fn replica_config(config: &Config, tls_listeners: &TlsListeners) -> R
         tls: NodeTls::of(&tls_listeners.identity),
         max_feature_level: config.max_feature_level(),
         scrub: ScrubSchedule::default(),
+        zone: config.zone.clone().unwrap_or_default(),
+        shards_per_unit: 1,
     }
 }
 

@@ -193,6 +193,8 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
         tls: NodeTls::of(&tls.identity),
         max_feature_level: config.supported_feature_level(),
         scrub: ScrubSchedule::default(),
+        zone: String::new(),
+        shards_per_unit: 1,
     };
     let replica = RaftNode::open_on(volume, replica_config)?;
     match config.shard_mismatch(&replica.stored_shards().map_err(StartError::from)?) {

@@ -33,7 +33,7 @@ pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
         "all shards are read-only until an audit passes: start the node, then run \
          `redpacket-app unlock`",
     );
-    let command = RecoverCommand { has_directory_shard: false, recover_shard, next_step };
+    let command = RecoverCommand { shards_per_unit: 2, recover_shard, next_step };
     command.run(&options.data, options.yes)
 }
 

@@ -15,7 +15,7 @@ use crate::limits::PACKET_SHARDS_BASE;
 pub(crate) async fn restore(
     replica: &RaftNode,
     folder: &Path,
-    shards: &[ShardId],
+    _shards: &[ShardId],
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
         tracing::info!("this node has data: ignoring --restore");
@@ -23,22 +23,19 @@ pub(crate) async fn restore(
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let shard_ids: Vec<u32> = shards.iter().map(|shard| shard.0).collect();
-    let shard_backups =
-        backup.shards(NodeKind::App, &shard_ids).map_err(invalid)?.iter().map(|shard| {
-            let (backup, manifest_entry) = (Arc::clone(&backup), shard.clone());
-            ShardBackup {
-                shard: ShardId(shard.shard),
-                initial_members: None,
-                hash: from_hex(&shard.hash).unwrap_or_default(),
-                machine: match shard.shard > PACKET_SHARDS_BASE {
-                    true => RestoreHooks::of::<PacketsMachine>(),
-                    false => RestoreHooks::of::<LedgerMachine>(),
-                },
-                put: Box::new(move |append| {
-                    backup.read_files(&manifest_entry, append).map_err(std::io::Error::other)
-                }),
-            }
-        });
-    replica.restore(&shard_backups.collect::<Vec<_>>()).await
+    let shard_backups = backup.shards(NodeKind::App).map_err(invalid)?.iter().map(|shard| {
+        let (backup, manifest_entry) = (Arc::clone(&backup), shard.clone());
+        ShardBackup {
+            shard: ShardId(shard.shard),
+            hash: from_hex(&shard.hash).unwrap_or_default(),
+            machine: match shard.shard > PACKET_SHARDS_BASE {
+                true => RestoreHooks::of::<PacketsMachine>(),
+                false => RestoreHooks::of::<LedgerMachine>(),
+            },
+            put: Box::new(move |append| {
+                backup.read_files(&manifest_entry, append).map_err(std::io::Error::other)
+            }),
+        }
+    });
+    replica.restore(&shard_backups.collect::<Vec<_>>(), tercet_admin::placement::REPLICAS).await
 }

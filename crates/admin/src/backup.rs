@@ -52,18 +52,9 @@ pub enum BackupError {
         /// Path of the file.
         path: PathBuf,
     },
-    /// The backup's shards differ from the cluster's.
-    #[error(
-        "the backup contains {found} of the {kind} server, but this cluster is configured with {expected}"
-    )]
-    Shards {
-        /// The shards in the backup.
-        found: String,
-        /// The kind of server.
-        kind: NodeKind,
-        /// The shards of the cluster.
-        expected: String,
-    },
+    /// The backup is only of the other kind of server.
+    #[error("the backup contains no shard of the {0} server")]
+    NoShards(NodeKind),
 }
 
 impl BackupError {
@@ -182,31 +173,11 @@ impl Backup {
         self.manifest.queue.iter().chain(&self.manifest.app)
     }
 
-    /// The shards of one kind of server. Errors: `Shards`, if their numbers differ from `expected`.
-    pub fn shards(&self, kind: NodeKind, expected: &[u32]) -> Result<&[BackupShard], BackupError> {
+    /// The shards of one kind of server. Errors: `NoShards`.
+    pub fn shards(&self, kind: NodeKind) -> Result<&[BackupShard], BackupError> {
         let shards =
             if kind == NodeKind::Queue { &self.manifest.queue } else { &self.manifest.app };
-        let mut found_numbers: Vec<u32> = shards.iter().map(|shard| shard.shard).collect();
-        let mut expected_numbers = expected.to_vec();
-        found_numbers.sort_unstable();
-        expected_numbers.sort_unstable();
-        if found_numbers == expected_numbers {
-            return Ok(shards);
-        }
-        let describe = |shards: &[u32]| match shards {
-            [] => "no shard".to_owned(),
-            shards => {
-                format!(
-                    "shards {}",
-                    shards.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
-                )
-            }
-        };
-        Err(BackupError::Shards {
-            found: describe(&found_numbers),
-            kind,
-            expected: describe(&expected_numbers),
-        })
+        if shards.is_empty() { Err(BackupError::NoShards(kind)) } else { Ok(shards) }
     }
 
     /// Passes the files of `shard` to `append` piece by piece, each with its name and at least
@@ -413,7 +384,7 @@ mod tests {
         let (folder, manifest) = sample();
         let backup = Backup::open(folder.path()).expect("it is complete");
         assert_eq!((&backup.manifest, backup.chunks().len()), (&manifest, 2));
-        let shards = backup.shards(NodeKind::Queue, &[3]).expect("the shards match");
+        let shards = backup.shards(NodeKind::Queue).expect("it has shards");
         let mut content = Vec::new();
         let append = |name: &str, bytes: &[u8]| {
             assert_eq!(name, "1.sst");
@@ -421,14 +392,7 @@ mod tests {
         };
         backup.read_files(&shards[0], append).expect("read");
         assert_eq!(content, b"onetwoone");
-        for (kind, expected) in
-            [(NodeKind::Queue, &[3, 4][..]), (NodeKind::Queue, &[]), (NodeKind::App, &[1])]
-        {
-            assert!(
-                matches!(backup.shards(kind, expected), Err(BackupError::Shards { .. })),
-                "{kind} {expected:?}"
-            );
-        }
+        assert!(matches!(backup.shards(NodeKind::App), Err(BackupError::NoShards(_))));
     }
 
     #[test]

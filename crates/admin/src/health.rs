@@ -80,7 +80,10 @@ impl HealthReport {
             ));
         }
         let shards = known_shards(responding.iter().map(|(_, status)| *status));
-        if shards.is_empty() && !nodes.is_empty() {
+        // The directory of a new cluster exists before the other shards.
+        let is_forming =
+            responding.iter().all(|(_, status)| status.shards_per_unit > 0) && shards.len() == 1;
+        if (shards.is_empty() || is_forming) && !nodes.is_empty() {
             self.is_unavailable = true;
             self.reasons.push(format!("no {kind}node has a shard; start the nodes"));
         }

@@ -20,21 +20,6 @@ use tercet_proto::admin::v1::{Role, ShardKind, ShardStatus};
 /// The default number of replicas of a shard.
 pub const REPLICAS: usize = 3;
 
-/// The nodes that get the first replicas of a queue shard. Queue shards are numbered from 1. Their
-/// replicas are assigned to the nodes round-robin, so the numbers of replicas on any two nodes
-/// differ by at most one.
-#[must_use]
-pub fn initial_members(nodes: &BTreeSet<u64>, shard: u32, replicas: usize) -> BTreeSet<u64> {
-    let replicas_of_earlier_shards = (shard as usize).saturating_sub(1).saturating_mul(replicas);
-    nodes
-        .iter()
-        .copied()
-        .cycle()
-        .skip(replicas_of_earlier_shards % nodes.len().max(1))
-        .take(replicas.min(nodes.len()))
-        .collect()
-}
-
 /// Adds a replica to a shard, removes one, or does both in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaMove {
@@ -357,27 +342,6 @@ mod tests {
         for (shards, node, nodes, expected) in table {
             let moves = placement(shards).evacuate(node, &names(nodes));
             assert_eq!(describe(&moves), expected, "{node} leaves {shards:?}");
-        }
-    }
-
-    #[test]
-    fn initial_members_are_balanced() {
-        for count in 1..=9_u64 {
-            let nodes: BTreeSet<u64> = (1..=count).collect();
-            for shards in 1..=16 {
-                let members: Vec<_> =
-                    (1..=shards).map(|shard| initial_members(&nodes, shard, REPLICAS)).collect();
-                assert!(
-                    members.iter().all(|shard| shard.len() == nodes.len().min(REPLICAS)),
-                    "{members:?}"
-                );
-                let load = |node: &u64| members.iter().filter(|nodes| nodes.contains(node)).count();
-                let (max, min) = (nodes.iter().map(load).max(), nodes.iter().map(load).min());
-                assert!(
-                    max <= min.map(|min| min + 1),
-                    "{count} nodes, {shards} shards: {members:?}"
-                );
-            }
         }
     }
 

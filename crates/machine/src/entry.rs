@@ -15,6 +15,7 @@ use crate::Tagged;
 use crate::ids::{Destination, FeatureLevel, OutboxStream, ShardId, TimestampMs};
 use crate::layout::{DecodeError, Reader, Writer};
 use crate::limits::{ENTRY_SOFT_LIMIT_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_OUTBOX_BATCH_RECORDS};
+use crate::topology::Unit;
 
 const VERSION: u8 = 1;
 const KIND_SYSTEM: u8 = 0;
@@ -74,8 +75,8 @@ impl Layout for RequestId {
 /// A command in an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A command that the [`crate::Host`] handles itself, for sessions, the outbox or the feature
-    /// level.
+    /// A command that the [`crate::Host`] handles itself, for sessions, the outbox, the feature
+    /// level or the topology.
     System(SystemCommand),
     /// An encoded command of the state machine.
     Machine(Bytes),
@@ -121,6 +122,25 @@ pub enum SystemCommand {
     SetFeatureLevel {
         /// The new level.
         level: FeatureLevel,
+    },
+    /// Adds shards to the [`crate::Topology`], unless another command has added `first` already.
+    /// The reply is whether it did, a bool.
+    #[bilrost(tag(4), message)]
+    AddUnits {
+        /// The first new shard.
+        first: ShardId,
+        /// The same for all units of a cluster.
+        shards_per_unit: u32,
+        /// The new units.
+        units: Vec<Unit>,
+    },
+    /// Records the zone of a node in the [`crate::Topology`].
+    #[bilrost(tag(5), message)]
+    SetZone {
+        /// The node.
+        node: u64,
+        /// Empty for a node without a zone, or one that has left.
+        zone: String,
     },
 }
 

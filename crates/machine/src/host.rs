@@ -6,6 +6,8 @@
 //! All of this state changes in the same deterministic pass, and is therefore equal on all
 //! replicas. The caller commits the returned rows before it sends any reply.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::Layout;
@@ -18,6 +20,7 @@ use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
 use crate::split_mix::mix_bits;
+use crate::topology::Topology;
 
 /// Increment of the SplitMix64 generator (Steele, Lea, Flood 2014).
 const SEED_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -107,6 +110,7 @@ pub struct Host<M> {
     sessions: SessionTable,
     outbox: Outbox,
     inbox: Inbox,
+    topology: Arc<Topology>,
     now: TimestampMs,
     feature_level: FeatureLevel,
     /// The highest feature level that this build supports.
@@ -132,6 +136,7 @@ impl<M: Machine> Host<M> {
             sessions: SessionTable::load(rows)?,
             outbox: Outbox::load(rows)?,
             inbox: Inbox::load(rows)?,
+            topology: Arc::new(Topology::load(rows)?),
             now: HostKey::Time.load(rows)?.unwrap_or_default(),
             feature_level,
             supported_level: supported,
@@ -146,6 +151,11 @@ impl<M: Machine> Host<M> {
     /// The time of the last applied entry.
     pub const fn now(&self) -> TimestampMs {
         self.now
+    }
+
+    /// The cluster's shards and zones, if this shard is the directory.
+    pub const fn topology(&self) -> &Arc<Topology> {
+        &self.topology
     }
 
     /// The shard's feature level.
@@ -368,6 +378,13 @@ impl<M: Machine> Host<M> {
                     HostKey::FeatureLevel.put(&level, rows);
                 }
                 Answer::Reply(Bytes::new())
+            }
+            SystemCommand::AddUnits { .. } | SystemCommand::SetZone { .. } => {
+                let is_applied = Arc::make_mut(&mut self.topology).apply(command);
+                if is_applied {
+                    self.topology.put(rows);
+                }
+                Answer::Reply(is_applied.to_bytes())
             }
         }
     }

@@ -1,5 +1,5 @@
 //! The rows that a [`crate::Host`] keeps beside those of its state machine: client sessions, the
-//! outbox and inbox for records between shards, the time, and the feature level.
+//! outbox and inbox for records between shards, the time, the feature level, and the topology.
 
 use bytes::Bytes;
 
@@ -36,6 +36,8 @@ pub(crate) enum HostKey {
     Time,
     /// Value: the shard's `FeatureLevel`. Without this row, the shard has the first level.
     FeatureLevel,
+    /// Value: `Topology`. Only the directory has this row.
+    Topology,
 }
 
 crate::layout!(enum HostKey {
@@ -47,6 +49,7 @@ crate::layout!(enum HostKey {
     0x06 => OutboxIncarnation,
     0x07 => Time,
     0x08 => FeatureLevel,
+    0x09 => Topology,
 });
 
 impl HostKey {

@@ -57,7 +57,8 @@ pub struct ShardId(pub u32);
 crate::newtype!(ShardId(u32));
 
 impl ShardId {
-    /// The directory: the shard that maps queue names to the shards that hold the queues.
+    /// The directory: the shard that every node has. It lists the other shards, and its state
+    /// machine maps names to them.
     pub const DIRECTORY: Self = Self(0);
     /// Outbox target for records that leave the cluster. The leader of the source shard delivers
     /// them.

@@ -35,11 +35,13 @@ mod layout;
 pub mod limits;
 mod memory;
 mod outbox;
+pub mod placement;
 mod refusals;
 mod rows;
 mod session;
 mod split_mix;
 mod tagged;
+mod topology;
 
 pub use contract::{Context, LoadError, Machine};
 pub use count::Count;
@@ -54,3 +56,4 @@ pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, St
 pub use session::SessionRefusal;
 pub use split_mix::mix_bits;
 pub use tagged::{Nested, Tagged, Wide, blank};
+pub use topology::{Topology, Unit};

@@ -1,4 +1,9 @@
-//! Limits of log entries, sessions and the outbox.
+//! Limits of the topology, log entries, sessions and the outbox.
+
+/// The most shards of a cluster, without the directory.
+pub const MAX_SHARDS: u32 = 1024;
+/// The longest name of a zone.
+pub const MAX_ZONE_BYTES: usize = 63;
 
 /// The most commands in one log entry.
 pub const MAX_COMMANDS_PER_ENTRY: usize = 4096;

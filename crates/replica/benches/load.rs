@@ -145,6 +145,8 @@ async fn start(folder: &std::path::Path) -> Result<Vec<BenchNode>, Failure> {
             tls: None,
             max_feature_level: tercet_machine::FeatureLevel::LATEST,
             scrub: ScrubSchedule::default(),
+            zone: String::new(),
+            shards_per_unit: 1,
         };
         let replica = RaftNode::open(config)?;
         let served = tonic::transport::Server::builder().add_service(replica.service());

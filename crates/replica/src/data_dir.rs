@@ -14,6 +14,7 @@
 //!  log/              the Raft log of all shards
 //!  log.synced        where the log begins, and how far it was synced
 //!  shard-0/ …        the rows (key-value pairs) of each shard's state machine
+//!  removed-shard-1   the folder of a replica that is being deleted
 //! ```
 
 use std::collections::BTreeSet;
@@ -33,6 +34,7 @@ pub(crate) const RESTORING: &str = "RESTORING";
 pub(crate) const DRAINED: &str = "DRAINED";
 const READ_ONLY_PREFIX: &str = "READONLY-";
 const SHARD_DIR_PREFIX: &str = "shard-";
+const REMOVED_PREFIX: &str = "removed-";
 
 /// The directory with the rows of a shard.
 pub(crate) fn shard_dir(data_dir: &Path, shard: ShardId) -> PathBuf {
@@ -51,6 +53,25 @@ pub(crate) fn shards_in(data_dir: &Path) -> io::Result<BTreeSet<ShardId>> {
         shards.extend(number.map(ShardId));
     }
     Ok(shards)
+}
+
+/// Deletes the folder of a shard. It is renamed first, so that a crash leaves no damaged shard.
+pub(crate) fn delete_shard_dir(data_dir: &Path, shard: ShardId) -> io::Result<()> {
+    let removed = data_dir.join(format!("{REMOVED_PREFIX}{SHARD_DIR_PREFIX}{}", shard.0));
+    fs::rename(shard_dir(data_dir, shard), &removed)?;
+    File::open(data_dir)?.sync_all()?;
+    fs::remove_dir_all(removed)
+}
+
+/// Completes the deletions that a crash has interrupted.
+pub(crate) fn delete_removed_shards(data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Locks a data directory by its lock file.

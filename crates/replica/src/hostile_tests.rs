@@ -64,6 +64,7 @@ fn valid_messages() -> Vec<Bytes> {
     let mut messages: Vec<Bytes> =
         requests.iter().map(|request| request.encode(ShardId(1))).collect();
     let hello = Hello {
+        zone: "a".to_owned(),
         is_initialized: true,
         is_voter: true,
         is_drained: false,

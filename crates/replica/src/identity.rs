@@ -40,6 +40,8 @@ pub(crate) struct NodeMetadata {
     /// When the node started.
     pub started: Instant,
     pub volume: Volume,
+    /// Empty if the node has none.
+    pub zone: Arc<str>,
 }
 
 impl NodeMetadata {
@@ -53,6 +55,7 @@ impl NodeMetadata {
             store_ids: Arc::default(),
             started: Instant::now(),
             volume: Volume::unlimited(),
+            zone: Arc::default(),
         }
     }
 }

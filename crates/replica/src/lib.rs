@@ -14,6 +14,7 @@
 
 mod blocking;
 mod clock;
+mod cluster;
 mod cluster_epoch;
 mod codec;
 mod data_dir;
@@ -44,6 +45,7 @@ mod timers;
 mod volume;
 
 pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
+pub use cluster::{Replicas, parse_zone};
 pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
 pub use errors::StartError;

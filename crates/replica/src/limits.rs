@@ -7,8 +7,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Members of one shard, learners included.
-pub const MAX_MEMBERS: usize = 16;
+/// Members of one shard, learners included. All nodes of a cluster are members of its directory.
+pub const MAX_MEMBERS: usize = 512;
 /// Voters that a shard must keep, because every write is guaranteed three replicas.
 pub const MIN_REPLICAS: usize = 3;
 /// Entries that a learner may lag behind when it is promoted. A busy shard has some in flight.

@@ -1,27 +1,28 @@
 //! The Raft groups of one process, with their shared data directory and log.
 //!
-//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, adds its shards, and
-//! then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
+//! A process opens a [`RaftNode`], serves [`RaftNode::service`] to its peers, opens the directory
+//! and hosts its shards (see `cluster`), and then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
 //! passed on to one shard.
 //!
 //! A data directory is not opened while another process uses it, or after an interrupted restore or
 //! recovery.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use parking_lot::RwLock;
-use tercet_machine::{DeliveryReply, FeatureLevel, Machine, ShardId, SystemCommand};
+use futures::future::join_all;
+use tercet_machine::{FeatureLevel, Machine, ShardId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::blocking::run_in_place;
 use crate::clock::WallClock;
+use crate::cluster::Shards;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{
     DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, lock_data_dir,
@@ -78,6 +79,10 @@ pub struct RaftNodeConfig {
     pub max_feature_level: FeatureLevel,
     /// How often and how fast stored data is checked for damage.
     pub scrub: ScrubSchedule,
+    /// The nodes of a zone may fail together. Empty if this node has none.
+    pub zone: String,
+    /// How many consecutive shards are placed as one unit, with the same members. At least 1.
+    pub shards_per_unit: u32,
 }
 
 /// A handle to the statistics of the log's fsyncs.
@@ -105,50 +110,21 @@ pub struct RaftNode {
     pub(crate) metadata: NodeMetadata,
     transport: Arc<dyn Transport>,
     catch_up: Arc<CatchUpThrottle>,
-    router: Arc<ShardRouter>,
+    pub(crate) router: Arc<ShardRouter>,
     pub(crate) log: Arc<dyn LogEngine>,
     fsync_histogram: Arc<FsyncHistogram>,
     disk_monitor: Arc<DiskMonitor>,
     /// The memory that the row stores of all shards share.
     pub(crate) budget: RocksBudget,
-    shards: Arc<Shards>,
+    pub(crate) shards: Arc<Shards>,
+    /// Locked for reading while a replica is opened or closed because its members have changed.
+    pub(crate) is_stopping: tokio::sync::RwLock<bool>,
+    /// See [`Self::not_ready_reasons`].
+    pub(crate) was_ready: AtomicBool,
     /// Receives the reason when the node fails. See [`Self::failed`].
     failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
     _lock: File,
-}
-
-/// The open shards of this node.
-#[derive(Default)]
-struct Shards(RwLock<BTreeMap<ShardId, Arc<dyn ShardControl>>>);
-
-impl Shards {
-    fn find(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, ShardError> {
-        let shard = self.0.read().get(&id).map(Arc::clone);
-        shard.ok_or(ShardError::NotOpen(id))
-    }
-
-    fn all(&self) -> Vec<Arc<dyn ShardControl>> {
-        self.0.read().values().map(Arc::clone).collect()
-    }
-}
-
-impl OutboxSink for Shards {
-    fn deliver(
-        &self,
-        target: ShardId,
-        deliver: SystemCommand,
-    ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
-        Box::pin(async move { self.find(target)?.deliver(target, deliver).await })
-    }
-
-    fn nodes(&self) -> BTreeMap<u64, String> {
-        let members = self
-            .find(ShardId::DIRECTORY)
-            .map(|directory| directory.status().members)
-            .unwrap_or_default();
-        members.into_iter().map(|(node, address, _)| (node, address)).collect()
-    }
 }
 
 impl RaftNode {
@@ -186,7 +162,9 @@ impl RaftNode {
             Arc::clone(&store_ids),
         );
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
-        let (log, shards): (Arc<dyn LogEngine>, Arc<Shards>) = (Arc::new(log), Arc::default());
+        let (log, transport): (Arc<dyn LogEngine>, Arc<dyn Transport>) =
+            (Arc::new(log), Arc::new(transport));
+        let shards = Arc::new(Shards::new(config.node, Arc::clone(&transport)));
         let (weak_shards, wall) = (Arc::downgrade(&shards), Arc::clone(&config.wall));
         let list_shards =
             move || weak_shards.upgrade().map_or_else(Vec::new, |shards| shards.all());
@@ -215,14 +193,17 @@ impl RaftNode {
                 store_ids,
                 started,
                 volume,
+                zone: config.zone.as_str().into(),
             },
             config,
-            transport: Arc::new(transport),
+            transport,
             catch_up: Arc::default(),
             log,
             fsync_histogram,
             budget: RocksBudget::default(),
             shards,
+            is_stopping: tokio::sync::RwLock::default(),
+            was_ready: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             scrubber,
             _lock: lock,
@@ -244,25 +225,15 @@ impl RaftNode {
         ReplicationService::new(GrpcHandler::new(router, store_ids), self.config.tls.clone())
     }
 
-    /// Opens a shard. If it is new, all nodes become its members.
+    /// Opens a shard. In a cluster without a directory, all nodes become the members of a new one.
+    /// With a directory, use [`Self::host_shards`] instead. Loading blocks the task.
     pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
-        self.add_shard_with_members(id, self.config.members.keys().copied().collect()).await
-    }
-
-    /// Opens a shard, as a member or as a non-member that forwards to the leader. `initial_members`
-    /// are the members of a new shard, and must be the same on every node. Loading blocks the task,
-    /// so give each shard a task of its own.
-    pub async fn add_shard_with_members<M: Machine>(
-        &self,
-        id: ShardId,
-        initial_members: BTreeSet<u64>,
-    ) -> Result<RaftGroup<M>, StartError> {
         let dir = shard_dir(&self.config.data_dir, id);
         let damaged = |error| StartError::damaged(id, &error);
         let log = ShardLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
         let open_rows = || RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS);
         let rows = run_in_place(open_rows).map_err(damaged)?;
-        self.open_shard(id, initial_members, log, Arc::new(rows)).await
+        self.open_shard(id, log, Arc::new(rows)).await
     }
 
     /// Call this when all shards are open. It increases the start counter of the data directory in
@@ -300,28 +271,14 @@ impl RaftNode {
     /// has caught up. Every shard has one preferred leader, so that the leaders are spread over the
     /// nodes. Call this after [`Self::start_serving`].
     pub fn reclaim_leadership(&self) {
-        self.shards.all().iter().for_each(|shard| shard.reclaim_leadership());
-    }
-
-    /// Deletes the data of a shard from which this node was removed, except for its vote, and opens
-    /// the shard again, so that the node can rejoin it. After an error it can be retried.
-    pub async fn reopen_shard<M: Machine>(
-        &self,
-        removed: &RaftGroup<M>,
-    ) -> Result<RaftGroup<M>, StartError> {
-        let id = removed.id();
-        self.router.remove(id);
-        self.shards.0.write().remove(&id);
-        let (log, rows) =
-            removed.close_and_clear().await.map_err(|error| StartError::damaged(id, &error))?;
-        tracing::info!(shard = id.0, "removed from the shard; deleted the local replica");
-        self.open_shard(id, BTreeSet::new(), log, rows).await
+        for shard in self.shards.all() {
+            shard.reclaim_leadership(Arc::clone(&self.shards) as Arc<dyn OutboxSink>);
+        }
     }
 
     async fn open_shard<M: Machine>(
         &self,
         id: ShardId,
-        initial_members: BTreeSet<u64>,
         log: ShardLog,
         rows: Arc<dyn RowEngine>,
     ) -> Result<RaftGroup<M>, StartError> {
@@ -329,7 +286,6 @@ impl RaftNode {
             id,
             node: self.config.node,
             nodes: self.config.members.clone(),
-            initial_members,
             timers: self.config.timers,
             linger: self.config.linger,
             log,
@@ -346,7 +302,7 @@ impl RaftNode {
         };
         let shard: RaftGroup<M> = setup.open().await?;
         ShardControl::drain(&shard, self.is_drained());
-        self.shards.0.write().insert(id, Arc::new(shard.clone()));
+        self.shards.open.write().insert(id, Arc::new(shard.clone()));
         Ok(shard)
     }
 
@@ -365,6 +321,18 @@ impl RaftNode {
         self.config.node
     }
 
+    /// This node's zone. It is empty if the node has none.
+    #[must_use]
+    pub fn zone(&self) -> &str {
+        &self.config.zone
+    }
+
+    /// See [`RaftNodeConfig::shards_per_unit`].
+    #[must_use]
+    pub const fn shards_per_unit(&self) -> u32 {
+        self.config.shards_per_unit
+    }
+
     /// The highest feature level that this process supports.
     #[must_use]
     pub const fn max_feature_level(&self) -> FeatureLevel {
@@ -374,7 +342,7 @@ impl RaftNode {
     /// The status of every shard on this node.
     #[must_use]
     pub fn status(&self) -> Vec<ShardStatus> {
-        self.shards.0.read().values().map(|shard| shard.status()).collect()
+        self.shards.all().iter().map(|shard| shard.status()).collect()
     }
 
     /// Returns the p50 and the p99 of the log's fsync times, both as upper bounds in microseconds,
@@ -458,8 +426,10 @@ impl RaftNode {
         id: ShardId,
         change: MemberChange,
     ) -> Result<(), MemberError> {
-        let shard =
-            self.shards.find(id).map_err(|error| MemberError::Invalid(error.to_string()))?;
+        let shard = self.shards.find(id).map_err(|error| match id.0 <= self.shard_count() {
+            true => MemberError::NotLeader,
+            false => MemberError::Invalid(error.to_string()),
+        })?;
         shard.change_member(change).await
     }
 
@@ -579,6 +549,9 @@ impl RaftNode {
     pub async fn stop(&self) {
         self.scrubber.stop().await;
         self.transfer_leaderships().await;
+        if let Ok(mut is_stopping) = timeout(SHUTDOWN_TIMEOUT, self.is_stopping.write()).await {
+            *is_stopping = true;
+        }
         let shards = self.shards.all();
         join_all(shards.iter().map(|shard| async {
             if timeout(SHUTDOWN_TIMEOUT, shard.shutdown()).await.is_err() {
@@ -587,7 +560,7 @@ impl RaftNode {
         }))
         .await;
         self.router.close();
-        self.shards.0.write().clear();
+        self.shards.open.write().clear();
     }
 }
 

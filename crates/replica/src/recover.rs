@@ -13,7 +13,8 @@
 //!   drop that record as a duplicate;
 //! - advances the state machine's id sequences, because clients may hold ids that only the lost
 //!   nodes had stored;
-//! - makes this node the only member;
+//! - makes this node the only member, also in the topology, so that no node that joins later
+//!   initializes a shard again;
 //! - moves the message bodies out of the log and purges the log, so that new members get a snapshot
 //!   with these changes.
 //!
@@ -30,7 +31,7 @@ use openraft::impls::BasicNode;
 use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership};
 use rand::TryRngCore as _;
-use tercet_machine::{FeatureLevel, Machine, ShardId};
+use tercet_machine::{Command, EntryView, FeatureLevel, Machine, ShardId, Topology, Unit};
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::data_dir::{
@@ -43,7 +44,7 @@ use crate::log::{LogEngine, SegmentLog, ShardLog};
 use crate::raft_types::{Entry, LogId, StoredMembership};
 use crate::state::{
     AppliedState, Applier, ApplyLoop, Position, RocksBudget, RocksRows, RowEngine as _,
-    read_position_offline, relocate_without_peers,
+    read_position_offline, read_topology_offline, relocate_without_peers,
 };
 use crate::volume::Volume;
 
@@ -59,6 +60,8 @@ pub struct Inspection {
     pub cluster_epoch: String,
     /// Its shards, ordered by id.
     pub shards: Vec<ShardInspection>,
+    /// The shards that its directory lists.
+    pub topology: Topology,
     /// A recovery was started and did not finish.
     pub is_interrupted: bool,
 }
@@ -97,10 +100,11 @@ impl Inspection {
         identity.check_supported(supported)?;
         let log: Arc<dyn LogEngine> =
             Arc::new(SegmentLog::open_read_only(&data_dir.join(LOG)).map_err(StartError::log)?);
-        let mut shards = Vec::new();
+        let (mut shards, mut topology) = (Vec::new(), Topology::default());
         for shard in shards_in(data_dir)? {
-            let inspection =
-                ShardInspection::read(shard, &shard_dir(data_dir, shard), Arc::clone(&log));
+            let dir = shard_dir(data_dir, shard);
+            let topology = (shard == ShardId::DIRECTORY).then_some(&mut topology);
+            let inspection = ShardInspection::read(shard, &dir, Arc::clone(&log), topology);
             shards.push(inspection.map_err(|error| StartError::damaged(shard, &error))?);
         }
         let is_interrupted = data_dir.join(RECOVERING).exists();
@@ -108,6 +112,7 @@ impl Inspection {
             node: identity.node,
             cluster_epoch: identity.cluster_epoch.to_string(),
             shards,
+            topology,
             is_interrupted,
         })
     }
@@ -118,14 +123,20 @@ impl Inspection {
         let is_only_member = |shard: &ShardInspection| {
             shard.members.len() == 1 && shard.members.contains_key(&self.node)
         };
-        let lacks_replica = |shard: &&ShardInspection| !shard.members.contains_key(&self.node);
+        let has_replica = |id: &ShardId| {
+            self.shards
+                .iter()
+                .any(|shard| shard.shard == *id && shard.members.contains_key(&self.node))
+        };
+        let listed = (1..=self.topology.shard_count()).map(ShardId);
+        let mut ids = self.shards.iter().map(|shard| shard.shard).chain(listed);
         if self.shards.is_empty() {
             Some("the data directory has no shard".to_owned())
-        } else if let Some(shard) = self.shards.iter().find(lacks_replica) {
+        } else if let Some(shard) = ids.find(|id| !has_replica(id)) {
             Some(format!(
                 "node {} has no replica of shard {}, and only a node with all shards can be \
                  recovered: use such a node, or restore a backup into a new cluster",
-                self.node, shard.shard.0
+                self.node, shard.0
             ))
         } else if self.shards.iter().all(is_only_member) && !self.is_interrupted {
             Some(format!("node {} is the only member of every shard: start it", self.node))
@@ -136,9 +147,18 @@ impl Inspection {
 }
 
 impl ShardInspection {
-    fn read(shard: ShardId, dir: &Path, log: Arc<dyn LogEngine>) -> io::Result<Self> {
+    /// Also reads the `topology` as of the last entry, if that is given.
+    fn read(
+        shard: ShardId,
+        dir: &Path,
+        log: Arc<dyn LogEngine>,
+        mut topology: Option<&mut Topology>,
+    ) -> io::Result<Self> {
         let log = ShardLog::open(shard, log)?;
         let position = read_position_offline(dir)?.unwrap_or_default();
+        if let Some(topology) = &mut topology {
+            **topology = read_topology_offline(dir)?;
+        }
         let (log_state, applied) =
             (log.state(), position.applied.as_ref().map_or(0, |id| id.index));
         let mut membership = position.membership;
@@ -155,8 +175,20 @@ impl ShardInspection {
             }
             next_index = last.log_id.index + 1;
             for entry in entries {
-                if let EntryPayload::Membership(members) = entry.payload {
-                    membership = StoredMembership::new(Some(entry.log_id), members);
+                match (entry.payload, &mut topology) {
+                    (EntryPayload::Membership(members), _) => {
+                        membership = StoredMembership::new(Some(entry.log_id), members);
+                    }
+                    (EntryPayload::Normal(payload), Some(topology)) => {
+                        // An entry that does not decode stops the recovery when it is applied.
+                        let view = EntryView::decode(payload.bytes().clone());
+                        for (_, command) in view.into_iter().flat_map(|view| view.commands) {
+                            if let Command::System(command) = command {
+                                topology.apply(command);
+                            }
+                        }
+                    }
+                    _ => {}
                 }
             }
         }
@@ -274,6 +306,7 @@ impl Recovery {
                 store_ids: Arc::default(),
                 started: tokio::time::Instant::now(),
                 volume: Volume::of(data_dir),
+                zone: Arc::default(),
             },
             log: Arc::new(log),
             budget: RocksBudget::default(),
@@ -326,6 +359,11 @@ impl Recovery {
         let mut changes =
             tercet_machine::restart_outbox(&*rows).map_err(|error| StartError::load(id, &error))?;
         M::fence_old_ids(&*rows, &mut changes).map_err(|error| StartError::load(id, &error))?;
+        let mut topology = Topology::load(&*rows).map_err(|error| StartError::load(id, &error))?;
+        if !topology.units.is_empty() {
+            topology.units.fill(Unit { first_members: vec![self.inspection.node] });
+            topology.put(&mut changes);
+        }
         let position = Position {
             applied: Some(last_applied),
             membership: self.single_member(id, last_applied)?,
@@ -457,9 +495,17 @@ mod tests {
             node: 3,
             cluster_epoch: "none".to_owned(),
             shards: vec![shard(1, &[1, 2, 3]), shard(2, members_of_shard_2)],
+            topology: Topology {
+                shards_per_unit: 1,
+                units: vec![Unit::default(); 2],
+                ..Topology::default()
+            },
             is_interrupted: false,
         };
         assert_eq!(inspection(&[1, 2, 3]).refusal(), None);
+        let mut without_files = inspection(&[1, 2, 3]);
+        without_files.shards.pop();
+        assert!(without_files.refusal().is_some_and(|text| text.contains("no replica of shard 2")));
         for members_of_shard_2 in [&[][..], &[1, 2, 4]] {
             let refusal = inspection(members_of_shard_2).refusal().expect("a shard is missing");
             assert!(

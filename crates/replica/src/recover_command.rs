@@ -23,9 +23,9 @@ pub type RecoverShard = fn(&mut Recovery, ShardId) -> LocalBoxFuture<'_, Result<
 /// The subcommand `recover` of one kind of server.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoverCommand {
-    /// Whether the server has the directory shard. This identifies the data of another kind of
+    /// See [`crate::RaftNodeConfig::shards_per_unit`]. It identifies the data of another kind of
     /// server.
-    pub has_directory_shard: bool,
+    pub shards_per_unit: u32,
     /// Recovers one shard.
     pub recover_shard: RecoverShard,
     /// A line for the operator, printed after a recovery.
@@ -60,9 +60,7 @@ impl RecoverCommand {
         is_confirmed: bool,
     ) -> Result<(u8, String), StartError> {
         let inspection = Inspection::read(data_dir, FeatureLevel::LATEST)?;
-        let has_directory_shard =
-            inspection.shards.iter().any(|stored| stored.shard == ShardId::DIRECTORY);
-        if has_directory_shard != self.has_directory_shard {
+        if ![0, self.shards_per_unit].contains(&inspection.topology.shards_per_unit) {
             return Err(StartError::Recover(format!(
                 "{} is not a data directory of this kind of server; check --data",
                 data_dir.display()
@@ -95,7 +93,7 @@ mod tests {
     async fn a_folder_without_data_fails() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let command = RecoverCommand {
-            has_directory_shard: false,
+            shards_per_unit: 1,
             recover_shard: |_, _| panic!("the folder has no shard"),
             next_step: None,
         };

@@ -5,6 +5,9 @@
 //! hash is compared with the backup's, and it gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
+//! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
+//! backup records for their ids, and all get the same plan.
+//!
 //! All shards of a backup were exported at one instant, so the records that they send to each other
 //! through their outboxes are neither lost nor duplicated. The id sequences of each state machine
 //! are advanced, because clients may still hold ids that were issued after the backup.
@@ -18,8 +21,10 @@ use std::sync::Arc;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LogId as RaftLogId, Membership};
-use tercet_machine::{DenseKeyRange, LoadError, Machine, RowSource, Rows, ShardId};
+use tercet_machine::placement::{Candidate, directory_voters};
+use tercet_machine::{DenseKeyRange, LoadError, Machine, RowSource, Rows, ShardId, Topology};
 
+use crate::cluster::place_units;
 use crate::data_dir::{RESTORING, create_marker, remove_marker, shard_dir, shards_in};
 use crate::errors::StartError;
 use crate::log::{LogEngine, ShardLog};
@@ -27,7 +32,8 @@ use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::shard::hash_rows;
 use crate::state::{
-    Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, snapshot_writer, visit_all,
+    Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, read_checkpoint_topology,
+    snapshot_writer, visit_all,
 };
 
 /// The name of the marker file that exists after a successful restore.
@@ -59,8 +65,6 @@ impl RestoreHooks {
 pub struct ShardBackup {
     /// The shard.
     pub shard: ShardId,
-    /// The nodes on which the shard is restored, or `None` for all nodes.
-    pub initial_members: Option<BTreeSet<u64>>,
     /// The hash of its rows.
     pub hash: Vec<u8>,
     /// The hooks of its state machine.
@@ -69,16 +73,15 @@ pub struct ShardBackup {
     pub put: PutFiles,
 }
 
-impl ShardBackup {
-    fn is_restored_on(&self, node: u64) -> bool {
-        self.initial_members.as_ref().is_none_or(|initial_members| initial_members.contains(&node))
-    }
-}
+type StagedShard<'a> = (&'a ShardBackup, SnapshotData);
 
 /// Where a shard is installed.
 struct RestoreTarget<'a> {
     dir: PathBuf,
-    members: &'a BTreeMap<u64, String>,
+    members: BTreeMap<u64, String>,
+    voters: BTreeSet<u64>,
+    /// The new topology, if the shard is the directory.
+    topology: Option<&'a Topology>,
     log: Arc<dyn LogEngine>,
     budget: RocksBudget,
 }
@@ -96,41 +99,85 @@ impl RaftNode {
             && self.stored_shards().is_ok_and(|shards| shards.is_empty())
     }
 
-    /// Installs the shards of a backup. Call it before any shard is added. Blocks.
+    /// Installs this node's part of a backup, of which `shards` has the directory and all other
+    /// shards. Each gets `replicas` replicas. Call it before any shard is added. Blocks.
     ///
     /// If a file is damaged, the node stays blank. If the rows of a shard have the wrong hash, the
     /// node does not start again until its data directory is emptied.
-    pub async fn restore(&self, shards: &[ShardBackup]) -> Result<(), StartError> {
+    pub async fn restore(&self, shards: &[ShardBackup], replicas: usize) -> Result<(), StartError> {
         let dir = &self.config.data_dir;
         let staging_dir = dir.join(STAGING_DIR);
-        let shards: Vec<&ShardBackup> =
-            shards.iter().filter(|shard| shard.is_restored_on(self.config.node)).collect();
         remove_dir_if_exists(&staging_dir)?;
-        let mut staged = Vec::new();
-        for shard in &shards {
-            match stage(shard, &staging_dir, self.budget.clone()) {
-                Ok(snapshot) => staged.push(snapshot),
-                Err(error) => {
-                    remove_dir_if_exists(&staging_dir)?;
-                    let reason = error.to_string();
-                    return Err(StartError::Restore { shard: shard.shard, reason });
-                }
+        let (topology, staged) = match self.stage_own(shards, replicas, &staging_dir) {
+            Ok(staged) => staged,
+            Err(error) => {
+                remove_dir_if_exists(&staging_dir)?;
+                return Err(error);
             }
-        }
+        };
         create_marker(dir, RESTORING)?;
         let adopted = self.metadata.epoch_guard.adopt_initial_epoch();
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
-        for (shard, snapshot) in shards.iter().zip(&staged) {
+        for (shard, snapshot) in &staged {
             let mut members = self.config.members.clone();
-            members.retain(|node, _| shard.is_restored_on(*node));
-            let (log, budget) = (Arc::clone(&self.log), self.budget.clone());
-            let dir = shard_dir(dir, shard.shard);
-            install(RestoreTarget { dir, members: &members, log, budget }, shard, snapshot).await?;
+            let unit = topology.unit_of(shard.shard).map(|(_, unit)| &unit.first_members);
+            members.retain(|node, _| unit.is_none_or(|members| members.contains(node)));
+            let voters =
+                unit.cloned().unwrap_or_else(|| directory_voters(&self.candidates(&topology)));
+            let target = RestoreTarget {
+                dir: shard_dir(dir, shard.shard),
+                members,
+                voters: voters.into_iter().collect(),
+                topology: unit.is_none().then_some(&topology),
+                log: Arc::clone(&self.log),
+                budget: self.budget.clone(),
+            };
+            install(target, shard, snapshot).await?;
             tracing::info!(shard = shard.shard.0, "restored");
         }
         remove_dir_if_exists(&staging_dir)?;
         create_marker(dir, RESTORED)?;
         remove_marker(dir, RESTORING).map_err(StartError::DataDir)
+    }
+
+    /// Stages the directory, places the shards that it lists, and stages those of this node.
+    fn stage_own<'a>(
+        &self,
+        shards: &'a [ShardBackup],
+        replicas: usize,
+        staging_dir: &Path,
+    ) -> Result<(Topology, Vec<StagedShard<'a>>), StartError> {
+        let find = |id: u32| {
+            let shard = shards.iter().find(|shard| shard.shard.0 == id);
+            shard.ok_or_else(|| StartError::Backup(format!("the backup lacks shard {id}")))
+        };
+        let failed =
+            |shard, error: io::Error| StartError::Restore { shard, reason: error.to_string() };
+        let stage = |shard: &'a ShardBackup| match stage(shard, staging_dir, self.budget.clone()) {
+            Ok(snapshot) => Ok((shard, snapshot)),
+            Err(error) => Err(failed(shard.shard, error)),
+        };
+        let directory = stage(find(ShardId::DIRECTORY.0)?)?;
+        let topology = directory.1.dir().map(read_checkpoint_topology).transpose();
+        let mut topology =
+            topology.map_err(|error| failed(ShardId::DIRECTORY, error))?.unwrap_or_default();
+        topology.zones.retain(|node, _| self.config.members.contains_key(node));
+        let count = u32::try_from(topology.units.len()).unwrap_or(u32::MAX);
+        topology.units = place_units(&mut self.candidates(&topology), count, replicas);
+        let mut staged = vec![directory];
+        for id in 1..=topology.shard_count() {
+            let (shard, unit) = (find(id)?, topology.unit_of(ShardId(id)));
+            if unit.is_some_and(|(_, unit)| unit.first_members.contains(&self.config.node)) {
+                staged.push(stage(shard)?);
+            }
+        }
+        Ok((topology, staged))
+    }
+
+    /// The nodes of the configuration, with their zones in `topology`.
+    fn candidates(&self, topology: &Topology) -> Vec<Candidate<u64>> {
+        let zone = |node| topology.zones.get(node).cloned().unwrap_or_default();
+        self.config.members.keys().map(|node| Candidate::empty(*node, zone(node))).collect()
     }
 }
 
@@ -175,9 +222,12 @@ async fn install(
     let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
     let mut changes = Rows::default();
     (shard.machine.fence_old_ids)(&rows, &mut changes).map_err(|error| failed(&error))?;
+    if let Some(topology) = target.topology {
+        topology.put(&mut changes);
+    }
     let position = Position {
         applied: Some(last_applied),
-        membership: membership_of(target.members, last_applied, &failed)?,
+        membership: membership_of(&target.members, target.voters, last_applied, &failed)?,
     };
     rows.commit(Some(changes), &[], &position).map_err(|error| failed(&error))?;
     // The row store has no write-ahead log, so a checkpoint must precede the purge.
@@ -186,9 +236,10 @@ async fn install(
     Ok(())
 }
 
-/// A membership in which all `members` are voters.
+/// A membership in which the `members` that are not `voters` are learners.
 fn membership_of(
     members: &BTreeMap<u64, String>,
+    voters: BTreeSet<u64>,
     log_id: LogId,
     failed: &dyn Fn(&dyn std::fmt::Display) -> StartError,
 ) -> Result<StoredMembership, StartError> {
@@ -196,7 +247,6 @@ fn membership_of(
         .iter()
         .map(|(node, address)| (*node, BasicNode { addr: address.clone() }))
         .collect();
-    let voters: BTreeSet<u64> = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], nodes).map_err(|error| failed(&error))?;
     Ok(StoredMembership::new(Some(log_id), membership))
 }

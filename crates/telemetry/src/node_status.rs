@@ -1,6 +1,6 @@
 //! The status of a node, as far as the queue server and the payment server have it in common.
 
-use tercet_machine::ShardId;
+use tercet_machine::{ShardId, Topology};
 use tercet_net::TlsIdentity;
 use tercet_proto::admin::v1::{
     CertificateStatus, DiskHealth, FsyncStatus, Member, Role, ScrubStatus, ShardKind, ShardStatus,
@@ -26,13 +26,21 @@ pub fn node_status(
         tercet_replica::DiskHealth::Hanging => DiskHealth::Hanging,
     };
     let ScrubStats { bytes, damaged, passed_ms } = replica.scrub_stats();
-    let (remote_shards, shards): (Vec<_>, Vec<_>) =
-        replica.status().into_iter().partition(|status| status.is_non_member);
+    let topology = replica.topology();
+    let mut shards = replica.status();
+    shards.retain(|status| !status.is_non_member);
+    let is_remote = |id: &u32| shards.iter().all(|status| status.shard.0 != *id);
+    let remote_shards = (0..=topology.shard_count()).filter(is_remote).collect();
     StatusReply {
         node: name(replica.node()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        shards: shards.into_iter().map(|status| shard_status(status, name, kind)).collect(),
-        remote_shards: remote_shards.into_iter().map(|status| status.shard.0).collect(),
+        shards: shards
+            .into_iter()
+            .map(|status| shard_status(status, &topology, name, kind))
+            .collect(),
+        remote_shards,
+        zone: replica.zone().to_owned(),
+        shards_per_unit: replica.shards_per_unit(),
         fsync: Some(FsyncStatus { count, p50_us, p99_us }),
         scrub: Some(ScrubStatus { bytes, damaged, passed_ms }),
         disk_free_bytes,
@@ -55,6 +63,7 @@ pub fn node_status(
 
 fn shard_status(
     status: tercet_replica::ShardStatus,
+    topology: &Topology,
     name: fn(u64) -> String,
     kind: fn(ShardId) -> ShardKind,
 ) -> ShardStatus {
@@ -71,6 +80,7 @@ fn shard_status(
         grpc,
         is_voter: voters.contains(&node),
         matched_index,
+        zone: topology.zones.get(&node).cloned().unwrap_or_default(),
     };
     ShardStatus {
         shard: status.shard.0,

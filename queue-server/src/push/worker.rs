@@ -30,6 +30,7 @@ use tercet_queue_core::{
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::address_filter::AddressFilter;
@@ -74,24 +75,33 @@ pub(crate) async fn run(
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
     let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
-    let pusher = |shard| {
-        let (node, budget) = (Arc::clone(&node), Arc::clone(&budget));
-        Pusher { node, shard, filter: filter.clone(), tls: tls.clone(), budget }
+    let Some(mut replicas) = node.replicas().cloned() else { return };
+    let pusher = {
+        let (node, filter) = (Arc::clone(&node), filter.clone());
+        move |shard| {
+            let (node, budget) = (Arc::clone(&node), Arc::clone(&budget));
+            Pusher { node, shard, filter: filter.clone(), tls: tls.clone(), budget }
+        }
     };
-    let dispatchers = node.shards().into_iter().map(|shard| {
-        let (node, mut pusher) = (Arc::clone(&node), pusher(shard));
-        tokio::spawn(async move {
-            // If this node is removed from the shard, the shard is reopened and dispatching
-            // continues with the new handle.
-            loop {
-                dispatch(pusher.clone()).await;
-                sleep(POLL_INTERVAL).await;
-                let Some(shard) = node.shard(pusher.shard.id()) else { return };
-                pusher.shard = shard;
+    let dispatchers = tokio::spawn(async move {
+        // A dispatcher ends when its replica is closed. The shard may have a new one by then.
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
+        loop {
+            let shards = replicas.borrow_and_update().clone();
+            for (id, shard) in shards.into_iter().filter(|(id, _)| running.insert(*id)) {
+                let pusher = pusher(shard);
+                tasks.spawn(async move {
+                    dispatch(pusher).await;
+                    id
+                });
             }
-        })
+            tokio::select! {
+                Ok(()) = replicas.changed() => {}
+                Some(Ok(id)) = tasks.join_next() => { running.remove(&id); }
+                else => return,
+            }
+        }
     });
-    let dispatchers: Vec<_> = dispatchers.collect();
     let resolver = tokio::spawn(async move {
         loop {
             sleep(RESOLVE_INTERVAL).await;
@@ -100,7 +110,7 @@ pub(crate) async fn run(
     });
     // A closed channel means that the node is gone, so it stops the pushers too.
     let _ = stopped.wait_for(|stopped| *stopped).await;
-    dispatchers.iter().for_each(tokio::task::JoinHandle::abort);
+    dispatchers.abort();
     resolver.abort();
 }
 

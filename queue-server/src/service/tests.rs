@@ -229,7 +229,8 @@ async fn a_waiting_receive_leases_a_burst_in_the_log_entry_of_its_sends() {
     node.create("q", QueueAttributes::default(), 1).await;
     let test = async move {
         let route = node.service.router().resolve(NameKind::Queue, "q").await.expect("it exists");
-        let ready = || route.shard.with_machine(|machine| machine.ready(machine.queue_id("q")?));
+        let shard = route.shard.replica.expect("it is local");
+        let ready = || shard.with_machine(|machine| machine.ready(machine.queue_id("q")?));
         for (max_messages, sends, left) in
             [(1, &[1][..], 0), (10, &[2, 1, 4], 0), (5, &[2, 4, 1], 2)]
         {
@@ -445,10 +446,7 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
     let create_topic = CreateTopicRequest { topic: topic(), ..Default::default() };
     let shards = [node.run(create_queue).await.shard, node.run(create_topic).await.shard];
     let [not_of_queue, not_of_topic] = shards.map(|shard| {
-        node.service
-            .router()
-            .shard(tercet_machine::ShardId(3 - shard))
-            .expect("there are two shards")
+        node.service.node().shard(tercet_machine::ShardId(3 - shard)).expect("there are two shards")
     });
     let send = SendRequest { queue: queue(), ..Default::default() };
     let publish = PublishRequest { topic: topic(), ..Default::default() };
@@ -467,7 +465,7 @@ async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
     // As if the node had died before it counted the partitions.
     node.service.router().set_partitions("q", 0).await.expect("the directory serves");
     node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    let shard = node.service.router().shard(tercet_machine::ShardId(1)).expect("it exists");
+    let shard = node.service.node().shard(tercet_machine::ShardId(1)).expect("it exists");
     assert_eq!(shard.with_machine(|machine| machine.queue_names().count()), Ok(0));
 }
 
@@ -476,5 +474,5 @@ async fn a_node_has_no_status_until_its_shards_are_open() {
     let (node, config) = TestNode::starting();
     assert!(node.service.status().is_err());
     node.service.node().open_shards(&config).await.expect("the shards open");
-    assert_eq!(node.service.status().expect("a status").shards.len(), 2);
+    assert_eq!(node.service.status().expect("a status").shards[0].shard, 0);
 }

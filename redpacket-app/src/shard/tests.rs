@@ -44,6 +44,8 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
         wall: system_wall_clock(),
         max_feature_level: FeatureLevel::LATEST,
         scrub: ScrubSchedule::default(),
+        zone: String::new(),
+        shards_per_unit: 1,
         tls: None,
     });
     let replica = replica.expect("the replica opens");

@@ -94,18 +94,16 @@ fn second_process_on_a_data_directory_is_refused() {
 }
 
 #[test]
-fn another_number_of_shards_is_refused() {
+fn the_number_of_shards_counts_only_in_a_new_cluster() {
     let cluster = LocalCluster::start();
     cluster.run_ok(&["dev", "down"]);
-    for shards in ["1", "3"] {
-        let mut command = Command::new("timeout");
-        command.arg("20").arg(binary("tercet")).args(["server", "--node", "1", "--shards", shards]);
-        command.args(["--grpc", "127.0.0.1:0", "--member", "1=127.0.0.1:1", "--data"]);
-        let output = command.arg(cluster.path().join("1")).output().expect("run the server");
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains("start with --shards 2"), "{text}");
-    }
+    let mut file = cluster.cluster_file();
+    file["queue_shards"] = 3.into();
+    std::fs::write(cluster.path().join("cluster.json"), file.to_string()).expect("write the file");
+    cluster.run_ok(&["dev", "up"]);
+    cluster.wait_until_healthy();
+    let status = cluster.run_json(&["cluster", "status"]);
+    assert_eq!(status["placement"].as_array().map(Vec::len), Some(2), "{status}");
 }
 
 #[test]

@@ -324,16 +324,15 @@ fn running_processes<'a>(
     processes.filter(|(process, _)| process.is_running())
 }
 
-/// Starts a new, empty node in a running cluster. Returns when it has opened its shards. It is not
-/// a member of them yet.
+/// Starts a new, empty node in a running cluster. Returns when it reports its status. It is not
+/// a member yet.
 pub(crate) async fn start_new_node(
     directory: &ClusterDir,
     kind: NodeKind,
 ) -> Result<NodeEntry, Error> {
-    let (entry, shards) = {
+    let entry = {
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
-        let shards = shard_count(&cluster, kind);
         let prefix = if kind == NodeKind::App { "a" } else { "" };
         // The data of a former node may still exist, so its number is not used again.
         let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
@@ -351,15 +350,14 @@ pub(crate) async fn start_new_node(
         entry.pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(&entry.node, entry.pid);
         directory.write(&cluster)?;
-        (entry, shards)
+        entry
     };
     // The readiness probe cannot be used here: it fails until the node is a member and has a
     // leader.
     let until = Instant::now() + READY_TIMEOUT;
     loop {
         let views = admin::fetch_statuses(std::slice::from_ref(&entry)).await;
-        let mut statuses = views.iter().filter_map(|view| view.reply.as_ref().ok());
-        if statuses.any(|status| status.shards.len() + status.remote_shards.len() >= shards) {
+        if views.iter().all(|view| view.reply.is_ok()) {
             return Ok(entry);
         }
         if Instant::now() >= until {
@@ -371,17 +369,6 @@ pub(crate) async fn start_new_node(
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The number of shards that a node of a kind opens.
-fn shard_count(cluster: &ClusterFile, kind: NodeKind) -> usize {
-    let shards = match kind {
-        // The queue shards and the directory.
-        NodeKind::Queue => cluster.queue_shards.unwrap_or(SHARDS) + 1,
-        // The shards of the ledger and of packets.
-        NodeKind::App => 2 * SHARDS,
-    };
-    shards as usize
 }
 
 /// Stops a node that was removed from all shards, and removes it from the cluster's file. Its data
@@ -453,15 +440,6 @@ mod tests {
             LocalClusterOptions { base_port: Some(7000), ..LocalClusterOptions::default() },
         ] {
             assert!(add_missing_nodes(&mut cluster, &options).is_err(), "{options:?}");
-        }
-    }
-
-    #[test]
-    fn a_node_opens_all_shards_of_its_kind() {
-        for (queue_shards, expected) in [(None, 3), (Some(1), 2), (Some(5), 6)] {
-            let cluster = ClusterFile { queue_shards, ..ClusterFile::default() };
-            let shards = [NodeKind::Queue, NodeKind::App].map(|kind| shard_count(&cluster, kind));
-            assert_eq!(shards, [expected, 4]);
         }
     }
 }

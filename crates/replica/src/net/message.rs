@@ -122,7 +122,7 @@ pub(crate) enum Request {
 }
 
 /// The response to [`Request::Hello`]: the state of the responding node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Hello {
     /// The shard has a membership, on this node or on others.
     pub is_initialized: bool,
@@ -140,6 +140,8 @@ pub(crate) struct Hello {
     pub applied: u64,
     /// The responding node's cluster epoch.
     pub cluster_epoch: ClusterEpoch,
+    /// The responding node's zone.
+    pub zone: String,
 }
 
 impl Tagged for Hello {
@@ -676,12 +678,13 @@ mod tests {
             max_feature_level: FeatureLevel(2),
             applied: 9,
             cluster_epoch: ClusterEpoch::NONE,
+            zone: String::new(),
         };
         let recovered = Hello {
             is_voter: true,
             acknowledged: Some(9),
             cluster_epoch: ClusterEpoch::NONE.next(0xbeef),
-            ..hello
+            ..hello.clone()
         };
         let health = PeerHealth {
             disk: DiskHealth::NearlyFull,

@@ -15,11 +15,11 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
-use tercet_machine::ShardId;
-use tokio::sync::watch;
+use tercet_machine::{Layout as _, ShardId};
+use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
-use super::message::{AppendResult, Request, write_append_result, write_response};
+use super::message::{AppendResult, ProposeResponse, Request, write_append_result, write_response};
 use super::peer_identity::PeerIdentity;
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::raft_types::Config;
@@ -79,8 +79,19 @@ pub(crate) struct ShardRouter {
     /// The nodes that this one was started with.
     seed_nodes: Vec<u64>,
     forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
+    missing: MissingShards,
     closed: watch::Sender<bool>,
     epoch_guard: Arc<EpochGuard>,
+}
+
+/// Announces the shards that a leader replicates to this node, and that are not open. The leader
+/// repeats its messages, so an announcement may be lost.
+struct MissingShards(broadcast::Sender<ShardId>);
+
+impl Default for MissingShards {
+    fn default() -> Self {
+        Self(broadcast::Sender::new(64))
+    }
 }
 
 impl ShardRouter {
@@ -111,6 +122,32 @@ impl ShardRouter {
 
     pub(crate) fn add(&self, shard: ShardId, handler: Arc<dyn ShardRpc>) {
         self.shards.write().insert(shard, handler);
+    }
+
+    /// See [`MissingShards`].
+    pub(crate) fn missing_shards(&self) -> broadcast::Receiver<ShardId> {
+        self.missing.0.subscribe()
+    }
+
+    /// Answers a request for a shard that is not open.
+    async fn handle_missing(
+        &self,
+        sender: Sender,
+        shard: ShardId,
+        request: &Request,
+    ) -> Result<Bytes, ShardError> {
+        match request {
+            // An error would leave the outcome unknown.
+            Request::Propose { .. } => return Ok(ProposeResponse::NotLeader.to_bytes()),
+            Request::Append(_) | Request::SnapshotOffer { .. }
+                if self.missing.0.receiver_count() > 0 =>
+            {
+                self.authorize(sender, shard, request).await?;
+                let _ = self.missing.0.send(shard);
+            }
+            _ => {}
+        }
+        Err(ShardError::NotOpen(shard))
     }
 
     /// Removes a shard, so that requests for it fail.
@@ -185,7 +222,9 @@ impl ShardRouter {
                 .ok_or(ShardError::Protocol("this node accepts no forwarded calls"))?;
             return forwarded_calls.run(payload).await;
         }
-        let handler = self.find(shard)?;
+        let Ok(handler) = self.find(shard) else {
+            return self.handle_missing(sender, shard, &request).await;
+        };
         self.authorize(sender, shard, &request).await?;
         handler.handle(sender.peer, request).await
     }
@@ -243,7 +282,9 @@ impl ShardRouter {
                     .authorize(sender, shard, &request)
                     .await
                     .map(|()| (handler, shard, request)),
-                Err(error) => Err(error),
+                Err(error) => {
+                    Err(self.handle_missing(sender, shard, &request).await.err().unwrap_or(error))
+                }
             },
             Err(error) => Err(error.into()),
         };

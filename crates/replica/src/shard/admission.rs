@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The priority of a command for which the caller has given none.
-pub(super) const NO_PRIORITY: u64 = 0;
+pub(crate) const NO_PRIORITY: u64 = 0;
 
 /// Admission control for one shard. It is called only on the node that leads the shard.
 pub trait AdmissionController: Send + Sync {

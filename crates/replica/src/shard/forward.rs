@@ -9,25 +9,25 @@
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{Answer, Command, Layout as _, Machine, RequestId};
+use tercet_machine::{Answer, Command, Layout as _, Machine, RequestId, ShardId};
 use tokio::time::Instant;
 
 use super::admission::NO_PRIORITY;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, RaftGroup, View, unknown};
-use crate::net::{ConnectionClass, ProposeResponse, Request, TransportError};
+use crate::net::{ConnectionClass, ProposeResponse, Request, Transport, TransportError, call};
 use crate::raft_types::LogId;
 
 /// How long a follower waits for the leader's read index before it retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first and the longest pause between two attempts while there is no leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
-const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node still waits for a deposed leader's reply. That leader may have committed the
 /// entry before it was deposed.
-const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
+pub(crate) const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
 
 impl<M: Machine> RaftGroup<M> {
     /// Proposes a command to the leader, from any node. `deadline` limits the whole call, including
@@ -100,19 +100,13 @@ impl<M: Machine> RaftGroup<M> {
     /// Waits until the leader changes, but at most for `pause`. The limit is needed because the
     /// leader may never change: it may just not have been ready yet.
     async fn pause_for_leader(&self, pause: Duration) {
-        let current_leader = match self.0.leadership.non_member_info() {
-            Some(info) => info.leader,
-            None => self.current_leader(),
-        };
+        let current_leader = self.current_leader();
         // Both results lead to a retry.
         let _ = tokio::time::timeout(pause, self.wait_for_new_leader(current_leader)).await;
     }
 
     /// Completes when this node sees a leader other than `leader`.
-    async fn wait_for_new_leader(&self, leader: Option<u64>) {
-        if self.is_non_member() {
-            return self.0.leadership.wait_for_new_leader(leader).await;
-        }
+    pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
         let mut metrics = self.0.raft.server_metrics();
         let mut reported = self.0.leadership.watch_reported_leader();
         while self.current_leader() == leader {
@@ -164,35 +158,10 @@ impl<M: Machine> RaftGroup<M> {
         command: &Command,
         remaining: Duration,
     ) -> Result<(Answer, LogId, u64), ProposeError> {
-        let (is_system, bytes) = match command {
-            Command::System(system) => (true, system.to_bytes()),
-            Command::Machine(bytes) => (false, bytes.clone()),
-        };
-        let message = Request::Propose { request, priority, is_system, command: bytes };
-        let forwarded =
-            self.call_peer(ConnectionClass::Forward, &leader.address, message, remaining);
-        let body = match self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, forwarded).await {
-            None => return unknown("the leader changed before it replied"),
-            Some(Ok(body)) => body,
-            Some(Err(TransportError::Unreachable { .. })) => {
-                return Err(ProposeError::NotLeader { leader: None });
-            }
-            Some(Err(error @ TransportError::Broken { .. })) => return unknown(&error.to_string()),
-        };
-        match ProposeResponse::from_bytes(&body) {
-            Ok(ProposeResponse::Applied { answer, log_id, load_hint }) => {
-                Ok((answer, log_id, load_hint))
-            }
-            Ok(ProposeResponse::Overloaded { load_hint }) => {
-                Err(ProposeError::Overloaded { load_hint })
-            }
-            Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
-            Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
-            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
-            Err(error) => Err(ProposeError::Unknown(format!(
-                "the leader's response does not decode: {error}"
-            ))),
-        }
+        let (transport, id) = (&*self.0.transport, self.0.id);
+        let sent = send_proposal(transport, (id, leader), priority, request, command, remaining);
+        let answer = self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, sent).await;
+        answer.unwrap_or_else(|| unknown("the leader changed before it replied"))
     }
 
     /// As [`Self::read`], on any member. Fails with `NotLeader` at once on a non-member.
@@ -237,5 +206,42 @@ impl<M: Machine> RaftGroup<M> {
             .and_then(Result::ok)
             .and_then(|body| tercet_machine::Reader::new(body).u64().ok());
         index.ok_or(ReadError::NotLeader { leader: Some(leader) })
+    }
+}
+
+/// Sends a command once to the leader of a shard. Returns the answer, the id of its log entry, and
+/// the leader's load hint.
+pub(crate) async fn send_proposal(
+    transport: &dyn Transport,
+    (shard, leader): (ShardId, &Leader),
+    priority: u64,
+    request: RequestId,
+    command: &Command,
+    time_limit: Duration,
+) -> Result<(Answer, LogId, u64), ProposeError> {
+    let (is_system, bytes) = match command {
+        Command::System(system) => (true, system.to_bytes()),
+        Command::Machine(bytes) => (false, bytes.clone()),
+    };
+    let message = Request::Propose { request, priority, is_system, command: bytes }.encode(shard);
+    let sent = call(transport, ConnectionClass::Forward, &leader.address, message, time_limit);
+    let body = match sent.await {
+        Ok(body) => body,
+        Err(TransportError::Unreachable { .. }) => {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        Err(error @ TransportError::Broken { .. }) => return unknown(&error.to_string()),
+    };
+    match ProposeResponse::from_bytes(&body) {
+        Ok(ProposeResponse::Applied { answer, log_id, load_hint }) => {
+            Ok((answer, log_id, load_hint))
+        }
+        Ok(ProposeResponse::Overloaded { load_hint }) => {
+            Err(ProposeError::Overloaded { load_hint })
+        }
+        Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
+        Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
+        Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
+        Err(error) => unknown(&format!("the leader's response does not decode: {error}")),
     }
 }

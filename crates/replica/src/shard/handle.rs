@@ -177,23 +177,12 @@ impl<M: Machine> RaftGroup<M> {
     /// that the shard may write.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
-        self.0
-            .leadership
-            .non_member_info()
-            .map_or_else(|| self.0.state.feature_level(), |info| FeatureLevel(info.feature_level))
+        self.0.state.feature_level()
     }
 
     /// Refuses a command that a member might not be able to apply.
     pub(super) fn check_feature_level(&self, command: &M::Command) -> Result<(), ProposeError> {
-        let (required, current) = (M::required_level(command), self.feature_level());
-        if required <= current {
-            return Ok(());
-        }
-        Err(ProposeError::NotApplied(format!(
-            "the command needs feature level {}, but the shard has level {} until every member \
-             runs the newer release",
-            required.0, current.0
-        )))
+        check_feature_level::<M>(command, self.feature_level())
     }
 
     /// Opens a client session, which deduplicates retried requests, for the caller `owner`. Returns
@@ -202,12 +191,7 @@ impl<M: Machine> RaftGroup<M> {
         // 0 means "no session".
         let open = SystemCommand::OpenSession { id: rng::random_u64().max(1), owner };
         let (answer, _) = self.submit(RequestId::NONE, Command::System(open)).await?;
-        match answer {
-            Answer::Reply(reply) => tercet_machine::Reader::new(reply).u64().map_err(|error| {
-                ProposeError::Unknown(format!("the reply does not decode: {error}"))
-            }),
-            Answer::Refused(refusal) => Err(ProposeError::Refused(refusal)),
-        }
+        decode_reply(answer)
     }
 
     pub(super) fn decode_answer(
@@ -216,22 +200,9 @@ impl<M: Machine> RaftGroup<M> {
         log_id: LogId,
         load_hint: u64,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        match answer {
-            Answer::Refused(refusal) => Err(ProposeError::Refused(refusal)),
-            Answer::Reply(reply) => {
-                let reply = M::Reply::from_bytes(&reply).map_err(|error| {
-                    ProposeError::Unknown(format!("the reply does not decode: {error}"))
-                })?;
-                let term = log_id.leader_id.term;
-                let commit = Commit {
-                    shard: self.0.id,
-                    term,
-                    index: log_id.index,
-                    replicas: self.majority(),
-                };
-                Ok(Applied { reply, commit, load_hint })
-            }
-        }
+        let (shard, term) = (self.0.id, log_id.leader_id.term);
+        let commit = Commit { shard, term, index: log_id.index, replicas: self.majority() };
+        Ok(Applied { reply: decode_reply(answer)?, commit, load_hint })
     }
 
     /// Refuses commands that a halted or read-only shard does not accept.
@@ -323,11 +294,8 @@ impl<M: Machine> RaftGroup<M> {
             return Err(not_applied("the command is larger than a log entry may be"));
         }
         self.check_accepts(&command)?;
-        if self.0.leadership.is_cut_off() {
+        if self.0.leadership.is_cut_off() || self.is_non_member() {
             return Err(ProposeError::NotLeader { leader: None });
-        }
-        if self.is_non_member() {
-            return Err(ProposeError::NotLeader { leader: self.leader() });
         }
         if let (Command::Machine(_), Some(controller)) = (&command, self.0.admission.controller())
             && self.is_leader()
@@ -494,7 +462,7 @@ impl<M: Machine> RaftGroup<M> {
     /// without it.
     #[must_use]
     pub fn is_non_member(&self) -> bool {
-        self.0.leadership.non_member_info().is_some()
+        self.0.leadership.is_non_member()
     }
 
     /// The ids and addresses of the members.
@@ -566,6 +534,31 @@ impl<M: Machine> RaftGroup<M> {
             () = self.wait_closed() => {}
         }
     }
+}
+
+/// The reply in the answer to a command.
+pub(crate) fn decode_reply<R: Layout>(answer: Answer) -> Result<R, ProposeError> {
+    match answer {
+        Answer::Refused(refusal) => Err(ProposeError::Refused(refusal)),
+        Answer::Reply(reply) => R::from_bytes(&reply)
+            .map_err(|error| ProposeError::Unknown(format!("the reply does not decode: {error}"))),
+    }
+}
+
+/// Refuses a command that needs more than the `current` feature level of its shard.
+pub(crate) fn check_feature_level<M: Machine>(
+    command: &M::Command,
+    current: FeatureLevel,
+) -> Result<(), ProposeError> {
+    let required = M::required_level(command);
+    if required <= current {
+        return Ok(());
+    }
+    Err(ProposeError::NotApplied(format!(
+        "the command needs feature level {}, but the shard has level {} until every member runs \
+         the newer release",
+        required.0, current.0
+    )))
 }
 
 /// Confirms this node's leadership with a majority, and waits until the read index is applied.

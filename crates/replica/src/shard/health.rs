@@ -193,8 +193,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Completes `status`, in which everything but the health is set.
     pub(super) fn replica_health(&self, status: &ShardStatus) -> ReplicaHealth {
         let state = &self.0.health;
-        let is_current =
-            status.leader.is_some() && (status.is_non_member || status.applied >= status.committed);
+        let is_current = status.leader.is_some() && status.applied >= status.committed;
         let is_cut_off = match status.role {
             _ if status.is_non_member => false,
             Role::Leader => self.0.leadership.is_cut_off(),

@@ -3,18 +3,20 @@
 //! Otherwise the node that has run longest would end up leading all shards. It would do most of the
 //! work, and its loss would stop all shards at once.
 //!
-//! Each shard has a preferred leader: among the voters sorted by id, the one at position (shard id
-//! mod number of voters). That node initializes the shard, and so wins the first election. After a
-//! restart, or when an operator ends its drain, it requests the leadership once it has caught up.
+//! Each shard has a preferred leader, which the topology names. If it names no voter, the voters
+//! take turns by the number of the shard's unit. The preferred leader initializes the shard, and so
+//! wins the first election. After a restart, or when an operator ends its drain, it requests the
+//! leadership once it has caught up.
 //! Then its task ends, so that it does not undo a later transfer by an operator.
 
 use std::time::Duration;
 
-use tercet_machine::{Machine, ShardId};
+use tercet_machine::Machine;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::membership::check_caught_up;
+use super::outbox_relay::OutboxSink;
 use super::status::{Role, ShardControl as _, ShardStatus};
 use crate::net::{ConnectionClass, Request};
 
@@ -25,9 +27,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each transfer interrupts writes briefly, so a node that keeps losing the election gives up.
 const MAX_TRANSFERS: u32 = 3;
 
-/// The preferred leader among `voters`, which are sorted by id.
-pub(super) fn preferred_leader(shard: ShardId, voters: &[u64]) -> Option<u64> {
-    voters.get(usize::try_from(shard.0).ok()?.checked_rem(voters.len())?).copied()
+/// The voter with the turn `number`. `voters` are sorted by id.
+pub(crate) fn nth_voter(number: u32, voters: &[u64]) -> Option<u64> {
+    voters.get(usize::try_from(number).ok()?.checked_rem(voters.len())?).copied()
 }
 
 /// What a node does next about one shard.
@@ -38,17 +40,20 @@ enum BalanceStep {
     Request,
 }
 
-fn next_step(status: &ShardStatus, node: u64, last_leader: Option<u64>) -> BalanceStep {
-    let is_preferred = preferred_leader(status.shard, &status.voters) == Some(node);
+fn next_step(
+    status: &ShardStatus,
+    is_preferred: Option<bool>,
+    last_leader: Option<u64>,
+) -> BalanceStep {
     let is_healthy = !status.health.has_healthier_peer
         && status.halted.is_none()
         && status.repairing.is_none()
         && status.applied >= status.committed;
     if status.is_non_member || matches!(status.role, Role::Leader | Role::Stopped) {
         BalanceStep::Done
-    } else if status.leader.is_none() || status.leader != last_leader {
+    } else if status.leader.is_none() || status.leader != last_leader || is_preferred.is_none() {
         BalanceStep::Wait
-    } else if !is_preferred {
+    } else if is_preferred == Some(false) {
         BalanceStep::Done
     } else if status.role == Role::Follower && is_healthy {
         BalanceStep::Request
@@ -59,13 +64,15 @@ fn next_step(status: &ShardStatus, node: u64, last_leader: Option<u64>) -> Balan
 
 /// Requests the leadership if this node is the shard's preferred leader. Ends when this node leads,
 /// is not the preferred leader, is drained, or has used up [`MAX_TRANSFERS`].
-pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>) {
+pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>, cluster: &dyn OutboxSink) {
     let (mut last_leader, mut transfers) = (None, 0);
     // The shard's clock runs only while this node leads.
     let mut is_leading = shard.0.clock.running();
     while transfers < MAX_TRANSFERS && !shard.0.leadership.is_drained() {
         let status = shard.status();
-        match (next_step(&status, shard.0.node, last_leader), shard.leader()) {
+        let preferred = cluster.preferred_leader(status.shard, &status.voters);
+        let is_preferred = preferred.map(|node| node == shard.0.node);
+        match (next_step(&status, is_preferred, last_leader), shard.leader()) {
             (BalanceStep::Done, _) => return,
             (BalanceStep::Request, Some(leader)) => {
                 let request = Request::ClaimLeadership { node: shard.0.node };
@@ -99,6 +106,8 @@ pub(super) async fn grant<M: Machine>(shard: &RaftGroup<M>, node: u64) -> Result
 
 #[cfg(test)]
 mod tests {
+    use tercet_machine::ShardId;
+
     use super::BalanceStep::{Done, Request, Wait};
     use super::*;
 
@@ -124,7 +133,8 @@ mod tests {
                 voters: vec![1, 2, 3],
                 ..ShardStatus::default()
             };
-            assert_eq!(next_step(&status, node, last_leader), expected, "{status:?} {node}");
+            let node = nth_voter(shard, &status.voters).map(|preferred| preferred == node);
+            assert_eq!(next_step(&status, node, last_leader), expected, "{status:?} {node:?}");
             let mut sick = status.clone();
             sick.health.has_healthier_peer = true;
             assert_ne!(next_step(&sick, node, last_leader), Request, "a sick replica");

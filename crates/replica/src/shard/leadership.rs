@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::errors::Leader;
-use crate::net::{HeartbeatAcks, MembershipInfo, TermLeader};
+use crate::net::{HeartbeatAcks, TermLeader};
 use crate::raft_types::{Config, StoredMembership, Vote};
 use crate::state::ApplyLoop;
 use crate::timers::RaftTimers;
@@ -41,8 +41,8 @@ pub(super) struct Leadership {
     /// The vote of a leader that has exited.
     exited_leader: Mutex<Option<Vote>>,
     is_cut_off: watch::Sender<bool>,
-    /// The membership that the members report, while this node is not one of them.
-    non_member_info: watch::Sender<Option<Arc<MembershipInfo>>>,
+    /// The members have reported a membership without this node.
+    is_non_member: watch::Sender<bool>,
     /// The membership that other members have last reported.
     pub reported_membership: parking_lot::RwLock<StoredMembership>,
     /// Notified when a caller has found the known leader to be wrong, so that it is looked up
@@ -77,7 +77,7 @@ impl Leadership {
             heartbeat_acks: Arc::default(),
             exited_leader: Mutex::new(None),
             is_cut_off: watch::Sender::new(false),
-            non_member_info: watch::Sender::new(None),
+            is_non_member: watch::Sender::new(false),
             reported_membership: parking_lot::RwLock::default(),
             refresh: Notify::new(),
             is_drained: AtomicBool::new(false),
@@ -90,10 +90,8 @@ impl Leadership {
 
     /// The leader, unless it is gone or cut off.
     pub(super) fn leader(&self, raft: &Raft<Config, ApplyLoop>) -> Option<Leader> {
-        if let Some(info) = self.non_member_info() {
-            return info
-                .leader_address()
-                .map(|(node, address)| Leader { node, address: address.to_owned() });
+        if self.is_non_member() {
+            return None;
         }
         if let Some(leader) = self.reported_leader() {
             return Some(leader);
@@ -132,42 +130,23 @@ impl Leadership {
         self.reported_leader.subscribe()
     }
 
-    /// The reported membership, if this node is not in it.
-    pub(super) fn non_member_info(&self) -> Option<Arc<MembershipInfo>> {
-        self.non_member_info.borrow().clone()
+    pub(super) fn is_non_member(&self) -> bool {
+        *self.is_non_member.borrow()
     }
 
-    /// Sets the reported membership, which is `None` while this node is a member. Returns whether
-    /// this node has changed from member to non-member, or back.
-    pub(super) fn set_non_member_info(&self, info: Option<MembershipInfo>) -> bool {
-        let has_changed = self.non_member_info.borrow().is_some() != info.is_some();
-        self.non_member_info.send_if_modified(|current| {
-            let differs = current.as_deref() != info.as_ref();
-            if differs {
-                *current = info.map(Arc::new);
-            }
-            differs
-        });
-        has_changed
+    /// Returns whether the value has changed.
+    pub(super) fn set_non_member(&self, is_non_member: bool) -> bool {
+        self.is_non_member
+            .send_if_modified(|current| std::mem::replace(current, is_non_member) != is_non_member)
     }
 
-    /// On a non-member, completes when a leader other than `leader` is reported.
-    pub(super) async fn wait_for_new_leader(&self, leader: Option<u64>) {
-        let mut non_member_info = self.non_member_info.subscribe();
+    /// Completes when this node is a non-member.
+    pub(super) async fn wait_for_removal(&self) {
         // Cannot fail: `self` has the sender.
-        let _ = non_member_info
-            .wait_for(|info| info.as_ref().is_none_or(|info| info.leader != leader))
-            .await;
+        let _ = self.is_non_member.subscribe().wait_for(|is_non_member| *is_non_member).await;
     }
 
-    /// Completes when this node is a non-member, or when it is a member if `is_non_member` is
-    /// false.
-    pub(super) async fn wait_for_non_member(&self, is_non_member: bool) {
-        let mut non_member_info = self.non_member_info.subscribe();
-        let _ = non_member_info.wait_for(|info| info.is_some() == is_non_member).await;
-    }
-
-    /// Makes the task in `non_member.rs` query the members for the leader soon.
+    /// Makes the task in `removal.rs` check soon whether this node is still a member.
     pub(super) fn request_refresh(&self) {
         self.refresh.notify_one();
     }
@@ -198,7 +177,7 @@ impl Leadership {
 
     /// Lets Raft campaign only if this node is a member that may lead.
     pub(super) fn update_elections(&self, raft: &Raft<Config, ApplyLoop>) {
-        raft.runtime_config().elect(self.may_lead() && self.non_member_info.borrow().is_none());
+        raft.runtime_config().elect(self.may_lead() && !self.is_non_member());
     }
 
     /// Whether the shard refuses writes.

@@ -451,8 +451,8 @@ mod tests {
         check(&three, &add(3, "elsewhere:1"), "must not be reused");
         check(&three, &add(4, "node-3:1"), "node 3 already has the address node-3:1");
         check(&three, &add(4, ""), "an address must have");
-        let many: Vec<u64> = (1..=16).collect();
-        check(&progress(&many, &[], &many, &[]), &add(17, "node-17:1"), "at most 16 members");
+        let many: Vec<u64> = (1..=512).collect();
+        check(&progress(&many, &[], &many, &[]), &add(513, "node-513:1"), "at most 512 members");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //!  propose ─> proposer (batches commands) ─> Raft ─> apply loop ─> reply
 //!  read    ─> read index ─> state machine and rows under one lock
 //! ```
-//! A node that is not a member finds the leader through the members, and forwards proposals to it.
+//! A node that is not a member has no replica, and reaches the leader through `cluster`.
 
 mod admission;
 mod errors;
@@ -20,12 +20,12 @@ mod leader_balance;
 mod leadership;
 mod maintenance;
 mod membership;
-mod non_member;
 mod open;
 mod outbox_relay;
 mod peer_queries;
 mod proposer;
 mod rejoin_check;
+mod removal;
 mod repair;
 mod retention;
 mod rpc_handler;
@@ -33,14 +33,19 @@ mod status;
 mod write_pause;
 
 pub use admission::AdmissionController;
+pub(crate) use admission::NO_PRIORITY;
 pub use errors::{Leader, ProposeError, ReadError, ShardError};
 pub(crate) use export::hash_rows;
 pub use export::{ExportPart, ExportStream};
+pub(crate) use forward::{DEPOSED_LEADER_GRACE, MAX_RETRY_PAUSE, RETRY_PAUSE, send_proposal};
 pub use handle::{Applied, Commit, PendingReply, RaftGroup, View};
+pub(crate) use handle::{check_feature_level, decode_reply};
 pub use health::ReplicaHealth;
+pub(crate) use leader_balance::nth_voter;
 pub use membership::{MemberChange, MemberError};
 pub(crate) use open::ShardSetup;
-pub(crate) use outbox_relay::OutboxSink;
 pub use outbox_relay::OutboxStreamStatus;
+pub(crate) use outbox_relay::{DELIVER_TIMEOUT, OutboxSink};
+pub(crate) use peer_queries::{hello_members, membership_of};
 pub(crate) use status::ShardControl;
 pub use status::{Role, ShardStatus};

@@ -3,7 +3,7 @@
 //! The rejoin check verifies with the peers that this node has not lost entries that it
 //! acknowledged (see `rejoin_check`).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use futures::future::BoxFuture;
 use openraft::impls::BasicNode;
 use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
+use tercet_machine::placement::{Candidate, directory_voters};
 use tercet_machine::{Machine, ShardId};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::admission::ShardAdmission;
 use super::handle::{RaftGroup, ShardInner};
 use super::health::{self, HealthState};
-use super::leader_balance::preferred_leader;
 use super::leadership::Leadership;
 use super::outbox_relay::{OutboxBackoffs, OutboxSink};
 use super::proposer::Proposer;
@@ -26,7 +26,7 @@ use super::repair::PeerLogReader;
 use super::rpc_handler::RpcHandler;
 use super::write_pause::InFlightSlots;
 use super::{
-    fast_failover, feature_level, halt, heartbeat, maintenance, non_member, outbox_relay, repair,
+    fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, removal, repair,
 };
 use crate::blocking::run_in_place;
 use crate::clock::{MachineClock, WallClock};
@@ -50,8 +50,6 @@ pub(crate) struct ShardSetup {
     pub node: u64,
     /// The nodes that this one was started with.
     pub nodes: BTreeMap<u64, String>,
-    /// The initial members, used only if the shard is new.
-    pub initial_members: BTreeSet<u64>,
     pub timers: RaftTimers,
     /// How long a command waits for others to share its log entry.
     pub linger: Duration,
@@ -137,8 +135,7 @@ impl ShardSetup {
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
         let mut tasks = vec![tokio::spawn(proposer.run(shard.0.closed.subscribe()))];
         tasks.extend(self.spawn_tasks(&shard));
-        let initial: Vec<u64> = self.initial_members.iter().copied().collect();
-        if is_blank && preferred_leader(self.id, &initial) == Some(self.node) {
+        if is_blank {
             tasks.push(tokio::spawn(self.bootstrap(shard.clone())));
         }
         *shard.0.tasks.lock() = tasks;
@@ -156,7 +153,7 @@ impl ShardSetup {
             tokio::spawn(feature_level::run(shard.clone())),
             tokio::spawn(halt::run(shard.clone())),
             tokio::spawn(outbox_relay::run(shard.clone(), sink())),
-            tokio::spawn(non_member::run(shard.clone(), self.nodes.clone(), sink())),
+            tokio::spawn(removal::run(shard.clone(), self.nodes.clone(), sink())),
         ]
     }
 
@@ -217,26 +214,48 @@ impl ShardSetup {
         config.validate().map_err(|error| StartError::Raft(error.to_string()))
     }
 
-    /// Initializes a new shard, once every other node has answered that the shard is not
-    /// initialized there either. Runs only on the preferred leader (see `leader_balance`).
+    /// Initializes a new shard, if this node is its preferred leader (see `leader_balance`). All its
+    /// first members must answer, and no node may know the shard as initialized.
     async fn bootstrap<M: Machine>(self, shard: RaftGroup<M>) {
+        let mut pause = if self.nodes.len() == 1 { Duration::ZERO } else { BOOTSTRAP_INTERVAL };
         loop {
-            tokio::time::sleep(BOOTSTRAP_INTERVAL).await;
+            tokio::time::sleep(std::mem::replace(&mut pause, BOOTSTRAP_INTERVAL)).await;
             if !shard.status().members.is_empty() || shard.0.proposals.is_closed() {
                 return;
             }
-            let answers = self.hello_all().await;
-            if answers.iter().filter_map(|peer| peer.hello).any(|hello| hello.is_initialized) {
+            let configured = self.nodes.keys().copied().collect();
+            let Some(mut first) = self.outbox_sink.first_members(self.id, configured) else {
+                continue;
+            };
+            first.sort_unstable();
+            if self.outbox_sink.preferred_leader(self.id, &first) != Some(self.node) {
                 return;
             }
-            if answers.iter().any(|peer| peer.hello.is_none()) {
+            let (mut nodes, others): (BTreeMap<_, _>, _) =
+                self.known_nodes().into_iter().partition(|(node, _)| first.contains(node));
+            let mut answers = self.hello(nodes.clone()).await;
+            let is_complete =
+                nodes.len() == first.len() && answers.iter().all(|peer| peer.hello.is_some());
+            if is_complete {
+                answers.extend(self.hello(others).await);
+            }
+            if answers.iter().flat_map(|peer| &peer.hello).any(|hello| hello.is_initialized) {
+                return;
+            }
+            if !is_complete {
                 continue;
             }
-            let initial_members =
-                self.nodes.iter().filter(|(node, _)| self.initial_members.contains(node));
-            let members: BTreeMap<u64, BasicNode> = initial_members
-                .map(|(node, addr)| (*node, BasicNode { addr: addr.clone() }))
-                .collect();
+            if self.id == ShardId::DIRECTORY {
+                // Its leader adds the other nodes as learners.
+                let own = Candidate::empty(self.node, self.metadata.zone.to_string());
+                let peers = answers.into_iter();
+                let peers =
+                    peers.filter_map(|peer| Some(Candidate::empty(peer.node, peer.hello?.zone)));
+                let voters = directory_voters(&[own].into_iter().chain(peers).collect::<Vec<_>>());
+                nodes.retain(|node, _| voters.contains(node));
+            }
+            let members: BTreeMap<u64, BasicNode> =
+                nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
             if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch() {
                 tracing::warn!(shard = self.id.0, %reason, "cannot initialize the shard");
                 return;

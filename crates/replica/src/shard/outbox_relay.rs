@@ -20,17 +20,18 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_machine::{
-    Answer, Command, DeliveryReply, Destination, Layout as _, Machine, OutboxStatus, OutboxStream,
-    RequestId, ShardId, SystemCommand,
+    Command, DeliveryReply, Destination, Machine, OutboxStatus, OutboxStream, RequestId, ShardId,
+    SystemCommand,
 };
 use tokio::time::{Instant, sleep};
 
 use super::admission::NO_PRIORITY;
 use super::errors::{ProposeError, ShardError};
-use super::handle::RaftGroup;
+use super::handle::{RaftGroup, decode_reply};
+use super::leader_balance::nth_voter;
 use crate::limits::{MAX_OUTBOX_DELIVERY_BYTES, OUTBOX_STREAMS_AT_ONCE};
 
-const DELIVER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DELIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failed delivery.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(8);
@@ -55,7 +56,7 @@ impl OutboxBackoff {
     }
 }
 
-/// Routes deliveries from a shard to the other shards of the cluster.
+/// Routes deliveries from a shard to the other shards of the cluster, and knows where they are.
 pub(crate) trait OutboxSink: Send + Sync + 'static {
     /// Proposes `deliver` to the leader of `target`. After an error the records stay in the outbox.
     fn deliver(
@@ -67,6 +68,18 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
     /// The current nodes of the cluster: the members of [`ShardId::DIRECTORY`].
     fn nodes(&self) -> BTreeMap<u64, String> {
         BTreeMap::new()
+    }
+
+    /// The nodes that initialize a shard, given those of the configuration. Returns `None` while
+    /// they are not known.
+    fn first_members(&self, _shard: ShardId, configured: Vec<u64>) -> Option<Vec<u64>> {
+        Some(configured)
+    }
+
+    /// The preferred leader among `voters`, which are sorted by id. Returns `None` while it is not
+    /// known.
+    fn preferred_leader(&self, shard: ShardId, voters: &[u64]) -> Option<u64> {
+        nth_voter(shard.0, voters)
     }
 }
 
@@ -200,10 +213,7 @@ pub(super) async fn deliver_to<M: Machine>(
     let answer = shard
         .submit_via_leader(NO_PRIORITY, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
         .await;
-    match answer?.0 {
-        Answer::Reply(reply) => DeliveryReply::from_bytes(&reply).map_err(ShardError::from),
-        Answer::Refused(refusal) => Err(ProposeError::Refused(refusal).into()),
-    }
+    Ok(decode_reply(answer?.0)?)
 }
 
 /// The backlog of one outbox stream.

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tercet_machine::{Layout as _, Machine};
+use tercet_machine::{Layout as _, Machine, ShardId};
 
 use super::handle::RaftGroup;
-use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, TransportError, call};
+use crate::net::{
+    ConnectionClass, Hello, MembershipInfo, Request, Transport, TransportError, call,
+};
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -27,7 +29,7 @@ impl<M: Machine> RaftGroup<M> {
 }
 
 /// The id and the `Hello` of each other member.
-pub(super) async fn hello_members<M: Machine>(shard: &RaftGroup<M>) -> Vec<(u64, Option<Hello>)> {
+pub(crate) async fn hello_members<M: Machine>(shard: &RaftGroup<M>) -> Vec<(u64, Option<Hello>)> {
     let members = shard.members().into_iter().filter(|(node, _)| *node != shard.0.node);
     join_all(members.map(|(node, address)| async move { (node, hello_at(shard, &address).await) }))
         .await
@@ -46,7 +48,16 @@ pub(super) async fn membership_at<M: Machine>(
     shard: &RaftGroup<M>,
     address: &str,
 ) -> Option<MembershipInfo> {
-    let request = Request::MembershipInfo;
-    let body = shard.call_peer(ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
+    membership_of(&*shard.0.transport, shard.0.id, address).await
+}
+
+/// As [`membership_at`], for a shard that may have no replica on this node.
+pub(crate) async fn membership_of(
+    transport: &dyn Transport,
+    shard: ShardId,
+    address: &str,
+) -> Option<MembershipInfo> {
+    let request = Request::MembershipInfo.encode(shard);
+    let body = call(transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
     MembershipInfo::from_bytes(&body.await.ok()?).ok()
 }

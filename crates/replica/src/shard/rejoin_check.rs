@@ -38,7 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a `Hello` to one peer.
 pub(super) struct HelloResult {
-    node: u64,
+    pub node: u64,
     address: String,
     /// The answer. It is `None` if the peer did not answer, or has not opened the shard.
     pub hello: Option<Hello>,
@@ -86,13 +86,13 @@ impl ShardSetup {
         last: u64,
         is_blank: bool,
     ) -> Result<(), StartError> {
-        let Some(hello) = peer.hello else { return Ok(()) };
+        let Some(hello) = &peer.hello else { return Ok(()) };
         if self.metadata.epoch_guard.is_superseded_by(hello.cluster_epoch) {
             return Err(StartError::Superseded { address: peer.address.clone() });
         }
         let acknowledged = hello.acknowledged.unwrap_or(0);
         // A node without entries and without a vote cannot be a voter, unless it has lost its data.
-        if !self.is_peer_superseded(&hello) && (last < acknowledged || (is_blank && hello.is_voter))
+        if !self.is_peer_superseded(hello) && (last < acknowledged || (is_blank && hello.is_voter))
         {
             return Err(StartError::LostEntries { shard: self.id, last, acknowledged });
         }
@@ -108,8 +108,8 @@ impl ShardSetup {
     fn answers<'a>(
         &self,
         results: &'a [HelloResult],
-    ) -> impl Iterator<Item = (&'a HelloResult, Hello)> {
-        let answers = results.iter().filter_map(|peer| Some((peer, peer.hello?)));
+    ) -> impl Iterator<Item = (&'a HelloResult, &'a Hello)> {
+        let answers = results.iter().filter_map(|peer| Some((peer, peer.hello.as_ref()?)));
         answers.filter(|(_, hello)| !self.is_peer_superseded(hello))
     }
 
@@ -154,10 +154,18 @@ impl ShardSetup {
 
     /// Sends `Hello` to every other node, member or not.
     pub(super) async fn hello_all(&self) -> Vec<HelloResult> {
-        let mut nodes = self.nodes.clone();
-        nodes.extend(self.outbox_sink.nodes());
+        self.hello(self.known_nodes()).await
+    }
+
+    /// Sends `Hello` to all of `nodes` but this one.
+    pub(super) async fn hello(&self, mut nodes: BTreeMap<u64, String>) -> Vec<HelloResult> {
         nodes.remove(&self.node);
         join_all(nodes.into_iter().map(|(node, address)| self.send_hello(node, address))).await
+    }
+
+    /// The nodes of the configuration and of the directory.
+    pub(super) fn known_nodes(&self) -> BTreeMap<u64, String> {
+        self.nodes.clone().into_iter().chain(self.outbox_sink.nodes()).collect()
     }
 
     async fn send_hello(&self, node: u64, address: String) -> HelloResult {

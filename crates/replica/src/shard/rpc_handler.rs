@@ -258,6 +258,7 @@ impl<M: Machine> RpcHandler<M> {
             max_feature_level: self.shard.0.state.metadata.feature_level,
             cluster_epoch: self.shard.0.state.metadata.epoch_guard.own(),
             applied: *self.shard.0.state.applied_index.borrow(),
+            zone: self.shard.0.state.metadata.zone.to_string(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The status of a shard, and the operations on it that do not depend on its state machine.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,10 +9,14 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{DeliveryReply, Machine, ShardId, SystemCommand};
+use tercet_machine::{
+    Answer, Command, DeliveryReply, Machine, RequestId, ShardId, SystemCommand, Topology,
+};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::errors::ShardError;
+use super::admission::NO_PRIORITY;
+use super::errors::{Leader, ProposeError, ReadError, ShardError};
 use super::export::ExportStream;
 use super::handle::RaftGroup;
 use super::health::ReplicaHealth;
@@ -102,7 +107,26 @@ pub(crate) trait ShardControl: OutboxSink {
     fn transfer_leader(&self, to: Option<u64>) -> BoxFuture<'_, Result<(), ShardError>>;
     fn change_member(&self, change: MemberChange) -> BoxFuture<'_, Result<(), MemberError>>;
     fn drain(&self, is_drained: bool);
-    fn reclaim_leadership(&self);
+    fn reclaim_leadership(&self, cluster: Arc<dyn OutboxSink>);
+    fn topology(&self) -> Arc<Topology>;
+    /// As [`Self::topology`], with a linearizable read.
+    fn current_topology(&self, within: Duration)
+    -> BoxFuture<'_, Result<Arc<Topology>, ReadError>>;
+    fn watch_applied(&self) -> watch::Receiver<u64>;
+    /// The leader as this replica sees it. The outer `None` means that other nodes may know better:
+    /// the replica has no leader, and does not vote.
+    fn known_leader(&self) -> Option<Option<Leader>>;
+    /// Completes when this replica sees another leader than `leader`.
+    fn wait_for_other_leader(&self, leader: u64) -> BoxFuture<'_, ()>;
+    /// Checks soon whether this node is still a member.
+    fn check_membership(&self);
+    /// Proposes a command through the leader.
+    fn propose_encoded(
+        &self,
+        request: RequestId,
+        command: Command,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Answer, ProposeError>>;
     fn clear_read_only(&self);
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
@@ -170,9 +194,8 @@ impl<M: Machine> RaftGroup<M> {
         let acknowledged = |node: &u64| {
             metrics.replication.as_ref().and_then(|replication| replication.get(node)).map(index)
         };
-        let non_member_info = self.0.leadership.non_member_info();
-        let members =
-            metrics.membership_config.membership().nodes().filter(|_| non_member_info.is_none());
+        let is_non_member = self.is_non_member();
+        let members = metrics.membership_config.membership().nodes().filter(|_| !is_non_member);
         let reported_leader = self.0.leadership.reported_leader().map(|leader| leader.node);
         let leader = reported_leader.or(metrics.current_leader);
         let status = ShardStatus {
@@ -192,8 +215,8 @@ impl<M: Machine> RaftGroup<M> {
             applied: *self.0.state.applied_index.borrow(),
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
-            leader: non_member_info.as_ref().map_or(leader, |info| info.leader),
-            is_non_member: non_member_info.is_some(),
+            leader: leader.filter(|_| !is_non_member),
+            is_non_member,
             members: members
                 .map(|(node, member)| (*node, member.addr.clone(), acknowledged(node)))
                 .collect(),
@@ -201,7 +224,7 @@ impl<M: Machine> RaftGroup<M> {
                 .membership_config
                 .membership()
                 .voter_ids()
-                .filter(|_| non_member_info.is_none())
+                .filter(|_| !is_non_member)
                 .collect(),
             feature_level: self.feature_level().0,
             is_read_only: self.is_read_only(),
@@ -261,9 +284,52 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         self.0.leadership.update_elections(&self.0.raft);
     }
 
-    fn reclaim_leadership(&self) {
+    fn topology(&self) -> Arc<Topology> {
+        Arc::clone(self.0.state.read_host().topology())
+    }
+
+    fn current_topology(
+        &self,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Topology>, ReadError>> {
+        Box::pin(
+            async move { self.read_via_leader(within, |_| ()).await.map(|()| self.topology()) },
+        )
+    }
+
+    fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.applied_index()
+    }
+
+    fn known_leader(&self) -> Option<Option<Leader>> {
+        let leader = self.leader();
+        let is_voter = || !self.is_non_member() && self.voters().contains(&self.0.node);
+        (leader.is_some() || is_voter()).then_some(leader)
+    }
+
+    fn wait_for_other_leader(&self, leader: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_for_new_leader(Some(leader)))
+    }
+
+    fn check_membership(&self) {
+        self.0.leadership.request_refresh();
+    }
+
+    fn propose_encoded(
+        &self,
+        request: RequestId,
+        command: Command,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Answer, ProposeError>> {
+        Box::pin(async move {
+            Ok(self.submit_via_leader(NO_PRIORITY, request, command, deadline).await?.0)
+        })
+    }
+
+    fn reclaim_leadership(&self, cluster: Arc<dyn OutboxSink>) {
         let shard = self.clone();
-        let task = async move { shard.until_closed(leader_balance::reclaim(&shard)).await };
+        let task =
+            async move { shard.until_closed(leader_balance::reclaim(&shard, &*cluster)).await };
         let mut tasks = self.0.tasks.lock();
         tasks.retain(|task| !task.is_finished());
         tasks.push(tokio::spawn(task));

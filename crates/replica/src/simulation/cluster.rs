@@ -308,7 +308,6 @@ impl<M: Machine> SimulatedCluster<M> {
             id: self.shard,
             node,
             nodes: (1..=self.members).map(|node| (node, node.to_string())).collect(),
-            initial_members: (1..=self.members).collect(),
             timers,
             disk: self.monitor_disk(node, state),
             linger: Duration::ZERO,

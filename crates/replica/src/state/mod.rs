@@ -49,7 +49,9 @@ pub(crate) use body_relocation::relocate_without_peers;
 pub use change_listener::ChangeListener;
 pub(crate) use engine::{Position, RowEngine, StoreScrubStep, visit_all};
 pub(crate) use memory::MemoryRows;
-pub(crate) use offline_reader::{read_position_offline, visit_checkpoint_rows};
+pub(crate) use offline_reader::{
+    read_checkpoint_topology, read_position_offline, read_topology_offline, visit_checkpoint_rows,
+};
 pub(crate) use rocks::RocksRows;
 pub(crate) use snapshot::{SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
 pub(crate) use snapshot_bodies::snapshot_writer;

@@ -1,11 +1,13 @@
 //! Reads the rows of a stopped node or of a checkpoint, without changing a file.
 
+use std::cmp::Ordering;
 use std::fs;
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use rocksdb::{DB, InfoLogger, LogLevel, Options};
-use tercet_machine::StoreFailure;
+use tercet_machine::{Layout as _, StoreFailure, Topology};
 
 use super::engine::Position;
 use super::packed_rows::PackedRows;
@@ -25,6 +27,33 @@ pub(crate) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> 
     };
     let db = open_read_only(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
     read_position_of(&db).map(Some).map_err(io::Error::other)
+}
+
+/// The topology in the flushed rows of the shard in `dir`.
+pub(crate) fn read_topology_offline(dir: &Path) -> io::Result<Topology> {
+    match read_file(&dir.join(CURRENT))? {
+        Some(current) => read_checkpoint_topology(&dir.join(current)),
+        None => Ok(Topology::default()),
+    }
+}
+
+/// The topology in the checkpoint in `dir`.
+pub(crate) fn read_checkpoint_topology(dir: &Path) -> io::Result<Topology> {
+    let db = open_read_only(dir, &[ROWS, PACKED_ROWS]).map_err(io::Error::other)?;
+    let (rows, wanted) =
+        (PackedRows::of_rows(&db, None).map_err(io::Error::other)?, Topology::key());
+    for row in rows.scan_all() {
+        let (key, value) = row.map_err(io::Error::other)?;
+        match key[..].cmp(&wanted) {
+            Ordering::Less => {}
+            Ordering::Equal => {
+                return Topology::from_bytes(&Bytes::copy_from_slice(&value))
+                    .map_err(io::Error::other);
+            }
+            Ordering::Greater => break,
+        }
+    }
+    Ok(Topology::default())
 }
 
 /// Whether `dir` or a directory below it has a table file of RocksDB.

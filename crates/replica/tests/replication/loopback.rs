@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +12,8 @@ use futures::StreamExt as _;
 use tempfile::TempDir;
 use tercet_machine::{FeatureLevel, RequestId, ShardId};
 use tercet_replica::{
-    Applied, ProposeError, RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
-    StartError, Volume, system_wall_clock,
+    Applied, ProposeError, RaftGroup, RaftNode, RaftNodeConfig, RaftTimers, Replicas,
+    ScrubSchedule, StartError, Volume, system_wall_clock,
 };
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -30,7 +31,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 const NODE_THREADS: usize = 2;
 
 pub(crate) struct RunningNode {
-    pub replica: RaftNode,
+    pub replica: Arc<RaftNode>,
+    /// The replicas that the directory has placed on this node, if the cluster has a directory.
+    pub hosted: Option<Replicas<Register>>,
     pub shards: BTreeMap<ShardId, RaftGroup<Register>>,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
@@ -80,6 +83,8 @@ pub(crate) struct LoopbackCluster {
     /// Simulated volumes, which nodes use from their next start on.
     pub volumes: BTreeMap<u64, Volume>,
     pub shards: Vec<ShardId>,
+    /// The first units, of two shards each, if the cluster has a directory.
+    units: Option<u32>,
     pub nodes: BTreeMap<u64, RunningNode>,
 }
 
@@ -120,17 +125,23 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// A node, its shards, the sender that stops its server, and the server's task.
-type OpenedNode =
-    (RaftNode, BTreeMap<ShardId, RaftGroup<Register>>, oneshot::Sender<()>, JoinHandle<()>);
+/// A node, its hosted and its fixed shards, the sender that stops its server, and the server's task.
+type OpenedNode = (
+    Arc<RaftNode>,
+    Option<Replicas<Register>>,
+    BTreeMap<ShardId, RaftGroup<Register>>,
+    oneshot::Sender<()>,
+    JoinHandle<()>,
+);
 
 async fn open(
     volume: Volume,
     config: RaftNodeConfig,
     ids: Vec<ShardId>,
+    units: Option<u32>,
     listener: std::net::TcpListener,
 ) -> Result<OpenedNode, StartError> {
-    let replica = RaftNode::open_on(volume, config)?;
+    let replica = Arc::new(RaftNode::open_on(volume, config)?);
     let (stop, stop_signal) = oneshot::channel::<()>();
     let server = tonic::transport::Server::builder().add_service(replica.service());
     let shutdown = async move {
@@ -155,8 +166,13 @@ async fn open(
             }
         };
     }
+    let mut hosted = None;
+    if let Some(units) = units {
+        shards.insert(ShardId::DIRECTORY, replica.open_directory(units, 3).await?);
+        hosted = Some(replica.host_shards(|_| true).await?);
+    }
     replica.start_serving();
-    Ok((replica, shards, stop, server))
+    Ok((replica, hosted, shards, stop, server))
 }
 
 impl LoopbackCluster {
@@ -167,20 +183,34 @@ impl LoopbackCluster {
 
     /// Like [`Self::start`], with a release that supports feature levels up to `level`.
     pub(crate) async fn start_at_level(shards: u32, level: FeatureLevel) -> Self {
+        Self::start_nodes(3, shards, None, level).await
+    }
+
+    /// Starts nodes with a directory that lists `units` units. Nodes 1 and 2 are in one zone, 3 and 4
+    /// in the next, and so on.
+    pub(crate) async fn start_with_directory(nodes: u64, units: u32) -> Self {
+        let cluster = Self::start_nodes(nodes, 0, Some(units), FeatureLevel::LATEST).await;
+        let is_ready = |node: &RunningNode| node.replica.not_ready_reasons().is_empty();
+        wait_for("all nodes are ready", || cluster.nodes.values().all(is_ready).then_some(()))
+            .await;
+        cluster
+    }
+
+    async fn start_nodes(nodes: u64, shards: u32, units: Option<u32>, level: FeatureLevel) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Fails if another test in this process has already set the subscriber.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let directory =
             tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
         let mut listeners = BTreeMap::new();
-        for node in 1..=3 {
+        for node in 1..=nodes {
             listeners.insert(node, TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         }
         let address =
             |listener: &TcpListener| listener.local_addr().expect("a bound address").to_string();
         let members = listeners.iter().map(|(node, listener)| (*node, address(listener))).collect();
         let shards = (1..=shards).map(ShardId).collect();
-        let supported_levels = (1..=3).map(|node| (node, level)).collect();
+        let supported_levels = (1..=nodes).map(|node| (node, level)).collect();
         let mut cluster = Self {
             directory,
             supported_levels,
@@ -188,6 +218,7 @@ impl LoopbackCluster {
             scrub: ScrubSchedule::default(),
             volumes: BTreeMap::new(),
             shards,
+            units,
             nodes: BTreeMap::new(),
         };
         let starts = listeners
@@ -219,18 +250,20 @@ impl LoopbackCluster {
                 .copied()
                 .unwrap_or(FeatureLevel::LATEST),
             scrub: self.scrub,
+            zone: format!("z{}", node.div_ceil(2)),
+            shards_per_unit: 2,
         };
         let volume = self.volumes.get(&node).cloned();
         let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));
-        let ids = self.shards.clone();
+        let (ids, units) = (self.shards.clone(), self.units);
         let runtime = NodeRuntime::start(node);
         // The listener must be registered with the node's runtime, not with the test's.
         let listener = listener.into_std().expect("the listener can be deregistered");
         async move {
-            let start = runtime.handle().spawn(open(volume, config, ids, listener));
-            let (replica, shards, stop, server) =
+            let start = runtime.handle().spawn(open(volume, config, ids, units, listener));
+            let (replica, hosted, shards, stop, server) =
                 start.await.expect("a node's start does not panic")?;
-            Ok(RunningNode { replica, shards, stop, server, runtime })
+            Ok(RunningNode { replica, hosted, shards, stop, server, runtime })
         }
     }
 
@@ -243,10 +276,10 @@ impl LoopbackCluster {
     /// Pauses a node like SIGSTOP: its connections stay open, but it does not respond.
     pub(crate) fn pause(&self, node: u64) -> PauseGuard {
         let (sender, receiver) = std::sync::mpsc::channel();
-        let receiver = std::sync::Arc::new(parking_lot::Mutex::new(receiver));
+        let receiver = Arc::new(parking_lot::Mutex::new(receiver));
         // More tasks than threads, so that every worker thread is certainly blocked.
         for _ in 0..2 * NODE_THREADS {
-            let receiver = std::sync::Arc::clone(&receiver);
+            let receiver = Arc::clone(&receiver);
             self.nodes[&node].runtime.handle().spawn(async move {
                 // Blocks a worker thread until the sender is dropped.
                 let _ = receiver.lock().recv();
@@ -257,10 +290,10 @@ impl LoopbackCluster {
 
     /// Stops a node like SIGTERM, and waits until its data directory is unlocked.
     pub(crate) async fn stop(&mut self, node: u64) {
-        let RunningNode { replica, shards, stop, server, runtime } =
+        let RunningNode { replica, hosted, shards, stop, server, runtime } =
             self.nodes.remove(&node).expect("the node is running");
         replica.stop().await;
-        drop((stop, shards, replica));
+        drop((stop, hosted, shards, replica));
         tokio::time::timeout(DEADLINE, server)
             .await
             .expect("the server stops in time")

@@ -1,100 +1,140 @@
-//! A node that is not a member of a shard forwards proposals, holds no data, and can join.
+//! In a cluster with a directory, a node has nothing of a shard of which it is not a member. It
+//! reaches the leader on demand, and can join, leave and rejoin.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tercet_machine::{RequestId, ShardId};
-use tercet_replica::{MemberChange, MemberError, ReadError};
-use tokio::time::{Instant, sleep, timeout};
+use tercet_replica::{MemberChange, MemberError, RaftGroup};
+use tokio::time::{Instant, sleep};
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::register::{Command, Register, decode_number, delivery_count_key};
 
 const SHARD: ShardId = ShardId(1);
-const SPARE: u64 = 4;
+
+fn replica(cluster: &LoopbackCluster, node: u64, id: ShardId) -> Option<RaftGroup<Register>> {
+    cluster.nodes.get(&node)?.hosted.as_ref()?.borrow().get(&id).cloned()
+}
+
+async fn leader(cluster: &LoopbackCluster, id: ShardId) -> u64 {
+    let leads = |node: &u64| replica(cluster, *node, id).is_some_and(|shard| shard.is_leader());
+    wait_for("the shard has a leader", || cluster.nodes.keys().copied().find(leads)).await
+}
+
+/// The nodes that have files of a shard.
+fn holders(cluster: &LoopbackCluster, id: ShardId) -> BTreeSet<u64> {
+    let has_files = |node: &u64| cluster.data_dir(*node).join(format!("shard-{}", id.0)).exists();
+    cluster.nodes.keys().copied().filter(has_files).collect()
+}
+
+/// Proposes at `node`, and returns the number of commands that the shard has applied.
+async fn propose(cluster: &LoopbackCluster, node: u64, id: ShardId, command: &Command) -> u64 {
+    let replica = &cluster.nodes[&node].replica;
+    let reply = replica.propose_in::<Register>(id, RequestId::NONE, command, DEADLINE).await;
+    reply.expect("the leader applies it").total
+}
 
 /// Retries the change on the current leader until it succeeds.
 async fn change_members(cluster: &LoopbackCluster, change: MemberChange) {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let leader = cluster.nodes.values().find(|node| node.shards[&SHARD].is_leader());
-        let error = match leader {
-            Some(node) => match node.replica.change_member(SHARD, change.clone()).await {
-                Ok(()) => return,
-                Err(error @ MemberError::IsLeader { .. }) => {
-                    node.replica
-                        .transfer_leader(SHARD, None)
-                        .await
-                        .expect("leadership is transferred");
-                    error
-                }
-                Err(error) => error,
-            },
-            None => MemberError::NotLeader,
-        };
+        let node = &cluster.nodes[&leader(cluster, SHARD).await];
+        let Err(error) = node.replica.change_member(SHARD, change.clone()).await else { return };
+        if matches!(error, MemberError::IsLeader { .. }) {
+            node.replica.transfer_leader(SHARD, None).await.expect("leadership is transferred");
+        }
         assert!(Instant::now() < deadline, "{change:?}: {error}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Asserts that `node` forwards proposals to the leader, and refuses reads with the leader's
-/// address.
-async fn assert_serves_as_non_member(cluster: &LoopbackCluster, node: u64, number: u64) {
-    let shard = cluster.shard(node, SHARD);
-    wait_for("the node has found the leader", || {
-        (shard.is_non_member() && shard.leader().is_some()).then_some(())
-    })
-    .await;
-    shard
-        .propose_via_leader(RequestId::NONE, &write(1, number), DEADLINE)
-        .await
-        .expect("the leader applies it");
-    for read in [
-        shard.read_via_leader(DEADLINE, |_| ()).await,
-        shard.read_stale(|_| ()),
-        shard.read(|_| ()).await,
-    ] {
-        assert!(matches!(read, Err(ReadError::NotLeader { leader: Some(_) })), "{read:?}");
-    }
-    let status = cluster.nodes[&node].replica.status().remove(0);
-    assert!(status.is_non_member && status.members.is_empty(), "{status:?}");
+async fn move_replica(cluster: &LoopbackCluster, from: u64, to: u64) {
+    change_members(cluster, MemberChange::Add { node: to, address: cluster.address(to) }).await;
+    change_members(cluster, MemberChange::Promote { node: to }).await;
+    change_members(cluster, MemberChange::Remove { node: from }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn non_member_forwards_to_the_leader_and_can_join_leave_and_rejoin() {
-    let mut cluster = LoopbackCluster::start(1).await;
-    cluster.propose(SHARD, &write(1, 1)).await.expect("the proposal is applied");
-    cluster.start_spare(SPARE).await;
-    assert_serves_as_non_member(&cluster, SPARE, 2).await;
+async fn units_are_placed_in_zones_and_reach_each_other() {
+    let cluster = LoopbackCluster::start_with_directory(6, 2).await;
+    let directory = cluster.shard(6, ShardId::DIRECTORY).status();
+    assert_eq!((directory.members.len(), directory.voters.len()), (6, 5));
+    let [first, second] = [1, 3].map(|id| holders(&cluster, ShardId(id)));
+    assert!(first.is_disjoint(&second), "{first:?} {second:?}");
+    for (id, members) in [(2, &first), (4, &second)] {
+        assert_eq!(holders(&cluster, ShardId(id)), *members);
+        assert_eq!(members.iter().map(|node| node.div_ceil(2)).collect::<Vec<_>>(), [1, 2, 3]);
+    }
 
-    // The spare node replaces a member.
-    let removed = cluster.follower(SHARD).await;
-    change_members(&cluster, MemberChange::Add { node: SPARE, address: cluster.address(SPARE) })
-        .await;
-    change_members(&cluster, MemberChange::Promote { node: SPARE }).await;
-    change_members(&cluster, MemberChange::Remove { node: removed }).await;
-    let old_replica = cluster.shard(removed, SHARD).clone();
-    timeout(DEADLINE, old_replica.wait_removed()).await.expect("the node notices its removal");
-    let reopened = cluster.nodes[&removed]
-        .replica
-        .reopen_shard(&old_replica)
-        .await
-        .expect("the shard reopens");
-    timeout(DEADLINE, old_replica.wait_closed()).await.expect("the old replica stops");
-    drop(old_replica);
-    cluster.nodes.get_mut(&removed).expect("the node is running").shards.insert(SHARD, reopened);
-    assert_serves_as_non_member(&cluster, removed, 3).await;
+    // Any node adds a unit, and only once.
+    for (node, shard, members, is_accepted) in [
+        (6, 5, &[6, 1, 3][..], true),
+        (2, 5, &[6, 1, 3], true),
+        (2, 5, &[6, 2, 3], false),
+        (2, 6, &[6, 1, 3], false),
+        (2, 7, &[6, 1, 9], false),
+        (2, 7, &[6, 1, 1], false),
+        (2, 9, &[6, 1, 3], false),
+    ] {
+        let added = cluster.nodes[&node].replica.add_shards(ShardId(shard), members).await;
+        assert_eq!(added.is_ok(), is_accepted, "shard {shard} on {members:?}: {added:?}");
+    }
+    for node in 1..=6 {
+        assert_eq!(propose(&cluster, node, ShardId(6), &write(1, node)).await, node);
+    }
+    assert_eq!(holders(&cluster, ShardId(6)), [1, 3, 6].into());
+    assert_eq!(cluster.nodes[&2].replica.shard_count(), 6);
+    assert_eq!(cluster.nodes[&2].replica.topology().zones.len(), 6);
 
-    // The removed node rejoins with the same disk and replicates from the first entry.
-    change_members(
-        &cluster,
-        MemberChange::Add { node: removed, address: cluster.address(removed) },
-    )
+    let target = ShardId(3);
+    propose(&cluster, 1, SHARD, &Command::Post { target, number: 7 }).await;
+    let target = replica(&cluster, leader(&cluster, target).await, target).expect("it is open");
+    let key = delivery_count_key(SHARD, 7);
+    wait_for("the record has arrived", || {
+        let row = target.read_stale(|view| view.rows.get(&key).ok().flatten()).ok()?;
+        (decode_number(row.as_ref()) == 1).then_some(())
+    })
     .await;
-    change_members(&cluster, MemberChange::Promote { node: removed }).await;
-    cluster.propose(SHARD, &write(1, 4)).await.expect("the proposal is applied");
-    cluster.converge(SHARD).await;
-    cluster.stop(removed).await;
-    cluster.restart_when_free(removed).await;
-    cluster.propose(SHARD, &write(1, 5)).await.expect("the proposal is applied");
-    cluster.converge(SHARD).await;
+    drop(target);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_moves_away_from_all_its_first_members_and_back() {
+    let mut cluster = LoopbackCluster::start_with_directory(6, 1).await;
+    let first = holders(&cluster, SHARD);
+    let others: BTreeSet<u64> = (1..=6).filter(|node| !first.contains(node)).collect();
+    let (old, new) = (*first.first().expect("a member"), *others.first().expect("a non-member"));
+    assert_eq!(propose(&cluster, new, SHARD, &write(1, 1)).await, 1);
+    for (from, to) in first.iter().zip(&others) {
+        move_replica(&cluster, *from, *to).await;
+    }
+    wait_for("the files are gone", || (holders(&cluster, SHARD) == others).then_some(())).await;
+
+    // The first members do not initialize the shard again, and find it on other nodes.
+    for node in &first {
+        cluster.stop(*node).await;
+        cluster.restart_when_free(*node).await;
+    }
+    assert_eq!(propose(&cluster, old, SHARD, &write(1, 2)).await, 2);
+    assert_eq!(holders(&cluster, SHARD), others);
+
+    // A call does not wait for a leader that hangs.
+    let hung = leader(&cluster, SHARD).await;
+    let (pause, caller) = (cluster.pause(hung), &cluster.nodes[&old].replica);
+    let cached = caller.find_leader(SHARD).await.expect("it is remembered");
+    let call = std::future::pending::<()>();
+    let call = caller.while_led_by(SHARD, &cached, Duration::ZERO, Duration::ZERO, call);
+    assert_eq!(tokio::time::timeout(DEADLINE, call).await, Ok(None));
+    assert_eq!(propose(&cluster, old, SHARD, &write(1, 3)).await, 3);
+    drop(pause);
+
+    move_replica(&cluster, new, old).await;
+    cluster.stop(old).await;
+    cluster.restart_when_free(old).await;
+    assert_eq!(propose(&cluster, new, SHARD, &write(1, 4)).await, 4);
+    let total = || replica(&cluster, old, SHARD)?.with_machine(Register::total).ok();
+    wait_for("the replica has caught up", || (total() == Some(4)).then_some(())).await;
     cluster.stop_all().await;
 }

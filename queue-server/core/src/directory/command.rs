@@ -9,7 +9,7 @@ use crate::directory::quotas::Quota;
 use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
 
 /// Maximum number of shards that a command may list.
-const MAX_SHARDS: usize = 64;
+const MAX_SHARDS: usize = tercet_machine::limits::MAX_SHARDS as usize;
 
 /// What a name belongs to. A queue and a topic may have the same name, and be in different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]

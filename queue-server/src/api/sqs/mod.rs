@@ -349,8 +349,7 @@ impl Sqs {
     /// before that, and failing at once would use up the three attempts that SDKs make by default.
     async fn wait_for_start(&self) {
         let node = self.service.node();
-        let is_open =
-            || node.directory().is_some() && node.shards().len() == node.shard_ids().len();
+        let is_open = || node.replicas().is_some() && node.replica().shard_count() > 0;
         while node.replica().uptime() < CALL_TIMEOUT && !is_open() {
             sleep(START_POLL_INTERVAL).await;
         }

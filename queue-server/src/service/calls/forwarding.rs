@@ -35,7 +35,7 @@ use tercet_replica::{
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
-use super::router::Route;
+use super::router::{Route, Shard};
 use crate::service::calls::table::run_forwarded;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::{QueueService, ServiceState};
@@ -128,7 +128,7 @@ impl QueueService {
         mut failure: FailedAttempt,
         began: Instant,
         retries: &mut Retries,
-        shard: &mut RaftGroup<QueueMachine>,
+        shard: &mut Shard,
         call: &mut impl NamedCall,
     ) -> ServiceResult<()> {
         if failure.error.is_missing() {
@@ -138,13 +138,13 @@ impl QueueService {
             if let ServiceError::Migrated { shard } = failure.error { shard } else { None };
         let is_misrouted = is_misrouted(&failure.error, call.request_id());
         let pause = retries.next_pause(failure, is_misrouted, call, began)?;
-        back_off(shard, pause).await;
-        if !retries.is_in_doubt {
-            *shard = match migrated_to {
-                Some(shard) => self.router().shard(ShardId(shard))?,
-                None => self.shard_of(call).await?,
-            };
-        }
+        sleep(pause).await;
+        let id = match migrated_to {
+            _ if retries.is_in_doubt => shard.id(),
+            Some(shard) => ShardId(shard),
+            None => self.shard_of(call).await?.id(),
+        };
+        *shard = self.router().shard(id);
         Ok(())
     }
 
@@ -154,16 +154,14 @@ impl QueueService {
         shard: ShardId,
         call: &C,
     ) -> ServiceResult<C::Reply> {
-        let (shard, mut call) = (self.router().shard(shard)?, call.clone());
-        let mut retries = Retries::new();
+        let (mut call, mut retries) = (call.clone(), Retries::new());
         loop {
             let began = Instant::now();
-            let failure = match self.attempt(&shard, &call).await {
+            let failure = match self.attempt(&self.router().shard(shard), &call).await {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            let pause = retries.next_pause(failure, false, &mut call, began)?;
-            back_off(&shard, pause).await;
+            sleep(retries.next_pause(failure, false, &mut call, began)?).await;
         }
     }
 
@@ -171,54 +169,67 @@ impl QueueService {
     /// not retry.
     pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
         &self,
-        shard: &RaftGroup<QueueMachine>,
+        shard: ShardId,
         call: &C,
     ) -> ServiceResult<C::Reply> {
-        self.attempt(shard, call).await.map_err(|failure| failure.error)
+        self.attempt(&self.router().shard(shard), call).await.map_err(|failure| failure.error)
     }
 
     async fn attempt<C: LeaderCall>(
         &self,
-        shard: &RaftGroup<QueueMachine>,
+        shard: &Shard,
         call: &C,
     ) -> Result<C::Reply, FailedAttempt> {
-        if shard.is_leader() {
+        if let Some(shard) = shard.led() {
             let answer = call.clone().run_at_leader(self, shard).boxed().await;
             return answer.map_err(|error| FailedAttempt::answered(error, !shard.is_leader()));
         }
-        self.attempt_remotely(shard, call).boxed().await
+        self.attempt_remotely(shard.id(), call).boxed().await
     }
 
     async fn attempt_remotely<C: LeaderCall>(
         &self,
-        shard: &RaftGroup<QueueMachine>,
+        shard: ShardId,
         call: &C,
     ) -> Result<C::Reply, FailedAttempt> {
-        let no_leader = || FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
-        let leader = shard.leader().ok_or_else(no_leader)?;
+        let replica = self.node().replica();
+        let no_leader =
+            |_| FailedAttempt::answered(ServiceError::NotLeader { leader: None }, false);
+        let leader = replica.find_leader(shard).await.map_err(no_leader)?;
         let forwarded = ForwardedCall {
             name: C::NAME.to_owned(),
-            shard: shard.id().0,
+            shard: shard.0,
             traceparent: traces::traceparent().unwrap_or_default(),
         };
         let forwarded = with_header(&{ forwarded }, call);
         let answer = pin!(self.forward(&leader, forwarded, RESPONSE_TIMEOUT + call.wait()));
-        match shard.while_led_by(leader.node, DEPOSED_LEADER_GRACE, answer).await {
-            Some(Ok(answer)) => answer.map_err(|error| {
-                let is_deposed = shard.leader().is_none_or(|now| now.node != leader.node);
-                FailedAttempt::answered(error, is_deposed)
-            }),
-            Some(Err(broken)) => Err(FailedAttempt::lost(broken)),
-            None => Err(FailedAttempt::lost("the leader changed before it replied")),
+        let answer =
+            replica.while_led_by(shard, &leader, call.wait(), DEPOSED_LEADER_GRACE, answer);
+        let failure = match answer.await {
+            Some(Ok(Ok(reply))) => return Ok(reply),
+            Some(Ok(Err(error @ ServiceError::Unknown { .. }))) => {
+                replica.forget_leader(shard, &leader);
+                let now = replica.find_leader(shard).boxed().await;
+                let is_deposed = !now.is_ok_and(|now| now.node == leader.node);
+                return Err(FailedAttempt::answered(error, is_deposed));
+            }
+            Some(Ok(Err(error))) => FailedAttempt::answered(error, false),
+            Some(Err(broken)) => FailedAttempt::lost(broken),
+            None => FailedAttempt::lost("the leader changed before it replied"),
+        };
+        if failure.is_lost || matches!(failure.error, ServiceError::NotLeader { .. }) {
+            replica.forget_leader(shard, &leader);
         }
+        Err(failure)
     }
 
     /// The shard for a call. If the queue has migrated, a retry still goes to the shard of its
     /// request id, because only that shard has the result of the earlier attempt.
-    async fn shard_of<C: NamedCall>(&self, call: &C) -> ServiceResult<RaftGroup<QueueMachine>> {
+    async fn shard_of<C: NamedCall>(&self, call: &C) -> ServiceResult<Shard> {
         let (kind, name) = call.target();
         let request_shard = call.request_id().filter(|_| kind == NameKind::Queue).and_then(|id| {
-            let shard = self.node().shard(ShardId(id.shard))?;
+            let is_listed = (1..=self.node().replica().shard_count()).contains(&id.shard);
+            let shard = is_listed.then(|| self.router().shard(ShardId(id.shard)))?;
             // A node without a replica cannot check for a migration. The shard's leader does.
             let has_migrated =
                 shard.with_machine(|machine| machine.migrated_queue_id(name).is_some());
@@ -230,13 +241,12 @@ impl QueueService {
         }
     }
 
-    /// The fast path for clients that connect to leaders directly. Returns the call's shard if this
-    /// node leads it, and fails with `NotLeader` otherwise. Returns `None` if the call needs the
-    /// usual routing, for example because its queue is partitioned.
-    pub(in crate::service) fn locally_led_shard<C: NamedCall>(
+    /// The fast path for clients that connect to leaders directly. Returns the call's shard, or
+    /// `None` if the call needs the usual routing, for example because its queue is partitioned.
+    pub(in crate::service) fn direct_shard<C: NamedCall>(
         &self,
         call: &C,
-    ) -> ServiceResult<Option<RaftGroup<QueueMachine>>> {
+    ) -> ServiceResult<Option<Shard>> {
         let (kind, name) = call.target();
         let Some(route) = self.router().resolve_locally(kind, name)? else { return Ok(None) };
         if route.partitions > 1 {
@@ -247,11 +257,7 @@ impl QueueService {
             // The call is routed to the shard of its request id.
             return Ok(None);
         }
-        if route.shard.is_leader() {
-            Ok(Some(route.shard))
-        } else {
-            Err(route.shard.leader().into())
-        }
+        Ok(Some(route.shard))
     }
 
     /// Sends a call to a node and waits for its answer. Fails if the answer is lost.
@@ -365,12 +371,6 @@ impl Retries {
             error => error,
         })
     }
-}
-
-/// Starts a new lookup of the shard's leader and sleeps for `pause`.
-async fn back_off(shard: &RaftGroup<QueueMachine>, pause: Duration) {
-    shard.refresh_leader();
-    sleep(pause).await;
 }
 
 /// Converts a request id to the state machine's form. Fails if the id belongs to another shard.
@@ -589,7 +589,8 @@ pub(in crate::service) fn decode_and_run<'a, C: LeaderCall + 'a>(
     request: Bytes,
 ) -> ServiceResult<BoxFuture<'a, ServiceResult<Bytes>>> {
     let request = C::decode(request).map_err(ServiceError::not_applied)?;
-    let shard = service.router().shard(ShardId(call.shard))?;
+    let shard = service.node().shard(ShardId(call.shard));
+    let shard = shard.ok_or(ServiceError::NotLeader { leader: None })?;
     if !shard.is_leader() {
         return Err(shard.leader().into());
     }

@@ -113,8 +113,11 @@ impl QueueService {
         let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
         let admitted = Self::admit(caller, &mut operation);
         let access = Access::of(&operation);
-        let result = match admitted.and_then(|()| self.locally_led_shard(&operation)) {
-            Ok(Some(shard)) => operation.run_at_leader(self, &shard).boxed().await,
+        let result = match admitted.and_then(|()| self.direct_shard(&operation)) {
+            Ok(Some(shard)) => match shard.led() {
+                Some(shard) => operation.run_at_leader(self, shard).boxed().await,
+                None => Err(self.router().redirect(shard.id()).await),
+            },
             Ok(None) => operation.run(self, caller).boxed().await,
             Err(error) => Err(error),
         };
@@ -137,8 +140,8 @@ impl QueueService {
     /// passes, because calls about it are forwarded.
     pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
-        let is_served_here = route.partitions > 1 || route.shard.is_leader();
-        if is_served_here { Ok(()) } else { Err(route.shard.leader().into()) }
+        let is_served_here = route.partitions > 1 || route.shard.led().is_some();
+        if is_served_here { Ok(()) } else { Err(self.router().redirect(route.shard.id()).await) }
     }
 
     /// Opens a session for the caller in a shard. The shard uses the session to recognise
@@ -154,7 +157,10 @@ impl QueueService {
         let session = if id == ShardId::DIRECTORY {
             self.router().directory()?.open_session(owner).await
         } else {
-            self.router().shard(id)?.open_session(owner).await
+            match self.router().existing_shard(id).await?.replica {
+                Some(shard) => shard.open_session(owner).await,
+                None => return Err(self.router().redirect(id).await),
+            }
         };
         Ok(OpenSessionReply { session: session?, shard })
     }

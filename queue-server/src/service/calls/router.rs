@@ -23,10 +23,36 @@ pub(in crate::service) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3
 /// The most redirects that one lookup follows.
 const MAX_REDIRECTS: usize = 8;
 
+/// A shard of queues, whether or not this node is a member.
+#[derive(Clone)]
+pub(in crate::service) struct Shard {
+    id: ShardId,
+    pub(in crate::service) replica: Option<RaftGroup<QueueMachine>>,
+}
+
+impl Shard {
+    pub(in crate::service) const fn id(&self) -> ShardId {
+        self.id
+    }
+
+    /// The replica, if this node leads the shard.
+    pub(in crate::service) fn led(&self) -> Option<&RaftGroup<QueueMachine>> {
+        self.replica.as_ref().filter(|replica| replica.is_leader())
+    }
+
+    /// Reads this node's replica, which may be stale. Returns `None` without one that can be read.
+    pub(in crate::service) fn with_machine<T>(
+        &self,
+        read: impl FnOnce(&QueueMachine) -> T,
+    ) -> Option<T> {
+        self.replica.as_ref()?.with_machine(read).ok()
+    }
+}
+
 /// Where the calls about a queue or topic go.
 #[derive(Clone)]
 pub(in crate::service) struct Route {
-    pub(in crate::service) shard: RaftGroup<QueueMachine>,
+    pub(in crate::service) shard: Shard,
     /// Grows with each migration of the queue.
     pub(in crate::service) revision: u64,
     /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
@@ -93,7 +119,7 @@ impl Router {
         (mut location, partitions): (QueueLocation, u32),
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
-            let shard = self.shard(location.shard)?;
+            let shard = self.shard(location.shard);
             // A migration with an earlier revision is that of an earlier queue with this name.
             let redirect = shard.with_machine(|machine| {
                 let revision = machine.outgoing_migration(name)?.revision;
@@ -103,7 +129,7 @@ impl Router {
                 };
                 (kind == NameKind::Queue && revision >= location.revision).then_some(next)
             });
-            match redirect.ok().flatten() {
+            match redirect.flatten() {
                 Some(next) => location = next,
                 None => return Ok(Route { shard, revision: location.revision, partitions }),
             }
@@ -111,19 +137,35 @@ impl Router {
         Err(ServiceError::Migrated { shard: None })
     }
 
-    /// Refuses: `ShardNotFound`. Fails with `NotLeader` if the shard exists but this node is
-    /// starting and has not opened it yet.
-    pub(in crate::service) fn shard(
-        &self,
-        shard: ShardId,
-    ) -> ServiceResult<RaftGroup<QueueMachine>> {
-        self.0.shard(shard).ok_or_else(|| {
-            if self.0.shard_ids().contains(&shard) {
-                ServiceError::NotLeader { leader: None }
-            } else {
-                ServiceRefusal::ShardNotFound.into()
-            }
-        })
+    /// A shard that is known to exist.
+    pub(in crate::service) fn shard(&self, id: ShardId) -> Shard {
+        Shard { id, replica: self.0.shard(id) }
+    }
+
+    /// A shard that a caller names. Refuses: `ShardNotFound`, after a linearizable read.
+    pub(in crate::service) async fn existing_shard(&self, id: ShardId) -> ServiceResult<Shard> {
+        let replica = self.0.replica();
+        let mut count = replica.shard_count();
+        if id.0 > count {
+            let current = Box::pin(replica.current_shard_count()).await;
+            count = current.map_err(ServiceError::not_applied)?;
+        }
+        match (1..=count).contains(&id.0) {
+            true => Ok(self.shard(id)),
+            false if count == 0 => Err(ServiceError::not_applied("the node is starting")),
+            false => Err(ServiceRefusal::ShardNotFound.into()),
+        }
+    }
+
+    /// All shards of queues. Fails while this node knows none.
+    pub(in crate::service) fn shard_ids(&self) -> ServiceResult<Vec<ShardId>> {
+        let ids = Some(self.0.shard_ids()).filter(|ids| !ids.is_empty());
+        ids.ok_or_else(|| ServiceError::not_applied("the node is starting"))
+    }
+
+    /// The error that sends a client to the leader of a shard.
+    pub(in crate::service) async fn redirect(&self, id: ShardId) -> ServiceError {
+        Box::pin(self.0.replica().find_current_leader(id)).await.ok().into()
     }
 
     pub(in crate::service) fn directory(&self) -> ServiceResult<&RaftGroup<DirectoryMachine>> {
@@ -139,7 +181,7 @@ impl Router {
         colocate_with: &str,
     ) -> ServiceResult<Assignment> {
         let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
-        self.assign(AssignLocation { kind, name, shards: self.0.shard_ids(), colocate_with }).await
+        self.assign(AssignLocation { kind, name, shards: self.shard_ids()?, colocate_with }).await
     }
 
     /// Assigns a partition to a shard with the fewest other partitions. `others` has the shard of
@@ -151,7 +193,7 @@ impl Router {
         others: &[ShardId],
     ) -> ServiceResult<Assignment> {
         let partitions_in = |shard: &ShardId| others.iter().filter(|other| *other == shard).count();
-        let mut shards = self.0.shard_ids();
+        let mut shards = self.shard_ids()?;
         let fewest = shards.iter().map(partitions_in).min().unwrap_or(0);
         shards.retain(|shard| partitions_in(shard) == fewest);
         let name = partition_name(queue, partition);
@@ -237,10 +279,15 @@ mod tests {
     use crate::service::test_node::TestNode;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_starting_node_refuses_only_shards_that_do_not_exist() {
-        let (node, _) = TestNode::starting();
-        let error = |shard| node.service.router().shard(ShardId(shard)).err();
-        assert_eq!(error(1), Some(ServiceError::NotLeader { leader: None }));
-        assert_eq!(error(2), Some(ServiceRefusal::ShardNotFound.into()));
+    async fn only_a_node_that_knows_the_shards_refuses_one() {
+        let (starting, running) = (TestNode::starting().0, TestNode::start().await);
+        let error = async |node: &TestNode, shard| {
+            node.service.router().existing_shard(ShardId(shard)).await.err()
+        };
+        assert!(matches!(error(&starting, 1).await, Some(ServiceError::NotApplied { .. })));
+        assert_eq!(error(&running, 1).await, None);
+        for shard in [0, 2] {
+            assert_eq!(error(&running, shard).await, Some(ServiceRefusal::ShardNotFound.into()));
+        }
     }
 }

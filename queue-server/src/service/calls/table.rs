@@ -346,6 +346,10 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             run(remove_member)
             leader(remove_member_in, wait |_| MEMBER_CHANGE_TIMEOUT)
         }
+        add_shard(AddShardRequest) -> AddShardReply {
+            needs(Manage on, audit "shard {}" shard)
+            run(add_shard)
+        }
         drain(DrainRequest) -> DrainReply {
             needs(Manage on, audit "drained {}" drained)
             run(drain)

@@ -36,7 +36,7 @@ impl QueueService {
     /// healthy, and a backup look complete.
     pub(in crate::service) fn status(&self) -> ServiceResult<StatusReply> {
         let node = self.node();
-        if node.shards().len() < node.shard_ids().len() {
+        if node.replicas().is_none() {
             return Err(ServiceError::not_applied("the node is still opening its shards"));
         }
         let kind = |shard| match shard {
@@ -170,15 +170,16 @@ impl QueueService {
         &self,
         time_limit: Duration,
     ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
-        let shards = self.node().shards();
-        let reads = shards.iter().map(|shard| async move {
-            let queues = timeout(time_limit, self.at_leader_of(shard, &QueuesRequest {})).await;
+        let reads = self.node().shard_ids().into_iter().map(|id| async move {
+            let queues = timeout(time_limit, self.at_leader_of(id, &QueuesRequest {})).await;
             let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
             let outbox_call = OutboxStatusRequest {};
-            let backlogs = timeout(time_limit, self.at_leader_of(shard, &outbox_call)).await;
+            let backlogs = timeout(time_limit, self.at_leader_of(id, &outbox_call)).await;
             let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
-            let queues = queues.unwrap_or_else(|| overview::queues(shard));
-            (queues, backlogs.unwrap_or_else(|| outbox_backlogs(shard)))
+            let local = self.node().shard(id);
+            let queues = queues.or_else(|| local.as_ref().map(overview::queues));
+            let backlogs = backlogs.or_else(|| local.as_ref().map(outbox_backlogs));
+            (queues.unwrap_or_default(), backlogs.unwrap_or_default())
         });
         let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
         (queues.concat(), backlogs.concat())
@@ -268,6 +269,17 @@ impl QueueService {
             }
             MemberChange::Demote { .. } => self.change_member_locally(id, change).await,
         }
+    }
+
+    pub(in crate::service) async fn add_shard(
+        &self,
+        call: AddShardRequest,
+    ) -> ServiceResult<AddShardReply> {
+        let members = call.nodes.iter().map(|node| parse_node_id(node));
+        let (shard, members) = (ShardId(call.shard), members.collect::<Result<Vec<_>, _>>()?);
+        let added = self.node().replica().add_shards(shard, &members).await;
+        added.map_err(|error| self.member_error(shard, &error))?;
+        Ok(AddShardReply {})
     }
 
     pub(in crate::service) async fn drain(&self, call: DrainRequest) -> ServiceResult<DrainReply> {

@@ -283,20 +283,17 @@ impl QueueService {
         call: &ReceiveRequest,
     ) -> ServiceResult<Option<ReceiveReply>> {
         let shard = self.router().resolve(NameKind::Queue, &call.queue).await?.shard;
-        if shard.with_machine(|_| ()).is_ok() {
+        if shard.with_machine(|_| ()).is_some() {
             return Ok(None);
         }
-        match self.at_leader_of(&shard, call).await {
+        match self.at_leader_of(shard.id(), call).await {
             Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
             // A receive with a key may get leases from only one partition. Without a key, any
             // leases that the remote partition has granted simply expire.
             Err(error @ ServiceError::Unknown { .. }) if !call.idempotency_key.is_empty() => {
                 Err(error)
             }
-            Err(_) => {
-                shard.refresh_leader();
-                Ok(None)
-            }
+            Err(_) => Ok(None),
         }
     }
 
@@ -346,7 +343,7 @@ impl QueueService {
             return partition_of_receipt(first.receipt.0, partitions);
         }
         let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
-        self.find_partition(queue, start, |shard| shard.id().0 == request.shard).await.unwrap_or(0)
+        self.find_partition(queue, start, |shard| shard.0 == request.shard).await.unwrap_or(0)
     }
 
     /// The first partition, starting at `first`, in a shard that satisfies the predicate.
@@ -354,12 +351,12 @@ impl QueueService {
         &self,
         queue: &str,
         first: u32,
-        predicate: impl Fn(&RaftGroup<QueueMachine>) -> bool + Send + Sync,
+        predicate: impl Fn(ShardId) -> bool + Send + Sync,
     ) -> Option<u32> {
         for partition in round_robin(self.partition_count(queue).ok()?, first) {
             let address = partition_address(queue, partition);
             let route = self.router().resolve(NameKind::Queue, &address).await.ok();
-            if route.is_some_and(|route| predicate(&route.shard)) {
+            if route.is_some_and(|route| predicate(route.shard.id())) {
                 return Some(partition);
             }
         }

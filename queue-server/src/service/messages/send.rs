@@ -103,11 +103,10 @@ impl QueueService {
     /// Refuses: `SeveralPartitions`.
     async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
         if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let is_shard_of_request =
-                |shard: &RaftGroup<QueueMachine>| shard.id().0 == request.shard;
+            let is_shard_of_request = |shard: tercet_machine::ShardId| shard.0 == request.shard;
             return Ok(self.find_partition(&call.queue, 0, is_shard_of_request).await.unwrap_or(0));
         }
-        let has_leader = |shard: &RaftGroup<QueueMachine>| shard.leader().is_some();
+        let has_leader = |shard| self.node().replica().may_have_leader(shard);
         let fallback = match call.idempotency_key.as_str() {
             "" => self.find_partition(&call.queue, self.next_partition(), has_leader).await,
             key => partition_of_key(key, partitions),

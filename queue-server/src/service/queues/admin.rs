@@ -52,10 +52,11 @@ impl QueueService {
             _ => (NameKind::Topic, &call.topic),
         };
         let route = self.router().resolve(kind, name).await?;
+        let leader = self.node().replica().find_current_leader(route.shard.id()).await;
         Ok(LocateReply {
             shard: route.shard.id().0,
             revision: route.revision,
-            leader: route.shard.leader().map(|leader| leader.address).unwrap_or_default(),
+            leader: leader.map(|leader| leader.address).unwrap_or_default(),
             partitions: route.partitions,
         })
     }
@@ -207,7 +208,7 @@ impl QueueService {
         let wait_s = |machine: &QueueMachine| {
             Some(machine.attributes(machine.queue_id(queue)?)?.polling_wait_s)
         };
-        route.shard.with_machine(wait_s).ok()?
+        route.shard.with_machine(wait_s)?
     }
 
     pub(in crate::service) async fn get_attributes_in(

@@ -66,7 +66,7 @@ impl QueueService {
         &self,
         call: &C,
     ) -> ServiceResult<Vec<C::Reply>> {
-        try_join_all(self.node().shard_ids().into_iter().map(|shard| self.in_shard(shard, call)))
+        try_join_all(self.router().shard_ids()?.into_iter().map(|shard| self.in_shard(shard, call)))
             .await
     }
 

@@ -17,7 +17,7 @@ impl QueueService {
         &self,
         call: MigrateQueueRequest,
     ) -> ServiceResult<MigrateQueueReply> {
-        self.router().shard(ShardId(call.shard))?;
+        self.router().existing_shard(ShardId(call.shard)).await?;
         self.at_leader(call).await
     }
 

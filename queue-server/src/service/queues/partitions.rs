@@ -403,8 +403,7 @@ impl QueueService {
                 partition_address(queue, partition)
             };
             let shard = self.router().resolve(NameKind::Queue, &address).await?.shard;
-            let has_local_replica = shard.with_machine(|_| ()).is_ok();
-            if has_local_replica {
+            if let Some(shard) = shard.replica.filter(|shard| shard.with_machine(|_| ()).is_ok()) {
                 let applied = shard.applied_index();
                 local.push(LocalPartition { partition, address, shard, applied });
             } else {

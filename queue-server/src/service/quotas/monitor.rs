@@ -113,10 +113,14 @@ impl QueueService {
 
     /// Asks the leaders of the other shards. The last report of one that does not answer stays.
     async fn collect_reports(&self) {
-        let others = self.node().shards().into_iter().filter(|shard| !shard.is_leader());
+        let others = self
+            .node()
+            .shard_ids()
+            .into_iter()
+            .filter(|id| self.router().shard(*id).led().is_none());
         let reports = join_all(others.map(async |shard| {
-            let report = timeout(INTERVAL, self.at_leader_of(&shard, &QuotaUsageRequest {})).await;
-            Some((shard.id(), report.ok()?.ok()?))
+            let report = timeout(INTERVAL, self.at_leader_of(shard, &QuotaUsageRequest {})).await;
+            Some((shard, report.ok()?.ok()?))
         }));
         let (reports, own_node) = (reports.await, self.node().replica().node());
         for (pattern, meter) in self.node().quotas.meters.lock().iter_mut() {

@@ -1,12 +1,12 @@
 //! The membership service for operators: it adds, promotes and removes the members of shards.
 //! Each such call changes one shard and must reach that shard's leader. The service can also
-//! *drain* a node so that it leads no shards.
+//! add the shards of a set, and *drain* a node so that it leads no shards.
 
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::members_server::Members;
 use tercet_proto::admin::v1::{
-    AddMemberReply, AddMemberRequest, DrainReply, DrainRequest, PromoteMemberReply,
-    PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest,
+    AddMemberReply, AddMemberRequest, AddShardReply, AddShardRequest, DrainReply, DrainRequest,
+    PromoteMemberReply, PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
 use tercet_replica::{MemberChange, MemberError, RaftNode};
@@ -95,6 +95,19 @@ impl Members for ApiService {
             OperatorCall::begin(&request, "RemoveMember", format!("{node} in shard {shard}"));
         call.finish(self.change_member(*shard, node, |node| MemberChange::Remove { node }).await)?;
         Ok(Response::new(RemoveMemberReply {}))
+    }
+
+    async fn add_shard(&self, request: Request<AddShardRequest>) -> Reply<AddShardReply> {
+        let AddShardRequest { shard, nodes } = request.get_ref();
+        let call = OperatorCall::begin(&request, "AddShard", format!("shard {shard}"));
+        let add = async {
+            let members = nodes.iter().map(|node| node_id(node)).collect::<Result<Vec<_>, _>>()?;
+            let (replica, shard) = (&self.app()?.replica, ShardId(*shard));
+            let added = replica.add_shards(shard, &members).await;
+            added.map_err(|error| to_status(replica, shard, &error))
+        };
+        call.finish(add.await)?;
+        Ok(Response::new(AddShardReply {}))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {

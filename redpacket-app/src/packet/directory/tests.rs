@@ -28,6 +28,8 @@ async fn start(data: &std::path::Path) -> (RaftNode, Arc<ShardMap>) {
         wall: system_wall_clock(),
         max_feature_level: FeatureLevel::LATEST,
         scrub: ScrubSchedule::default(),
+        zone: String::new(),
+        shards_per_unit: 1,
         tls: None,
     });
     let replica = replica.expect("the replica opens");

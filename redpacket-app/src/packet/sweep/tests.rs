@@ -41,6 +41,8 @@ async fn start(data: &TempDir) -> (RaftNode, Arc<ShardMap>) {
         wall: system_wall_clock(),
         max_feature_level: FeatureLevel::LATEST,
         scrub: ScrubSchedule::default(),
+        zone: String::new(),
+        shards_per_unit: 1,
         tls: None,
     });
     let node = node.expect("the replica opens");

@@ -70,6 +70,8 @@ async fn start(data: &TempDir) -> (RaftNode, RaftGroup<Store>) {
         wall: system_wall_clock(),
         max_feature_level: FeatureLevel::LATEST,
         scrub: ScrubSchedule::default(),
+        zone: String::new(),
+        shards_per_unit: 1,
         tls: None,
     });
     let node = node.expect("the replica opens");

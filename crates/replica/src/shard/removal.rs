@@ -1,24 +1,22 @@
-//! Shards of which this node is not a member. The node polls the members for the membership and the
-//! leader, so that it can redirect clients and forward commands. The same task runs on members, to
-//! detect their removal:
+//! Detects that this node is not a member of a shard for which it has a replica. Raft does not
+//! notify a removed member.
 //!
 //! ```text
 //!  the node hears from a leader   it is a member, and polls nothing
-//!  its leader is silent           it polls that leader, as Raft does not notify a removed member
-//!  it has no leader               it polls all nodes, often
-//!  the membership lacks the node  it forwards commands, serves no reads, starts no election,
-//!                                 and deletes its data
+//!  its leader is silent           it polls that leader
+//!  it has no leader               it polls the other members, and then all nodes
+//!  the membership lacks the node  it serves nothing and starts no election
 //! ```
-//! The members are polled, and not listed in the directory shard (shard 0), because such a list
-//! would be a second copy of Raft's membership and would lag behind it.
+//! Such a replica is then deleted (see `cluster::hosting`). Only that of the directory stays, and
+//! goes on polling until the node is added.
 //!
 //! Invariant: a node becomes a non-member only through a committed membership that is at least as
-//! new as its own. A node with data also needs the leader's confirmation: while a learner catches
-//! up, neither its own log nor a lagging follower may have the entry that added it.
+//! new as its own, and that the leader confirms: while a learner catches up, neither its own log
+//! nor a lagging follower may have the entry that added it.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -30,7 +28,6 @@ use super::handle::RaftGroup;
 use super::outbox_relay::OutboxSink;
 use super::peer_queries::membership_at;
 use super::status::ShardControl;
-use crate::log::ShardLog;
 use crate::net::MembershipInfo;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state::RowEngine;
@@ -59,7 +56,7 @@ async fn poll_membership<M: Machine>(
 ) {
     let mut is_refresh_requested = true;
     loop {
-        let leader = leader_as_member(shard);
+        let leader = shard.leader().map(|leader| (leader.node, leader.address));
         let is_certainly_member = leader.as_ref().is_some_and(|(node, _)| {
             *node == shard.0.node
                 || (!is_refresh_requested && shard.0.leadership.has_heard_leader())
@@ -70,23 +67,21 @@ async fn poll_membership<M: Machine>(
                 None => MembershipInfo::default(),
             };
             if reported.membership.log_id().is_none() {
-                reported = query(shard, known_members(shard, sink)).await;
+                reported = query(shard, known_members(shard)).await;
             }
-            // The configuration may still list nodes that were removed, so they are asked last.
             if reported.leader.is_none() {
-                let (known, mut others) = (known_members(shard, sink), seed_nodes.clone());
+                let (known, mut others) = (known_members(shard), seed_nodes.clone());
+                others.extend(sink.nodes());
                 others.retain(|node, _| !known.contains_key(node));
                 reported.merge(query(shard, others).await);
             }
-            let has_replica = !shard.is_non_member() && !shard.members().is_empty();
-            if has_replica && !reported.has_member(shard.0.node) {
+            if !shard.is_non_member() && !reported.has_member(shard.0.node) {
                 let query_one = |node: u64, address: String| query(shard, [(node, address)].into());
                 reported = confirm_with_leader(&reported, query_one).await.unwrap_or_default();
             }
-            update_membership(shard, reported);
+            update_membership(shard, &reported);
         }
-        let pause =
-            if leader_as_member(shard).is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
+        let pause = if shard.leader().is_some() { MEMBER_CHECK_INTERVAL } else { POLL_INTERVAL };
         let min_pause = sleep(MIN_PAUSE);
         is_refresh_requested = tokio::select! {
             () = shard.0.ticker.sleep(pause) => false,
@@ -98,19 +93,11 @@ async fn poll_membership<M: Machine>(
     }
 }
 
-/// The members of this shard and of the directory, as far as this node knows them.
-fn known_members<M: Machine>(shard: &RaftGroup<M>, sink: &dyn OutboxSink) -> BTreeMap<u64, String> {
+/// The members of this shard, as far as this node knows them.
+fn known_members<M: Machine>(shard: &RaftGroup<M>) -> BTreeMap<u64, String> {
     let reported = shard.0.leadership.reported_membership.read().clone();
     let reported = reported.membership().nodes().map(|(node, member)| (*node, member.addr.clone()));
-    sink.nodes().into_iter().chain(shard.members()).chain(reported).collect()
-}
-
-/// The leader, if this node is a member.
-fn leader_as_member<M: Machine>(shard: &RaftGroup<M>) -> Option<(u64, String)> {
-    if shard.is_non_member() {
-        return None;
-    }
-    shard.leader().map(|leader| (leader.node, leader.address))
+    shard.members().into_iter().chain(reported).collect()
 }
 
 /// Queries `nodes` for the membership and the leader, and merges their answers.
@@ -142,7 +129,7 @@ fn is_up_to_date(reported: Option<LogId>, own: Option<LogId>) -> bool {
     reported.is_some() && reported >= own
 }
 
-fn update_membership<M: Machine>(shard: &RaftGroup<M>, reported: MembershipInfo) {
+fn update_membership<M: Machine>(shard: &RaftGroup<M>, reported: &MembershipInfo) {
     let own_log_id = {
         let metrics = shard.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -154,7 +141,7 @@ fn update_membership<M: Machine>(shard: &RaftGroup<M>, reported: MembershipInfo)
     }
     shard.0.leadership.reported_membership.write().clone_from(&reported.membership);
     let is_non_member = !reported.has_member(shard.0.node);
-    if shard.0.leadership.set_non_member_info(is_non_member.then_some(reported)) {
+    if shard.0.leadership.set_non_member(is_non_member) {
         tracing::info!(shard = shard.0.id.0, is_non_member, "this node's membership has changed");
         shard.0.state.notify_reset();
         shard.0.leadership.update_elections(&shard.0.raft);
@@ -198,11 +185,6 @@ impl<M: Machine> RaftGroup<M> {
         Some(lists(&metrics.membership_config) || lists(&metrics.committed_membership_config))
     }
 
-    /// Polls the members for the leader soon. Call it when the reported leader was wrong.
-    pub fn refresh_leader(&self) {
-        self.0.leadership.request_refresh();
-    }
-
     /// Completes when this replica is closed.
     pub async fn wait_closed(&self) {
         let mut closed = self.0.closed.subscribe();
@@ -210,27 +192,21 @@ impl<M: Machine> RaftGroup<M> {
         let _ = closed.wait_for(|closed| *closed).await;
     }
 
-    /// Closes the replica and deletes all its data except the vote. Returns the empty log and rows.
-    pub(crate) async fn close_and_clear(&self) -> io::Result<(ShardLog, Arc<dyn RowEngine>)> {
+    /// Closes the replica and deletes all its data except the vote. Returns the empty rows, which
+    /// exist as long as any handle of this replica does.
+    pub(crate) async fn close_and_clear(&self) -> io::Result<Weak<dyn RowEngine>> {
         ShardControl::shutdown(self).await;
         self.0.state.stop_applying();
         // The log is cleared first, in case of a crash in between. Rows without a log are a valid
         // state, as after a snapshot. A log without its rows would count as damage.
         self.0.log.clear().await?;
         self.0.state.rows.clear().map_err(io::Error::other)?;
-        Ok((self.0.log.clone(), Arc::clone(&self.0.state.rows)))
+        Ok(Arc::downgrade(&self.0.state.rows))
     }
 
-    /// Completes when this node was removed from the shard, and still has its replica.
-    pub async fn wait_removed(&self) {
-        loop {
-            self.0.leadership.wait_for_non_member(true).await;
-            if !self.members().is_empty() {
-                return;
-            }
-            // This replica has no membership at all, so the node was never a member.
-            self.0.leadership.wait_for_non_member(false).await;
-        }
+    /// Completes when this node is known not to be a member.
+    pub(crate) async fn wait_removed(&self) {
+        self.0.leadership.wait_for_removal().await;
     }
 }
 

@@ -1,0 +1,201 @@
+//! Keeps the [`Topology`] in the directory: the first shards of a new cluster, the shards that an
+//! operator adds, and the zones.
+//!
+//! ```text
+//!  a new cluster   at most five voters initialize the directory ─> its leader adds the other
+//!                  nodes as learners ─> asks all for their zones ─> lists the first shards
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_machine::limits::{MAX_SHARDS, MAX_ZONE_BYTES};
+use tercet_machine::placement::{Candidate, place_unit};
+use tercet_machine::{Command, Machine, RequestId, ShardId, SystemCommand, Topology, Unit};
+use tokio::time::sleep;
+
+use crate::data_dir::delete_removed_shards;
+use crate::errors::StartError;
+use crate::limits::MIN_REPLICAS;
+use crate::node::{RaftNode, RaftNodeConfig};
+use crate::shard::{
+    MemberChange, MemberError, OutboxSink as _, RaftGroup, ShardControl, ShardError, decode_reply,
+    hello_members,
+};
+
+/// The timeout of a change of the topology, or of a linearizable read of it.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Checks the name of a zone on a command line. The empty text is no zone.
+pub fn parse_zone(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    match text.len() <= MAX_ZONE_BYTES && text.bytes().all(is_allowed) {
+        true => Ok(text.to_owned()),
+        false => {
+            Err(format!("expected at most {MAX_ZONE_BYTES} letters, digits, '-', '_' and '.'"))
+        }
+    }
+}
+
+/// The first `count` units of a cluster with these nodes.
+pub(crate) fn place_units(nodes: &mut [Candidate<u64>], count: u32, replicas: usize) -> Vec<Unit> {
+    (0..count).map(|_| Unit { first_members: place_unit(nodes, replicas) }).collect()
+}
+
+impl RaftNode {
+    /// Opens the directory, before any other shard. A new cluster gets `initial_units` units with
+    /// `replicas` replicas each. Later both are ignored.
+    pub async fn open_directory<D: Machine>(
+        self: &Arc<Self>,
+        initial_units: u32,
+        replicas: usize,
+    ) -> Result<RaftGroup<D>, StartError> {
+        delete_removed_shards(&self.config.data_dir)?;
+        let directory: RaftGroup<D> = self.add_shard(ShardId::DIRECTORY).await?;
+        let config = self.config.clone();
+        let keeper = Keeper { directory: directory.clone(), config, initial_units, replicas };
+        tokio::spawn(async move {
+            tokio::select! {
+                () = keeper.run() => {}
+                () = keeper.directory.wait_closed() => {}
+            }
+        });
+        Ok(directory)
+    }
+
+    /// The shards and zones according to this node's directory, which may lag.
+    #[must_use]
+    pub fn topology(&self) -> Arc<Topology> {
+        self.shards.topology()
+    }
+
+    /// The number of shards without the directory. It may lag, and is 0 until the cluster has formed
+    /// and this node has joined it.
+    #[must_use]
+    pub fn shard_count(&self) -> u32 {
+        self.topology().shard_count()
+    }
+
+    /// As [`Self::shard_count`], with a linearizable read.
+    pub async fn current_shard_count(&self) -> Result<u32, ShardError> {
+        let directory = self.shards.find(ShardId::DIRECTORY)?;
+        Ok(directory.current_topology(TIMEOUT).await?.shard_count())
+    }
+
+    /// Adds a unit that begins with the shard `first`. The first of `members` is its preferred
+    /// leader. Any node can do this, and a repeated call changes nothing.
+    pub async fn add_shards(&self, first: ShardId, members: &[u64]) -> Result<(), MemberError> {
+        let unknown = |error: ShardError| MemberError::Unknown(error.to_string());
+        let directory = self.shards.find(ShardId::DIRECTORY).map_err(unknown)?;
+        // After this read the local directory has every node that was added before the call.
+        directory.current_topology(TIMEOUT).await.map_err(|error| unknown(error.into()))?;
+        if directory.status().is_read_only {
+            return Err(MemberError::ReadOnly);
+        }
+        check_members(members, &self.shards.nodes())?;
+        let (shards_per_unit, unit) =
+            (self.config.shards_per_unit, Unit { first_members: members.to_vec() });
+        let add = SystemCommand::AddUnits { first, shards_per_unit, units: vec![unit.clone()] };
+        propose(&*directory, add).await.map_err(unknown)?;
+        let topology = directory.current_topology(TIMEOUT).await;
+        let topology = topology.map_err(|error| unknown(error.into()))?;
+        let next = topology.shard_count() + 1;
+        match topology.unit_of(first) {
+            Some((number, listed))
+                if *listed == unit && number * shards_per_unit + 1 == first.0 =>
+            {
+                Ok(())
+            }
+            _ if first.0 == next => {
+                Err(MemberError::Invalid(format!("a cluster has at most {MAX_SHARDS} shards")))
+            }
+            _ => Err(MemberError::Invalid(format!("the next shard is {next}, not {}", first.0))),
+        }
+    }
+}
+
+/// Checks the first members of a new unit against the `nodes` of the cluster.
+fn check_members(members: &[u64], nodes: &BTreeMap<u64, String>) -> Result<(), MemberError> {
+    let required = MIN_REPLICAS.min(nodes.len()).max(1);
+    if let Some(node) = members.iter().find(|node| !nodes.contains_key(node)) {
+        Err(MemberError::Invalid(format!("node {node} is not in the cluster; add it first")))
+    } else if members.iter().collect::<BTreeSet<_>>().len() < members.len().max(required) {
+        Err(MemberError::Invalid(format!("a shard needs at least {required} different nodes")))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns whether the command has changed the topology.
+async fn propose(directory: &dyn ShardControl, command: SystemCommand) -> Result<bool, ShardError> {
+    let answer = directory.propose_encoded(RequestId::NONE, Command::System(command), TIMEOUT);
+    Ok(decode_reply(answer.await?)?)
+}
+
+/// The task that makes this node's changes to the topology.
+struct Keeper<D: Machine> {
+    directory: RaftGroup<D>,
+    config: RaftNodeConfig,
+    initial_units: u32,
+    replicas: usize,
+}
+
+impl<D: Machine> Keeper<D> {
+    async fn run(&self) {
+        let mut applied = self.directory.applied_index();
+        loop {
+            applied.mark_unchanged();
+            let topology = self.directory.topology();
+            let changed = if topology.units.is_empty() && self.directory.is_leader() {
+                self.list_first_shards().await
+            } else if let Some(command) = self.zone_change(&topology) {
+                propose(&self.directory, command).await
+            } else if applied.changed().await.is_ok() {
+                continue;
+            } else {
+                return;
+            };
+            if let Err(error) = changed {
+                tracing::debug!(%error, "cannot change the topology yet");
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Each node records its own zone, and the leader forgets those of nodes that have left.
+    fn zone_change(&self, topology: &Topology) -> Option<SystemCommand> {
+        let (node, zone) = (self.config.node, &self.config.zone);
+        let is_recorded = topology.zones.get(&node).map_or("", String::as_str) == zone;
+        if is_recorded && (topology.zones.is_empty() || !self.directory.is_leader()) {
+            return None;
+        }
+        let members: BTreeMap<u64, String> = self.directory.members().into_iter().collect();
+        if !is_recorded {
+            let is_member = members.contains_key(&node) && !self.directory.is_non_member();
+            return is_member.then(|| SystemCommand::SetZone { node, zone: zone.clone() });
+        }
+        let gone = topology.zones.keys().find(|node| !members.contains_key(node))?;
+        Some(SystemCommand::SetZone { node: *gone, zone: String::new() })
+    }
+
+    async fn list_first_shards(&self) -> Result<bool, ShardError> {
+        // A leader that has just restarted may not have applied the entries that list them.
+        if !self.directory.current_topology(TIMEOUT).await?.units.is_empty() {
+            return Ok(false);
+        }
+        for (node, address) in self.config.members.clone() {
+            self.directory.change_member(MemberChange::Add { node, address }).await?;
+        }
+        let mut nodes = vec![Candidate::empty(self.config.node, self.config.zone.clone())];
+        for (node, hello) in hello_members(&self.directory).await {
+            let hello = hello.ok_or(ShardError::Protocol("a node does not answer"))?;
+            nodes.push(Candidate::empty(node, hello.zone));
+        }
+        nodes.sort_by_key(|candidate| candidate.node);
+        let units = place_units(&mut nodes, self.initial_units, self.replicas);
+        let (first, shards_per_unit) = (ShardId(1), self.config.shards_per_unit);
+        propose(&self.directory, SystemCommand::AddUnits { first, shards_per_unit, units }).await
+    }
+}

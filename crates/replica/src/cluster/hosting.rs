@@ -1,0 +1,213 @@
+//! Opens the replicas of which this node is a member, and deletes those from which it was removed.
+//!
+//! ```text
+//!  it has data of the shard ──────────────────┐
+//!  it is a first member, and has never voted ─┼─> open ─> removed ─> close, delete the files
+//!  a leader sends it entries ─────────────────┘
+//! ```
+//! Invariant: the vote of a deleted replica stays in the log. So a node does not vote twice in a
+//! term, and never initializes a shard again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tercet_machine::{Machine, ShardId};
+use tokio::sync::{broadcast, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::blocking::run_in_place;
+use crate::data_dir::delete_shard_dir;
+use crate::errors::StartError;
+use crate::node::RaftNode;
+use crate::shard::{RaftGroup, Role, ShardStatus};
+
+/// The pause after a replica could not be opened or deleted.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How long the files of a closed replica are kept for calls that still have its handle.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// This node's replicas of the shards with one state machine.
+pub type Replicas<M> = watch::Receiver<BTreeMap<ShardId, RaftGroup<M>>>;
+
+impl RaftNode {
+    /// Keeps this node's replicas of the shards that `is_of_machine` selects. Call it after
+    /// [`Self::open_directory`]. It returns when the stored replicas are open, and does not wait for
+    /// the cluster to form.
+    pub async fn host_shards<M: Machine>(
+        self: &Arc<Self>,
+        is_of_machine: fn(ShardId) -> bool,
+    ) -> Result<Replicas<M>, StartError> {
+        let mut applied = match self.shards.find(ShardId::DIRECTORY) {
+            Ok(directory) => directory.watch_applied(),
+            Err(error) => return Err(StartError::Raft(error.to_string())),
+        };
+        applied.mark_changed();
+        let mut stored = self.stored_shards()?;
+        stored.extend((1..=self.shard_count()).map(ShardId).filter(|id| self.is_due(*id)));
+        stored.retain(|id| *id != ShardId::DIRECTORY && is_of_machine(*id));
+        let open = |id: &ShardId| {
+            let (node, id) = (Arc::clone(self), *id);
+            async move { node.add_shard::<M>(id).await }
+        };
+        // Loading blocks its task, so each shard has its own.
+        let opened = stored.iter().map(open).collect::<JoinSet<_>>().join_all().await;
+        let opened = opened.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let (sender, replicas) =
+            watch::channel(opened.iter().map(|shard| (shard.id(), shard.clone())).collect());
+        let host = ReplicaHost { node: Arc::downgrade(self), replicas: sender };
+        let (missing, closed) = (self.router.missing_shards(), self.router.wait_closed());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = host.run(opened, is_of_machine, applied, missing) => {}
+                () = closed => {}
+            }
+        });
+        Ok(replicas)
+    }
+
+    /// Whether this node must open a shard without being called by its leader.
+    fn is_due(&self, id: ShardId) -> bool {
+        // The damage of a log is reported when the shard is opened.
+        let Ok(log) = self.log.start(id) else { return true };
+        log.last.is_some() || (log.vote.is_none() && self.is_first_member(id))
+    }
+
+    fn is_first_member(&self, id: ShardId) -> bool {
+        self.topology()
+            .unit_of(id)
+            .is_some_and(|(_, unit)| unit.first_members.contains(&self.node()))
+    }
+
+    /// Why this node should get no requests; see [`ShardStatus::not_ready_reason`]. Once it was
+    /// ready, a new replica that catches up is no reason.
+    #[must_use]
+    pub fn not_ready_reasons(&self) -> Vec<String> {
+        let was_ready = self.was_ready.load(Ordering::Relaxed);
+        let statuses = self.status();
+        let is_new = |status: &ShardStatus| {
+            status.shard != ShardId::DIRECTORY
+                && status.role != Role::Stopped
+                && (status.is_non_member
+                    || (was_ready
+                        && (status.role == Role::Learner || !status.health.has_caught_up)))
+        };
+        let established = statuses.iter().filter(|status| !is_new(status));
+        let mut reasons: Vec<String> =
+            established.filter_map(ShardStatus::not_ready_reason).collect();
+        if !was_ready {
+            let count = self.shard_count();
+            if count == 0 {
+                reasons.push("the directory lists no shards yet".to_owned());
+            }
+            let is_open = |id: &ShardId| statuses.iter().any(|status| status.shard == *id);
+            let due = (1..=count).map(ShardId).filter(|id| !is_open(id) && self.is_due(*id));
+            reasons.extend(due.map(|id| format!("shard {}: the replica is not open yet", id.0)));
+            self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
+        }
+        reasons
+    }
+}
+
+/// What the tasks of the replicas of one state machine share.
+struct ReplicaHost<M: Machine> {
+    node: Weak<RaftNode>,
+    replicas: watch::Sender<BTreeMap<ShardId, RaftGroup<M>>>,
+}
+
+impl<M: Machine> ReplicaHost<M> {
+    /// Starts a task for each replica. Ends when the node is gone.
+    async fn run(
+        self,
+        opened: Vec<RaftGroup<M>>,
+        is_of_machine: fn(ShardId) -> bool,
+        mut applied: watch::Receiver<u64>,
+        mut missing: broadcast::Receiver<ShardId>,
+    ) -> Option<()> {
+        let (host, mut tasks, mut hosted) = (Arc::new(self), JoinSet::new(), BTreeSet::new());
+        for shard in opened {
+            hosted.insert(shard.id());
+            tasks.spawn(Arc::clone(&host).host(shard.id(), Some(shard)));
+        }
+        let mut checked_count = 0;
+        loop {
+            let mut wanted = Vec::new();
+            tokio::select! {
+                changed = applied.changed() => {
+                    let node = changed.ok().and_then(|()| host.node.upgrade())?;
+                    let count = node.shard_count();
+                    let new = (checked_count + 1..=count).map(ShardId);
+                    wanted.extend(new.filter(|id| node.is_due(*id)));
+                    checked_count = count;
+                }
+                id = missing.recv() => {
+                    wanted.extend(id.ok().filter(|id| (1..=checked_count).contains(&id.0)));
+                }
+                Some(ended) = tasks.join_next() => {
+                    hosted.remove(&ended.ok()??);
+                }
+            }
+            for id in wanted.into_iter().filter(|id| is_of_machine(*id) && hosted.insert(*id)) {
+                tasks.spawn(Arc::clone(&host).host(id, None));
+            }
+        }
+    }
+
+    /// The life of one replica. Returns its shard, or `None` if the node stops.
+    async fn host(
+        self: Arc<Self>,
+        id: ShardId,
+        mut opened: Option<RaftGroup<M>>,
+    ) -> Option<ShardId> {
+        let shard = loop {
+            if let Some(shard) = opened.take() {
+                break shard;
+            }
+            let node = self.node.upgrade()?;
+            let is_stopping = node.is_stopping.read().await;
+            if *is_stopping {
+                return None;
+            }
+            match node.add_shard(id).await {
+                Ok(shard) => opened = Some(shard),
+                Err(error) => {
+                    tracing::error!(shard = id.0, %error, "cannot open the replica");
+                    drop(is_stopping);
+                    drop(node);
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        };
+        self.replicas.send_modify(|replicas| drop(replicas.insert(id, shard.clone())));
+        shard.wait_removed().await;
+        self.replicas.send_modify(|replicas| drop(replicas.remove(&id)));
+        let node = self.node.upgrade()?;
+        let cleared = {
+            let is_stopping = node.is_stopping.read().await;
+            if *is_stopping {
+                return None;
+            }
+            node.router.remove(id);
+            node.shards.open.write().remove(&id);
+            shard.close_and_clear().await
+        };
+        drop((node, shard));
+        // RocksDB cannot open a folder again while the old database exists.
+        let until = Instant::now() + RELEASE_TIMEOUT;
+        while cleared.as_ref().is_ok_and(|rows| rows.strong_count() > 0) && Instant::now() < until {
+            sleep(RELEASE_POLL_INTERVAL).await;
+        }
+        let node = self.node.upgrade()?;
+        match cleared.and_then(|_| run_in_place(|| delete_shard_dir(&node.config.data_dir, id))) {
+            Ok(()) => {
+                tracing::info!(shard = id.0, "not a member of the shard; deleted the replica");
+            }
+            // The next start opens what is left, and deletes it.
+            Err(error) => tracing::warn!(shard = id.0, %error, "cannot delete the replica"),
+        }
+        Some(id)
+    }
+}

@@ -1,0 +1,326 @@
+//! Finds the leader of any shard. A member asks its replica. Other nodes ask the members when they
+//! need the leader, and remember it until a call to it fails.
+//!
+//! ```text
+//!  lookup ─> the last known members ─ none names a leader ─> all nodes, at most once a second
+//! ```
+//! Concurrent lookups of a shard share their requests. Without a call there is no lookup.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tercet_machine::limits::MAX_SHARDS;
+use tercet_machine::{Answer, Command, FeatureLevel, Layout as _, Machine, RequestId, ShardId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::Shards;
+use crate::net::MembershipInfo;
+use crate::node::RaftNode;
+use crate::shard::{
+    DEPOSED_LEADER_GRACE, Leader, MAX_RETRY_PAUSE, NO_PRIORITY, OutboxSink as _, ProposeError,
+    RETRY_PAUSE, ShardError, check_feature_level, decode_reply, membership_of, send_proposal,
+};
+
+/// The pause between two lookups of a shard, and that after a lookup without a result.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(20);
+const FAILED_LOOKUP_PAUSE: Duration = Duration::from_millis(50);
+/// The least time between two lookups of a shard that ask all nodes.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// A leader counts as current for this long after a lookup. While its answer to a call is overdue,
+/// it is looked up this often.
+const CURRENT_FOR: Duration = Duration::from_millis(200);
+
+/// What this node knows about a shard that it has no replica of.
+#[derive(Default)]
+pub(super) struct RemoteShard {
+    /// The result of the last lookup that found a leader.
+    leader: watch::Sender<Option<Leader>>,
+    state: Mutex<LookupState>,
+    /// Held during a lookup.
+    turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Default)]
+struct LookupState {
+    /// No call to `leader` has failed since it was found.
+    is_trusted: bool,
+    /// The last lookup found no leader.
+    has_failed: bool,
+    ended_at: Option<Instant>,
+    searched_at: Option<Instant>,
+    members: Arc<BTreeMap<u64, String>>,
+    term: u64,
+    feature_level: u32,
+}
+
+impl RemoteShard {
+    /// The leader, if it is trusted and was looked up after `since`.
+    fn trusted_leader(&self, since: Option<Instant>) -> Option<Leader> {
+        let state = self.state.lock();
+        self.leader.borrow().clone().filter(|_| state.is_trusted && state.ended_at >= since)
+    }
+}
+
+impl Shards {
+    /// The leader according to the local replica. See [`crate::shard::ShardControl::known_leader`].
+    fn local_leader(&self, id: ShardId) -> Option<Option<Leader>> {
+        self.find(id).ok()?.known_leader()
+    }
+
+    fn remote(&self, id: ShardId) -> Arc<RemoteShard> {
+        let known = self.remote.read().get(&id).map(Arc::clone);
+        known.unwrap_or_else(|| match id.0 <= MAX_SHARDS {
+            true => Arc::clone(self.remote.write().entry(id).or_default()),
+            false => Arc::default(),
+        })
+    }
+
+    /// With `since`, a leader that was looked up before that time is looked up again.
+    async fn find_leader(&self, id: ShardId, since: Option<Instant>) -> Option<Leader> {
+        if let Some(leader) = self.local_leader(id) {
+            return leader;
+        }
+        let remote = self.remote(id);
+        if let Some(leader) = remote.trusted_leader(since) {
+            return Some(leader);
+        }
+        Box::pin(self.look_up(id, &remote)).await;
+        remote.trusted_leader(None)
+    }
+
+    /// Returns when a lookup has ended, which may be that of another caller.
+    async fn look_up(&self, id: ShardId, remote: &RemoteShard) {
+        let ended_before = remote.state.lock().ended_at;
+        let _turn = remote.turn.lock().await;
+        let last = remote.state.lock().clone();
+        if last.ended_at != ended_before {
+            return;
+        }
+        if let Some(ended_at) = last.ended_at {
+            sleep_until(
+                ended_at + if last.has_failed { FAILED_LOOKUP_PAUSE } else { LOOKUP_PAUSE },
+            )
+            .await;
+        }
+        let mut members = (*last.members).clone();
+        if members.is_empty() {
+            let topology = self.topology();
+            let first = topology.unit_of(id).map_or(&[][..], |(_, unit)| &unit.first_members);
+            members = self.nodes();
+            members.retain(|node, _| first.contains(node));
+        }
+        let mut found = self.ask(id, &members, last.term).await;
+        if found.leader_address().is_none()
+            && last.searched_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL)
+        {
+            remote.state.lock().searched_at = Some(Instant::now());
+            let mut others = self.nodes();
+            others.retain(|node, _| !members.contains_key(node));
+            found.merge(self.ask(id, &others, last.term).await);
+        }
+        let leader = found
+            .leader_address()
+            .map(|(node, address)| Leader { node, address: address.to_owned() });
+        let mut state = remote.state.lock();
+        (state.is_trusted, state.has_failed) = (leader.is_some(), leader.is_none());
+        state.ended_at = Some(Instant::now());
+        state.feature_level = state.feature_level.max(found.feature_level);
+        if found.membership.log_id().is_some() {
+            let members = found.membership.membership().nodes();
+            state.members = Arc::new(members.map(|(id, node)| (*id, node.addr.clone())).collect());
+        }
+        if let Some(leader) = leader {
+            state.term = found.term;
+            self.transport.register_peer(leader.node, &leader.address);
+            remote.leader.send_if_modified(|known| known.replace(leader.clone()) != Some(leader));
+        }
+    }
+
+    /// Merges the answers of `nodes`. It does not wait for the rest after a leader has named itself
+    /// or two nodes have named one. Leaders of terms before `term` are ignored.
+    async fn ask(&self, id: ShardId, nodes: &BTreeMap<u64, String>, term: u64) -> MembershipInfo {
+        let others = nodes.iter().filter(|(node, _)| **node != self.node);
+        let mut answers: FuturesUnordered<_> = others
+            .map(|(node, address)| async move {
+                self.transport.register_peer(*node, address);
+                Some((*node, membership_of(&*self.transport, id, address).await?))
+            })
+            .collect();
+        let (mut merged, mut witnesses) = (MembershipInfo::default(), 0);
+        while let Some(answer) = answers.next().await {
+            let Some((node, mut info)) = answer else { continue };
+            info.leader = info.leader.filter(|_| info.term >= term);
+            witnesses +=
+                usize::from(info.leader.is_some()) + usize::from(info.leader == Some(node));
+            merged.merge(info);
+            if witnesses >= 2 {
+                break;
+            }
+        }
+        merged
+    }
+
+    fn forget_leader(&self, id: ShardId, leader: &Leader) {
+        if let Ok(replica) = self.find(id) {
+            replica.check_membership();
+        }
+        if let Some(remote) = self.remote.read().get(&id) {
+            let mut state = remote.state.lock();
+            state.is_trusted &= remote.leader.borrow().as_ref() != Some(leader);
+        }
+    }
+
+    /// Completes when another leader is known. Lookups begin after `expected`.
+    async fn wait_for_other_leader(&self, id: ShardId, leader: &Leader, expected: Duration) {
+        if let Some(replica) = self.find(id).ok().filter(|replica| replica.known_leader().is_some())
+        {
+            return replica.wait_for_other_leader(leader.node).await;
+        }
+        let remote = self.remote(id);
+        let check = async {
+            sleep(expected).await;
+            loop {
+                let since = Instant::now();
+                sleep(CURRENT_FOR).await;
+                if remote.state.lock().ended_at < Some(since) {
+                    Box::pin(self.look_up(id, &remote)).await;
+                }
+            }
+        };
+        let mut known = remote.leader.subscribe();
+        let is_other = |known: &Option<Leader>| known.as_ref().is_some_and(|known| known != leader);
+        tokio::select! {
+            () = check => {}
+            () = async { drop(known.wait_for(is_other).await) } => {}
+        }
+    }
+
+    async fn while_led_by<T>(
+        &self,
+        id: ShardId,
+        leader: &Leader,
+        expected: Duration,
+        grace: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        tokio::select! {
+            biased;
+            result = &mut work => return Some(result),
+            () = self.wait_for_other_leader(id, leader, expected) => {}
+        }
+        timeout(grace, work).await.ok()
+    }
+
+    /// Proposes a command to the leader of any shard, and retries while the error is `NotLeader`.
+    pub(super) async fn propose(
+        &self,
+        id: ShardId,
+        request: RequestId,
+        command: Command,
+        deadline: Duration,
+    ) -> Result<Answer, ProposeError> {
+        let (until, mut pause) = (Instant::now() + deadline, RETRY_PAUSE);
+        let remaining = || until.saturating_duration_since(Instant::now());
+        while !remaining().is_zero() {
+            if let Some(replica) = self.find(id).ok().filter(|shard| shard.known_leader().is_some())
+            {
+                return replica.propose_encoded(request, command, remaining()).await;
+            }
+            if let Ok(Some(leader)) = timeout_at(until, self.find_leader(id, None)).await {
+                let (transport, to) = (&*self.transport, (id, &leader));
+                let sent =
+                    send_proposal(transport, to, NO_PRIORITY, request, &command, remaining());
+                let answer =
+                    self.while_led_by(id, &leader, Duration::ZERO, DEPOSED_LEADER_GRACE, sent);
+                let lost =
+                    || ProposeError::Unknown("the leader changed before it replied".to_owned());
+                let answer = answer.await.unwrap_or_else(|| Err(lost()));
+                if matches!(answer, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown(_)))
+                {
+                    self.forget_leader(id, &leader);
+                }
+                if !matches!(answer, Err(ProposeError::NotLeader { .. })) {
+                    return answer.map(|(answer, _, _)| answer);
+                }
+            }
+            sleep(pause.min(remaining())).await;
+            pause = (pause * 2).min(MAX_RETRY_PAUSE);
+        }
+        Err(ProposeError::NotLeader { leader: None })
+    }
+}
+
+impl RaftNode {
+    /// The leader of any shard, which may be this node. It may be out of date: call
+    /// [`Self::forget_leader`] if it refuses a call or does not answer. After `NoLeader`, pause and
+    /// try again.
+    pub async fn find_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
+        self.shards.find_leader(id, None).await.ok_or(ShardError::NoLeader)
+    }
+
+    /// As [`Self::find_leader`], for a redirect. This node would not learn that it was wrong, so a
+    /// leader that is not recent is looked up again.
+    pub async fn find_current_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
+        let since = Instant::now().checked_sub(CURRENT_FOR);
+        self.shards.find_leader(id, since).await.ok_or(ShardError::NoLeader)
+    }
+
+    /// Makes the next [`Self::find_leader`] look up the leader, unless another one is known by now.
+    pub fn forget_leader(&self, id: ShardId, leader: &Leader) {
+        self.shards.forget_leader(id, leader);
+    }
+
+    /// False while a shard is known to have no leader. It is then looked up in the background.
+    #[must_use]
+    pub fn may_have_leader(&self, id: ShardId) -> bool {
+        if let Some(leader) = self.shards.local_leader(id) {
+            return leader.is_some();
+        }
+        let remote = self.shards.remote(id);
+        let has_failed = remote.state.lock().has_failed;
+        if has_failed && remote.turn.try_lock().is_ok() {
+            let shards = Arc::clone(&self.shards);
+            tokio::spawn(async move { shards.look_up(id, &remote).await });
+        }
+        !has_failed
+    }
+
+    /// As [`crate::RaftGroup::while_led_by`], for any shard. `expected` is how long `work` waits on
+    /// purpose, as a long poll does. Only after that does a non-member check the leader.
+    pub fn while_led_by<T>(
+        &self,
+        id: ShardId,
+        leader: &Leader,
+        expected: Duration,
+        grace: Duration,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Option<T>> {
+        self.shards.while_led_by(id, leader, expected, grace, work)
+    }
+
+    /// As [`crate::RaftGroup::propose_via_leader`], for any shard with the state machine `M`.
+    pub async fn propose_in<M: Machine>(
+        &self,
+        id: ShardId,
+        request: RequestId,
+        command: &M::Command,
+        deadline: Duration,
+    ) -> Result<M::Reply, ProposeError> {
+        if M::required_level(command) > FeatureLevel::FIRST {
+            let found = self.find_current_leader(id).await;
+            found.map_err(|_| ProposeError::NotLeader { leader: None })?;
+            let local = self.shards.find(id).map_or(0, |replica| replica.status().feature_level);
+            let level = local.max(self.shards.remote(id).state.lock().feature_level);
+            check_feature_level::<M>(command, FeatureLevel(level))?;
+        }
+        let command = Command::Machine(command.to_bytes());
+        decode_reply(self.shards.propose(id, request, command, deadline).await?)
+    }
+}

@@ -1,0 +1,102 @@
+//! A node's view of its cluster: which shards exist, which of them it holds, and who leads the others.
+//!
+//! ```text
+//!  directory   shard 0, on every node, lists the shards with their first members, and the zones
+//!  hosting     opens the replicas of which this node is a member, and deletes the others
+//!  leaders     finds the leader of any shard, on demand
+//! ```
+//! For a shard of which it is not a member, a node has no Raft, no files and no task.
+
+mod directory;
+mod hosting;
+mod leaders;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use tercet_machine::{Command, DeliveryReply, RequestId, ShardId, SystemCommand, Topology};
+
+pub use self::directory::parse_zone;
+pub(crate) use self::directory::place_units;
+pub use self::hosting::Replicas;
+use self::leaders::RemoteShard;
+use crate::net::Transport;
+use crate::shard::{
+    DELIVER_TIMEOUT, OutboxSink, ShardControl, ShardError, decode_reply, nth_voter,
+};
+
+/// The shards of the cluster, as one node reaches them.
+pub(crate) struct Shards {
+    node: u64,
+    transport: Arc<dyn Transport>,
+    /// The replicas on this node.
+    pub open: RwLock<BTreeMap<ShardId, Arc<dyn ShardControl>>>,
+    /// The shards that this node has called without having a replica.
+    remote: RwLock<BTreeMap<ShardId, Arc<RemoteShard>>>,
+}
+
+impl Shards {
+    pub(crate) fn new(node: u64, transport: Arc<dyn Transport>) -> Self {
+        Self { node, transport, open: RwLock::default(), remote: RwLock::default() }
+    }
+
+    pub(crate) fn find(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, ShardError> {
+        let shard = self.open.read().get(&id).map(Arc::clone);
+        shard.ok_or(ShardError::NotOpen(id))
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<dyn ShardControl>> {
+        self.open.read().values().map(Arc::clone).collect()
+    }
+
+    /// The topology in this node's directory. It is empty without a directory.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        self.find(ShardId::DIRECTORY).map(|directory| directory.topology()).unwrap_or_default()
+    }
+
+    /// Whether the topology decides where a shard is. Otherwise all nodes are its members.
+    fn is_placed(&self, shard: ShardId) -> bool {
+        shard != ShardId::DIRECTORY && self.open.read().contains_key(&ShardId::DIRECTORY)
+    }
+}
+
+impl OutboxSink for Shards {
+    fn deliver(
+        &self,
+        target: ShardId,
+        deliver: SystemCommand,
+    ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
+        Box::pin(async move {
+            let command = Command::System(deliver);
+            let answer = self.propose(target, RequestId::NONE, command, DELIVER_TIMEOUT).await?;
+            Ok(decode_reply(answer)?)
+        })
+    }
+
+    fn nodes(&self) -> BTreeMap<u64, String> {
+        let members = self
+            .find(ShardId::DIRECTORY)
+            .map(|directory| directory.status().members)
+            .unwrap_or_default();
+        members.into_iter().map(|(node, address, _)| (node, address)).collect()
+    }
+
+    fn first_members(&self, shard: ShardId, configured: Vec<u64>) -> Option<Vec<u64>> {
+        match self.is_placed(shard) {
+            true => Some(self.topology().unit_of(shard)?.1.first_members.clone()),
+            false => Some(configured),
+        }
+    }
+
+    fn preferred_leader(&self, shard: ShardId, voters: &[u64]) -> Option<u64> {
+        if !self.is_placed(shard) {
+            return nth_voter(shard.0, voters);
+        }
+        let topology = self.topology();
+        let (number, unit) = topology.unit_of(shard)?;
+        let first = unit.first_members.first().filter(|first| voters.contains(first));
+        first.copied().or_else(|| nth_voter(number, voters))
+    }
+}
