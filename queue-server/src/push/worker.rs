@@ -75,7 +75,7 @@ pub(crate) async fn run(
         _ = stopped.wait_for(|stopped| *stopped) => return,
     }
     let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
-    let Some(mut replicas) = node.replicas().cloned() else { return };
+    let replicas = node.replicas().cloned();
     let pusher = {
         let (node, filter) = (Arc::clone(&node), filter.clone());
         move |shard| {
@@ -84,6 +84,7 @@ pub(crate) async fn run(
         }
     };
     let dispatchers = tokio::spawn(async move {
+        let Some(mut replicas) = replicas else { return };
         // A dispatcher ends when its replica is closed. The shard may have a new one by then.
         let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
         loop {
