@@ -11,17 +11,19 @@
 //! have the lowest load. A replaced node that returns becomes a standby; no replica moves back.
 //!
 //! Invariant: nothing is replaced while half or more of the nodes are down, because then the cause
-//! is more likely a network partition.
+//! is more likely a network partition. No replacement gives a zone a majority of a shard, so the
+//! replicas of a zone that is down wait for it, unless a fourth zone can take them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove, ShardMembers};
+use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove};
 use tercet_machine::ShardId;
+use tercet_proto::admin::v1::StatusReply;
 use tercet_replica::{Leader, MemberChange};
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::service::{LedShard, QueueService};
+use crate::service::QueueService;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
@@ -30,8 +32,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC addresses of the nodes, by id.
 type Addresses = BTreeMap<u64, String>;
-/// The nodes that responded to a poll, with the shards that they lead.
-type PollResponses = BTreeMap<u64, Vec<LedShard>>;
+/// The nodes that responded to a poll, with their statuses.
+type PollResponses = BTreeMap<u64, StatusReply>;
 
 /// Runs on every node, and acts while the node leads the directory. `replace_after` is how long a
 /// node may be down. With `None`, no node is ever replaced.
@@ -102,38 +104,16 @@ fn describe_downtimes(downtimes: &BTreeMap<u64, Duration>, replace_after: Durati
 async fn poll(service: &QueueService, nodes: &Addresses) -> PollResponses {
     let calls = nodes.iter().map(|(id, address)| async move {
         let node = Leader { node: *id, address: address.clone() };
-        service.shards_led_by(&node, POLL_TIMEOUT).await.map(|shards| (*id, shards))
+        service.status_of(&node, POLL_TIMEOUT).await.ok().map(|status| (*id, status))
     });
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// The members of each shard, according to its leader with the latest term.
-fn current_members(responses: &PollResponses) -> BTreeMap<u32, ShardMembers> {
-    let mut reports: Vec<&LedShard> = responses.values().flatten().collect();
-    reports.sort_by_key(|report| report.term);
-    let names = |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect();
-    let members = |report: &LedShard| ShardMembers {
-        leader: report.leader.to_string(),
-        voters: names(&report.voters),
-        learners: names(&report.learners),
-    };
-    reports.into_iter().map(|report| (report.shard, members(report))).collect()
-}
-
 /// Plans how to move the failed node's replicas to nodes that are up.
-fn plan_moves(
-    shards: &BTreeMap<u32, ShardMembers>,
-    failed: &str,
-    live_nodes: &BTreeSet<String>,
-) -> Vec<ReplicaMove> {
-    let (mut directory, queues): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        shards.clone().into_iter().partition(|(shard, _)| *shard == ShardId::DIRECTORY.0);
-    // The failed node stays a learner of the directory, so that it can return as a standby.
-    directory.retain(|_, members| members.voters.contains(failed));
-    [directory, queues]
-        .into_iter()
-        .flat_map(|shards| Placement(shards).evacuate(failed, live_nodes))
-        .collect()
+fn plan_moves(placement: &Placement, failed: &str, live: &BTreeSet<String>) -> Vec<ReplicaMove> {
+    let mut moves = placement.evacuate(failed, live);
+    moves.retain(|next| next.add.is_none() || !placement.breaks_zones(next));
+    moves
 }
 
 /// Makes the next change in each shard of the failed node. Returns false if none is possible.
@@ -145,9 +125,18 @@ async fn advance_replacement(
 ) -> bool {
     let failed_name = failed.to_string();
     let live_nodes = responses.keys().map(u64::to_string).collect();
-    let shards = current_members(responses);
+    let mut directory = Placement::of_directory(responses.values());
+    // The failed node stays a learner of the directory, so that it can return as a standby.
+    directory.shards.retain(|_, members| members.voters.contains(&failed_name));
+    let placements = [directory, Placement::from_statuses(responses.values())];
+    let moves: Vec<_> = placements
+        .iter()
+        .flat_map(|placement| plan_moves(placement, &failed_name, &live_nodes))
+        .collect();
+    let shards: BTreeMap<_, _> =
+        placements.into_iter().flat_map(|placement| placement.shards).collect();
     let mut is_in_progress = false;
-    for replica_move in plan_moves(&shards, &failed_name, &live_nodes) {
+    for replica_move in moves {
         let shard = replica_move.shard;
         let Some(members) = shards.get(&shard) else { continue };
         // A shard normally has an odd number of voters, so an even number means that the successor

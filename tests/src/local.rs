@@ -190,7 +190,7 @@ impl Drop for LocalCluster {
 /// The program that has this command.
 fn program_of(args: &[&str]) -> &'static str {
     match args.first() {
-        Some(&("account" | "ledger" | "audit" | "degrade" | "unlock")) => "redpacket-app",
+        Some(&("account" | "ledger" | "audit" | "degrade" | "set" | "unlock")) => "redpacket-app",
         _ => "tercet",
     }
 }

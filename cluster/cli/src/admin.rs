@@ -68,10 +68,9 @@ pub(crate) fn known_shards(views: &[NodeView]) -> BTreeSet<u32> {
     health::known_shards(responding(views).map(|(_, status)| status))
 }
 
-/// The nodes that hold each queue shard.
+/// The members of each shard but the directory, given the nodes of one kind of server.
 pub(crate) fn placement(views: &[NodeView]) -> Placement {
-    let states: Vec<_> = views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
-    Placement::from_nodes(&states)
+    Placement::from_statuses(responding(views).map(|(_, status)| status))
 }
 
 /// The name of the node that leads a shard, if that node responded.

@@ -67,9 +67,15 @@ pub struct ClusterFile {
     /// App nodes.
     #[serde(default)]
     pub app: Vec<NodeEntry>,
-    /// Number of queue shards, if it is not the default.
+    /// The first number of queue shards, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_shards: Option<u32>,
+    /// The first number of sets of the payment server, if it is not the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sets: Option<u32>,
+    /// The number of zones, over which the nodes are spread in turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zones: Option<u64>,
     /// Further arguments of each queue node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue_flags: Vec<String>,
@@ -107,6 +113,12 @@ impl ClusterFile {
             node: name.to_owned(),
             known: self.nodes().map(|(_, node)| node.node.as_str()).collect::<Vec<_>>().join(", "),
         })
+    }
+
+    /// The zone of a node of a local cluster. Of three zones, z1 has the nodes 1, 4, 7 and so on.
+    pub fn zone_of(&self, entry: &NodeEntry) -> Option<String> {
+        let index = entry.number().parse::<u64>().ok()?.checked_sub(1)?;
+        Some(format!("z{}", index.checked_rem(self.zones?)? + 1))
     }
 
     /// Records the process id of a node.

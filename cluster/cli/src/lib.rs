@@ -26,7 +26,7 @@ pub mod interrupt;
 mod key;
 pub mod limits;
 pub mod local;
-mod node;
+pub mod node;
 pub mod output;
 mod queue;
 mod quota;

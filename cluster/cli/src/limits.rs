@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 /// Maximum number of queue nodes in a local cluster, and of app nodes (the payment server).
-pub const MAX_NODES: u64 = 7;
+pub const MAX_NODES: u64 = 64;
 /// Default number of queue nodes, and of app nodes.
 pub const DEFAULT_NODES: u64 = 3;
-/// The number of shards that a local cluster has for queues, and likewise for accounts and for
-/// red packets.
+/// The number of shards that a local cluster has for queues, and of sets of the payment server.
 pub const SHARDS: u32 = 2;
 /// The number of the first shard for queues, and of the first for accounts.
 pub const FIRST_SHARD: u32 = 1;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tercet_admin::health::{HealthReport, disk_problem};
-use tercet_admin::placement::{Placement, ShardMembers};
+use tercet_admin::placement::ShardMembers;
 use tercet_proto::admin::v1::{
     QueueOverview, QueuesRequest, Role, ShardKind, ShardStatus, StatusReply,
 };
@@ -93,7 +93,8 @@ impl ClusterView {
             let status = view.reply.clone().unwrap_or_default();
             let shards = &status.shards;
             let leads = shards.iter().filter(|shard| shard.role() == Role::Leader).count();
-            let behind = shards.iter().map(|shard| entries_behind(&committed, shard)).max();
+            let behind =
+                shards.iter().map(|shard| entries_behind(&committed, &view.node, shard)).max();
             let applied = |view: &NodeView| {
                 let status = view.reply.as_ref().ok()?;
                 Some(status.shards.iter().map(|shard| shard.applied_index).sum::<u64>())
@@ -125,6 +126,12 @@ impl ClusterView {
         self.nodes.iter().map(record).collect()
     }
 
+    /// Each replica, with the name of its node.
+    fn replicas(&self) -> impl Iterator<Item = (&str, &ShardStatus)> {
+        admin::responding(&self.nodes)
+            .flat_map(|(node, status)| status.shards.iter().map(move |shard| (node, shard)))
+    }
+
     /// One record for each replica.
     fn replica_records(&self, node: &NodeView) -> Vec<Record> {
         let committed = self.committed_indexes();
@@ -133,13 +140,13 @@ impl ClusterView {
             Record::default()
                 .with("node", node.node.as_str())
                 .with("shard", shard.shard)
-                .with("machine", state_machine(shard))
+                .with("machine", state_machine(&node.node, shard))
                 .with("role", role(shard))
                 .with("term", shard.term)
                 .with("last", shard.last_index)
                 .with("committed", shard.committed_index)
                 .with("applied", shard.applied_index)
-                .with("behind", entries_behind(&committed, shard))
+                .with("behind", entries_behind(&committed, &node.node, shard))
                 .with("snapshot", shard.snapshot_index)
                 .with("leader", shard.leader.as_str())
                 .with("feature_level", shard.feature_level)
@@ -152,10 +159,9 @@ impl ClusterView {
 
     /// One record for each shard, as its leader describes it.
     pub(crate) fn shard_records(&self) -> Vec<Record> {
-        let shards = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
         let mut leaders: BTreeMap<(&str, u32), Option<&ShardStatus>> = BTreeMap::new();
-        for shard in shards.flat_map(|status| &status.shards) {
-            let leader = leaders.entry((state_machine(shard), shard.shard)).or_default();
+        for (node, shard) in self.replicas() {
+            let leader = leaders.entry((state_machine(node, shard), shard.shard)).or_default();
             // If two nodes claim to lead, the one with the later term counts.
             let is_newer = leader.is_none_or(|leader| leader.term < shard.term);
             if shard.role() == Role::Leader && is_newer {
@@ -215,7 +221,9 @@ impl ClusterView {
             node["shards"] = self.replica_records(view).iter().map(Record::json).collect();
             node
         });
-        let Placement(shards) = admin::placement(&self.nodes);
+        let is_queue = |view: &&NodeView| NodeEntry::kind_of(&view.node) == NodeKind::Queue;
+        let queue_nodes: Vec<NodeView> = self.nodes.iter().filter(is_queue).cloned().collect();
+        let shards = admin::placement(&queue_nodes).shards;
         let placement = |(shard, members): (&u32, &ShardMembers)| {
             let ShardMembers { leader, voters, learners } = members;
             json!({"shard": shard, "leader": leader, "voters": voters, "learners": learners})
@@ -234,9 +242,9 @@ impl ClusterView {
     /// machine, because the queue server and the payment server number their shards separately.
     fn committed_indexes(&self) -> BTreeMap<(&'static str, u32), u64> {
         let mut committed = BTreeMap::new();
-        let statuses = self.nodes.iter().filter_map(|view| view.reply.as_ref().ok());
-        for shard in statuses.flat_map(|status| &status.shards) {
-            let known: &mut u64 = committed.entry((state_machine(shard), shard.shard)).or_default();
+        for (node, shard) in self.replicas() {
+            let known: &mut u64 =
+                committed.entry((state_machine(node, shard), shard.shard)).or_default();
             *known = (*known).max(shard.committed_index);
         }
         committed
@@ -267,6 +275,8 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
     let certificate = status.certificate.clone();
     let days = |seconds: u64| seconds / SECONDS_PER_DAY;
     record
+        .with("zone", status.zone.as_str())
+        .wide()
         .with_duration("uptime_ms", status.uptime_ms)
         .wide()
         .with("max_feature_level", status.max_feature_level)
@@ -319,7 +329,7 @@ fn problems(view: &NodeView) -> Vec<String> {
 
 /// Fetches the message counts of all queues. Several replicas report each queue, and the report of
 /// the newest leader is preferred.
-async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
+pub(crate) async fn fetch_queues(nodes: &[NodeEntry], views: &[NodeView]) -> Vec<QueueOverview> {
     let replies = join_all(nodes.iter().map(|entry| async move {
         let client = admin::client(&entry.grpc).ok();
         let call = async { client?.queues(QueuesRequest {}).await.ok() };
@@ -360,9 +370,13 @@ fn rate(now: u64, before: u64, elapsed: Duration) -> u64 {
 }
 
 /// Committed entries that a replica has not applied.
-fn entries_behind(committed: &BTreeMap<(&'static str, u32), u64>, shard: &ShardStatus) -> u64 {
+fn entries_behind(
+    committed: &BTreeMap<(&'static str, u32), u64>,
+    node: &str,
+    shard: &ShardStatus,
+) -> u64 {
     let committed_index =
-        committed.get(&(state_machine(shard), shard.shard)).copied().unwrap_or_default();
+        committed.get(&(state_machine(node, shard), shard.shard)).copied().unwrap_or_default();
     committed_index.saturating_sub(shard.applied_index)
 }
 
@@ -377,9 +391,12 @@ fn role(shard: &ShardStatus) -> &'static str {
     }
 }
 
-fn state_machine(shard: &ShardStatus) -> &'static str {
+fn state_machine(node: &str, shard: &ShardStatus) -> &'static str {
     match shard.kind() {
-        ShardKind::Directory => "directory",
+        ShardKind::Directory => match NodeEntry::kind_of(node) {
+            NodeKind::Queue => "directory",
+            NodeKind::App => "app directory",
+        },
         ShardKind::Queue => "queue",
         ShardKind::Ledger => "ledger",
         ShardKind::Packets => "packets",

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use futures::future::join_all;
 use tercet_client::Client;
-use tercet_proto::admin::v1::{ShardKind, StatusReply};
+use tercet_proto::admin::v1::StatusReply;
 use tercet_proto::credentials::Authorized;
 
 use crate::admin;
@@ -263,16 +263,12 @@ fn entry(name: &str, grpc: &str) -> NodeEntry {
 
 /// Adds a node that responded at `server`, and the members of its shards.
 fn add_reported_nodes(cluster: &mut ClusterFile, status: &StatusReply, server: &str) {
-    let is_queue = status
-        .shards
-        .iter()
-        .any(|shard| matches!(shard.kind(), ShardKind::Directory | ShardKind::Queue));
     let mut addresses: BTreeMap<String, String> = BTreeMap::new();
     for member in status.shards.iter().flat_map(|shard| &shard.members) {
         addresses.insert(member.node.clone(), member.grpc.clone());
     }
     addresses.entry(status.node.clone()).or_insert_with(|| server.to_owned());
-    let list = if is_queue { &mut cluster.queue } else { &mut cluster.app };
+    let list = cluster.of_mut(NodeEntry::kind_of(&status.node));
     for (node, grpc) in addresses {
         if !list.iter().any(|listed| listed.node == node) {
             list.push(entry(&node, &grpc));
@@ -306,7 +302,6 @@ mod tests {
             ..Member::default()
         };
         let shard = ShardStatus {
-            kind: ShardKind::Queue.into(),
             members: ["1", "2", "10"].map(member).to_vec(),
             ..ShardStatus::default()
         };

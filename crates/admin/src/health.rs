@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_proto::admin::v1::{DiskHealth, Role, ShardStatus, StatusReply};
 use tercet_proto::limits::{MAX_LAG_ENTRIES, MIN_DISK_FREE_PERCENT};
 
+use crate::placement::Placement;
+
 /// Why a node has no status of another.
 pub const UNREACHABLE: &str = "cannot be reached";
 
@@ -78,6 +80,13 @@ impl HealthReport {
                  the --cluster-key that encrypted them, or rotate them",
                 status.undecryptable_secrets
             ));
+        }
+        let statuses = || responding.iter().map(|(_, status)| *status);
+        for placement in [Placement::of_directory(statuses()), Placement::from_statuses(statuses())]
+        {
+            let advice = if kind == "app " { " --app" } else { "" };
+            let warnings = placement.zone_warnings().into_iter();
+            self.warnings.extend(warnings.map(|warning| format!("{kind}{warning}{advice}")));
         }
         let shards = known_shards(responding.iter().map(|(_, status)| *status));
         // The directory of a new cluster exists before the other shards.

@@ -1,24 +1,28 @@
-//! Plans which nodes hold the replicas of the shards that store queues. The *load* of a node
-//! is the number of shards in which it votes.
+//! Plans which nodes hold the replicas of the shards, for both servers. The *load* of a node is the
+//! number of units in which it votes. A unit is a queue shard, or the shards of a set.
 //!
 //! ```text
 //!  status of the nodes ─> Placement ─┬─ rebalance ─> moves that give all nodes an equal load
-//!                                    └─ evacuate ──> moves that take all replicas off one node
+//!                                    ├─ evacuate ──> moves that take all replicas off one node
+//!                                    └─ new_unit ──> the first members of a new unit
 //! ```
 //!
 //! Both the command line and the automatic replacement of nodes use it. A plan depends only on the
-//! current members, so an interrupted operation is resumed by planning again.
+//! current members, so an interrupted operation is resumed by planning again. Where that is possible,
+//! a plan gives no zone a majority of a shard's voters.
 //!
 //! Invariant: a move adds the new replica before it removes the old one.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::health::NodeState;
-use tercet_proto::admin::v1::{Role, ShardKind, ShardStatus};
+use tercet_machine::placement::{Candidate, count_in_zone, majority_zone, place_unit};
+use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
 
 /// The default number of replicas of a shard.
 pub const REPLICAS: usize = 3;
+/// The number of the directory's shard.
+pub const DIRECTORY: u32 = 0;
 
 /// Adds a replica to a shard, removes one, or does both in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,57 +100,148 @@ impl ShardMembers {
     }
 }
 
-/// The members of all queue shards that have a leader.
+/// The members of the shards that have a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placement(pub BTreeMap<u32, ShardMembers>);
+pub struct Placement {
+    /// By the number of the shard.
+    pub shards: BTreeMap<u32, ShardMembers>,
+    zones: BTreeMap<String, String>,
+    shards_per_unit: u32,
+}
 
 impl Placement {
-    /// The placement according to the status of the nodes.
+    /// All shards but the directory, according to the status of the nodes of one kind of server.
     #[must_use]
-    pub fn from_nodes(nodes: &[NodeState]) -> Self {
-        let mut leaders: BTreeMap<u32, &ShardStatus> = BTreeMap::new();
-        let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-        for shard in statuses.flat_map(|status| &status.shards) {
-            // If two replicas report that they lead, the one with the earlier term is out of date.
-            let is_latest = leaders.get(&shard.shard).is_none_or(|other| other.term < shard.term);
-            if shard.kind() == ShardKind::Queue && shard.role() == Role::Leader && is_latest {
-                leaders.insert(shard.shard, shard);
+    pub fn from_statuses<'a>(statuses: impl IntoIterator<Item = &'a StatusReply>) -> Self {
+        Self::of(statuses, |shard| shard != DIRECTORY)
+    }
+
+    /// The directory alone.
+    #[must_use]
+    pub fn of_directory<'a>(statuses: impl IntoIterator<Item = &'a StatusReply>) -> Self {
+        Self::of(statuses, |shard| shard == DIRECTORY)
+    }
+
+    fn of<'a>(
+        statuses: impl IntoIterator<Item = &'a StatusReply>,
+        is_wanted: fn(u32) -> bool,
+    ) -> Self {
+        let (mut placement, mut leaders) = (Self::default(), BTreeMap::<u32, &ShardStatus>::new());
+        for status in statuses {
+            placement.shards_per_unit = placement.shards_per_unit.max(status.shards_per_unit);
+            // A node knows its own zone before the directory does.
+            placement.zones.insert(status.node.clone(), status.zone.clone());
+            for shard in status.shards.iter().filter(|shard| shard.role() == Role::Leader) {
+                // If two replicas report that they lead, the one with the earlier term is out of date.
+                if leaders.get(&shard.shard).is_none_or(|other| other.term < shard.term) {
+                    leaders.insert(shard.shard, shard);
+                }
             }
         }
+        for member in leaders.values().flat_map(|leader| &leader.members) {
+            placement.zones.entry(member.node.clone()).or_insert_with(|| member.zone.clone());
+        }
+        leaders.retain(|shard, _| is_wanted(*shard));
         let members = |(shard, leader)| (shard, ShardMembers::from_status(leader));
-        Self(leaders.into_iter().map(members).collect())
+        Self { shards: leaders.into_iter().map(members).collect(), ..placement }
+    }
+
+    /// How many consecutive shards have the same members.
+    #[must_use]
+    pub fn shards_per_unit(&self) -> u32 {
+        self.shards_per_unit.max(1)
+    }
+
+    /// The number of a shard's unit, from 0.
+    #[must_use]
+    pub fn unit_of(&self, shard: u32) -> u32 {
+        shard.saturating_sub(1) / self.shards_per_unit()
+    }
+
+    /// The zone of a node. It is empty if the node has none.
+    #[must_use]
+    pub fn zone(&self, node: &str) -> &str {
+        self.zones.get(node).map_or("", String::as_str)
+    }
+
+    /// The zone that holds a majority of these voters.
+    #[must_use]
+    pub fn majority_zone(&self, voters: &BTreeSet<String>) -> Option<String> {
+        let zones: Vec<&str> = voters.iter().map(|node| self.zone(node)).collect();
+        majority_zone(&zones).map(str::to_owned)
+    }
+
+    /// For each shard that would not survive the loss of a zone, a text that begins with "shard".
+    #[must_use]
+    pub fn zone_warnings(&self) -> Vec<String> {
+        let warning = |(shard, members): (&u32, &ShardMembers)| {
+            let zone = self.majority_zone(&members.voters)?;
+            Some(format!(
+                "shard {shard}: zone {zone} holds a majority of its voters; with nodes in three \
+                 zones, run: tercet shard rebalance"
+            ))
+        };
+        self.shards.iter().filter_map(warning).collect()
+    }
+
+    /// Whether a move gives a zone a majority of a shard in which none has one.
+    #[must_use]
+    pub fn breaks_zones(&self, ReplicaMove { shard, add, remove }: &ReplicaMove) -> bool {
+        self.shards.get(shard).is_some_and(|members| {
+            self.crowding(members, None, None) == 0
+                && self.crowding(members, add.as_deref(), remove.as_deref()) > 0
+        })
+    }
+
+    /// How many voters too many the fullest zone of a shard has after a change.
+    fn crowding(&self, members: &ShardMembers, add: Option<&str>, remove: Option<&str>) -> usize {
+        let voters = members.voters.iter().map(String::as_str).filter(|node| Some(*node) != remove);
+        let zones: Vec<&str> = voters.chain(add).map(|node| self.zone(node)).collect();
+        let fullest = zones.iter().map(|zone| count_in_zone(&zones, zone)).max().unwrap_or(0);
+        fullest.saturating_sub((zones.len() / 2).max(1))
     }
 
     /// The nodes that vote in at least one shard. All others are standby nodes.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<String> {
-        self.0.values().flat_map(|members| members.voters.iter().cloned()).collect()
+        self.shards.values().flat_map(|members| members.voters.iter().cloned()).collect()
     }
 
     /// The number of shards in which a node votes.
     fn load(&self, node: &str) -> usize {
-        self.0.values().filter(|members| members.voters.contains(node)).count()
+        self.shards.values().filter(|members| members.voters.contains(node)).count()
     }
 
-    /// Chooses one of `nodes` for a new replica. A learner of the shard comes first, because that
-    /// completes an interrupted move. Otherwise the node with the lowest load is chosen.
-    fn node_to_add(&self, members: &ShardMembers, nodes: &BTreeSet<String>) -> Option<String> {
-        let non_voters = nodes.iter().filter(|node| !members.voters.contains(*node));
-        non_voters.min_by_key(|node| (!members.learners.contains(*node), self.load(node))).cloned()
+    /// Chooses one of `nodes` for a new replica, in place of `leaving`. Among those in the best
+    /// zones, a learner of the shard comes first, because that completes an interrupted move.
+    /// Otherwise the node with the lowest load is chosen.
+    fn node_to_add(
+        &self,
+        members: &ShardMembers,
+        nodes: &BTreeSet<String>,
+        leaving: Option<&str>,
+    ) -> Option<String> {
+        let cost = |node: &&String| {
+            let crowding = self.crowding(members, Some(node), leaving);
+            (crowding, !members.learners.contains(*node), self.load(node))
+        };
+        nodes.difference(&members.voters).min_by_key(cost).cloned()
     }
 
-    /// The voter among `nodes` with the highest load. If several have that load, a follower is
-    /// preferred.
+    /// A voter among `nodes` in the fullest zone, with the highest load. If several have that load,
+    /// a follower is preferred.
     fn node_to_remove(&self, members: &ShardMembers, nodes: &BTreeSet<String>) -> Option<String> {
-        let voters = members.voters.intersection(nodes);
-        voters
-            .max_by_key(|node| (self.load(node), **node != members.leader, Reverse(*node)))
-            .cloned()
+        let zones: Vec<&str> = members.voters.iter().map(|node| self.zone(node)).collect();
+        let cost = |node: &&String| {
+            let in_zone = count_in_zone(&zones, self.zone(node)).max(1);
+            (Reverse((in_zone, self.load(node))), **node == members.leader)
+        };
+        members.voters.intersection(nodes).min_by_key(cost).cloned()
     }
 
     /// Appends a move to the plan, and updates this placement as if the move were complete.
     fn add_to_plan(&mut self, plan: &mut Vec<ReplicaMove>, replica_move: ReplicaMove) {
-        if let Some(members) = self.0.get_mut(&replica_move.shard) {
+        if let Some(members) = self.shards.get_mut(&replica_move.shard) {
             if let Some(node) = &replica_move.remove {
                 members.voters.remove(node);
                 members.learners.remove(node);
@@ -159,85 +254,198 @@ impl Placement {
         plan.push(replica_move);
     }
 
-    /// The moves that balance the replicas over `nodes` and give each shard `replicas` replicas. If
-    /// `replicas` is `None`, each shard keeps its number of voters, rounded down to an odd number
-    /// and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not moved.
-    #[must_use]
-    pub fn rebalance(
-        mut self,
-        nodes: &BTreeSet<String>,
-        replicas: Option<usize>,
+    /// This placement with only the first shard of each unit.
+    fn first_shards(&self) -> Self {
+        let (mut first, mut units) = (self.clone(), BTreeSet::new());
+        first.shards.retain(|shard, _| units.insert(self.unit_of(*shard)));
+        first
+    }
+
+    /// Plans for the first shard of each unit. The other shards that `follows` selects then get the
+    /// same voters.
+    fn plan_units(
+        &self,
+        follows: impl Fn(&ShardMembers) -> bool,
+        plan_first: impl FnOnce(&mut Self, &mut Vec<ReplicaMove>),
     ) -> Vec<ReplicaMove> {
-        let mut plan = Vec::new();
-        let target = |members: &ShardMembers| replicas.unwrap_or_else(|| members.target_replicas());
-        let targets: Vec<(u32, usize)> =
-            self.0.iter().map(|(shard, members)| (*shard, target(members))).collect();
-        for (shard, target) in targets {
-            // This ends, because each move brings the number of voters closer to the target.
-            while let Some(members) = self.0.get(&shard) {
-                let (add, remove) = match members.voters.len().cmp(&target) {
-                    Ordering::Less => (self.node_to_add(members, nodes), None),
-                    Ordering::Greater => (None, self.node_to_remove(members, nodes)),
-                    Ordering::Equal => (None, None),
-                };
-                if add.is_none() && remove.is_none() {
-                    break;
-                }
-                self.add_to_plan(&mut plan, ReplicaMove { shard, add, remove });
+        let (mut first, mut plan) = (self.first_shards(), Vec::new());
+        plan_first(&mut first, &mut plan);
+        for (shard, members) in self.shards.iter().filter(|(_, members)| follows(members)) {
+            if let Some((_, target)) = first.shards.range(..=*shard).next_back()
+                && !first.shards.contains_key(shard)
+            {
+                plan.extend(moves_to(*shard, members, &target.voters));
             }
         }
-        while let Some(replica_move) = self.balancing_move(nodes) {
-            self.add_to_plan(&mut plan, replica_move);
-        }
-        // The remaining learners are left over from moves that are no longer needed.
-        for (shard, members) in self.0 {
-            let remove = |node| ReplicaMove { shard, add: None, remove: Some(node) };
-            plan.extend(members.learners.into_iter().map(remove));
-        }
+        plan.sort_by_key(|replica_move| replica_move.shard);
         plan
     }
 
-    /// A move to the least loaded node from a node with at least two more replicas, or `None` if
-    /// the loads are balanced. The source votes in more shards than the target, so there is always
-    /// a shard in which the source votes and the target does not.
-    fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
-        let to = nodes.iter().min_by_key(|node| (self.load(node), *node))?;
-        let candidates = self
-            .0
-            .iter()
-            .filter(|(_, members)| !members.voters.contains(to))
-            .flat_map(|(shard, members)| {
-                members.voters.iter().map(move |from| (*shard, members, from))
-            })
-            .filter(|(_, _, from)| nodes.contains(*from) && self.load(from) >= self.load(to) + 2);
-        // Takes a replica from the most loaded node. A follower is preferred, because a change of
-        // leader pauses the shard. After that, a shard that has a learner on `to` is preferred.
-        let cost = |(shard, members, from): &(u32, &ShardMembers, &String)| {
-            let is_leader = members.leader == **from;
-            (Reverse(self.load(from)), is_leader, !members.learners.contains(to), *shard)
+    /// The members of a new unit among `nodes`, its preferred leader first. It gets as many
+    /// replicas as the first shard has.
+    #[must_use]
+    pub fn new_unit(&self, nodes: &BTreeSet<String>) -> Vec<String> {
+        let first = self.first_shards();
+        let candidate = |node: &String| Candidate {
+            node: node.clone(),
+            zone: self.zone(node).to_owned(),
+            replicas: first.load(node),
+            leaders: first.shards.values().filter(|members| members.leader == *node).count(),
         };
-        let (shard, _, from) = candidates.min_by_key(cost)?;
-        Some(ReplicaMove { shard, add: Some(to.clone()), remove: Some(from.clone()) })
+        let replicas = self.shards.values().next().map_or(REPLICAS, ShardMembers::target_replicas);
+        place_unit(&mut nodes.iter().map(candidate).collect::<Vec<_>>(), replicas)
+    }
+
+    /// The moves that give all shards of a unit these voters.
+    #[must_use]
+    pub fn move_unit(&self, unit: u32, voters: &BTreeSet<String>) -> Vec<ReplicaMove> {
+        let shards = self.shards.iter().filter(|(shard, _)| self.unit_of(**shard) == unit);
+        shards.flat_map(|(shard, members)| moves_to(*shard, members, voters)).collect()
+    }
+
+    /// The moves that balance the replicas over `nodes` and their zones, and give each shard
+    /// `replicas` replicas. If `replicas` is `None`, each shard keeps its number of voters, rounded
+    /// down to an odd number and at least [`REPLICAS`]. Voters on nodes outside `nodes` are not moved.
+    #[must_use]
+    pub fn rebalance(&self, nodes: &BTreeSet<String>, replicas: Option<usize>) -> Vec<ReplicaMove> {
+        self.plan_units(
+            |_| true,
+            |first, plan| {
+                for shard in first.shards.keys().copied().collect::<Vec<_>>() {
+                    first.resize(shard, nodes, replicas, plan);
+                }
+                while let Some(next) =
+                    first.zone_move(nodes).or_else(|| first.balancing_move(nodes))
+                {
+                    first.add_to_plan(plan, next);
+                }
+                // The remaining learners are left over from moves that are no longer needed.
+                for (shard, members) in &first.shards {
+                    plan.extend(moves_to(*shard, members, &members.voters));
+                }
+            },
+        )
+    }
+
+    /// As [`Self::rebalance`] for the directory. Its voters change only for the sake of the zones,
+    /// and a voter that a move removes must stay a learner.
+    #[must_use]
+    pub fn spread_voters(mut self, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
+        let mut plan = Vec::new();
+        self.resize(DIRECTORY, nodes, None, &mut plan);
+        while let Some(next) = self.zone_move(nodes) {
+            self.add_to_plan(&mut plan, next);
+        }
+        // Three voters need fewer nodes outside the largest zone than five.
+        let (mut smaller, mut smaller_plan) = (self.clone(), plan.clone());
+        smaller.resize(DIRECTORY, nodes, Some(REPLICAS), &mut smaller_plan);
+        let is_better = smaller.zone_warnings().len() < self.zone_warnings().len();
+        if is_better { smaller_plan } else { plan }
+    }
+
+    fn resize(
+        &mut self,
+        shard: u32,
+        nodes: &BTreeSet<String>,
+        replicas: Option<usize>,
+        plan: &mut Vec<ReplicaMove>,
+    ) {
+        let target = replicas.or(self.shards.get(&shard).map(ShardMembers::target_replicas));
+        // This ends, because each move brings the number of voters closer to the target.
+        while let Some((members, target)) = self.shards.get(&shard).zip(target) {
+            let (add, remove) = match members.voters.len().cmp(&target) {
+                Ordering::Less => (self.node_to_add(members, nodes, None), None),
+                Ordering::Greater => (None, self.node_to_remove(members, nodes)),
+                Ordering::Equal => (None, None),
+            };
+            if add.is_none() && remove.is_none() {
+                return;
+            }
+            self.add_to_plan(plan, ReplicaMove { shard, add, remove });
+        }
+    }
+
+    /// A move that takes a voter out of a zone with too many.
+    fn zone_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
+        self.shards.iter().find_map(|(shard, members)| {
+            let before = Some(self.crowding(members, None, None)).filter(|before| *before > 0)?;
+            let remove = self.node_to_remove(members, nodes)?;
+            let add = self.node_to_add(members, nodes, Some(&remove))?;
+            let is_better = self.crowding(members, Some(&add), Some(&remove)) < before;
+            is_better.then_some(ReplicaMove { shard: *shard, add: Some(add), remove: Some(remove) })
+        })
+    }
+
+    /// A move to a node from one with at least two more replicas, which crowds no zone. The least
+    /// loaded node comes first. Returns `None` if the loads are as even as the zones allow.
+    fn balancing_move(&self, nodes: &BTreeSet<String>) -> Option<ReplicaMove> {
+        let loads: BTreeMap<&String, usize> =
+            nodes.iter().map(|node| (node, self.load(node))).collect();
+        let mut targets: Vec<_> = loads.iter().collect();
+        targets.sort_by_key(|(_, load)| **load);
+        targets.into_iter().find_map(|(to, load)| {
+            let shards = self.shards.iter().filter(|(_, members)| !members.voters.contains(*to));
+            let candidates = shards
+                .flat_map(|(shard, members)| {
+                    members.voters.iter().map(move |from| (*shard, members, from))
+                })
+                .filter(|(_, members, from)| {
+                    loads.get(from).is_some_and(|from_load| *from_load >= load + 2)
+                        && self.crowding(members, Some(to), Some(from))
+                            <= self.crowding(members, None, None)
+                });
+            // Takes a replica from the most loaded node. A follower is preferred, because a change
+            // of leader pauses the shard. After that, a shard that has a learner on `to` is.
+            let cost = |(shard, members, from): &(u32, &ShardMembers, &String)| {
+                let is_leader = members.leader == **from;
+                (
+                    Reverse(loads.get(from).copied()),
+                    is_leader,
+                    !members.learners.contains(*to),
+                    *shard,
+                )
+            };
+            let (shard, _, from) = candidates.min_by_key(cost)?;
+            Some(ReplicaMove { shard, add: Some((*to).clone()), remove: Some(from.clone()) })
+        })
     }
 
     /// The moves that take all replicas from `node` to the least loaded of `nodes`. If no node can
     /// take a replica, the move only removes it, and the shard's leader may refuse that.
     #[must_use]
-    pub fn evacuate(mut self, node: &str, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
-        let mut plan = Vec::new();
+    pub fn evacuate(&self, node: &str, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let targets: BTreeSet<String> =
             nodes.iter().filter(|other| *other != node).cloned().collect();
-        let shards = self.0.iter().filter(|(_, members)| members.contains(node));
-        let shards: Vec<u32> = shards.map(|(shard, _)| *shard).collect();
-        for shard in shards {
-            let Some(members) = self.0.get(&shard) else { continue };
-            let remaining = members.voters.iter().filter(|voter| *voter != node).count();
-            let is_under_replicated = remaining < members.target_replicas();
-            let add = if is_under_replicated { self.node_to_add(members, &targets) } else { None };
-            self.add_to_plan(&mut plan, ReplicaMove { shard, add, remove: Some(node.to_owned()) });
-        }
-        plan
+        self.plan_units(
+            |members| members.contains(node),
+            |first, plan| {
+                for (shard, members) in first.shards.clone() {
+                    if !members.contains(node) {
+                        continue;
+                    }
+                    let remaining = members.voters.iter().filter(|voter| *voter != node).count();
+                    let add = first.node_to_add(&members, &targets, Some(node));
+                    let add = add.filter(|_| remaining < members.target_replicas());
+                    first.add_to_plan(
+                        plan,
+                        ReplicaMove { shard, add, remove: Some(node.to_owned()) },
+                    );
+                }
+            },
+        )
     }
+}
+
+/// The moves after which a shard has these `voters`, and no learner.
+fn moves_to(shard: u32, members: &ShardMembers, voters: &BTreeSet<String>) -> Vec<ReplicaMove> {
+    let mut added = voters.difference(&members.voters).cloned();
+    let mut removed =
+        members.voters.difference(voters).chain(members.learners.difference(voters)).cloned();
+    let next = || match (added.next(), removed.next()) {
+        (None, None) => None,
+        (add, remove) => Some(ReplicaMove { shard, add, remove }),
+    };
+    std::iter::from_fn(next).collect()
 }
 
 #[cfg(test)]
@@ -256,7 +464,10 @@ mod tests {
             let leader = voters.split_whitespace().next().unwrap_or_default().to_owned();
             ShardMembers { leader, voters: names(voters), learners: names(learners) }
         };
-        Placement((1..).zip(shards.iter().map(members)).collect())
+        Placement {
+            shards: (1..).zip(shards.iter().map(members)).collect(),
+            ..Placement::default()
+        }
     }
 
     fn describe(moves: &[ReplicaMove]) -> String {
@@ -301,6 +512,59 @@ mod tests {
         }
     }
 
+    /// A placement in which the first letter of a node's name is its zone.
+    fn zoned(shards: &[&str], nodes: &str) -> Placement {
+        let zones = names(nodes).into_iter().map(|node| (node.clone(), node[..1].to_owned()));
+        Placement { zones: zones.collect(), ..placement(shards) }
+    }
+
+    #[test]
+    fn no_plan_gives_a_zone_a_majority_if_that_can_be_avoided() {
+        let table: [(&[&str], &str, Option<usize>, &str); 6] = [
+            (&["a1 b1 c1", "b1 a1 c1"], "a1 a2 b1 c1", None, "1: +a2 -a1"),
+            (&["a1 a2 b1"], "a1 a2 b1 c1", None, "1: +c1 -a2"),
+            (&["a1 a2 a3"], "a1 a2 a3 b1 c1", None, "1: +b1 -a2, 1: +c1 -a3"),
+            (&["a1 a2 b1"], "a1 a2 b1 b2", None, ""),
+            (&["a1 b1 c1"], "a1 a2 a3 b1 b2 c1", Some(5), "1: +a2, 1: +b2"),
+            (&["a1 a2 b1 b2 c1"], "a1 a2 b1 b2 c1", Some(3), "1: -a2, 1: -b1"),
+        ];
+        for (shards, nodes, replicas, expected) in table {
+            let moves = zoned(shards, nodes).rebalance(&names(nodes), replicas);
+            assert_eq!(describe(&moves), expected, "{shards:?} on {nodes}");
+        }
+        for (nodes, expected, breaks) in
+            [("a1 a2 b1 c1 c2", "1: +c2 -c1", false), ("a1 a2 b1 c1", "1: +a2 -c1", true)]
+        {
+            let placement = zoned(&["a1 b1 c1"], nodes);
+            let moves = placement.evacuate("c1", &names(nodes));
+            assert_eq!(
+                (describe(&moves), placement.breaks_zones(&moves[0])),
+                (expected.into(), breaks)
+            );
+        }
+        let nodes = "a1 a2 a3 b1 c1";
+        let mut directory = zoned(&[nodes], nodes);
+        assert_eq!(directory.zone_warnings().len(), 1);
+        directory.shards =
+            directory.shards.into_values().map(|members| (DIRECTORY, members)).collect();
+        assert_eq!(describe(&directory.spread_voters(&names(nodes))), "0: -a2, 0: -a3");
+    }
+
+    #[test]
+    fn the_shards_of_a_unit_move_together() {
+        let units = |shards| Placement { shards_per_unit: 2, ..placement(shards) };
+        let (even, nodes) = (units(&["1 2 3", "1 2 3", "2 1 3", "2 1 3"]), names("1 2 3 4"));
+        assert_eq!(describe(&even.rebalance(&nodes, None)), "1: +4 -2, 2: +4 -2");
+        assert_eq!(describe(&even.evacuate("3", &nodes)), "1: +4 -3, 2: +4 -3, 3: +4 -3, 4: +4 -3");
+        assert_eq!(
+            describe(&even.move_unit(1, &names("1 4 5"))),
+            "3: +4 -2, 3: +5 -3, 4: +4 -2, 4: +5 -3"
+        );
+        assert_eq!(even.new_unit(&names("1 2 3 4 5 6")), ["4", "5", "6"]);
+        let interrupted = units(&["1 3 4", "1 2 3|4", "2 1 3", "2 1 3"]);
+        assert_eq!(describe(&interrupted.rebalance(&nodes, None)), "2: +4 -2");
+    }
+
     #[test]
     fn an_interrupted_move_is_resumed() {
         let replica_move =
@@ -314,14 +578,14 @@ mod tests {
         ];
         for (members, expected) in table {
             assert_eq!(
-                replica_move.next_change(&placement(&[members]).0[&1]),
+                replica_move.next_change(&placement(&[members]).shards[&1]),
                 expected,
                 "{members}"
             );
         }
         let remove = ReplicaMove { shard: 1, add: None, remove: Some("3".to_owned()) };
         assert_eq!(
-            remove.next_change(&placement(&["1 2|3"]).0[&1]),
+            remove.next_change(&placement(&["1 2|3"]).shards[&1]),
             Some(MembershipChange::Remove("3"))
         );
     }
@@ -358,10 +622,13 @@ mod tests {
                 members[..3].join(" "),
             ];
             let mut after = placement(&shards.iter().map(String::as_str).collect::<Vec<_>>());
-            for replica_move in after.clone().rebalance(&nodes, None) {
-                let replicas = after.0[&replica_move.shard].voters.len();
+            for replica_move in after.rebalance(&nodes, None) {
+                let replicas = after.shards[&replica_move.shard].voters.len();
                 after.add_to_plan(&mut Vec::new(), replica_move.clone());
-                assert!(after.0[&replica_move.shard].voters.len() >= replicas, "{replica_move:?}");
+                assert!(
+                    after.shards[&replica_move.shard].voters.len() >= replicas,
+                    "{replica_move:?}"
+                );
             }
             let loads: BTreeSet<usize> = nodes.iter().map(|node| after.load(node)).collect();
             assert!(loads.last() <= loads.first().map(|least| least + 1).as_ref(), "{after:?}");

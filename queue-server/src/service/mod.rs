@@ -63,7 +63,6 @@ pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
 pub(crate) use self::calls::operations::ServiceOperation;
 use self::calls::router::Router;
 pub(crate) use self::calls::table::calls;
-pub(crate) use self::cluster::nodes::LedShard;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
 pub(crate) use self::messages::receive::Undelivered;
 use self::messages::waiters::Waiters;

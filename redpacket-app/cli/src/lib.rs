@@ -7,6 +7,7 @@ pub mod audit;
 mod degrade;
 mod ledger;
 mod money;
+mod set;
 #[cfg(test)]
 mod tests;
 mod unlock;
@@ -20,6 +21,7 @@ use crate::account::AccountCommand;
 use crate::audit::AuditArgs;
 use crate::degrade::DegradeCommand;
 use crate::ledger::LedgerCommand;
+use crate::set::SetCommand;
 
 /// The payment system for red packets: its server, and the commands that operate it.
 #[derive(Debug, Parser)]
@@ -42,6 +44,9 @@ enum AppCommand {
     /// Check the ledger's invariants. Exits with 1 if one is broken.
     #[command(after_help = "Example: redpacket-app audit --server 10.0.0.1:7401")]
     Audit(AuditArgs),
+    /// Sets: a ledger shard and a packet shard on the same nodes.
+    #[command(subcommand)]
+    Set(SetCommand),
     /// Turn features of the app off under overload.
     #[command(subcommand)]
     Degrade(DegradeCommand),
@@ -66,6 +71,7 @@ pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
             AppCommand::Ledger(command) => ledger::run(&options, command).await,
             AppCommand::Audit(args) => audit::run(&options, args).await,
             AppCommand::Degrade(command) => degrade::run(&options, command).await,
+            AppCommand::Set(command) => set::run(&options, command).await,
             AppCommand::Unlock => unlock::run(&options).await,
         }
     }))

@@ -99,7 +99,12 @@ async fn calls_of_operators_and_failed_authentications_are_logged() {
     assert!(
         members.promote_member(PromoteMemberRequest { shard, node: node_name() }).await.is_err()
     );
-    assert!(members.remove_member(RemoveMemberRequest { shard, node: node_name() }).await.is_err());
+    assert!(
+        members
+            .remove_member(RemoveMemberRequest { shard, node: node_name(), keep_as_learner: false })
+            .await
+            .is_err()
+    );
     members.drain(DrainRequest { drained: false }).await.expect("stored");
     let transfer = TransferLeaderRequest { shard, to: node_name() };
     assert!(AdminClient::new(channel.clone()).transfer_leader(transfer).await.is_err());

@@ -120,6 +120,7 @@ fn admin_methods() -> Vec<MethodCase> {
         "Queues" "v" QueuesRequest {};
 
         ["admin.v1.Members"]
+        "AddShard" "" tercet_proto::admin::v1::AddShardRequest::default();
         "AddMember" "" AddMemberRequest { shard: 99, ..AddMemberRequest::default() };
         "PromoteMember" "" PromoteMemberRequest { shard: 99, ..PromoteMemberRequest::default() };
         "RemoveMember" "" RemoveMemberRequest { shard: 99, ..RemoveMemberRequest::default() };

@@ -3,6 +3,7 @@
 //! over the HTTP API of Tencent's CMQ.
 //!
 //! A second test covers the standby node, which hosts no queue shard until it replaces a dead node.
+//! A third adds shards to a cluster with zones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -319,4 +320,68 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     wait_for_placement(&cluster, "an unchanged placement", |replicas| {
         replicas.values().all(is_replaced)
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_are_added_under_load_take_busy_queues_and_survive_a_zone() {
+    let cluster = Arc::new(LocalCluster::empty());
+    let up = ["dev", "up", "--nodes", "6", "--zones", "3", "--queue-shards", "1"];
+    cluster.run_ok_with_env(&up, &[("TERCET_REPLACE_AFTER_S", "2")]);
+    let client = cluster.client().await;
+    for queue in QUEUES {
+        client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
+    }
+    let (traffic, mut since) = (Traffic::start(&client), Instant::now());
+    traffic.check_gap("no operation", &mut since).await;
+    let crowded = cluster.run(&["shard", "add", "--on", "1,4,2"]);
+    assert!(String::from_utf8_lossy(&crowded.stderr).contains("zone z1 would hold a majority"));
+    run_blocking(&cluster, &["shard", "add"]).await;
+    let replicas = voters_by_shard(&cluster);
+    assert!(replicas[&1].is_disjoint(&replicas[&2]), "{replicas:?}");
+    run_blocking(&cluster, &["shard", "rebalance"]).await;
+    let status = cluster.run_json(&["cluster", "status"]);
+    let queues = status["queues"].as_array().expect("list of queues");
+    let shards: BTreeSet<_> = queues.iter().filter_map(|queue| queue["shard"].as_u64()).collect();
+    assert_eq!(shards, [1, 2].into(), "no busy queue has moved: {status}");
+    run_blocking(&cluster, &["shard", "move", "2", "--to", "4,5,6"]).await;
+    run_blocking(&cluster, &["shard", "move", "1", "--to", "1,2,3"]).await;
+    traffic.check_gap("adding and moving", &mut since).await;
+
+    let has_files =
+        |shard: u64, node: &u64| cluster.path().join(format!("{node}/shard-{shard}")).exists();
+    wait_for_placement(&cluster, "files on the members only", |replicas| {
+        replicas.iter().all(|(shard, voters)| {
+            (1..=6).all(|node| has_files(*shard, &node) == voters.contains(&node.to_string()))
+        })
+    });
+    assert!(!cluster.run_ok(&["cluster", "health"]).contains("zone"));
+
+    // Zone z1 has both leaders. Its replicas are not replaced, because that would crowd another.
+    let replicas = voters_by_shard(&cluster);
+    for node in ["1", "4"] {
+        cluster.run_ok(&["dev", "kill", node]);
+    }
+    traffic.check_gap("the loss of a zone", &mut since).await;
+    client.create_queue("late", QueueAttributes::default()).await.expect("the directory serves");
+    let sent = traffic.stop().await;
+    let received = drain(&client).await;
+    let lost: Vec<_> = sent.difference(&received).take(10).collect();
+    assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(voters_by_shard(&cluster), replicas);
+
+    // A node of that zone takes the replica of the other one.
+    cluster.run_ok(&["dev", "start", "4"]);
+    wait_for_placement(&cluster, "the replacement", |replicas| {
+        replicas.get(&1).is_some_and(|voters| voters.iter().eq(["2", "3", "4"]))
+    });
+}
+
+#[test]
+fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--zones", "2", "--queue-shards", "16"]);
+    cluster.run_ok(&["shard", "add"]);
+    let health = cluster.run_ok(&["cluster", "health", "--wait", "30s"]);
+    assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
 }

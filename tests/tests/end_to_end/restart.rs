@@ -1,11 +1,10 @@
 //! Restarts of single nodes and of the whole cluster, and the lock on a data directory.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_client::{Client, NewMessage, QueueAttributes, Receive};
-use tercet_tests::local::{LocalCluster, binary};
+use tercet_tests::local::LocalCluster;
 use tercet_tests::single_node::SingleNode;
 
 #[tokio::test(flavor = "multi_thread")]

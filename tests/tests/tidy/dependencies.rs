@@ -15,8 +15,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-tls", &[]),
     ("tercet-net", &["tercet-tls"]),
     ("tercet-config", &[]),
-    ("tercet-admin", &["tercet-proto"]),
     ("tercet-machine", &[]),
+    ("tercet-admin", &["tercet-machine", "tercet-proto"]),
     ("tercet-replica", &["tercet-machine", "tercet-net"]),
     (
         "tercet-telemetry",

@@ -175,7 +175,7 @@ fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
   3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
-On this machine:           TERCET_RESTORE={directory} tercet dev up{app_flag} --queue-shards {queue} --dir NEW"
+On this machine:           TERCET_RESTORE={directory} tercet dev up{app_flag} --dir NEW"
     );
     let record = Record::default()
         .with("directory", directory.to_string())

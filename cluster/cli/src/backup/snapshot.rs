@@ -121,6 +121,12 @@ async fn try_begin_copies(
         }));
     let resume_indexes: Result<Vec<u64>, Error> = resume_indexes.await.into_iter().collect();
     let (pause, pause_indexes, copies) = (began.elapsed(), pause_indexes?, copies?);
+    let (queue, app) =
+        futures::join!(admin::fetch_statuses(&cluster.queue), admin::fetch_statuses(&cluster.app));
+    // The copy of a directory may list a shard that was added before the pause.
+    if admin::known_shards(&queue).len() + admin::known_shards(&app).len() > shards.len() {
+        return Err(Error::call("backup")("a shard was added meanwhile"));
+    }
     if pause_indexes == resume_indexes? { Ok((copies, pause)) } else { Err(pause_expired()) }
 }
 

@@ -127,7 +127,9 @@ fn arguments(
     if let Some(certs) = &security.certs {
         add("--tls", &certs.display().to_string());
     }
-    let shards = SHARDS.to_string();
+    if let Some(zone) = cluster.zone_of(entry) {
+        add("--zone", &zone);
+    }
     match kind {
         NodeKind::Queue => {
             add("--shards", &cluster.queue_shards.unwrap_or(SHARDS).to_string());
@@ -146,8 +148,7 @@ fn arguments(
         }
         NodeKind::App => {
             cluster.queue.iter().for_each(|node| add("--queue", &node.grpc));
-            add("--ledger-shards", &shards);
-            add("--packet-shards", &shards);
+            add("--sets", &cluster.sets.unwrap_or(SHARDS).to_string());
             add("--journal-topic", "journal");
             if let Some(key) = &security.key {
                 add("--queue-key", &key.display().to_string());
@@ -209,7 +210,7 @@ mod tests {
         assert_eq!(
             arguments(NodeKind::App, &cluster.app[0]),
             "--node 1 --grpc 127.0.0.1:200 --http 127.0.0.1:201 --member 1=127.0.0.1:200 \
-             --queue 127.0.0.1:100 --ledger-shards 2 --packet-shards 2 --journal-topic journal \
+             --queue 127.0.0.1:100 --sets 2 --journal-topic journal \
              --open-registration"
         );
     }

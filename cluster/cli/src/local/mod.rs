@@ -49,8 +49,17 @@ pub struct LocalClusterOptions {
     #[arg(long)]
     pub app: bool,
     /// Number of shards that hold queues [default: 2].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub queue_shards: Option<u32>,
+    /// Number of app nodes [default: as --nodes].
+    #[arg(long, requires = "app", value_parser = clap::value_parser!(u64).range(1..=MAX_NODES))]
+    pub app_nodes: Option<u64>,
+    /// Number of sets of the payment server [default: 2].
+    #[arg(long, requires = "app", value_parser = clap::value_parser!(u32).range(1..))]
+    pub sets: Option<u32>,
+    /// Spread the nodes in turn over this many zones, named z1, z2 and so on.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=MAX_NODES))]
+    pub zones: Option<u64>,
     /// Further arguments of the servers.
     #[command(flatten)]
     pub flags: ServerFlags,
@@ -139,9 +148,15 @@ fn add_missing_nodes(
     let nodes = options.nodes.unwrap_or(if is_new { DEFAULT_NODES } else { existing_nodes });
     let shards = cluster.queue_shards.unwrap_or(SHARDS);
     let adds_app = options.app && cluster.app.is_empty();
+    let existing_app_nodes = u64::try_from(cluster.app.len()).unwrap_or(u64::MAX);
+    let app_nodes = options.app_nodes.unwrap_or(if adds_app { nodes } else { existing_app_nodes });
+    let sets = cluster.sets.unwrap_or(SHARDS);
     let changes = [
+        (app_nodes != existing_app_nodes && !adds_app, "number of app nodes"),
+        (options.sets.is_some_and(|wanted| wanted != sets) && !adds_app, "first number of sets"),
+        (options.zones.is_some() && options.zones != cluster.zones, "zones"),
         (nodes != existing_nodes, "number of nodes"),
-        (options.queue_shards.is_some_and(|wanted| wanted != shards), "number of shards"),
+        (options.queue_shards.is_some_and(|wanted| wanted != shards), "first number of shards"),
         (options.base_port.is_some() && !adds_app, "ports"),
     ];
     if let Some((_, what)) = changes.iter().find(|(is_changed, _)| *is_changed && !is_new) {
@@ -150,9 +165,9 @@ fn add_missing_nodes(
             "the {what} of an existing cluster cannot change; {advice}"
         )));
     }
-    let count = usize::try_from(nodes).unwrap_or(usize::MAX);
-    let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * count } else { 0 };
-    let app_ports = if adds_app { PORTS_PER_APP_NODE * count } else { 0 };
+    let count = |nodes| usize::try_from(nodes).unwrap_or(usize::MAX);
+    let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * count(nodes) } else { 0 };
+    let app_ports = if adds_app { PORTS_PER_APP_NODE * count(app_nodes) } else { 0 };
     let mut ports = ports::find(options.base_port, queue_ports + app_ports)?.into_iter();
     let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
     let mut node = |node: String, kind: NodeKind| NodeEntry {
@@ -163,12 +178,14 @@ fn add_missing_nodes(
         tcp: (kind == NodeKind::Queue).then(&mut address),
     };
     if is_new {
-        cluster.queue_shards = options.queue_shards;
+        (cluster.queue_shards, cluster.zones) = (options.queue_shards, options.zones);
         cluster.queue =
             (1..=nodes).map(|number| node(number.to_string(), NodeKind::Queue)).collect();
     }
     if adds_app {
-        cluster.app = (1..=nodes).map(|number| node(format!("a{number}"), NodeKind::App)).collect();
+        cluster.sets = options.sets;
+        cluster.app =
+            (1..=app_nodes).map(|number| node(format!("a{number}"), NodeKind::App)).collect();
     }
     Ok(())
 }

@@ -1,10 +1,9 @@
 //! The implementation of `tercet node` and `tercet shard`. A command changes the shards one
 //! after another.
 //!
-//! An app node (payment server) replicates every shard of its kind. A queue node replicates the
-//! directory, which is the shard that maps names to shards, and only some of the queue shards. A
-//! standby is a node that was added but holds no queue shard, or for an app node, does not vote. A
-//! drained node leads no shard.
+//! Queue nodes and app nodes (payment server) are treated alike. Each replicates the directory of
+//! its kind, and some of the other shards. A standby is a node that holds no other shard. A drained
+//! node leads no shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,13 +12,13 @@ use tercet_admin::placement::Placement;
 use tercet_proto::admin::v1::{DrainRequest, Role};
 use tokio::time::{Instant, sleep};
 
-use super::members::{Members, ShardChange, client, led_by};
+use super::members::{Members, client, led_by};
 use super::new_node::NewNode;
 use super::placement::{
     apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
-    wait_for_placement,
+    spread_directory, wait_for_placement, warn_of_zones,
 };
-use super::plan;
+use super::{busy_queues, plan};
 use crate::admin::{NodeView, placement};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::error::Error;
@@ -40,22 +39,17 @@ pub(super) async fn add(
 ) -> Result<bool, Error> {
     let (cluster, entry) = new_node.start(options, new_node.kind()).await?;
     let node = entry.node.as_str();
-    let text = if new_node.kind() == NodeKind::App {
-        join_all_shards(&cluster, &entry, is_standby).await?;
-        format!("node {node} {} all shards", if is_standby { "replicates" } else { "votes in" })
-    } else {
-        let members = Members::of_node(&cluster, node)?;
-        join_directory(&members, &entry, &mut Progress::default()).await?;
-        if !is_standby {
-            rebalance_onto(&members, node).await?;
-        }
-        describe_shards(&members.statuses().await, node)
-    };
+    let members = Members::of_node(&cluster, node)?;
+    join_directory(&members, &entry, &mut Progress::default()).await?;
+    if !is_standby {
+        rebalance_onto(&members, node).await?;
+    }
+    let text = describe_shards(&members.statuses().await, node);
     print_result(options.output, node, &text);
     Ok(true)
 }
 
-/// Spreads replicas and leaders over `node` and all nodes that hold queue shards.
+/// Spreads replicas and leaders over `node` and all nodes that hold shards.
 async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> {
     let views = members.statuses().await;
     let placement = placement(&views);
@@ -63,22 +57,25 @@ async fn rebalance_onto(members: &Members<'_>, node: &str) -> Result<(), Error> 
         placement.voters().intersection(&responding_nodes(&views)).cloned().collect();
     nodes.insert(node.to_owned());
     apply_moves(members, &placement.rebalance(&nodes, None), &mut Progress::default()).await?;
-    spread_leaders(members).await.map(drop)
+    spread_directory(members).await?;
+    spread_leaders(members).await?;
+    warn_of_zones(members).await;
+    Ok(())
 }
 
-/// The placement of the queue shards. Fails if no node reports it.
+/// The placement of the shards. Fails if no node reports it.
 fn known_placement(views: &[NodeView]) -> Result<Placement, Error> {
     let placement = placement(views);
-    if placement.0.is_empty() {
-        return Err(Error::Other("no leader of a queue shard responds".to_owned()));
+    if placement.shards.is_empty() {
+        return Err(Error::Other("no leader of a shard responds".to_owned()));
     }
     Ok(placement)
 }
 
-/// The queue shards of a node as a sentence.
+/// The shards of a node as a sentence.
 fn describe_shards(views: &[NodeView], node: &str) -> String {
     let placement = placement(views);
-    let shards = placement.0.iter().filter(|(_, members)| members.voters.contains(node));
+    let shards = placement.shards.iter().filter(|(_, members)| members.voters.contains(node));
     let shards: Vec<String> = shards.map(|(shard, _)| shard.to_string()).collect();
     if shards.is_empty() {
         format!("node {node} is a standby")
@@ -87,47 +84,13 @@ fn describe_shards(views: &[NodeView], node: &str) -> String {
     }
 }
 
-/// Adds an app node to every shard.
-async fn join_all_shards(
-    cluster: &ClusterFile,
-    entry: &NodeEntry,
-    is_standby: bool,
-) -> Result<(), Error> {
-    let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
-    let members = Members::of_node(cluster, node)?;
-    let mut progress = Progress::default();
-    let shards = members.shards().await?;
-    for (index, shard) in shards.iter().enumerate() {
-        members.change(*shard, ShardChange::Add { node, grpc }).await?;
-        members.wait_for_catch_up(*shard, node, &mut progress).await?;
-        if !is_standby {
-            members.change(*shard, ShardChange::Promote { node }).await?;
-        }
-        progress.note(&format!(
-            "shard {shard}: node {node} joined ({} of {})",
-            index + 1,
-            shards.len()
-        ));
-    }
-    Ok(())
-}
-
 pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
     let members = Members::of_node(&cluster, node)?;
-    let text = if NodeEntry::kind_of(node) == NodeKind::Queue {
-        // Fails early if no leader responds.
-        known_placement(&members.statuses().await)?;
-        rebalance_onto(&members, node).await?;
-        describe_shards(&members.statuses().await, node)
-    } else {
-        let mut progress = Progress::default();
-        for shard in members.shards().await? {
-            members.wait_for_catch_up(shard, node, &mut progress).await?;
-            members.change(shard, ShardChange::Promote { node }).await?;
-        }
-        format!("node {node} votes in all shards")
-    };
+    // Fails early if no leader responds.
+    known_placement(&members.statuses().await)?;
+    rebalance_onto(&members, node).await?;
+    let text = describe_shards(&members.statuses().await, node);
     print_result(options.output, node, &text);
     Ok(true)
 }
@@ -147,7 +110,7 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     }
 }
 
-/// Removes a node from every shard. The replicas of a queue node go to `successor`, or else to the
+/// Removes a node from every shard. Its replicas go to `successor`, or else to the
 /// nodes with the fewest replicas.
 async fn leave_all_shards(
     cluster: &ClusterFile,
@@ -155,20 +118,14 @@ async fn leave_all_shards(
     successor: Option<&str>,
 ) -> Result<(), Error> {
     let members = Members::of_node(cluster, node)?;
-    if NodeEntry::kind_of(node) == NodeKind::Queue {
-        let (views, placement) = wait_for_placement(&members).await?;
-        let moves = match successor {
-            Some(successor) => replacement_moves(&placement, node, successor),
-            None => placement.evacuate(node, &responding_nodes(&views)),
-        };
-        apply_moves(&members, &moves, &mut Progress::default()).await?;
-        return leave_directory(&members, node, successor).await;
-    }
-    let shards = members.shards().await?;
-    for (index, shard) in shards.iter().enumerate() {
-        members.remove(*shard, node).await?;
-        note(&format!("shard {shard}: removed node {node} ({} of {})", index + 1, shards.len()));
-    }
+    let (views, placement) = wait_for_placement(&members).await?;
+    let moves = match successor {
+        Some(successor) => replacement_moves(&placement, node, successor),
+        None => placement.evacuate(node, &responding_nodes(&views)),
+    };
+    apply_moves(&members, &moves, &mut Progress::default()).await?;
+    leave_directory(&members, node, successor).await?;
+    warn_of_zones(&members).await;
     Ok(())
 }
 
@@ -181,13 +138,7 @@ pub(super) async fn replace(
     Members::of_node(&options.cluster.nodes().await?, node)?;
     let kind = NodeEntry::kind_of(node);
     let (cluster, entry) = new_node.start(options, kind).await?;
-    if kind == NodeKind::Queue {
-        let members = Members::of_node(&cluster, node)?;
-        join_directory(&members, &entry, &mut Progress::default()).await?;
-    } else {
-        let is_standby = false;
-        join_all_shards(&cluster, &entry, is_standby).await?;
-    }
+    join_directory(&Members::of_node(&cluster, node)?, &entry, &mut Progress::default()).await?;
     leave_all_shards(&cluster, node, Some(&entry.node)).await?;
     stop_local(options, node).await?;
     let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
@@ -225,14 +176,16 @@ fn transfer_candidates<'a>(
     Ok(members)
 }
 
-/// Spreads replicas and leaders over the queue nodes that hold shards. App nodes balance their
-/// leaders automatically.
+/// Spreads replicas and leaders over the nodes that hold shards, and then busy queues over the
+/// shards.
 pub(super) async fn rebalance(
     options: &CommonOptions,
+    kind: NodeKind,
     replicas: Option<usize>,
+    keep_queues: bool,
 ) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let members = Members::of_kind(&cluster, NodeKind::Queue);
+    let members = Members::of_kind(&cluster, kind);
     let views = members.statuses().await;
     let placement = known_placement(&views)?;
     let (mut nodes, responding) = (placement.voters(), responding_nodes(&views));
@@ -253,9 +206,18 @@ pub(super) async fn rebalance(
     nodes.retain(|node| responding.contains(node));
     let moves = placement.rebalance(&nodes, replicas);
     apply_moves(&members, &moves, &mut Progress::default()).await?;
+    spread_directory(&members).await?;
     let (replicas, leaders) = (moves.len(), spread_leaders(&members).await?);
-    let record = Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
-    options.output.result(&format!("{replicas} replicas and {leaders} leaders moved"), &record);
+    warn_of_zones(&members).await;
+    let mut text = format!("{replicas} replicas and {leaders} leaders moved");
+    let mut record =
+        Record::default().with("replicas_moved", replicas).with("leaders_moved", leaders);
+    if kind == NodeKind::Queue && !keep_queues {
+        let queues = busy_queues::spread(options, &cluster).await?;
+        text = format!("{text}; {queues} queues moved");
+        record = record.with("queues_moved", queues);
+    }
+    options.output.result(&text, &record);
     Ok(true)
 }
 
@@ -301,7 +263,7 @@ pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool,
     set_drained(&Members::of_node(&cluster, node)?, node, false).await?;
     let advice = match NodeEntry::kind_of(node) {
         NodeKind::Queue => "; give it leaders with: tercet shard rebalance",
-        NodeKind::App => "",
+        NodeKind::App => "; give it leaders with: tercet shard rebalance --app",
     };
     print_result(options.output, node, &format!("node {node} can lead shards again{advice}"));
     Ok(true)

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use tercet_admin::placement::ShardMembers;
+use tercet_admin::placement::{DIRECTORY, ShardMembers};
 use tercet_proto::admin::v1::members_client::MembersClient;
 use tercet_proto::admin::v1::{
-    AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, Role, TransferLeaderRequest,
+    AddMemberRequest, AddShardRequest, PromoteMemberRequest, RemoveMemberRequest, Role,
+    TransferLeaderRequest,
 };
 use tercet_proto::credentials::Authorized;
 use tercet_proto::limits::MAX_LAG_ENTRIES;
@@ -37,8 +38,10 @@ pub(super) enum ShardChange<'a> {
     Add { node: &'a str, grpc: &'a str },
     /// Make a node a voter.
     Promote { node: &'a str },
-    /// Remove a node.
-    Remove { node: &'a str },
+    /// Remove a node, or only its vote.
+    Remove { node: &'a str, keep_as_learner: bool },
+    /// Add the shard itself, with these first members. The leader of the directory gets this call.
+    Create { nodes: &'a [String] },
 }
 
 /// All nodes of one kind of server, the queue server or the payment server. The members of its
@@ -64,15 +67,6 @@ impl<'a> Members<'a> {
         admin::fetch_statuses(self.nodes).await
     }
 
-    /// All shards. Fails if no node responds.
-    pub(super) async fn shards(&self) -> Result<Vec<u32>, Error> {
-        let shards: Vec<u32> = plan::shards(&self.statuses().await).into_keys().collect();
-        if shards.is_empty() {
-            return Err(Error::Other("no node responds".to_owned()));
-        }
-        Ok(shards)
-    }
-
     pub(super) fn address(&self, node: &str) -> Result<&'a str, Error> {
         let names = || self.nodes.iter().map(|entry| entry.node.as_str()).collect::<Vec<_>>();
         let entry = self.nodes.iter().find(|entry| entry.node == node);
@@ -84,8 +78,9 @@ impl<'a> Members<'a> {
     /// Makes a change. Fails if it is refused, or its outcome is not known in time.
     pub(super) async fn change(&self, shard: u32, change: ShardChange<'_>) -> Result<(), Error> {
         let until = Instant::now() + CHANGE_TIMEOUT;
+        let led = if matches!(change, ShardChange::Create { .. }) { DIRECTORY } else { shard };
         loop {
-            let reason = match admin::leader_of(&self.statuses().await, shard) {
+            let reason = match admin::leader_of(&self.statuses().await, led) {
                 None => "it has no leader".to_owned(),
                 Some(leader) => match self.try_change(&leader, shard, change).await {
                     Ok(()) => return Ok(()),
@@ -124,8 +119,13 @@ impl<'a> Members<'a> {
                     let request = PromoteMemberRequest { shard, node: node.to_owned() };
                     client.promote_member(request).await.map(drop)
                 }
-                ShardChange::Remove { node } => {
-                    let request = RemoveMemberRequest { shard, node: node.to_owned() };
+                ShardChange::Create { nodes } => client
+                    .add_shard(AddShardRequest { shard, nodes: nodes.to_vec() })
+                    .await
+                    .map(drop),
+                ShardChange::Remove { node, keep_as_learner } => {
+                    let request =
+                        RemoveMemberRequest { shard, node: node.to_owned(), keep_as_learner };
                     client.remove_member(request).await.map(drop)
                 }
             }
@@ -146,14 +146,6 @@ impl<'a> Members<'a> {
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
-    }
-
-    /// Removes a node from a shard. If it is the leader, another node becomes leader first.
-    pub(super) async fn remove(&self, shard: u32, node: &str) -> Result<(), Error> {
-        if led_by(&self.statuses().await, node).contains(&shard) {
-            self.transfer_leader(shard, None).await?;
-        }
-        self.change(shard, ShardChange::Remove { node }).await
     }
 
     /// Waits until a node has applied the committed entries of a shard, except for a small lag.

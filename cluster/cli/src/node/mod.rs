@@ -3,27 +3,30 @@
 //!
 //! ```text
 //!  command ──> members    one change of one shard, repeated until its outcome is known
-//!         ├──> placement  replicas of queue shards move as `tercet_admin::placement` plans it
+//!         ├──> placement  replicas move as `tercet_admin::placement` plans it
 //!         └──> plan       pure decisions: whether a node may stop, which leaders move
 //! ```
 //! Every command can be repeated after it was interrupted: finished steps are skipped.
 
+mod busy_queues;
 mod commands;
 mod members;
 mod new_node;
 mod placement;
 mod plan;
+mod units;
 
 use std::time::Duration;
 
 use clap::Subcommand;
 
 use self::new_node::NewNode;
+pub use self::units::{NewUnit, add_unit, list_units, move_unit};
+use crate::cluster_dir::NodeKind;
 use crate::error::Error;
-use crate::output::Confirmation;
+use crate::output::{Confirmation, Record};
 use crate::status::ClusterView;
 use crate::target::CommonOptions;
-use crate::units;
 
 /// Commands of `tercet node`.
 #[derive(Debug, Subcommand)]
@@ -31,19 +34,18 @@ pub(crate) enum NodeCommand {
     /// List all nodes.
     #[command(after_help = "Example: tercet node list -o wide")]
     List,
-    /// Add a node. A queue node takes its share of the queue shards; an app node joins every app
-    /// shard. In a local cluster, this also starts the node.
+    /// Add a node. It takes its share of the shards. In a local cluster, this also starts the node.
     #[command(after_help = "Examples:
   tercet node add --dir /var/tmp/test
   tercet node add --server 10.0.0.1:7101 --name 4 --address 10.0.0.4:7101")]
     Add {
         #[command(flatten)]
         new: NewNode,
-        /// Add it as a standby, without votes and queue shards, until `node promote`.
+        /// Add it as a standby, without shards, until `node promote`.
         #[arg(long)]
         standby: bool,
     },
-    /// Give a standby node its share of the queue shards, or make an app node a voter.
+    /// Give a standby node its share of the shards.
     #[command(after_help = "Example: tercet node promote 4")]
     Promote {
         /// Name of the node.
@@ -90,7 +92,7 @@ pub(crate) enum NodeCommand {
         node: String,
         /// Maximum time to wait until the node can stop. The check fails at once if the node is the
         /// only voter of a shard.
-        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
+        #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = crate::units::duration)]
         wait: Duration,
     },
 }
@@ -126,6 +128,27 @@ pub(crate) enum ShardCommand {
     /// List all shards with their leaders and members.
     #[command(after_help = "Example: tercet shard list")]
     List,
+    /// Add a shard for queues while the cluster runs. New queues are placed in it, and `shard
+    /// rebalance` moves busy ones there.
+    #[command(after_help = "Example: tercet shard add --count 2")]
+    Add {
+        /// Number of shards to add.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+        count: u32,
+        /// Its members, the preferred leader first [default: the nodes with the fewest replicas].
+        #[arg(long, value_name = "NODES", value_delimiter = ',')]
+        on: Vec<String>,
+    },
+    /// Move the replicas of a queue shard to other nodes.
+    #[command(after_help = "Example: tercet shard move 2 --to 4,5,6")]
+    Move {
+        /// Number of the shard.
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        shard: u32,
+        /// Its new members, the leader first.
+        #[arg(long, value_name = "NODES", value_delimiter = ',', required = true)]
+        to: Vec<String>,
+    },
     /// Move the leader of a shard to another node.
     #[command(after_help = "Example: tercet shard transfer-leader 1 --to 3")]
     TransferLeader {
@@ -138,13 +161,19 @@ pub(crate) enum ShardCommand {
         #[arg(long)]
         app: bool,
     },
-    /// Spread the replicas and leaders of the queue shards evenly over the nodes. Standby nodes get
-    /// none.
+    /// Spread the replicas and leaders evenly over the nodes and zones, and busy queues over the
+    /// shards. Standby nodes get no replicas.
     #[command(after_help = "Example: tercet shard rebalance --replicas 5")]
     Rebalance {
-        /// New number of replicas of each queue shard, 3 or 5.
+        /// New number of replicas of each shard, 3 or 5.
         #[arg(long, value_name = "REPLICAS", value_parser = parse_replicas)]
         replicas: Option<usize>,
+        /// Migrate no queue.
+        #[arg(long)]
+        keep_queues: bool,
+        /// Rebalance the sets of the app instead.
+        #[arg(long)]
+        app: bool,
     },
 }
 
@@ -167,6 +196,26 @@ pub(crate) async fn run_shard(
         ShardCommand::TransferLeader { shard, to, app } => {
             commands::transfer_leader(options, shard, to.as_deref(), app).await
         }
-        ShardCommand::Rebalance { replicas } => commands::rebalance(options, replicas).await,
+        ShardCommand::Add { count, on } => {
+            let (cluster, mut records) = (options.cluster.nodes().await?, Vec::new());
+            for _ in 0..count {
+                let NewUnit { number, nodes } = add_unit(&cluster, NodeKind::Queue, &on).await?;
+                records.push(Record::default().with("shard", number + 1).with("voters", nodes));
+            }
+            options.output.list(&records);
+            Ok(true)
+        }
+        ShardCommand::Move { shard, to } => {
+            move_unit(&options.cluster.nodes().await?, NodeKind::Queue, shard - 1, &to).await?;
+            let text = format!("shard {shard} is on nodes {}", to.join(", "));
+            options
+                .output
+                .result(&text, &Record::default().with("shard", shard).with("voters", to));
+            Ok(true)
+        }
+        ShardCommand::Rebalance { replicas, keep_queues, app } => {
+            let kind = if app { NodeKind::App } else { NodeKind::Queue };
+            commands::rebalance(options, kind, replicas, keep_queues).await
+        }
     }
 }

@@ -1,31 +1,30 @@
-//! Moves replicas of the queue server's shards between nodes. [`tercet_admin::placement`] plans the
+//! Moves replicas of shards between nodes. [`tercet_admin::placement`] plans the
 //! moves, and this module carries them out.
 //!
 //! ```text
 //!  statuses ─> placement ─> moves ─> add ─ catch up ─ promote ─ (transfer the leader) ─ remove
 //! ```
 //!
-//! The directory, the shard that maps names to shards, is handled separately. Every queue node
-//! replicates it, but it has only as many voters as a queue shard.
+//! The directory, the shard that maps names to shards, is handled separately. Every node
+//! replicates it, but at most five vote.
 //!
 //! Invariant: a replica is removed only after its replacement has become a voter.
 
 use std::collections::BTreeSet;
 
-use tercet_admin::placement::{MembershipChange, Placement, REPLICAS, ReplicaMove, ShardMembers};
+use tercet_admin::placement::{
+    DIRECTORY, MembershipChange, Placement, REPLICAS, ReplicaMove, ShardMembers,
+};
 use tokio::time::{Instant, sleep};
 
 use super::members::{Members, ShardChange};
-use crate::admin::{NodeView, known_shards, placement};
+use crate::admin::{NodeView, known_shards, placement, responding};
 use crate::cluster_dir::NodeEntry;
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, STATUS_POLL_INTERVAL};
-use crate::output::Progress;
+use crate::output::{Progress, note};
 
-/// The directory's shard.
-const DIRECTORY: u32 = 0;
-
-/// Waits until every queue shard has a leader. Returns the statuses of the nodes and the placement.
+/// Waits until every shard has a leader. Returns the statuses of the nodes and the placement.
 /// Fails if a shard stays without a leader for `CHANGE_TIMEOUT`.
 pub(super) async fn wait_for_placement(
     members: &Members<'_>,
@@ -36,7 +35,7 @@ pub(super) async fn wait_for_placement(
         let placement = placement(&views);
         let reason = match leaderless_shard(&views, &placement) {
             Some(shard) => format!("shard {shard} has no leader"),
-            None if placement.0.is_empty() => "no node responds".to_owned(),
+            None if placement.shards.is_empty() => "no node responds".to_owned(),
             None => return Ok((views, placement)),
         };
         if Instant::now() > until {
@@ -46,10 +45,10 @@ pub(super) async fn wait_for_placement(
     }
 }
 
-/// A queue shard without a leader.
+/// A shard without a leader.
 fn leaderless_shard(views: &[NodeView], placement: &Placement) -> Option<u32> {
     let mut shards = known_shards(views).into_iter();
-    shards.find(|shard| *shard != DIRECTORY && !placement.0.contains_key(shard))
+    shards.find(|shard| *shard != DIRECTORY && !placement.shards.contains_key(shard))
 }
 
 pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
@@ -78,7 +77,8 @@ pub(super) async fn apply_moves(
                     drop(members.transfer_leader(shard, None).await?);
                 }
                 MembershipChange::Remove(node) => {
-                    members.change(shard, ShardChange::Remove { node }).await?;
+                    let keep_as_learner = false;
+                    members.change(shard, ShardChange::Remove { node, keep_as_learner }).await?;
                 }
             }
         }
@@ -115,7 +115,7 @@ pub(super) async fn leave_directory(
     node: &str,
     successor: Option<&str>,
 ) -> Result<(), Error> {
-    let directory = Placement([(DIRECTORY, members.shard_members(DIRECTORY).await?)].into());
+    let directory = directory(members).await?;
     let candidates = match successor {
         Some(successor) => [successor.to_owned()].into(),
         None => responding_nodes(&members.statuses().await),
@@ -124,13 +124,56 @@ pub(super) async fn leave_directory(
     apply_moves(members, &moves, &mut Progress::default()).await
 }
 
+/// The placement of the directory. Fails if it has no leader for a long time.
+async fn directory(members: &Members<'_>) -> Result<Placement, Error> {
+    let current = members.shard_members(DIRECTORY).await?;
+    let views = members.statuses().await;
+    let mut directory = Placement::of_directory(responding(&views).map(|(_, status)| status));
+    directory.shards.insert(DIRECTORY, current);
+    Ok(directory)
+}
+
+/// The members of the directory that respond.
+pub(super) async fn live_nodes(members: &Members<'_>) -> Result<BTreeSet<String>, Error> {
+    let ShardMembers { voters, learners, .. } = members.shard_members(DIRECTORY).await?;
+    let mut nodes = responding_nodes(&members.statuses().await);
+    nodes.retain(|node| voters.contains(node) || learners.contains(node));
+    Ok(nodes)
+}
+
+/// Changes the voters of the directory, so that no zone has a majority of them.
+pub(super) async fn spread_directory(members: &Members<'_>) -> Result<(), Error> {
+    let moves = directory(members).await?.spread_voters(&live_nodes(members).await?);
+    for ReplicaMove { shard, add, remove } in moves {
+        if let Some(node) = &add {
+            members.change(shard, ShardChange::Promote { node }).await?;
+        }
+        if let Some(node) = &remove {
+            if members.shard_members(shard).await?.leader == *node {
+                members.transfer_leader(shard, add.as_deref()).await?;
+            }
+            members.change(shard, ShardChange::Remove { node, keep_as_learner: true }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints a warning for each shard that would not survive the loss of a zone.
+pub(super) async fn warn_of_zones(members: &Members<'_>) {
+    let views = members.statuses().await;
+    let directory = Placement::of_directory(responding(&views).map(|(_, status)| status));
+    for warning in [directory.zone_warnings(), placement(&views).zone_warnings()].concat() {
+        note(&format!("warning: {warning}"));
+    }
+}
+
 /// Plans the move of every replica on `node` to `successor`.
 pub(super) fn replacement_moves(
     placement: &Placement,
     node: &str,
     successor: &str,
 ) -> Vec<ReplicaMove> {
-    let shards = placement.0.iter();
+    let shards = placement.shards.iter();
     let shards_on_node = shards
         .filter(|(_, members)| members.voters.contains(node) || members.learners.contains(node));
     let replica_move = |(shard, members): (&u32, &ShardMembers)| {
@@ -154,7 +197,8 @@ mod tests {
             voters: ["1", "2", "3"].map(str::to_owned).into(),
             learners: ["4".to_owned()].into(),
         };
-        let placement = Placement([(1, members)].into());
+        let mut placement = Placement::default();
+        placement.shards.insert(1, members);
         for (node, expected) in [("3", Some("5")), ("4", None)] {
             let moves = replacement_moves(&placement, node, "5");
             assert_eq!(moves[0].add.as_deref(), expected, "{node}");

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
 use tercet_proto::limits::MAX_LAG_ENTRIES;
 
-use crate::admin::{NodeView, known_shards, responding};
+use crate::admin::{NodeView, known_shards, placement, responding};
 
 /// The leader of a shard, and its view of the shard.
 #[derive(Clone, Copy, Debug)]
@@ -156,10 +156,17 @@ pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
     let mut leaders: BTreeMap<u32, (&str, BTreeSet<&str>)> = BTreeMap::new();
     let mut shards_led: BTreeMap<&str, usize> =
         responding(views).map(|(node, _)| (node, 0)).collect();
+    let (shards_per_unit, mut followers) = (placement(views).shards_per_unit(), Vec::new());
     for (shard, leader) in shards(views) {
         let Some(leader) = leader else { continue };
         let candidates = caught_up_voters(views, &leader).into_iter();
-        let candidates = candidates.filter(|node| !drained.contains(node)).collect();
+        let candidates: BTreeSet<&str> =
+            candidates.filter(|node| !drained.contains(node)).collect();
+        let first = shard - shard.saturating_sub(1) % shards_per_unit;
+        if first != shard {
+            followers.push((shard, first, leader.node, candidates));
+            continue;
+        }
         *shards_led.entry(leader.node).or_default() += 1;
         leaders.insert(shard, (leader.node, candidates));
     }
@@ -181,6 +188,13 @@ pub(super) fn leader_transfers(views: &[NodeView]) -> Vec<LeaderTransfer> {
             *leader = to;
         }
         transfers.push(LeaderTransfer { shard, from: from.to_owned(), to: to.to_owned() });
+    }
+    // The other shards of a unit get the leader of its first.
+    for (shard, first, from, candidates) in followers {
+        let to = leaders.get(&first).map(|(to, _)| *to);
+        if let Some(to) = to.filter(|to| *to != from && candidates.contains(to)) {
+            transfers.push(LeaderTransfer { shard, from: from.to_owned(), to: to.to_owned() });
+        }
     }
     transfers
 }

@@ -55,6 +55,14 @@ pub enum MemberChange {
     },
 }
 
+impl MemberChange {
+    /// The change that takes the vote of `node`, and its replica unless `keep_as_learner`.
+    #[must_use]
+    pub const fn removal(node: u64, keep_as_learner: bool) -> Self {
+        if keep_as_learner { Self::Demote { node } } else { Self::Remove { node } }
+    }
+}
+
 /// Why a membership change failed. Except after `Unknown`, nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {

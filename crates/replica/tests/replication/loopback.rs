@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,9 @@ use crate::register::{Command, Register, RegisterReply, thread_name};
 
 /// Upper bound of every wait.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+
+/// The calls and streams that the nodes of this process have received.
+pub(crate) static CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// Threads of a node's runtime.
 const NODE_THREADS: usize = 2;
@@ -143,7 +147,12 @@ async fn open(
 ) -> Result<OpenedNode, StartError> {
     let replica = Arc::new(RaftNode::open_on(volume, config)?);
     let (stop, stop_signal) = oneshot::channel::<()>();
-    let server = tonic::transport::Server::builder().add_service(replica.service());
+    let server = tonic::transport::Server::builder()
+        .trace_fn(|_| {
+            CALLS.fetch_add(1, Ordering::Relaxed);
+            tracing::Span::none()
+        })
+        .add_service(replica.service());
     let shutdown = async move {
         // A dropped sender also means stop.
         let _ = stop_signal.await;

@@ -2,13 +2,15 @@
 //! reaches the leader on demand, and can join, leave and rejoin.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tercet_machine::{RequestId, ShardId};
 use tercet_replica::{MemberChange, MemberError, RaftGroup};
 use tokio::time::{Instant, sleep};
 
-use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
+use crate::loopback::{CALLS, DEADLINE, LoopbackCluster, wait_for, write};
 use crate::register::{Command, Register, decode_number, delivery_count_key};
 
 const SHARD: ShardId = ShardId(1);
@@ -137,4 +139,39 @@ async fn a_shard_moves_away_from_all_its_first_members_and_back() {
     let total = || replica(&cluster, old, SHARD)?.with_machine(Register::total).ok();
     wait_for("the replica has caught up", || (total() == Some(4)).then_some(())).await;
     cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn non_members_make_no_calls_while_idle_and_share_their_lookups() {
+    const NODES: u64 = 9;
+    const SHARDS: u64 = 6;
+    let mut cluster = LoopbackCluster::start_with_directory(NODES, 3).await;
+    let calls = || CALLS.load(Ordering::Relaxed);
+    // Heartbeats use streams, which two calls renew every few seconds. One poll of the members by
+    // each non-member would be 108 calls.
+    let (followers, deadline) = (NODES - 1 + 2 * SHARDS, Instant::now() + DEADLINE);
+    loop {
+        let before = calls();
+        sleep(Duration::from_millis(2_500)).await;
+        if calls() - before <= followers {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{} calls in an idle cluster", calls() - before);
+    }
+
+    let members = holders(&cluster, SHARD);
+    let caller = (1..=NODES).rfind(|node| !members.contains(node)).expect("a non-member");
+    for is_up in [true, false] {
+        let replica = std::sync::Arc::clone(&cluster.nodes[&caller].replica);
+        let before = calls();
+        let found = join_all((0..1_000).map(|_| replica.find_leader(SHARD))).await;
+        assert!(found.iter().all(|leader| leader.is_ok() == is_up));
+        assert!(calls() - before < 500, "{} calls for 1,000 lookups", calls() - before);
+        if let Some(Ok(leader)) = found.first() {
+            members.iter().for_each(|node| cluster.kill(*node));
+            sleep(Duration::from_millis(200)).await;
+            replica.forget_leader(SHARD, leader);
+        }
+    }
+    assert!(!cluster.nodes[&caller].replica.may_have_leader(SHARD));
 }

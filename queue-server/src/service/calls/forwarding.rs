@@ -288,10 +288,20 @@ impl QueueService {
         node: &Leader,
         time_limit: Duration,
     ) -> ServiceResult<StatusReply> {
-        let call = ForwardedCall { name: NODE_STATUS.to_owned(), ..ForwardedCall::default() };
-        self.forward(node, with_header(&call, &()), time_limit)
-            .await
-            .map_err(ServiceError::unknown)?
+        self.call_node(node, NODE_STATUS, &(), time_limit).await
+    }
+
+    /// Makes a call that is for a node and not for a shard.
+    pub(in crate::service) async fn call_node<R: Message + Default>(
+        &self,
+        node: &Leader,
+        name: &str,
+        request: &impl Message,
+        time_limit: Duration,
+    ) -> ServiceResult<R> {
+        let call = ForwardedCall { name: name.to_owned(), ..ForwardedCall::default() };
+        let answer = self.forward(node, with_header(&call, request), time_limit).await;
+        answer.map_err(ServiceError::unknown)?
     }
 }
 
@@ -501,7 +511,7 @@ fn moved_to(shard: ShardId, has_request_id: bool) -> ServiceError {
     }
 }
 
-/// The only forwarded call that is for a node and not for a shard.
+/// The name of the forwarded call for a node's status.
 pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
 
 /// Encodes a message behind its header, which has a length prefix.

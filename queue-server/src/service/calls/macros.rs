@@ -160,6 +160,10 @@ macro_rules! leader_calls {
         ) -> ServiceResult<BoxFuture<'a, ServiceResult<Bytes>>> {
             match call.name.as_str() {
                 NODE_STATUS => Ok(Box::pin(std::future::ready(Ok(encode_reply(&service.status()?))))),
+                QUOTA_USAGE => {
+                    let report = prost::Message::decode(request).map_err(ServiceError::not_applied)?;
+                    Ok(Box::pin(std::future::ready(Ok(encode_reply(&service.add_usage(report))))))
+                }
                 $(stringify!($request) => decode_and_run::<$request>(service, call, request),)*
                 _ => Err(ServiceError::not_applied("this release does not support the call")),
             }

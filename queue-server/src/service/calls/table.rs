@@ -38,7 +38,7 @@ use crate::service::convert::target_queues;
 use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::queues::partitions::IsRepeatRequest;
-use crate::service::quotas::monitor::{QuotaUsageReply, QuotaUsageRequest};
+use crate::service::quotas::monitor::QUOTA_USAGE;
 use crate::service::topics::FencedCreateTopic;
 use crate::service::{Caller, QueueService, ServiceError, ServiceResult};
 
@@ -375,7 +375,6 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
     IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
     FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
-    QuotaUsageRequest -> QuotaUsageReply: quota_usage_in;
     FencedCreateTopic -> CreateTopicReply: create_topic_in;
 }}}
 

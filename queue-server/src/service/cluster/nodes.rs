@@ -4,7 +4,6 @@
 //! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). An outbox
 //! backlog consists of the records that one shard has yet to deliver to another.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,16 +19,6 @@ use tokio::time::timeout;
 use crate::service::QueueService;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-
-/// A shard, as reported by its leader.
-#[derive(Clone, Debug)]
-pub(crate) struct LedShard {
-    pub(crate) shard: u32,
-    pub(crate) term: u64,
-    pub(crate) leader: u64,
-    pub(crate) voters: BTreeSet<u64>,
-    pub(crate) learners: BTreeSet<u64>,
-}
 
 impl QueueService {
     /// Fails until all shards are open. A status with only some of them would make the cluster look
@@ -68,28 +57,6 @@ impl QueueService {
             (peer, status)
         }))
         .await
-    }
-
-    /// The shards that `node` leads, or `None` if that node does not respond in time.
-    pub(crate) async fn shards_led_by(
-        &self,
-        node: &Leader,
-        time_limit: Duration,
-    ) -> Option<Vec<LedShard>> {
-        let status = self.status_of(node, time_limit).await.ok()?;
-        let led_shards = status.shards.iter().filter(|status| status.role() == Role::Leader);
-        let node_ids = |status: &ShardStatus, is_wanted: fn(&Member) -> bool| {
-            let members = status.members.iter().filter(|member| is_wanted(member));
-            members.filter_map(|member| member.node.parse().ok()).collect()
-        };
-        let led_shards = led_shards.map(|status| LedShard {
-            shard: status.shard,
-            term: status.term,
-            leader: status.leader.parse().unwrap_or(0),
-            voters: node_ids(status, |member| member.is_voter),
-            learners: node_ids(status, |member| !member.is_voter),
-        });
-        Some(led_shards.collect())
     }
 
     pub(in crate::service) async fn transfer_leader(
@@ -223,7 +190,7 @@ impl QueueService {
         &self,
         call: RemoveMemberRequest,
     ) -> ServiceResult<RemoveMemberReply> {
-        let change = MemberChange::Remove { node: parse_node_id(&call.node)? };
+        let change = MemberChange::removal(parse_node_id(&call.node)?, call.keep_as_learner);
         self.change_member_locally(call.shard, change).await?;
         Ok(RemoveMemberReply {})
     }
@@ -244,7 +211,7 @@ impl QueueService {
     }
 
     /// Changes the members of a shard. A change of a queue shard is forwarded to its leader.
-    /// Demotions and changes of the directory are not forwarded, so this node must be the leader.
+    /// Changes of the directory are not forwarded, so this node must be the leader.
     pub(crate) async fn change_member(
         &self,
         shard: ShardId,
@@ -263,11 +230,12 @@ impl QueueService {
                 let call = PromoteMemberRequest { shard: id, node: node.to_string() };
                 self.in_shard(shard, &call).await.map(drop)
             }
-            MemberChange::Remove { node } => {
-                let call = RemoveMemberRequest { shard: id, node: node.to_string() };
+            MemberChange::Remove { node } | MemberChange::Demote { node } => {
+                let keep_as_learner = matches!(change, MemberChange::Demote { .. });
+                let call =
+                    RemoveMemberRequest { shard: id, node: node.to_string(), keep_as_learner };
                 self.in_shard(shard, &call).await.map(drop)
             }
-            MemberChange::Demote { .. } => self.change_member_locally(id, change).await,
         }
     }
 

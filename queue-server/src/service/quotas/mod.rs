@@ -51,14 +51,18 @@ pub(crate) struct Quotas {
 /// A quota and its use.
 struct Meter {
     quota: Quota,
-    /// The stored bytes of each shard at its last report.
+    /// The stored bytes of each shard that this node leads, when they were last measured.
     stored_bytes: BTreeMap<ShardId, u64>,
+    /// Those of all other shards.
+    other_bytes: u64,
     /// The bytes that this node has admitted since.
     admitted_bytes: u64,
-    /// The messages that this node has admitted since it has the quota.
+    /// The messages that this node has admitted since its last report.
     own_sends: u64,
-    /// The same for the other nodes, at their last reports.
-    other_sends: BTreeMap<u64, u64>,
+    /// The leader of the directory that answered the last report, and its sum of all sends.
+    last_total: Option<(u64, u64)>,
+    /// What the nodes have reported to this one as the leader of the directory.
+    reported: monitor::Usage,
     /// A token bucket for one second of sends. Those of other nodes are taken out when they are
     /// reported, so it may be in debt.
     tokens: f64,
@@ -94,7 +98,9 @@ impl Meter {
             stored_bytes: BTreeMap::new(),
             admitted_bytes: 0,
             own_sends: 0,
-            other_sends: BTreeMap::new(),
+            other_bytes: 0,
+            last_total: None,
+            reported: monitor::Usage::default(),
             refilled: Instant::now(),
             recent_sends: 0,
             rate_since: Instant::now(),
@@ -103,7 +109,7 @@ impl Meter {
     }
 
     fn stored_bytes(&self) -> u64 {
-        self.stored_bytes.values().sum::<u64>() + self.admitted_bytes
+        self.stored_bytes.values().sum::<u64>() + self.other_bytes + self.admitted_bytes
     }
 
     fn refill(&mut self) {

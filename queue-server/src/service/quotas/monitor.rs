@@ -1,17 +1,18 @@
 //! Keeps a node's view of the quotas and of their use up to date. Without a quota it only follows
 //! the directory.
+//!
+//! Each node reports its part of the use to the leader of the directory, and gets the cluster's
+//! total back. So the number of calls does not depend on the number of shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tercet_machine::ShardId;
 use tercet_queue_core::QueueMachine;
 use tercet_replica::RaftGroup;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::service::QueueService;
-use crate::service::error::ServiceResult;
 use crate::service::quotas::stored_bytes::StoredBytes;
 
 /// How often the use is measured, and exchanged between the nodes.
@@ -23,21 +24,25 @@ const MEASURING_STEPS: usize = 32;
 /// The rate of sends that operators see is an average over at least this time.
 const RATE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Asks the leader of a shard for the use of the quotas. Only nodes send it.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::service) struct QuotaUsageRequest {}
+/// The name of the forwarded call with a [`UsageReport`].
+pub(in crate::service) const QUOTA_USAGE: &str = "UsageReport";
 
-/// The use of the quotas, by their patterns.
+/// A node's use of the quotas, or that of the cluster, by their patterns.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::service) struct QuotaUsageReply {
-    #[prost(uint64, tag = "1")]
-    node: u64,
-    /// In the shard.
-    #[prost(btree_map = "string, uint64", tag = "2")]
-    stored_bytes: BTreeMap<String, u64>,
-    /// The messages that the node has admitted, in all its shards.
-    #[prost(btree_map = "string, uint64", tag = "3")]
-    sends: BTreeMap<String, u64>,
+pub(in crate::service) struct UsageReport {
+    #[prost(btree_map = "string, message", tag = "1")]
+    quotas: BTreeMap<String, Usage>,
+}
+
+/// The use of one quota.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Usage {
+    /// By shard. A reply has one sum instead, for the shards that the report lacks.
+    #[prost(btree_map = "uint32, uint64", tag = "1")]
+    stored_bytes: BTreeMap<u32, u64>,
+    /// A report has the messages since the node's last one. A reply has the sum of all reports.
+    #[prost(uint64, tag = "2")]
+    sends: u64,
 }
 
 impl QueueService {
@@ -69,7 +74,7 @@ impl QueueService {
                     has_quotas.notified().await;
                 }
                 self.measure_led_shards(&mut measured);
-                tokio::join!(self.collect_reports(), sleep(INTERVAL));
+                tokio::join!(self.exchange_usage(), sleep(INTERVAL));
             }
         };
         tokio::select! {
@@ -111,35 +116,39 @@ impl QueueService {
         }
     }
 
-    /// Asks the leaders of the other shards. The last report of one that does not answer stays.
-    async fn collect_reports(&self) {
-        let others = self
-            .node()
-            .shard_ids()
-            .into_iter()
-            .filter(|id| self.router().shard(*id).led().is_none());
-        let reports = join_all(others.map(async |shard| {
-            let report = timeout(INTERVAL, self.at_leader_of(shard, &QuotaUsageRequest {})).await;
-            Some((shard, report.ok()?.ok()?))
-        }));
-        let (reports, own_node) = (reports.await, self.node().replica().node());
+    /// Exchanges the use with the leader of the directory. Without an answer the last total stays.
+    async fn exchange_usage(&self) {
+        let led = self.node().shards().into_iter().filter(RaftGroup::is_leader);
+        let led: Vec<ShardId> = led.map(|shard| shard.id()).collect();
+        let usage = |(pattern, meter): (&String, &mut super::Meter)| {
+            let own = meter.stored_bytes.iter().filter(|(shard, _)| led.contains(shard));
+            let stored_bytes = own.map(|(shard, bytes)| (shard.0, *bytes)).collect();
+            (pattern.clone(), Usage { stored_bytes, sends: std::mem::take(&mut meter.own_sends) })
+        };
+        let quotas = self.node().quotas.meters.lock().iter_mut().map(usage).collect();
+        let report = UsageReport { quotas };
+        let answer = async {
+            let leader = self.node().directory()?.leader()?;
+            let total: UsageReport = match leader.node == self.node().replica().node() {
+                true => self.add_usage(report.clone()),
+                false => self.call_node(&leader, QUOTA_USAGE, &report, INTERVAL).await.ok()?,
+            };
+            Some((leader.node, total))
+        };
+        let (leader, total) = answer.await.unwrap_or_default();
         for (pattern, meter) in self.node().quotas.meters.lock().iter_mut() {
             meter.refill();
-            let mut sends = BTreeMap::<u64, u64>::new();
-            for (shard, report) in
-                reports.iter().flatten().filter(|(_, report)| report.node != own_node)
+            let total = total.quotas.get(pattern);
+            let last =
+                std::mem::replace(&mut meter.last_total, total.map(|total| (leader, total.sends)));
+            // The first answer of a leader may lack the reports of other nodes.
+            if let Some((total, own)) = total.zip(report.quotas.get(pattern))
+                && let Some((_, last_sends)) = last.filter(|(node, _)| *node == leader)
             {
-                meter
-                    .stored_bytes
-                    .extend(report.stored_bytes.get(pattern).map(|bytes| (*shard, *bytes)));
-                let latest = sends.entry(report.node).or_default();
-                *latest = report.sends.get(pattern).copied().unwrap_or(0).max(*latest);
+                meter.stored_bytes.retain(|shard, _| own.stored_bytes.contains_key(&shard.0));
+                meter.other_bytes = total.stored_bytes.values().sum();
+                meter.count_sends(total.sends.saturating_sub(last_sends + own.sends));
             }
-            let new =
-                |(node, now): (&u64, &u64)| Some(now.saturating_sub(*meter.other_sends.get(node)?));
-            let new_sends = sends.iter().filter_map(new).sum();
-            meter.count_sends(new_sends);
-            meter.other_sends = sends;
             let period = meter.rate_since.elapsed();
             if period >= RATE_PERIOD {
                 let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
@@ -149,18 +158,21 @@ impl QueueService {
         }
     }
 
-    pub(in crate::service) async fn quota_usage_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        _: QuotaUsageRequest,
-    ) -> ServiceResult<QuotaUsageReply> {
-        let mut reply =
-            QuotaUsageReply { node: self.node().replica().node(), ..Default::default() };
-        for (pattern, meter) in self.node().quotas.meters.lock().iter() {
-            let bytes = meter.stored_bytes.get(&shard.id());
-            reply.stored_bytes.extend(bytes.map(|bytes| (pattern.clone(), *bytes)));
-            reply.sends.insert(pattern.clone(), meter.own_sends);
-        }
-        Ok(reply)
+    /// Adds a node's report to the use of the cluster, and returns that. The last report of a shard
+    /// stays until there is a newer one.
+    pub(in crate::service) fn add_usage(&self, mut report: UsageReport) -> UsageReport {
+        let mut meters = self.node().quotas.meters.lock();
+        report.quotas.retain(|pattern, usage| {
+            let Some(total) = meters.get_mut(pattern).map(|meter| &mut meter.reported) else {
+                return false;
+            };
+            total.sends += usage.sends;
+            total.stored_bytes.retain(|shard, _| !usage.stored_bytes.contains_key(shard));
+            let other_bytes = total.stored_bytes.values().sum();
+            total.stored_bytes.append(&mut usage.stored_bytes);
+            *usage = Usage { stored_bytes: [(0, other_bytes)].into(), sends: total.sends };
+            true
+        });
+        report
     }
 }

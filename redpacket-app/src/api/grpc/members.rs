@@ -90,10 +90,13 @@ impl Members for ApiService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberReply> {
-        let RemoveMemberRequest { shard, node } = request.get_ref();
+        let RemoveMemberRequest { shard, node, keep_as_learner } = request.get_ref();
         let call =
             OperatorCall::begin(&request, "RemoveMember", format!("{node} in shard {shard}"));
-        call.finish(self.change_member(*shard, node, |node| MemberChange::Remove { node }).await)?;
+        call.finish(
+            self.change_member(*shard, node, |node| MemberChange::removal(node, *keep_as_learner))
+                .await,
+        )?;
         Ok(Response::new(RemoveMemberReply {}))
     }
 

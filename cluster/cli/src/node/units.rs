@@ -1,0 +1,106 @@
+//! Adds, moves and lists units. A unit is a queue shard, or the shards of a set of the payment
+//! server. Units are numbered from 0.
+
+use std::collections::BTreeSet;
+
+use tercet_admin::placement::{Placement, REPLICAS};
+
+use super::members::{Members, ShardChange};
+use super::placement::{apply_moves, live_nodes, wait_for_placement, warn_of_zones};
+use crate::admin::{known_shards, placement};
+use crate::cluster_dir::{ClusterFile, NodeKind};
+use crate::error::Error;
+use crate::output::Progress;
+
+/// A unit that was added.
+#[derive(Clone, Debug)]
+pub struct NewUnit {
+    /// Its number.
+    pub number: u32,
+    /// Its members, the preferred leader first.
+    pub nodes: Vec<String>,
+}
+
+/// Adds a unit on `nodes`, or on the nodes with the fewest replicas if that is empty. Returns when
+/// its shards have leaders.
+pub async fn add_unit(
+    cluster: &ClusterFile,
+    kind: NodeKind,
+    nodes: &[String],
+) -> Result<NewUnit, Error> {
+    let members = Members::of_kind(cluster, kind);
+    let ((_, placement), live) = (wait_for_placement(&members).await?, live_nodes(&members).await?);
+    let nodes = match nodes {
+        [] => placement.new_unit(&live),
+        nodes => check_nodes(&placement, nodes, &live).map(|_| nodes.to_vec())?,
+    };
+    let first = placement.shards.keys().next_back().map_or(1, |last| last + 1);
+    members.change(first, ShardChange::Create { nodes: &nodes }).await?;
+    for shard in first..first + placement.shards_per_unit() {
+        members.shard_members(shard).await?;
+    }
+    warn_of_zones(&members).await;
+    Ok(NewUnit { number: placement.unit_of(first), nodes })
+}
+
+/// Moves all shards of a unit to `nodes`. The first of them becomes their leader.
+pub async fn move_unit(
+    cluster: &ClusterFile,
+    kind: NodeKind,
+    unit: u32,
+    nodes: &[String],
+) -> Result<(), Error> {
+    let members = Members::of_kind(cluster, kind);
+    let views = members.statuses().await;
+    let mut placement = placement(&views);
+    let mut shards = known_shards(&views);
+    shards.retain(|shard| *shard > 0 && placement.unit_of(*shard) == unit);
+    if shards.is_empty() {
+        return Err(Error::Other("no node reports it; see: tercet shard list".to_owned()));
+    }
+    for shard in &shards {
+        placement.shards.insert(*shard, members.shard_members(*shard).await?);
+    }
+    let voters = check_nodes(&placement, nodes, &live_nodes(&members).await?)?;
+    apply_moves(&members, &placement.move_unit(unit, &voters), &mut Progress::default()).await?;
+    for shard in shards {
+        members.transfer_leader(shard, nodes.first().map(String::as_str)).await?;
+    }
+    warn_of_zones(&members).await;
+    Ok(())
+}
+
+/// The members of all shards but the directory. A shard without a leader has none.
+pub async fn list_units(cluster: &ClusterFile, kind: NodeKind) -> Result<Placement, Error> {
+    let views = Members::of_kind(cluster, kind).statuses().await;
+    let (mut placement, shards) = (placement(&views), known_shards(&views));
+    if shards.is_empty() {
+        return Err(Error::Other(format!("no {kind} node responds")));
+    }
+    for shard in shards.into_iter().filter(|shard| *shard > 0) {
+        placement.shards.entry(shard).or_default();
+    }
+    Ok(placement)
+}
+
+/// Checks the members that an operator has chosen. A zone may get a majority of them only if the
+/// `live` nodes leave no other choice.
+fn check_nodes(
+    placement: &Placement,
+    nodes: &[String],
+    live: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, Error> {
+    let voters: BTreeSet<String> = nodes.iter().cloned().collect();
+    let is_avoidable =
+        || placement.majority_zone(&placement.new_unit(live).into_iter().collect()).is_none();
+    let reason = if let Some(node) = voters.difference(live).next() {
+        format!("node {node} is down, or not in the cluster")
+    } else if voters.len() < nodes.len() || ![REPLICAS.min(live.len()), 5].contains(&nodes.len()) {
+        "name 3 or 5 different nodes".to_owned()
+    } else if let Some(zone) = placement.majority_zone(&voters).filter(|_| is_avoidable()) {
+        format!("zone {zone} would hold a majority of the replicas; name nodes of three zones")
+    } else {
+        return Ok(voters);
+    };
+    Err(Error::InvalidArgument(reason))
+}
