@@ -16,14 +16,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
 use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove};
 use tercet_machine::ShardId;
-use tercet_proto::admin::v1::StatusReply;
-use tercet_replica::{Leader, MemberChange};
+use tercet_replica::MemberChange;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::service::QueueService;
+use crate::service::{ClusterPlacement, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
@@ -32,8 +30,6 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The gRPC addresses of the nodes, by id.
 type Addresses = BTreeMap<u64, String>;
-/// The nodes that responded to a poll, with their statuses.
-type PollResponses = BTreeMap<u64, StatusReply>;
 
 /// Runs on every node, and acts while the node leads the directory. `replace_after` is how long a
 /// node may be down. With `None`, no node is ever replaced.
@@ -54,15 +50,15 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
         let alive = directory.alive_members();
         // The responses are needed only if a node does not answer the directory's heartbeats.
         let responses = match nodes.keys().all(|id| alive.contains(id)) {
-            true => PollResponses::new(),
-            false => poll(&service, &nodes).await,
+            true => ClusterPlacement::default(),
+            false => service.cluster_placement(POLL_TIMEOUT).await,
         };
         let now = Instant::now();
         last_response.retain(|id, _| nodes.contains_key(id));
         let mut downtimes = BTreeMap::new();
         for id in nodes.keys() {
             let last_response_at = last_response.entry(*id).or_insert(now);
-            if alive.contains(id) || responses.contains_key(id) {
+            if alive.contains(id) || responses.responding.contains(id) {
                 *last_response_at = now;
             } else {
                 downtimes.insert(*id, now.duration_since(*last_response_at));
@@ -101,14 +97,6 @@ fn describe_downtimes(downtimes: &BTreeMap<u64, Duration>, replace_after: Durati
     downtimes.iter().map(describe_node).collect::<Vec<_>>().join("; ")
 }
 
-async fn poll(service: &QueueService, nodes: &Addresses) -> PollResponses {
-    let calls = nodes.iter().map(|(id, address)| async move {
-        let node = Leader { node: *id, address: address.clone() };
-        service.status_of(&node, POLL_TIMEOUT).await.ok().map(|status| (*id, status))
-    });
-    join_all(calls).await.into_iter().flatten().collect()
-}
-
 /// Plans how to move the failed node's replicas to nodes that are up.
 fn plan_moves(placement: &Placement, failed: &str, live: &BTreeSet<String>) -> Vec<ReplicaMove> {
     let mut moves = placement.evacuate(failed, live);
@@ -121,14 +109,14 @@ async fn advance_replacement(
     service: &QueueService,
     failed: u64,
     nodes: &Addresses,
-    responses: &PollResponses,
+    responses: &ClusterPlacement,
 ) -> bool {
     let failed_name = failed.to_string();
-    let live_nodes = responses.keys().map(u64::to_string).collect();
-    let mut directory = Placement::of_directory(responses.values());
+    let live_nodes = responses.responding.iter().map(u64::to_string).collect();
+    let mut directory = responses.directory.clone();
     // The failed node stays a learner of the directory, so that it can return as a standby.
     directory.shards.retain(|_, members| members.voters.contains(&failed_name));
-    let placements = [directory, Placement::from_statuses(responses.values())];
+    let placements = [directory, responses.queues.clone()];
     let moves: Vec<_> = placements
         .iter()
         .flat_map(|placement| plan_moves(placement, &failed_name, &live_nodes))

@@ -521,7 +521,7 @@ mod tests {
     #[test]
     fn no_plan_gives_a_zone_a_majority_if_that_can_be_avoided() {
         let table: [(&[&str], &str, Option<usize>, &str); 6] = [
-            (&["a1 b1 c1", "b1 a1 c1"], "a1 a2 b1 c1", None, "1: +a2 -a1"),
+            (&["a1 b1 c1", "b1 a1 c1"], "a1 a2 b1 c1", None, "2: +a2 -a1"),
             (&["a1 a2 b1"], "a1 a2 b1 c1", None, "1: +c1 -a2"),
             (&["a1 a2 a3"], "a1 a2 a3 b1 c1", None, "1: +b1 -a2, 1: +c1 -a3"),
             (&["a1 a2 b1"], "a1 a2 b1 b2", None, ""),

@@ -63,6 +63,7 @@ pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
 pub(crate) use self::calls::operations::ServiceOperation;
 use self::calls::router::Router;
 pub(crate) use self::calls::table::calls;
+pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
 pub(crate) use self::messages::receive::Undelivered;
 use self::messages::waiters::Waiters;

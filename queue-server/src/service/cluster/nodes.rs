@@ -4,11 +4,13 @@
 //! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). An outbox
 //! backlog consists of the records that one shard has yet to deliver to another.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tercet_admin::health::UNREACHABLE;
+use tercet_admin::placement::Placement;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
@@ -19,6 +21,14 @@ use tokio::time::timeout;
 use crate::service::QueueService;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+
+/// Where the replicas are, according to the nodes that respond.
+#[derive(Default)]
+pub(crate) struct ClusterPlacement {
+    pub(crate) responding: BTreeSet<u64>,
+    pub(crate) directory: Placement,
+    pub(crate) queues: Placement,
+}
 
 impl QueueService {
     /// Fails until all shards are open. A status with only some of them would make the cluster look
@@ -57,6 +67,16 @@ impl QueueService {
             (peer, status)
         }))
         .await
+    }
+
+    /// Asks every node for its replicas.
+    pub(crate) async fn cluster_placement(&self, time_limit: Duration) -> ClusterPlacement {
+        let answers = self.statuses(time_limit).await.into_iter();
+        let (responding, statuses): (_, Vec<_>) =
+            answers.filter_map(|(peer, status)| Some((peer.node, status.ok()?))).unzip();
+        let (directory, queues) =
+            (Placement::of_directory(&statuses), Placement::from_statuses(&statuses));
+        ClusterPlacement { responding, directory, queues }
     }
 
     pub(in crate::service) async fn transfer_leader(
