@@ -51,8 +51,8 @@ pub use disk_health::DiskHealth;
 pub use errors::StartError;
 pub use log::{Fsync, FsyncDurations};
 pub use net::{
-    ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, ReplicationService, Transport,
-    TransportError, VectoredMessage, wire,
+    ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, PeerTraffic, ReplicationService,
+    Transport, TransportError, VectoredMessage, wire,
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
 pub use recover::{Inspection, Recovered, Recovery, ShardInspection};

@@ -35,7 +35,7 @@ use crate::identity::{IdentityFile, NodeMetadata};
 use crate::log::{Fsync, FsyncHistogram, LogEngine, SegmentLog, ShardLog};
 use crate::net::{
     CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GrpcHandler, GrpcTransport, NodeTls,
-    ReplicationService, Request, ShardRouter, Transport, TransportError, call,
+    PeerTraffic, ReplicationService, Request, ShardRouter, Transport, TransportError, call,
 };
 use crate::scrub::{ScrubConfig, ScrubSchedule, ScrubStats, Scrubber};
 use crate::shard::{
@@ -124,6 +124,7 @@ pub struct RaftNode {
     /// Receives the reason when the node fails. See [`Self::failed`].
     failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
+    peer_traffic: Arc<PeerTraffic>,
     _lock: File,
 }
 
@@ -162,6 +163,7 @@ impl RaftNode {
             Arc::clone(&store_ids),
         );
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
+        let peer_traffic = Arc::clone(&transport.traffic);
         let (log, transport): (Arc<dyn LogEngine>, Arc<dyn Transport>) =
             (Arc::new(log), Arc::new(transport));
         let shards = Arc::new(Shards::new(config.node, Arc::clone(&transport)));
@@ -196,6 +198,7 @@ impl RaftNode {
                 zone: config.zone.as_str().into(),
             },
             config,
+            peer_traffic,
             transport,
             catch_up: Arc::default(),
             log,
@@ -354,6 +357,12 @@ impl RaftNode {
             self.fsync_histogram.quantile_us(0.99),
             self.fsync_histogram.count(),
         )
+    }
+
+    /// The calls to other nodes since the process started.
+    #[must_use]
+    pub fn peer_traffic(&self) -> &PeerTraffic {
+        &self.peer_traffic
     }
 
     /// The scrub's counters since the process started.

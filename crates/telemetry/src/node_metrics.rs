@@ -2,6 +2,7 @@
 //! traces. `docs/metrics.md` lists them.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -23,6 +24,10 @@ impl MetricsPage {
         shards.retain(|shard| !shard.is_non_member);
         self.add_shards(&shards);
         self.add_disk(replica);
+        let traffic = replica.peer_traffic();
+        self.counter("peer_calls", "Calls to other nodes", traffic.calls.load(Ordering::Relaxed));
+        let help = "Bytes of the calls to other nodes and of their responses";
+        self.counter("peer_bytes", help, traffic.bytes.load(Ordering::Relaxed));
         self.add_tls(identity, listeners);
         if let Some(spans) = span_counts() {
             self.gauge("trace_spans_pending", "Spans that wait for export", spans.pending);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
 use tokio::net::TcpStream;
@@ -24,7 +24,7 @@ use super::append_stream::append;
 use super::multiplexer::{self, Calls, Multiplexer};
 use super::peer_identity::PeerIdentity;
 use super::router::{Sender, ShardRouter};
-use super::transport::{ConnectionClass, ResponseStream, Transport, TransportError};
+use super::transport::{ConnectionClass, PeerTraffic, ResponseStream, Transport, TransportError};
 use super::vectored::VectoredMessage;
 use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
@@ -77,6 +77,7 @@ pub struct GrpcTransport {
     nodes: Mutex<BTreeMap<String, u64>>,
     channels: Mutex<BTreeMap<(ConnectionClass, String), Channel>>,
     multiplexers: Mutex<BTreeMap<(ConnectionClass, String), Multiplexer>>,
+    pub(crate) traffic: Arc<PeerTraffic>,
 }
 
 impl GrpcTransport {
@@ -92,8 +93,8 @@ impl GrpcTransport {
         epoch_guard: Arc<EpochGuard>,
         store_ids: Arc<StoreIds>,
     ) -> Self {
-        let (nodes, channels, multiplexers) = Default::default();
-        Self { tls, epoch_guard, store_ids, nodes, channels, multiplexers }
+        let (nodes, channels, multiplexers, traffic) = Default::default();
+        Self { tls, epoch_guard, store_ids, nodes, channels, multiplexers, traffic }
     }
 
     /// A connector that expects the certificate of the node at `address`.
@@ -160,9 +161,14 @@ impl Transport for GrpcTransport {
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let cluster_epoch = self.epoch_guard.own().number();
+        let traffic = Arc::clone(&self.traffic);
+        traffic.count_request(request.len());
         if matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall) {
             let calls = self.forwarded_calls(class, address);
-            return Box::pin(async move { calls?.call(request, cluster_epoch).await });
+            return Box::pin(async move {
+                let response = calls?.call(request, cluster_epoch).await;
+                response.inspect(|response| traffic.count_response(response))
+            });
         }
         let (channel, store_ids, epoch_guard) = (
             self.channel(class, address),
@@ -193,6 +199,7 @@ impl Transport for GrpcTransport {
                     ClusterEpoch::from_number(response.cluster_epoch),
                 ),
             );
+            traffic.count_response(&response.data);
             Ok(response.data)
         })
     }
@@ -206,7 +213,13 @@ impl Transport for GrpcTransport {
         let node = self.nodes.lock().get(address).copied();
         let sender = Frame { cluster_epoch: self.epoch_guard.own().number(), ..Frame::default() };
         let sender = with_store_ids(&self.store_ids, node, sender);
-        Box::pin(open_stream(self.channel(class, address), address.to_owned(), requests, sender))
+        let (sent, received) = (Arc::clone(&self.traffic), Arc::clone(&self.traffic));
+        let requests = requests.inspect(move |request| sent.count_request(request.len())).boxed();
+        let opened =
+            open_stream(self.channel(class, address), address.to_owned(), requests, sender);
+        Box::pin(async move {
+            Ok(opened.await?.inspect_ok(move |response| received.count_response(response)).boxed())
+        })
     }
 
     fn register_peer(&self, node: u64, address: &str) {

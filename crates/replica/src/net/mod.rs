@@ -38,7 +38,7 @@ pub use router::ForwardedCallHandler;
 pub(crate) use router::{ShardRouter, ShardRpc};
 pub use service::ReplicationService;
 pub(crate) use snapshot::{IncomingSnapshot, OfferDecision, SnapshotRecipient, send_snapshot};
-pub use transport::{ConnectionClass, Transport, TransportError};
+pub use transport::{ConnectionClass, PeerTraffic, Transport, TransportError};
 pub(crate) use transport::{ResponseStream, call};
 pub use vectored::VectoredMessage;
 

@@ -1,5 +1,6 @@
 //! The interface for sending messages to other nodes.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +46,26 @@ pub enum TransportError {
         /// The cause.
         reason: String,
     },
+}
+
+/// What a node has asked of other nodes since its start.
+#[derive(Debug, Default)]
+pub struct PeerTraffic {
+    /// Requests, including those in streams.
+    pub calls: AtomicU64,
+    /// Bytes of the requests and of their responses, without the framing of the transport.
+    pub bytes: AtomicU64,
+}
+
+impl PeerTraffic {
+    pub(super) fn count_request(&self, bytes: usize) {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_response(&self, response: &Bytes) {
+        self.bytes.fetch_add(response.len() as u64, Ordering::Relaxed);
+    }
 }
 
 /// The responses of a stream, in the order of its requests.
