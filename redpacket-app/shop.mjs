@@ -19,7 +19,8 @@ if (!URL.canParse(tercet)) {
   console.error("usage: node shop.mjs TERCET_URL [PORT], for example http://localhost:7110");
   process.exit(2);
 }
-const merchant = randomBytes(16).toString("hex");
+// The first four digits of an id are the number of its set. Every cluster has set 0.
+const merchant = `0000${randomBytes(14).toString("hex")}`;
 let keys = { key: process.env.TERCET_PROGRAM_KEY ?? "", webhook_secret: "" };
 /** Verified events by the id of their webhook, so that a repeated one counts once. */
 const events = new Map();

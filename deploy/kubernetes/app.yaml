@@ -7,7 +7,7 @@
 #
 #   tercet cert issue a1 --ca ca --app 1 --host tercet-app-1-0.tercet-app-nodes --host tercet-app
 #   kubectl create secret generic tercet-app-1-tls --from-file=a1
-#   admin key create --grant 'credits=manage,send,receive' --grant 'packet-*=manage,send,receive' \
+#   admin key create --grant 'credits-*=manage,send,receive' --grant 'packet-*=manage,send,receive' \
 #     --grant 'webhooks-*=manage,send,receive' > a1.key
 #   kubectl create secret generic tercet-app-1-key --from-file=key=a1.key
 #   openssl rand -hex 32 | tr -d '\n' | kubectl create secret generic tercet-app-session --from-file=key=/dev/stdin

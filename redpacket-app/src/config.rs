@@ -1,6 +1,6 @@
 //! The command line of a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use redpacket_ledger::Fen;
 use redpacket_ledger::limits::MAX_BALANCE_FEN;
 use redpacket_packets::limits::{MAX_SHARE_FEN, MAX_SHARES, MIN_SHARE_FEN};
 use tercet_config::parse_member;
-use tercet_machine::{FeatureLevel, ShardId};
+use tercet_machine::FeatureLevel;
 use tercet_net::{ListenerFlags, ProxyNetwork, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
@@ -18,7 +18,7 @@ use crate::access::keys::ClusterKeys;
 use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::app::Secrets;
-use crate::limits::{DEFAULT_PACKET_RETENTION_MS, MAX_SHARDS, PACKET_SHARDS_BASE};
+use crate::limits::DEFAULT_PACKET_RETENTION_MS;
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
 
@@ -69,12 +69,16 @@ pub struct Config {
     /// proxy that terminates TLS. gRPC still uses TLS.
     #[arg(long)]
     pub plain: bool,
-    /// Number of ledger shards. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
-    pub ledger_shards: u32,
-    /// Number of packet shards. It cannot be changed later.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SHARDS)))]
-    pub packet_shards: u32,
+    /// Number of sets of a new cluster. Give the same to every node. Users stay in their set, so
+    /// start with as many as the cluster may ever have nodes; add more with `redpacket-app set add`.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
+    pub sets: u16,
+    /// Number of nodes of each set of a new cluster.
+    #[arg(long, default_value_t = tercet_admin::placement::REPLICAS)]
+    pub replicas: usize,
+    /// Zone of this node, such as a rack or a data centre. No zone gets a majority of a set.
+    #[arg(long, default_value = "", value_parser = tercet_replica::parse_zone)]
+    pub zone: String,
     /// Time that a command waits for others that can share its log entry, in milliseconds. 0 gives
     /// the lowest latency.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
@@ -116,9 +120,9 @@ pub struct Config {
     /// --keyless.
     #[arg(long)]
     pub queue_key: Option<PathBuf>,
-    /// Topic of the queue to which the ledger's journals are published. Each posting is delivered
+    /// Publish the journal of each set to the topic NAME-SET of the queue. Each posting is delivered
     /// at least once.
-    #[arg(long)]
+    #[arg(long, value_name = "NAME")]
     pub journal_topic: Option<String>,
     /// Maximum requests per second from one user; 0: unlimited. Default: 20, or unlimited with
     /// --open-registration.
@@ -227,29 +231,6 @@ impl Config {
         check_listeners(&listeners, &flags).err()
     }
 
-    /// Checks that the shards in the data directory are those of the flags. Returns the error for
-    /// the operator.
-    ///
-    /// The number of shards determines where each account is. With another number wallets would not
-    /// be found, and would be opened and funded again.
-    pub(crate) fn shard_mismatch(&self, existing: &BTreeSet<ShardId>) -> Option<String> {
-        // A node that was stopped during its first start has only some of its shards. Shards are
-        // created from the highest id down, so a suffix of the expected shards is accepted. A node
-        // that has served has shard 1, and the only suffix with shard 1 is the whole list.
-        let expected: Vec<_> = self.ledger_shard_ids().chain(self.packet_shard_ids()).collect();
-        if expected.iter().rev().take(existing.len()).eq(existing.iter().rev()) {
-            return None;
-        }
-        let existing: Vec<String> = existing.iter().map(|shard| shard.0.to_string()).collect();
-        Some(format!(
-            "the data directory has the shards {}, which do not match --ledger-shards {} and --packet-shards {}: \
-             use the numbers with which the cluster was created",
-            existing.join(", "),
-            self.ledger_shards,
-            self.packet_shards
-        ))
-    }
-
     /// Reads the keys and credentials. `env_secret` is the value of `TERCET_SESSION_KEY`. An error
     /// is a message for the operator.
     pub(crate) fn secrets(&self, env_secret: Option<String>) -> Result<Secrets, String> {
@@ -292,14 +273,6 @@ impl Config {
         self.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel)
     }
 
-    pub(crate) fn ledger_shard_ids(&self) -> impl DoubleEndedIterator<Item = ShardId> + use<> {
-        (1..=self.ledger_shards).map(ShardId)
-    }
-
-    pub(crate) fn packet_shard_ids(&self) -> impl DoubleEndedIterator<Item = ShardId> + use<> {
-        (1..=self.packet_shards).map(|number| ShardId(PACKET_SHARDS_BASE + number))
-    }
-
     /// The members by number.
     #[must_use]
     pub fn member_map(&self) -> BTreeMap<u64, String> {
@@ -339,7 +312,7 @@ mod tests {
         let config =
             parse(&format!("{LOCAL_COMMAND_LINE} --member 2=127.0.0.1:3 --queue 127.0.0.1:5"));
         assert_eq!(config.member_map().len(), 2);
-        assert_eq!((config.queues.len(), config.ledger_shards, config.packet_shards), (2, 2, 2));
+        assert_eq!((config.queues.len(), config.sets), (2, 2));
         assert_eq!((config.user_rate(), config.address_rate), (0, 2000));
         assert_eq!(config.initial_limits(), InitialLimits::default());
         let negative = format!("{LOCAL_COMMAND_LINE} --max-day-fen=-1");
@@ -384,38 +357,10 @@ mod tests {
     }
 
     #[test]
-    fn shards_in_the_data_directory_must_match_the_flags() {
-        let table: [(&str, &[u32], bool); 12] = [
-            ("", &[], true),
-            ("", &[1, 2, 101, 102], true),
-            // The first start was interrupted.
-            ("", &[102], true),
-            ("", &[2, 101, 102], true),
-            ("--ledger-shards 4", &[1, 2, 3, 4, 101, 102], true),
-            // The directory has more shards than the default, and the flag for them is missing.
-            ("", &[1, 2, 3, 4, 101, 102], false),
-            ("", &[1, 2, 101, 102, 103], false),
-            ("--ledger-shards 4", &[1, 2, 101, 102], false),
-            ("--ledger-shards 1", &[1, 2, 101, 102], false),
-            ("--packet-shards 3", &[1, 2, 101, 102], false),
-            ("--packet-shards 1", &[1, 2, 101, 102], false),
-            ("", &[1, 2, 101], false),
-        ];
-        for (flags, existing, is_valid) in table {
-            let config = parse(&format!("{LOCAL_COMMAND_LINE} {flags}"));
-            let shards: BTreeSet<ShardId> = existing.iter().copied().map(ShardId).collect();
-            assert_eq!(config.shard_mismatch(&shards).is_none(), is_valid, "{flags} {existing:?}");
-        }
-    }
-
-    #[test]
-    fn there_is_at_least_one_shard_of_each_kind() {
-        for flag in ["--ledger-shards", "--packet-shards"] {
-            for count in [0, 1] {
-                let line = format!("{LOCAL_COMMAND_LINE} {flag} {count}");
-                let parsed = Config::try_parse_from(line.split_whitespace());
-                assert_eq!(parsed.is_ok(), count > 0, "{flag} {count}");
-            }
+    fn there_is_at_least_one_set() {
+        for count in [0, 1] {
+            let line = format!("{LOCAL_COMMAND_LINE} --sets {count}");
+            assert_eq!(Config::try_parse_from(line.split_whitespace()).is_ok(), count > 0);
         }
     }
 }

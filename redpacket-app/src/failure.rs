@@ -45,6 +45,9 @@ pub(crate) enum Failure {
         /// How long the client should wait before it retries, in milliseconds.
         after_ms: u64,
     },
+    /// The request had no effect, because this node does not serve its set. It is forwarded.
+    #[error("this node does not serve set {0}")]
+    Elsewhere(redpacket_packets::SetId),
     /// The call may have had its effect. Repeat it with the same ids to find out.
     #[error("outcome unknown: {0}")]
     Unknown(String),

@@ -4,14 +4,14 @@
 //!
 //! The server has four parts: `access` (sign-in and admission control), `pay` (payments), `packet`
 //! (grabs, opens and lists) and `tenpay` (accounting). They use a message queue and two replicated
-//! state machines, the ledger and the packets. Each state machine is split into shards, and each
-//! shard is one Raft group.
+//! state machines, the ledger and the packets. A *set* is one shard of each, with its
+//! queues; see `sets`.
 //!
 //! ```text
 //!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
-//!                          ├─> packet ─ grab, open, lists ┼─> shards: ledger 1.., packets 101.. (three replicas each)
+//!                          ├─> packet ─ grab, open, lists ┼─> the set's ledger and packets
 //!                          └─> tenpay ─ statements ───────┘
-//!  workers: outbox ─> queues "packet-paid", "credits" ─> consumers ─> the same parts
+//!  workers: outbox ─> queues "packet-paid-N", "credits-N" ─> consumers ─> the same parts
 //! ```
 //!
 //! A credit that cannot be booked at once waits in the queue and is booked exactly once. There are
@@ -36,8 +36,8 @@ mod queues;
 mod recover;
 mod restore;
 mod retry_budget;
+mod sets;
 mod shard;
-mod shard_map;
 mod tenpay;
 mod tls_setup;
 mod workers;

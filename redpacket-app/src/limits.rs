@@ -37,11 +37,33 @@ pub(crate) const TIME_REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// the read then uses the old time.
 pub(crate) const TIME_REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 const MIB: usize = 1024 * 1024;
-/// Maximum number of ledger shards, and of packet shards. Ledger shards are numbered from 1, and
-/// packet shards from 101.
-pub(crate) const MAX_SHARDS: u32 = 100;
-/// The id of a packet shard is this base plus its number, counted from 1.
-pub(crate) const PACKET_SHARDS_BASE: u32 = 100;
+// Sets.
+
+/// How long a call waits for a set without a leader: longer than an election.
+pub(crate) const SET_LEADER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Requests of a node that wait for sets without a leader. Further ones fail at once.
+pub(crate) const MAX_WAITING_FOR_SETS: usize = MAX_REQUESTS_IN_FLIGHT / 4;
+/// Pause between two attempts to reach a set.
+pub(crate) const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Timeout of a request or call at another node: it covers the slowest one.
+pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may still answer after it has ceased to lead the set.
+pub(crate) const FORMER_LEADER_GRACE: Duration = Duration::from_secs(1);
+/// A forwarded response is passed on in parts of about this size.
+pub(crate) const FORWARDED_PART_BYTES: usize = 256 * 1024;
+/// How long a read of a forwarded stream waits for data.
+pub(crate) const STREAM_READ_WAIT: Duration = Duration::from_secs(10);
+/// A forwarded stream ends if it is not read for this long.
+pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The reply to a change of a chat waits this long for the sets of its members.
+pub(crate) const CHAT_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A statement waits this long for the subjects of orders from other sets.
+pub(crate) const ORDER_SUBJECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Sets that one request or audit calls concurrently.
+pub(crate) const MAX_SETS_IN_FLIGHT: usize = 32;
+/// Audits of all sets whose state a node keeps for the operators who wait for them.
+pub(crate) const MAX_CLUSTER_AUDITS: NonZeroUsize =
+    NonZeroUsize::new(64).expect("the number is not zero");
 
 // Batches of the ledger.
 
@@ -185,8 +207,6 @@ pub(crate) const ACCOUNT_PASSWORD_CHARS: RangeInclusive<usize> = 10..=128;
 pub(crate) const SIGN_IN_COUNT_SLOTS: u32 = 1 << 20;
 /// Maximum number of attempts to write a user's login record while other requests change it too.
 pub(crate) const MAX_LOGIN_WRITE_ATTEMPTS: usize = 8;
-/// Maximum age of the cached time that is used to check whether a session has ended.
-pub(crate) const MAX_CACHED_TIME_AGE: Duration = Duration::from_secs(1);
 /// Wrong guesses of packet passphrases after which a user is locked out, and for how long.
 pub(crate) const MAX_GUESSES: u32 = 5;
 pub(crate) const LOCKOUT: Duration = Duration::from_secs(60);
@@ -195,7 +215,8 @@ pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 /// Maximum number of password checks that wait for their turn, and how long each may wait.
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
 pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For this time at most, a user who was removed from a chat may open its packets at another node.
+/// For this time at most, a user who was removed from a chat may open its packets at another node
+/// of the user's set.
 pub(crate) const MAX_MEMBERSHIP_STALENESS: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
 pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -329,4 +350,3 @@ const _: () = assert!(MAX_BATCH_BYTES < tercet_machine::limits::MAX_COMMAND_BYTE
 const _: () = assert!(MAX_WATCH_LINES <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(JOURNAL_MESSAGE_POSTINGS <= redpacket_ledger::limits::MAX_PAGE_ITEMS);
 const _: () = assert!(MAX_JOURNAL_MESSAGES <= MAX_SEND_MESSAGES);
-const _: () = assert!(MAX_SHARDS <= PACKET_SHARDS_BASE);

@@ -4,15 +4,15 @@
 //! The node listens before it joins its shards, because nodes that start together elect their
 //! leaders over these connections. Until the services have started, the API answers "not applied".
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use tercet_machine::ShardId;
+use redpacket_packets::directory::DirectoryMachine;
 use tercet_net::{ConnectionLimiter, Shutdown};
+use tercet_replica::RaftGroup;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
@@ -20,22 +20,18 @@ use tercet_replica::{
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use crate::access::keys;
 use crate::api;
+use crate::api::peers::PeerService;
 use crate::app::{App, AppCell};
 use crate::config::Config;
 use crate::limits::MAX_CONNECTIONS;
 use crate::restore::restore;
-use crate::shard::{AppMachine, Shard};
-use crate::shard_map::ShardMap;
-use crate::tenpay::journal_publisher::JournalEncoder;
+use crate::sets::hosting::Host;
+use crate::sets::{SHARDS_PER_SET, Sets};
+use crate::shard::Shard;
 use crate::tls_setup::TlsSetup;
-use crate::workers;
-
-/// Time for the workers to finish when the node stops.
-const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Why a node failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -101,20 +97,20 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         .map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
     tokio::spawn(tls.identity.clone().watch());
-    let shards = config.ledger_shard_ids().chain(config.packet_shard_ids()).count();
+    // The directory, and at first at most all sets.
+    let shards = 1 + 2 * usize::from(config.sets);
     let reserved = tercet_replica::limits::reserved_descriptors(shards);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let shutdown = Shutdown::default();
     let replica = Arc::new(open_replica(&config, &tls)?);
     if let Some(backup) = &config.restore {
-        let shards = config.ledger_shard_ids().chain(config.packet_shard_ids());
-        restore(&replica, backup, &shards.collect::<Vec<_>>()).await?;
+        restore(&replica, backup, config.replicas).await?;
     }
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
-    api::health::serve_status(&replica, tls.identity.clone());
     let app_cell = AppCell::default();
+    let peers = PeerService::start(&replica, tls.identity.clone(), &app_cell, shutdown.clone());
     let grpc = listen(config.grpc)?;
     let http = listen(config.http)?;
     let mut grpc = tokio::spawn(api::grpc::serve(
@@ -134,23 +130,22 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         metrics_access,
     ));
 
-    let shards = tokio::select! {
-        joined = join_shards(&config, &replica) => Arc::new(joined?),
+    let (directory, host) = tokio::select! {
+        opened = open_shards(&config, &replica) => opened?,
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
+    let sets = Sets::new(Arc::clone(&replica), Shard::new(directory, replica.recent_fsyncs()));
     let risk_client = config
         .risk
         .as_deref()
         .map(|address| api::grpc::risk_client(address, &tls.identity.connector()));
     let risk_client = risk_client.transpose().map_err(NodeError::Config)?;
-    let app = App::new(&config, Arc::clone(&replica), shards, tls.clone(), secrets, risk_client)?;
+    let app = App::new(&config, Arc::clone(&replica), sets, tls.clone(), secrets, risk_client)?;
     let app = Arc::new(app);
     let (stop_sender, stopped) = watch::channel(false);
-    let mut workers = workers::start(&app, &stopped);
-    if let Some(topic) = &config.journal_topic {
-        let encode = api::grpc::encode_journal as JournalEncoder;
-        workers::start_journal_publishers(&mut workers, &app, (topic, encode), &stopped);
-    }
+    // In a `JoinSet`, so that the sets are dropped with this future.
+    let mut hosting = JoinSet::new();
+    hosting.spawn(host.run(Arc::clone(&app), api::grpc::encode_journal, stopped));
     // This cannot fail: the cell is set only here.
     let _ = app_cell.set(app);
     tracing::info!(node = config.node, grpc = %config.grpc, http = %config.http, "the node is serving");
@@ -170,17 +165,15 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     }
     stop_sender.send_replace(true);
-    let finished = async { while workers.join_next().await.is_some() {} };
-    if timeout(WORKER_STOP_TIMEOUT, finished).await.is_err() {
-        tracing::info!("some workers did not finish in time; other nodes continue their work");
-    }
+    hosting.join_all().await;
+    drop(peers);
     replica.stop().await;
     grpc.abort();
     http.abort();
     result
 }
 
-/// Opens the data directory. Errors: it cannot be opened, or its shards do not match the flags.
+/// Opens the data directory.
 fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica_config = RaftNodeConfig {
@@ -193,14 +186,10 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
         tls: NodeTls::of(&tls.identity),
         max_feature_level: config.supported_feature_level(),
         scrub: ScrubSchedule::default(),
-        zone: String::new(),
-        shards_per_unit: 1,
+        zone: config.zone.clone(),
+        shards_per_unit: SHARDS_PER_SET,
     };
-    let replica = RaftNode::open_on(volume, replica_config)?;
-    match config.shard_mismatch(&replica.stored_shards().map_err(StartError::from)?) {
-        Some(problem) => Err(NodeError::Config(problem)),
-        None => Ok(replica.with_row_store_memory(config.row_store_mib)),
-    }
+    Ok(RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib))
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
@@ -208,41 +197,16 @@ fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
         .map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
-/// Opens this node's replica of each shard. Those that are stored open side by side. New ones have
-/// nothing to replay, and follow from the highest id down: [`Config::shard_mismatch`] depends on it.
-async fn join_shards(config: &Config, replica: &Arc<RaftNode>) -> Result<ShardMap, StartError> {
-    let stored = replica.stored_shards()?;
-    let packets = open_shards(replica, config.packet_shard_ids(), &stored);
-    let ledger = open_shards(replica, config.ledger_shard_ids(), &stored);
-    let packets = packets.await?;
-    let shards = ShardMap::new(ledger.await?, packets);
+/// Opens the directory and the stored replicas.
+async fn open_shards(
+    config: &Config,
+    replica: &Arc<RaftNode>,
+) -> Result<(RaftGroup<DirectoryMachine>, Host), StartError> {
+    let directory = replica.open_directory(config.sets.into(), config.replicas).await?;
+    let host = Host::open(replica).await?;
     replica.start_serving();
     replica.reclaim_leadership();
-    Ok(shards)
-}
-
-/// Begins to open the stored shards at once. The future creates the others, and waits for all.
-fn open_shards<M: AppMachine>(
-    replica: &Arc<RaftNode>,
-    ids: impl DoubleEndedIterator<Item = ShardId>,
-    stored: &BTreeSet<ShardId>,
-) -> impl Future<Output = Result<Vec<Arc<Shard<M>>>, StartError>> {
-    let open = move |id| {
-        let replica = Arc::clone(replica);
-        async move {
-            let raft = replica.add_shard(id).await?;
-            Ok::<_, StartError>(Arc::new(Shard::new(raft, replica.recent_fsyncs())))
-        }
-    };
-    let (old, new): (Vec<_>, Vec<_>) = ids.rev().partition(|id| stored.contains(id));
-    let opening: JoinSet<_> = old.into_iter().map(open).collect();
-    async move {
-        let mut shards = opening.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        for id in new {
-            shards.push(open(id).await?);
-        }
-        Ok(shards)
-    }
+    Ok((directory, host))
 }
 
 fn server_error(exit: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {

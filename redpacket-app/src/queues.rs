@@ -1,11 +1,11 @@
-//! The queues and topics that connect the parts of the payment server.
+//! The queues and topics that connect the parts of a set. N is the number of the set.
 //!
 //! | name | message |
 //! |---|---|
-//! | `credits` | an opened share that is not in its wallet yet: `redpacket_ledger::ShareId` |
-//! | `packet-paid` | a packet that is paid and must be created: `redpacket_ledger::LedgerRecord::PacketPaid` |
-//! | `webhooks-X` | topics with the webhooks for merchants with ids that end in X |
-//! | `--journal-topic` | the journals of the ledger: `redpacket.ledger.v1.JournalReply` |
+//! | `credits-N` | an opened share that is not in its wallet yet: `redpacket_ledger::ShareId` |
+//! | `packet-paid-N` | a packet that is paid and must be created: `redpacket_ledger::LedgerRecord::PacketPaid` |
+//! | `webhooks-N-X` | topics with the webhooks for merchants with ids that end in X |
+//! | `--journal-topic`, then `-N` | the journal of the ledger: `redpacket.ledger.v1.JournalReply` |
 //!
 //! A message only names what to process. Users, accounts, amounts and terms are read from the
 //! ledger and the packet shards, so permission to send to these queues does not allow moving money.
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redpacket_packets::Credit;
+use redpacket_packets::SetId;
 use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Endpoint, Error,
     FilterKind, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
@@ -45,33 +46,39 @@ pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 const SUBSCRIPTION_EXISTS: u16 = 56;
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Client of the queue server.
+/// A client of the queue cluster. `key_file` holds its key pair. Fails if an address or that file
+/// is invalid.
+pub(crate) fn connect(
+    nodes: &[String],
+    key_file: Option<&Path>,
+    tls: Option<Arc<CertReloader>>,
+) -> Result<Client, Error> {
+    let mut config = ClientConfig::new(nodes.iter().cloned());
+    config.credentials = key_file.map(Credentials::read).transpose()?;
+    config.tls = tls;
+    config.attempt_timeout = Duration::from_secs(2);
+    Client::new(config)
+}
+
+/// The queues of one set.
 #[derive(Clone)]
 pub(crate) struct Queues {
     client: Client,
+    set: SetId,
     /// Batches the credits of concurrent opens.
     credits: Producer,
 }
 
 impl Queues {
-    /// Must be called within a runtime. `key_file` holds the key pair for the queue nodes. Fails if
-    /// an address or that file is invalid.
-    pub(crate) fn new(
-        nodes: &[String],
-        key_file: Option<&Path>,
-        tls: Option<Arc<CertReloader>>,
-    ) -> Result<Self, Error> {
-        let mut config = ClientConfig::new(nodes.iter().cloned());
-        config.credentials = key_file.map(Credentials::read).transpose()?;
-        config.tls = tls;
-        config.attempt_timeout = Duration::from_secs(2);
-        let client = Client::new(config)?;
-        let credits = Producer::new(
-            &client.with_timeout(QUEUE_SEND_TIMEOUT),
-            CREDITS,
-            ProducerConfig::default(),
-        );
-        Ok(Self { client, credits })
+    /// Must be called within a runtime.
+    pub(crate) fn new(client: Client, set: SetId) -> Self {
+        let (producer, queue) = (client.with_timeout(QUEUE_SEND_TIMEOUT), name_in(set, CREDITS));
+        Self { credits: Producer::new(&producer, &queue, ProducerConfig::default()), client, set }
+    }
+
+    /// The name of this set's queue or topic for a purpose, such as [`CREDITS`].
+    pub(crate) fn name(&self, purpose: &str) -> String {
+        name_in(self.set, purpose)
     }
 
     /// Creates a queue. If it exists, resets its retention to `QUEUE_RETENTION_S`. Retries until
@@ -168,12 +175,12 @@ impl Queues {
             filters: vec![routing_key.to_owned()],
             strategy: RetryStrategy::ExponentialDecay.into(),
             format: ContentFormat::Simplified.into(),
-            dead_letter_queue: DEAD_WEBHOOKS.to_owned(),
+            dead_letter_queue: self.name(DEAD_WEBHOOKS),
             secret: secret.to_owned(),
         };
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.
-        self.try_create_queue(DEAD_WEBHOOKS).await?;
+        self.try_create_queue(&self.name(DEAD_WEBHOOKS)).await?;
         match self.client.subscribe(topic, name, subscription).await {
             Err(Error::Refused { number: SUBSCRIPTION_EXISTS, .. }) => {
                 self.change_subscription(
@@ -217,7 +224,7 @@ impl Queues {
         let client = self.client.with_timeout(QUEUE_SEND_TIMEOUT);
         for chunk in credits.chunks(MAX_SEND_MESSAGES) {
             let messages = chunk.iter().map(|credit| message(ledger_share(credit).to_bytes()));
-            client.send(CREDITS, messages.collect()).await?;
+            client.send(&self.name(CREDITS), messages.collect()).await?;
         }
         Ok(())
     }
@@ -225,7 +232,9 @@ impl Queues {
     /// Queues outbox records of paid packets.
     pub(crate) async fn send_paid_packets(&self, records: Vec<Bytes>) -> Result<(), Error> {
         for chunk in records.chunks(MAX_SEND_MESSAGES) {
-            self.client.send(PACKET_PAID, chunk.iter().cloned().map(message).collect()).await?;
+            self.client
+                .send(&self.name(PACKET_PAID), chunk.iter().cloned().map(message).collect())
+                .await?;
         }
         Ok(())
     }
@@ -240,6 +249,10 @@ impl Queues {
         };
         Consumer::new(&self.client, queue, config)
     }
+}
+
+fn name_in(set: SetId, purpose: &str) -> String {
+    format!("{purpose}-{set}")
 }
 
 fn message(body: Bytes) -> NewMessage {

@@ -9,10 +9,12 @@ use clap::Parser;
 use futures::future::LocalBoxFuture;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
+use redpacket_packets::directory::DirectoryMachine;
 use tercet_machine::ShardId;
 use tercet_replica::{RecoverCommand, Recovery, StartError};
 
-use crate::limits::PACKET_SHARDS_BASE;
+use crate::sets::SHARDS_PER_SET;
+use crate::sets::hosting::is_packet_shard;
 
 /// Make one surviving node a cluster of its own, after a majority was lost for good. Without --yes
 /// this only prints what it would do.
@@ -33,7 +35,7 @@ pub fn recover(options: &Recover) -> LocalBoxFuture<'_, u8> {
         "all shards are read-only until an audit passes: start the node, then run \
          `redpacket-app unlock`",
     );
-    let command = RecoverCommand { shards_per_unit: 2, recover_shard, next_step };
+    let command = RecoverCommand { shards_per_unit: SHARDS_PER_SET, recover_shard, next_step };
     command.run(&options.data, options.yes)
 }
 
@@ -41,10 +43,12 @@ fn recover_shard(
     recovery: &mut Recovery,
     id: ShardId,
 ) -> LocalBoxFuture<'_, Result<(), StartError>> {
-    // Each shard is read-only until an audit passes. Packet shards hold no money, but they are
+    // Each set is read-only until an audit passes. Packet shards hold no money, but they are
     // read-only too, because every claim leads to a credit in the ledger.
     let is_read_only = true;
-    if id.0 > PACKET_SHARDS_BASE {
+    if id == ShardId::DIRECTORY {
+        Box::pin(recovery.recover::<DirectoryMachine>(id, false))
+    } else if is_packet_shard(id) {
         Box::pin(recovery.recover::<PacketsMachine>(id, is_read_only))
     } else {
         Box::pin(recovery.recover::<LedgerMachine>(id, is_read_only))

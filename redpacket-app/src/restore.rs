@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
+use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
 use tercet_machine::ShardId;
 use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
-use crate::limits::PACKET_SHARDS_BASE;
+use crate::sets::hosting::is_packet_shard;
 
-/// Restores all shards of the server from the backup in `folder`. A node with data stays as it is.
+/// Restores this node's shards from the backup in `folder`. A node with data stays as it is.
 pub(crate) async fn restore(
     replica: &RaftNode,
     folder: &Path,
-    _shards: &[ShardId],
+    replicas: usize,
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
         tracing::info!("this node has data: ignoring --restore");
@@ -28,14 +29,15 @@ pub(crate) async fn restore(
         ShardBackup {
             shard: ShardId(shard.shard),
             hash: from_hex(&shard.hash).unwrap_or_default(),
-            machine: match shard.shard > PACKET_SHARDS_BASE {
-                true => RestoreHooks::of::<PacketsMachine>(),
-                false => RestoreHooks::of::<LedgerMachine>(),
+            machine: match ShardId(shard.shard) {
+                ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
+                id if is_packet_shard(id) => RestoreHooks::of::<PacketsMachine>(),
+                _ => RestoreHooks::of::<LedgerMachine>(),
             },
             put: Box::new(move |append| {
                 backup.read_files(&manifest_entry, append).map_err(std::io::Error::other)
             }),
         }
     });
-    replica.restore(&shard_backups.collect::<Vec<_>>(), tercet_admin::placement::REPLICAS).await
+    replica.restore(&shard_backups.collect::<Vec<_>>(), replicas).await
 }

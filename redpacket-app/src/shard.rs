@@ -1,4 +1,4 @@
-//! A shard: this node's replica of one shard. The rest of the server proposes commands and
+//! This node's replica of one shard. The rest of the server proposes commands and
 //! reads state through it.
 //!
 //! | read | returns |
@@ -8,7 +8,7 @@
 //! | `read_linearizable` | everything that was acknowledged before the call |
 //! | `read_linearizable_with_time` | the same, with the current time of the shard |
 //!
-//! Every node answers every request. For a linearizable read a follower requests the leader's
+//! Every replica answers every read. For a linearizable read a follower requests the leader's
 //! commit index and waits until it has applied that entry; concurrent reads share one such request.
 //! A read writes nothing to the Raft log, so a read-only shard can be read too.
 //!
@@ -17,12 +17,17 @@
 //! State machines have no clock. The *time of a shard* is the timestamp that its leader wrote into
 //! the last applied log entry.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
+use redpacket_packets::UserId;
+use redpacket_packets::directory::{ClaimUsername, DirectoryMachine};
+use redpacket_packets::limits::MAX_NAME_BYTES;
+use tercet_machine::ShardId;
 use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
 use tercet_replica::{Applied, Fsyncs, ProposeError, RaftGroup, View};
 use tercet_telemetry::Proposal;
@@ -67,6 +72,18 @@ impl AppMachine for PacketsMachine {
     }
 }
 
+impl AppMachine for DirectoryMachine {
+    fn time_command() -> ClaimUsername {
+        // An empty username is not stored.
+        ClaimUsername { username: String::new(), user: UserId(0) }
+    }
+
+    fn check_sizes(claim: &ClaimUsername) -> Result<(), Failure> {
+        let fits = claim.username.len() <= MAX_NAME_BYTES;
+        if fits { Ok(()) } else { Err(redpacket_packets::Refusal::BadName.into()) }
+    }
+}
+
 /// This node's replica of one shard.
 pub(crate) struct Shard<M: Machine> {
     pub raft: RaftGroup<M>,
@@ -89,6 +106,8 @@ pub(crate) struct Shard<M: Machine> {
     stalled_at: AtomicU64,
     /// Has one permit, for the background work that tries a stalled shard.
     probe: Semaphore,
+    /// For each target of the outbox, the oldest record when a wait for it last timed out.
+    stalled_deliveries: parking_lot::Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl<M: AppMachine> Shard<M> {
@@ -106,11 +125,12 @@ impl<M: AppMachine> Shard<M> {
             time_refreshed_at: Mutex::default(),
             stalled_at: AtomicU64::new(u64::MAX),
             probe: Semaphore::new(1),
+            stalled_deliveries: parking_lot::Mutex::default(),
         }
     }
 
-    /// A circuit breaker for background `work` that waits for this shard. Workers serve all shards,
-    /// and would otherwise all end up waiting for the one that is down.
+    /// A circuit breaker for background `work` that waits for this shard. Workers serve both
+    /// shards of a set, and would otherwise all end up waiting for the one that is down.
     ///
     /// The work is dropped if the shard applies nothing for `STALLED_AFTER`. Until the shard applies
     /// an entry again, one caller at a time may try it, and the others fail at once. The failure is
@@ -307,6 +327,37 @@ impl<M: AppMachine> Shard<M> {
         } else {
             sleep(OUTBOX_POLL).await;
         }
+    }
+
+    /// Waits until `target` has applied what the outbox had for it after the entry at `index`.
+    /// Returns false after `max_wait`, and at once while that stream has not moved since then.
+    pub(crate) async fn wait_delivered(
+        &self,
+        index: u64,
+        target: ShardId,
+        max_wait: Duration,
+    ) -> bool {
+        let stream =
+            || self.raft.outbox_status().into_iter().find(|stream| stream.target.shard == target);
+        let mut applied = self.raft.applied_index();
+        if self.wait_applied(index).await.is_err() {
+            return false;
+        }
+        let Some(before) = stream() else { return true };
+        if self.stalled_deliveries.lock().get(&target) == Some(&before.first) {
+            return false;
+        }
+        let delivered = async {
+            while stream().is_some_and(|now| now.first < before.first + before.waiting) {
+                applied.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let is_delivered = timeout(max_wait, delivered).await == Ok(Some(()));
+        if !is_delivered {
+            self.stalled_deliveries.lock().insert(target, before.first);
+        }
+        is_delivered
     }
 
     /// Reads the local state after the command at `index`. That command has been committed, so each

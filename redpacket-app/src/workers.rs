@@ -1,13 +1,10 @@
-//! The background tasks of a node. They run until the node stops.
+//! The background tasks of a set. They run while this node serves the set.
 //!
 //! | where | tasks |
 //! |---|---|
-//! | every node | consumers of "credits" and "packet-paid"; audit |
-//! | leader of a ledger shard | outbox relay, journal publisher, search for orphaned payments |
-//! | leader of a packet shard | sweep of claims and refunds, dropping of old packets |
-//!
-//! A shard that is down does not delay the work for the others, see
-//! [`crate::shard::Shard::unless_stalled`].
+//! | each node of the set | consumers of "credits" and "packet-paid"; audit |
+//! | leader of the ledger shard | outbox relay, journal publisher, search for orphaned payments |
+//! | leader of the packet shard | sweep of claims and refunds, dropping of old packets |
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -19,12 +16,13 @@ use tercet_machine::OutboxStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::app::App;
+use crate::config::Config;
 use crate::limits::WORKER_CONCURRENCY;
 use crate::packet::retention;
 use crate::packet::sweep::ClaimSweep;
 use crate::pay::orphaned_payments::OrphanSearch;
 use crate::queues::{CREDITS, DEAD_WEBHOOKS, PACKET_PAID, Queues};
+use crate::sets::Set;
 use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
 use crate::tenpay::outbox_relay;
@@ -34,81 +32,70 @@ use crate::tenpay::pending_credits::PendingCredits;
 /// Pause after a consumer has failed.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Starts the tasks of a node.
-pub(crate) fn start(app: &App, stop: &watch::Receiver<bool>) -> JoinSet<()> {
+/// Starts the tasks of a set.
+pub(crate) fn start(
+    config: &Config,
+    set: &Set,
+    encode: JournalEncoder,
+    stop: &watch::Receiver<bool>,
+) -> JoinSet<()> {
     let mut workers = JoinSet::new();
-    let opener = &app.packet_opener;
-    let queues = &opener.queues;
-    for shard in app.shards.ledger_shards() {
-        // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
-        for stream in [OutboxStream::default(), ORDER_EVENTS] {
-            let (queues, webhooks) = (queues.clone(), app.webhooks.clone());
-            let shard = Arc::clone(shard);
-            workers.spawn(outbox_relay::relay(shard, stream, queues, webhooks, stop.clone()));
-        }
-        let search = OrphanSearch {
-            shard: Arc::clone(shard),
-            packet_creator: app.packet_sender.packet_creator.clone(),
-            payments: app.orphaned_payments.clone(),
-        };
-        workers.spawn(search.run(stop.clone()));
+    let Set { queues, credit_status, .. } = set;
+    let (ledger, packets) = (|| Arc::clone(&set.shards.ledger), || Arc::clone(&set.shards.packets));
+    // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
+    for stream in [OutboxStream::default(), ORDER_EVENTS] {
+        let (queues, webhooks) = (queues.clone(), set.webhooks.clone());
+        workers.spawn(outbox_relay::relay(ledger(), stream, queues, webhooks, stop.clone()));
     }
-    workers.spawn(Arc::clone(&app.auditor).run(stop.clone()));
-    for shard in app.shards.packet_shards().cloned() {
-        let checkpoints = app.auditor.checkpoints();
-        workers.spawn(retention::run(shard, app.packet_retention_ms, checkpoints, stop.clone()));
+    if let Some(topic) = &config.journal_topic {
+        let (queues, topic) = (queues.clone(), queues.name(topic));
+        workers
+            .spawn(JournalPublisher { shard: ledger(), queues, topic, encode }.run(stop.clone()));
     }
-    let ledger_writer = opener.ledger_writer.for_workers();
-    let new_refunds = || PacketRefunds { ledger_writer: ledger_writer.clone() };
-    for shard in app.shards.packet_shards() {
-        let sweep = ClaimSweep {
-            shard: Arc::clone(shard),
-            queues: queues.clone(),
-            credit_status: opener.credit_status.clone(),
-            refunds: new_refunds(),
-            resend_after_ms: app.resend_after_ms,
-        };
-        workers.spawn(sweep.run(stop.clone()));
-    }
+    let packet_creator = set.packet_sender.packet_creator.clone();
+    let search = OrphanSearch {
+        shard: ledger(),
+        packet_creator: packet_creator.clone(),
+        payments: set.orphaned_payments.clone(),
+    };
+    workers.spawn(search.run(stop.clone()));
+
+    workers.spawn(Arc::clone(&set.auditor).run(stop.clone()));
+    let checkpoints = set.auditor.checkpoints();
+    workers.spawn(retention::run(packets(), config.packet_retention_ms, checkpoints, stop.clone()));
+
+    let ledger_writer = set.ledger_writer.for_workers();
+    let sweep = ClaimSweep {
+        shard: packets(),
+        queues: queues.clone(),
+        credit_status: credit_status.clone(),
+        refunds: PacketRefunds { ledger_writer: ledger_writer.clone() },
+        resend_after_ms: config.resend_after_ms,
+    };
+    workers.spawn(sweep.run(stop.clone()));
+
     let credit_worker = Arc::new(CreditWorker {
-        ledger_writer: ledger_writer.clone(),
-        credit_status: opener.credit_status.clone(),
-        pending: PendingCredits::new(Arc::clone(&app.shards), ledger_writer.clone()),
+        pending: PendingCredits::new(Arc::clone(&set.shards), ledger_writer.clone()),
+        ledger_writer,
+        credit_status: credit_status.clone(),
     });
     workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
         Arc::clone(&credit_worker).handle(delivery)
     }));
-    let packet_creator = Arc::new(app.packet_sender.packet_creator.clone());
+    let packet_creator = Arc::new(packet_creator);
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
-    workers.spawn(async move { queues.create_queue(DEAD_WEBHOOKS, &mut stopped).await });
     workers
-}
-
-/// Starts publishing the journal of each shard to a topic.
-pub(crate) fn start_journal_publishers(
-    workers: &mut JoinSet<()>,
-    app: &App,
-    (topic, encode): (&str, JournalEncoder),
-    stop: &watch::Receiver<bool>,
-) {
-    for shard in app.shards.ledger_shards() {
-        let publisher = JournalPublisher {
-            shard: Arc::clone(shard),
-            queues: app.packet_opener.queues.clone(),
-            topic: topic.to_owned(),
-            encode,
-        };
-        workers.spawn(publisher.run(stop.clone()));
-    }
+        .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });
+    workers
 }
 
 /// Creates a queue if necessary, and consumes it until `stop`. After a failure it starts again.
 async fn consume<H, W, E>(
     queues: Queues,
-    queue: &'static str,
+    purpose: &'static str,
     mut stop: watch::Receiver<bool>,
     handle: H,
 ) where
@@ -116,6 +103,7 @@ async fn consume<H, W, E>(
     W: Future<Output = Result<(), E>> + Send + 'static,
     E: Display + Send + 'static,
 {
+    let queue = &queues.name(purpose);
     while !*stop.borrow() {
         queues.create_queue(queue, &mut stop).await;
         let consumer = queues.consumer(queue);

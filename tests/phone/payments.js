@@ -177,7 +177,7 @@ export async function followTheMerchantGuide({ ben, url }) {
   const code = (language) => blocks.findLast((block) => block[1] === language)?.[2] ?? "";
   const env = {
     TERCET_URL: url.replace("localhost", "127.0.0.1"),
-    MERCHANT: "5".repeat(32),
+    MERCHANT: "0001".padEnd(32, "5"),
     no_proxy: "*",
   };
   const { stdout } = await promisify(execFile)("sh", ["-c", code("sh")], {

@@ -36,7 +36,8 @@ fn every_flag_is_documented_with_its_default() {
                     .find(|line| line.contains(&format!("`{flag}`")) && line.starts_with('|'));
             let row =
                 row.unwrap_or_else(|| panic!("docs/operations.md has no row for {name} {flag}"));
-            if let Some(default) = default {
+            // The page says "none" for an empty default.
+            if let Some(default) = default.filter(|default| default != "\"\"") {
                 assert!(
                     row.contains(&default),
                     "{name} {flag}: the default is {default}, but the row is: {row}"

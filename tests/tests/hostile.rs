@@ -138,6 +138,14 @@ fn random_entry(corpus: &[Vec<u8>], now: TimestampMs, rng: &mut StdRng) -> Bytes
                 };
                 Command::System(SystemCommand::Acknowledge { target, upto: rng.random() })
             }
+            // A new incarnation begins at 1, so this record reaches the state machine.
+            3 | 4 => Command::System(SystemCommand::Deliver {
+                source: ShardId(2),
+                stream: OutboxStream::default(),
+                incarnation: now.0,
+                first: 1,
+                records: vec![bytes],
+            }),
             _ => Command::Machine(bytes),
         };
         writer.push(request, &command);
@@ -254,4 +262,12 @@ fn ledger_machine_survives_mutated_input() {
 #[test]
 fn packets_machine_survives_mutated_input() {
     fuzz_machine::<PacketsMachine>("packets", &PACKETS_GOLDEN_SOURCES);
+}
+
+#[test]
+fn username_directory_survives_mutated_input() {
+    fuzz_machine::<redpacket_packets::directory::DirectoryMachine>(
+        "usernames",
+        &PACKETS_GOLDEN_SOURCES,
+    );
 }

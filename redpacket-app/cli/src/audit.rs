@@ -29,6 +29,9 @@ pub(crate) struct AuditArgs {
     /// Read everything instead of continuing from the last audit, and compare the replicas.
     #[arg(long)]
     full: bool,
+    /// Audit only this set, for example while another one is down.
+    #[arg(long)]
+    set: Option<u16>,
 }
 
 /// Whether an audit passed. An audit without items has checked nothing, so it has not passed.
@@ -47,13 +50,13 @@ pub(crate) async fn run(options: &CommonOptions, args: AuditArgs) -> Result<bool
 /// Runs a full audit on the first app node that answers, and adds the comparison of the replicas.
 /// Fails if no app node answers. The audit can pass although some replicas were not compared.
 pub async fn fetch(cluster: &ClusterFile) -> Result<AuditReply, Error> {
-    Ok(fetch_and_compare(cluster, AuditArgs { full: true }).await?.0)
+    Ok(fetch_and_compare(cluster, AuditArgs { full: true, set: None }).await?.0)
 }
 
 /// As [`fetch`]. Also returns `false` if a comparison of the replicas was incomplete.
 async fn fetch_and_compare(
     cluster: &ClusterFile,
-    AuditArgs { full }: AuditArgs,
+    AuditArgs { full, set }: AuditArgs,
 ) -> Result<(AuditReply, bool), Error> {
     let mut last_error = Error::NoApp;
     // A node that hangs would hold up the audit for a minute, so it is tried last.
@@ -64,12 +67,12 @@ async fn fetch_and_compare(
         let client = AuditsClient::new(tercet_cli::connection::authorized(&node.grpc)?);
         let call = |job| {
             let mut client = client.clone();
-            async move { client.audit(AuditRequest { full, job }).await }
+            async move { client.audit(AuditRequest { full, job, set: set.map(u32::from) }).await }
         };
         match follow(call, |reply| Some(reply)).await {
             Ok(reply) if !full => return Ok((reply, true)),
             Ok(mut reply) => {
-                let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App)).await;
+                let (item, is_complete) = compare_replicas(cluster.of(NodeKind::App), set).await;
                 merge_item(&mut reply, item);
                 return Ok((reply, is_complete));
             }
@@ -110,17 +113,21 @@ fn merge_item(reply: &mut AuditReply, replicas: AuditItem) {
     }
 }
 
-/// The result of the comparison, and whether every replica was compared.
-async fn compare_replicas(nodes: &[NodeEntry]) -> (AuditItem, bool) {
-    let hashes = match admin::connections(nodes) {
+/// The result of the comparison, for one set or all shards, and whether every replica was compared.
+async fn compare_replicas(nodes: &[NodeEntry], set: Option<u16>) -> (AuditItem, bool) {
+    let mut hashes = match admin::connections(nodes) {
         Ok(connections) => replica_check::compare(&connections, AUDIT_TIMEOUT).await,
         Err(error) => Err(error.to_string()),
     };
+    if let (Ok(hashes), Some(set)) = (&mut hashes, set) {
+        // Set N has the shards 2N + 1 and 2N + 2.
+        hashes.retain(|shard, _| shard.div_ceil(2) == u32::from(set) + 1);
+    }
     let is_complete = hashes.as_ref().is_ok_and(|hashes| {
         !hashes.is_empty() && hashes.values().all(|replicas| replicas.missing().is_none())
     });
     let (ok, detail) = match hashes {
-        Ok(hashes) => evaluate_replicas(nodes.len(), &hashes),
+        Ok(hashes) => evaluate_replicas(&hashes),
         Err(reason) => (false, format!("no replica responds: {reason}")),
     };
     let name = "the replicas of each shard are equal".to_owned();
@@ -129,8 +136,7 @@ async fn compare_replicas(nodes: &[NodeEntry]) -> (AuditItem, bool) {
 
 /// Whether the compared replicas are equal and a majority of each shard responds, and a text with
 /// the details.
-fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
-    let majority = node_count / 2 + 1;
+fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
     let (mut violations, mut skipped): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
     for (shard, replicas) in hashes {
         if let Some((first, other)) = replicas.difference() {
@@ -140,7 +146,7 @@ fn evaluate_replicas(node_count: usize, hashes: &BTreeMap<u32, ShardHashes>) -> 
         let answers = replicas.replicas.values();
         let responding =
             answers.filter(|answer| !matches!(answer, ReplicaHash::Unreachable(_))).count();
-        if responding < majority {
+        if responding <= replicas.replicas.len() / 2 {
             violations.push(format!("shard {shard}: only {responding} replicas respond"));
         }
         if let Some(reason) = replicas.missing() {
@@ -234,13 +240,13 @@ mod tests {
         ];
         for (answers, ok, text) in table {
             let answers = (1..).map(|node: u32| format!("a{node}")).zip(answers).collect();
-            let (is_ok, detail) = evaluate_replicas(
-                3,
-                &BTreeMap::from([(1, ShardHashes { index: 5, replicas: answers })]),
-            );
+            let (is_ok, detail) = evaluate_replicas(&BTreeMap::from([(
+                1,
+                ShardHashes { index: 5, replicas: answers },
+            )]));
             assert!(is_ok == ok && detail.contains(text), "{text}: {detail}");
         }
-        assert!(!evaluate_replicas(3, &BTreeMap::new()).0);
+        assert!(!evaluate_replicas(&BTreeMap::new()).0);
     }
 
     #[test]

@@ -133,20 +133,6 @@ impl LedgerView<'_> {
         let number = self.transfer(key)?.and_then(|stored| stored.effect.journal_number());
         number.map_or(Ok(None), |number| self.journal_entry(number))
     }
-
-    /// Whether this shard has sent the payment that the shard `target` has booked as `received`.
-    pub fn has_sent(&self, target: ShardId, received: &JournalEntry) -> Result<bool, LoadError> {
-        let key = match received.received_payment() {
-            Some((_, PaymentId::Share(share))) => IdempotencyKey::Credit(share),
-            Some((_, PaymentId::Transfer(id))) => IdempotencyKey::Client(id),
-            Some((_, PaymentId::Reversal(id))) => IdempotencyKey::Reversal(target, id),
-            None => return Ok(false),
-        };
-        let clearing = AccountKey::Clearing(target, received.money.currency);
-        Ok(self.entry_of(key)?.is_some_and(|sent| {
-            (sent.credit, sent.money, sent.serial) == (clearing, received.money, received.serial)
-        }))
-    }
 }
 
 impl JournalEntry {

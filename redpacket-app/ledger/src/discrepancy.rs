@@ -1,8 +1,6 @@
 //! The findings of an audit, which recomputes the ledger's invariants from its rows. Money in
 //! transit between shards is normal, so it is not a finding.
 
-use tercet_machine::ShardId;
-
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, ShareId, TransferId};
@@ -132,15 +130,6 @@ pub enum Discrepancy {
         /// The order.
         order: OrderId,
     },
-    /// Two shards have different entries for a payment between them.
-    PaymentDiffers {
-        /// The shard that sent it.
-        source: ShardId,
-        /// The shard that received it.
-        target: ShardId,
-        /// Its serial number.
-        serial: u64,
-    },
 }
 
 /// Formats ids in hexadecimal, as clients write them.
@@ -252,11 +241,6 @@ impl core::fmt::Display for Discrepancy {
             Self::OrderDiffers { order } => {
                 write!(f, "order {:x} does not match the journal", order.0)
             }
-            Self::PaymentDiffers { source, target, serial } => write!(
-                f,
-                "payment {serial} from shard {} to shard {} differs between the two",
-                source.0, target.0
-            ),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The identifiers of the ledger, and the function that assigns an account to a shard.
+//! The identifiers of the ledger.
 
-use tercet_machine::{ShardId, mix_bits};
+use tercet_machine::ShardId;
 
 /// A customer's account. Any number, chosen by the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,28 +63,3 @@ pub struct PendingCreditKey {
 }
 
 tercet_machine::layout!(struct PendingCreditKey { account, source, share });
-
-/// Selects the shard that holds `account`. The order of `shards` does not matter. If `shards` is
-/// empty, returns [`ShardId::DIRECTORY`], which holds no accounts.
-///
-/// Invariant: the result never changes for the same shards. When a shard is added, an account
-/// either stays in its shard or moves to the new one. Source: rendezvous hashing (Thaler,
-/// Ravishankar 1996).
-#[must_use]
-pub fn shard_for(account: AccountId, shards: &[ShardId]) -> ShardId {
-    let bytes = account.0.to_be_bytes();
-    let (high, low) = bytes.split_at(8);
-    let account_hash = big_endian_u64(low).wrapping_add(mix(big_endian_u64(high)));
-    let weight =
-        |shard: &ShardId| (mix(account_hash ^ mix(u64::from(shard.0).wrapping_add(1))), *shard);
-    shards.iter().map(weight).max().map_or(ShardId::DIRECTORY, |(_, shard)| shard)
-}
-
-fn big_endian_u64(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |sum, byte| sum.wrapping_shl(8) | u64::from(*byte))
-}
-
-/// One step of SplitMix64 (Steele, Lea, Flood 2014).
-const fn mix(z: u64) -> u64 {
-    mix_bits(z.wrapping_add(0x9e37_79b9_7f4a_7c15))
-}

@@ -81,9 +81,7 @@ pub use discrepancy::Discrepancy;
 pub use escrow::PaidPacket;
 pub use hold::ActiveHold;
 pub use idempotency::{Fingerprint, IdempotencyKey, StoredResult};
-pub use ids::{
-    AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId, shard_for,
-};
+pub use ids::{AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId};
 pub use journal::{ChainHash, HashedPage, JournalEntry, JournalPage};
 pub use money::{Currency, Fen, Money};
 pub use operation::{

@@ -7,12 +7,13 @@ use tercet_machine::{Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
 use crate::ids::PacketId;
+use crate::invariants::{self, ListedRows};
 use crate::limits::{AUDIT_PAGE_PACKETS, MAX_VIOLATIONS};
 use crate::lists::ListCursor;
 use crate::packet::PacketPhase;
 use crate::read::{self, PacketView};
+use crate::retention;
 use crate::rows::{self, ScanDirection};
-use crate::{invariants, retention};
 
 /// Receives each audited packet. An error ends the audit.
 type PacketVisitor<'a> = &'a mut dyn FnMut(&PacketView) -> Result<(), LoadError>;
@@ -78,16 +79,25 @@ impl AuditReport {
 pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditReport, LoadError> {
     let dropped = retention::dropped(source)?;
     let mut report = AuditReport { counts: dropped.counts, ..AuditReport::default() };
-    let mut luckiest = dropped.luckiest;
+    let stored = read::counts(source)?;
+    // What users have claimed in other sets outlives its receipts, so it cannot be recomputed.
+    report.counts.imported = stored.imported;
+    report.counts.imported_luckiest = stored.imported_luckiest;
+    let luckiest = dropped.luckiest.saturating_add(stored.imported_luckiest);
+    let mut listed = ListedRows { luckiest, recipients: 0 };
     visit_keys(source, &[rows::PACKET], &mut |id: PacketId| {
         let Some(view) = read_packet(&mut report, source, id)? else { return Ok(()) };
-        luckiest = luckiest.saturating_add(u64::from(view.luckiest().is_some()));
+        listed.add(&view);
         check_packet(&mut report, source, &view)?;
         visit(&view)
     })?;
+    visit_keys(source, &[rows::COPY], &mut |id| invariants::check_copy(&mut report, source, id))?;
+    visit_keys(source, &[rows::RECEIPT], &mut |(id, user)| {
+        invariants::check_receipt(&mut report, source, id, user)
+    })?;
     invariants::check_users(&mut report, source)?;
-    invariants::check_row_counts(&mut report, source, &dropped.counts, luckiest)?;
-    let counts_match = read::counts(source)? == report.counts;
+    invariants::check_row_counts(&mut report, source, &dropped.counts, listed)?;
+    let counts_match = stored == report.counts;
     report.check(None, counts_match, (Invariant::Sums, "the stored counts differ from the rows"));
     Ok(report)
 }

@@ -1,16 +1,20 @@
-//! Chats, their members and their invitations. Only the first shard of packets stores them.
+//! Chats, their members and their invitations. A chat's set stores them. Each other set
+//! with members has a copy of the chat, and the memberships of its own users.
 //!
 //! Memberships and invitations get increasing numbers from one counter of that shard. A packet
-//! stores the counter's value, and is for the memberships up to it. So a chat that reuses the id of
+//! is for the memberships up to the chat's newest. So a chat that reuses the id of
 //! a deleted one has none of its packets or invitations.
 
-use bytes::Bytes;
-use tercet_machine::{Layout, Tagged, TimestampMs};
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
-use crate::ids::{ChatId, UserId};
+use crate::ids::{ChatId, SetId, UserId};
 use crate::limits::{INVITATION_LIFETIME_MS, MAX_CHAT_MEMBERS};
 use crate::machine::CommandContext;
+use crate::notice::Notice;
+use crate::packet::Audience;
 use crate::refusal::Refusal;
 use crate::rows;
 
@@ -29,17 +33,36 @@ pub struct Chat {
     pub invitation: u64,
     /// When the invitation expires.
     pub invitation_expires: TimestampMs,
+    /// The number of the newest membership, which may have ended.
+    pub last_membership: u64,
+    /// When that membership began.
+    pub last_joined: TimestampMs,
+    /// The number of members in each set that has some.
+    pub sets: BTreeMap<SetId, u32>,
 }
 
 impl Tagged for Chat {}
 
+impl Chat {
+    /// The audience of a packet that is sent now.
+    #[must_use]
+    pub fn audience(&self) -> Audience {
+        Audience {
+            last_membership: self.last_membership,
+            sets: self.sets.keys().copied().collect(),
+        }
+    }
+}
+
 /// The membership of a user in a chat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ChatMember {
     /// Its number. A user who joins again gets a new one.
     pub membership: u64,
     /// When it began.
     pub joined: TimestampMs,
+    /// The user's displayed name.
+    pub name: String,
 }
 
 impl Tagged for ChatMember {}
@@ -49,18 +72,28 @@ impl Tagged for ChatMember {}
 pub(crate) fn create(
     context: &mut CommandContext<'_>,
     id: ChatId,
-    owner: UserId,
     name: String,
+    (owner, owner_name): (UserId, String),
 ) -> Result<Reply, Refusal> {
     if let Ok(existing) = get(context, id) {
         let is_same = existing.owner == owner && existing.name == name;
         return if is_same { Ok(Reply::Done) } else { Err(Refusal::AlreadyExists) };
     }
-    context.check_user(owner)?;
+    check_user(context, id, owner)?;
     let (created, invitation) = (context.now(), next_number(context));
     let invitation_expires = created.plus(INVITATION_LIFETIME_MS);
-    let chat = Chat { owner, created, members: 0, name, invitation, invitation_expires };
-    add_member(context, id, chat, owner);
+    let chat = Chat {
+        owner,
+        created,
+        members: 0,
+        name,
+        invitation,
+        invitation_expires,
+        last_membership: 0,
+        last_joined: created,
+        sets: BTreeMap::new(),
+    };
+    add_member(context, id, chat, owner, owner_name);
     context.counts.chats = context.counts.chats.saturating_add(1);
     Ok(Reply::Done)
 }
@@ -69,10 +102,10 @@ pub(crate) fn create(
 pub(crate) fn join(
     context: &mut CommandContext<'_>,
     id: ChatId,
-    user: UserId,
+    (user, name): (UserId, String),
     invitation: u64,
 ) -> Result<Reply, Refusal> {
-    context.check_user(user)?;
+    check_user(context, id, user)?;
     let chat = get(context, id)?;
     if is_member(context, id, user) {
         return Ok(Reply::Done);
@@ -83,7 +116,7 @@ pub(crate) fn join(
     if chat.members >= MAX_CHAT_MEMBERS {
         return Err(Refusal::ChatFull);
     }
-    add_member(context, id, chat, user);
+    add_member(context, id, chat, user, name);
     Ok(Reply::Done)
 }
 
@@ -95,6 +128,9 @@ pub(crate) fn leave(
     successor: Option<UserId>,
 ) -> Result<Reply, Refusal> {
     let Ok(mut chat) = get(context, id) else { return Ok(Reply::Done) };
+    if !is_member(context, id, user) {
+        return Ok(Reply::Done);
+    }
     if chat.owner == user && chat.members > 1 {
         let successor = successor.filter(|next| *next != user && is_member(context, id, *next));
         chat.owner = successor.ok_or(Refusal::SuccessorNeeded)?;
@@ -129,7 +165,7 @@ pub(crate) fn replace_invitation(
     let mut chat = get_owned(context, id, owner)?;
     chat.invitation = next_number(context);
     chat.invitation_expires = context.now().plus(INVITATION_LIFETIME_MS);
-    context.rows.put(rows::chat(id), chat.to_bytes());
+    put(context, id, &chat, None);
     Ok(Reply::Done)
 }
 
@@ -152,25 +188,75 @@ fn next_number(context: &mut CommandContext<'_>) -> u64 {
     number
 }
 
-fn add_member(context: &mut CommandContext<'_>, id: ChatId, mut chat: Chat, user: UserId) {
-    let member = ChatMember { membership: next_number(context), joined: context.now() };
-    chat.members = chat.members.saturating_add(1);
-    context.rows.put(rows::chat(id), chat.to_bytes());
-    context.rows.put(rows::member(id, user), member.to_bytes());
-    context.rows.put(rows::chat_of(user, id), Bytes::new());
+/// Refuses: `UserUnknown`, for a user of the chat's own set.
+fn check_user(context: &CommandContext<'_>, chat: ChatId, user: UserId) -> Result<(), Refusal> {
+    if user.set() == chat.set() { context.check_user(user) } else { Ok(()) }
 }
 
-/// Stores `chat` without `user`, or deletes it if nobody is left.
+fn add_member(
+    context: &mut CommandContext<'_>,
+    id: ChatId,
+    mut chat: Chat,
+    user: UserId,
+    name: String,
+) {
+    let member = ChatMember { membership: next_number(context), joined: context.now(), name };
+    (chat.last_membership, chat.last_joined) = (member.membership, member.joined);
+    chat.members = chat.members.saturating_add(1);
+    let in_set = chat.sets.entry(user.set()).or_default();
+    *in_set = in_set.saturating_add(1);
+    context.rows.put(rows::member(id, user), member.to_bytes());
+    put(context, id, &chat, Some((user, Some(member.membership))));
+}
+
 fn delete_member(context: &mut CommandContext<'_>, id: ChatId, mut chat: Chat, user: UserId) {
-    if is_member(context, id, user) {
-        chat.members = chat.members.saturating_sub(1);
-        context.rows.delete(rows::member(id, user));
-        context.rows.delete(rows::chat_of(user, id));
+    if !is_member(context, id, user) {
+        return put(context, id, &chat, None);
     }
+    chat.members.decrease(1);
+    chat.sets.entry(user.set()).and_modify(|in_set| in_set.decrease(1));
+    chat.sets.retain(|_, in_set| *in_set > 0);
+    context.rows.delete(rows::member(id, user));
+    put(context, id, &chat, Some((user, None)));
+}
+
+/// Stores a chat, or deletes it if nobody is left, and tells the sets of its members. `change` is
+/// the user who has joined or left, with the new membership.
+fn put(
+    context: &mut CommandContext<'_>,
+    id: ChatId,
+    chat: &Chat,
+    change: Option<(UserId, Option<u64>)>,
+) {
     if chat.members == 0 {
         context.rows.delete(rows::chat(id));
-        context.counts.chats = context.counts.chats.saturating_sub(1);
+        context.counts.chats.decrease(1);
     } else {
         context.rows.put(rows::chat(id), chat.to_bytes());
+    }
+    let changed_set = change.map(|(user, _)| user.set());
+    let sets: BTreeSet<SetId> = chat.sets.keys().copied().chain(changed_set).collect();
+    for set in sets {
+        let (user, membership) = change.filter(|(user, _)| user.set() == set).unzip();
+        let membership = membership.flatten();
+        if set != id.set() {
+            let chat = chat.sets.contains_key(&set).then(|| chat.clone());
+            Notice::Chat { id, chat, user, membership }.post(context, set);
+        } else if let Some(user) = user {
+            set_membership(context, id, user, membership);
+        }
+    }
+}
+
+/// Stores or deletes a membership in the user's home.
+pub(crate) fn set_membership(
+    context: &mut CommandContext<'_>,
+    chat: ChatId,
+    user: UserId,
+    membership: Option<u64>,
+) {
+    match membership {
+        Some(membership) => context.rows.put(rows::chat_of(user, chat), membership.to_bytes()),
+        None => context.rows.delete(rows::chat_of(user, chat)),
     }
 }

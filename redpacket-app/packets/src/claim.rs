@@ -22,6 +22,7 @@ use crate::fen::Fen;
 use crate::ids::{AccountId, PacketId, TransferId, UserId, credit_id};
 use crate::machine::CommandContext;
 use crate::open::read_progress;
+use crate::packet::Packet;
 use crate::refusal::Refusal;
 use crate::retention::put_progress;
 use crate::rows;
@@ -70,7 +71,7 @@ impl CreditState {
 }
 
 /// A claimed share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Share {
     /// The user with this share.
     pub user: UserId,
@@ -82,6 +83,8 @@ pub struct Share {
     pub state: CreditState,
     /// When the state was last set.
     pub since: TimestampMs,
+    /// The user's displayed name.
+    pub name: String,
 }
 
 impl Tagged for Share {}
@@ -91,6 +94,12 @@ impl Share {
     #[must_use]
     pub const fn is_credited(&self) -> bool {
         self.state.is_credited()
+    }
+
+    /// The claim of the share with this number.
+    #[must_use]
+    pub const fn claim(&self, number: u16) -> Claim {
+        Claim { share: number, fen: self.fen, claimed: self.claimed }
     }
 }
 
@@ -110,11 +119,14 @@ pub struct Credit {
     pub payer: AccountId,
     /// The user with this share.
     pub user: UserId,
-    /// The account of that user.
-    pub payee: AccountId,
 }
 
 impl Credit {
+    pub(crate) const fn of(id: PacketId, packet: &Packet, user: UserId, claim: &Claim) -> Self {
+        let Claim { share, fen, claimed } = *claim;
+        Self { packet: id, share, fen, claimed, payer: packet.terms.payer, user }
+    }
+
     /// The id of the transfer. Every retry uses the same id.
     #[must_use]
     pub fn id(&self) -> TransferId {

@@ -6,31 +6,31 @@
 //! been replaced again. A command for a packet is refused once the packet has been dropped.
 //! Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
 
-use std::collections::BTreeMap;
-
-use tercet_machine::{Key, ShardId, Tagged, TimestampMs};
+use tercet_machine::{Key, Tagged, TimestampMs};
 
 use crate::claim::{Credit, Refund};
 use crate::fen::Fen;
 use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
 use crate::login::Login;
-use crate::packet::{PacketPassphraseHash, PacketTerms, PacketType};
+use crate::packet::{Audience, PacketPassphraseHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;
 use crate::retention::SettledPacket;
 use crate::rows;
 
 /// An attempt to open a packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OpenPacket {
     /// The packet.
     pub packet: PacketId,
     /// The user opening it.
     pub user: UserId,
     /// The user's [`crate::ChatMember::membership`] in the packet's chat, which the server has read
-    /// from the shard that stores the chats.
+    /// in the user's home.
     pub membership: Option<u64>,
     /// The hash of the passphrase that the user entered.
     pub passphrase: Option<PacketPassphraseHash>,
+    /// The user's displayed name.
+    pub name: String,
 }
 
 /// A payment without a packet: the record that would have created the packet was lost.
@@ -51,12 +51,13 @@ pub struct OrphanedPayment {
 impl OrphanedPayment {
     /// The missing packet.
     #[must_use]
-    pub const fn packet(&self) -> PacketId {
-        PacketId::of_order(self.order)
+    pub fn packet(&self) -> PacketId {
+        PacketId::of_order(self.sender, self.order)
     }
 }
 
-/// A command to a shard of packets. The "Refuses" lists name variants of [`Refusal`].
+/// A command to a shard of packets. Servers check that a user of another set exists. The
+/// "Refuses" lists name variants of [`Refusal`].
 /// Those of [`Command::check_sizes`] come first.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum Command {
@@ -65,8 +66,6 @@ pub enum Command {
     RegisterUser {
         /// The user.
         user: UserId,
-        /// The account for the user's credits.
-        account: AccountId,
         /// The displayed name.
         name: String,
     },
@@ -79,6 +78,8 @@ pub enum Command {
         owner: UserId,
         /// The displayed name.
         name: String,
+        /// The owner's displayed name.
+        owner_name: String,
     },
     /// Adds a user to a chat. Refuses: `UserUnknown`, `ChatUnknown`, `InvitationInvalid`,
     /// `ChatFull`.
@@ -90,6 +91,8 @@ pub enum Command {
         user: UserId,
         /// The [`crate::Chat::invitation`] whose code the user has shown.
         invitation: u64,
+        /// The user's displayed name.
+        name: String,
     },
     /// Creates a packet after it was paid for. Refuses: `AlreadyExists`, `CreationTooLate`; the
     /// refusals of [`crate::check_terms`]; `UserUnknown`.
@@ -102,8 +105,8 @@ pub enum Command {
         /// The number of packets that the shard had created before the server saw money in the
         /// packet's escrow. See [`crate::retention`].
         fence: u64,
-        /// See [`crate::Packet::last_membership`].
-        last_membership: u64,
+        /// The members of its chat when it was paid for. Not used for a direct packet.
+        audience: Audience,
     },
     /// Claims a share of the packet's money. A user that already has a share gets it again.
     /// Refuses: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `WrongPassphrase`, `SoldOut`,
@@ -139,7 +142,7 @@ pub enum Command {
         /// The packets.
         packets: Vec<SettledPacket>,
         /// See [`crate::retention::DroppedPackets::audited`].
-        audited: BTreeMap<ShardId, u64>,
+        audited: u64,
     },
     /// Closes the listed packets that have expired.
     #[bilrost(tag(10), message)]
@@ -152,8 +155,7 @@ pub enum Command {
     /// `ShareBelowOneFen`, `ShareAboveLimit`, `UserUnknown`.
     #[bilrost(11)]
     RefundOrphanedPayment(OrphanedPayment),
-    /// Writes the next revision of a user's login. Refuses: `UserUnknown`, `LoginChanged`,
-    /// `UsernameTaken`.
+    /// Writes the next revision of a user's login. Refuses: `UserUnknown`, `LoginChanged`.
     #[bilrost(tag(12), message)]
     PutLogin {
         /// The user.
@@ -247,10 +249,7 @@ impl Command {
                     keys.extend([rows::packet(*packet), rows::progress(*packet)]);
                 }
             }
-            Self::PutLogin { user, login } => {
-                keys.extend([rows::user(*user), rows::login(*user)]);
-                keys.push(rows::username(&login.username));
-            }
+            Self::PutLogin { user, .. } => keys.extend([rows::user(*user), rows::login(*user)]),
             Self::RefundOrphanedPayment(payment) => {
                 keys.extend([
                     rows::packet(payment.packet()),

@@ -7,6 +7,7 @@ use tercet_machine::{Count as _, Tagged};
 
 use crate::claim::{CreditState, Share};
 use crate::fen::Fen;
+use crate::ids::PacketId;
 use crate::packet::PacketPhase;
 use crate::read::PacketView;
 
@@ -25,6 +26,21 @@ pub struct PacketAmounts {
     pub refunding: Fen,
     /// Booked refunds.
     pub refunded: Fen,
+}
+
+/// Shares whose packet and user are in different sets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct ForeignShares {
+    /// Their number.
+    pub shares: u64,
+    /// Their amount.
+    pub fen: Fen,
+}
+
+impl ForeignShares {
+    pub(crate) fn add(&mut self, fen: Fen) {
+        *self = Self { shares: self.shares.saturating_add(1), fen: self.fen.plus(fen) };
+    }
 }
 
 /// The counts of a shard.
@@ -54,6 +70,12 @@ pub struct PacketCounts {
     pub credited_from_queue: u64,
     /// The longest time from a claim until it was marked as credited.
     pub longest_wait_ms: u64,
+    /// The part of the claimed shares that users of other sets have.
+    pub exported: ForeignShares,
+    /// What users of this set have claimed from packets of other sets.
+    pub imported: ForeignShares,
+    /// How many of those were the largest share of their packet.
+    pub imported_luckiest: u64,
 }
 
 impl Tagged for PacketCounts {}
@@ -68,7 +90,10 @@ impl PacketCounts {
     }
 
     /// Counts a claimed share.
-    pub(crate) fn claim(&mut self, fen: Fen) {
+    pub(crate) fn claim(&mut self, packet: PacketId, &Share { user, fen, .. }: &Share) {
+        if user.set() != packet.set() {
+            self.exported.add(fen);
+        }
         self.claims = self.claims.saturating_add(1);
         self.uncredited = self.uncredited.saturating_add(1);
         self.fen.left = self.fen.left.minus(fen);
@@ -119,7 +144,7 @@ impl PacketCounts {
     pub(crate) fn add_packet(&mut self, view: &PacketView) {
         self.create(view.packet.terms.total);
         for share in &view.shares {
-            self.claim(share.fen);
+            self.claim(view.id, share);
             if share.is_credited() {
                 self.credit(share);
             }

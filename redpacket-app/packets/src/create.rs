@@ -8,6 +8,8 @@
 //! missing one, and the payment is refunded. If the record arrives later, its creation is refused
 //! because the id is in use. So a payment is never both refunded and paid out as shares.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use tercet_machine::{Layout, Tagged};
 
@@ -19,7 +21,8 @@ use crate::limits::{
     MAX_LIFETIME_MS, MAX_SHARE_FEN, MAX_SHARES, MAX_TOTAL_FEN, MIN_LIFETIME_MS, MIN_SHARE_FEN,
 };
 use crate::machine::CommandContext;
-use crate::packet::{Packet, PacketProgress, PacketTerms, PacketType};
+use crate::notice::Notice;
+use crate::packet::{Audience, Packet, PacketProgress, PacketTerms, PacketType};
 use crate::refusal::Refusal;
 use crate::retention::check_fence;
 use crate::rows;
@@ -82,7 +85,7 @@ pub(crate) fn create(
     id: PacketId,
     terms: PacketTerms,
     fence: u64,
-    last_membership: u64,
+    mut audience: Audience,
 ) -> Result<Reply, Refusal> {
     if let Some(existing) = rows::get::<Packet>(context.rows, &rows::packet(id)) {
         let is_same = existing.terms == terms;
@@ -96,9 +99,13 @@ pub(crate) fn create(
     let sender =
         rows::get::<User>(context.rows, &rows::user(terms.sender)).ok_or(Refusal::UserUnknown)?;
     if let PacketType::Direct { recipient } = terms.kind {
-        context.check_user(recipient)?;
+        if recipient.set() == id.set() {
+            context.check_user(recipient)?;
+        }
+        audience = Audience { last_membership: 0, sets: [recipient.set()].into() };
     }
-    Ok(created_reply(&insert_packet(context, id, terms, sender, last_membership)))
+    audience.sets.remove(&id.set());
+    Ok(created_reply(&insert_packet(context, id, terms, sender, audience)))
 }
 
 /// Writes the rows and index entries of a new packet.
@@ -107,11 +114,11 @@ fn insert_packet(
     id: PacketId,
     terms: PacketTerms,
     mut sender: User,
-    last_membership: u64,
+    audience: Audience,
 ) -> Packet {
     context.counts.create(terms.total);
-    let packet =
-        Packet { created: context.now(), terms, number: context.counts.packets, last_membership };
+    let (number, sender_name) = (context.counts.packets, sender.name.clone());
+    let packet = Packet { created: context.now(), terms, number, audience, sender_name };
     let terms = &packet.terms;
     sender.count_sent(terms.total, context.now());
     let rows = &mut *context.rows;
@@ -121,7 +128,15 @@ fn insert_packet(
     rows.put(rows::progress(id), PacketProgress::new(terms.total).to_bytes());
     rows.put(rows::timed(rows::EXPIRY, packet.expires(), id), Bytes::new());
     rows.put(rows::listed(rows::SENT, terms.sender.0, packet.created, id), Bytes::new());
-    rows.put(rows::recipient_list_entry(&packet, id), Bytes::new());
+    if packet.is_listed_in(id.set()) {
+        rows.put(rows::recipient_list_entry(&packet, id), Bytes::new());
+    }
+    let Audience { last_membership, sets } = &packet.audience;
+    if !sets.is_empty() {
+        let audience = Audience { last_membership: *last_membership, sets: BTreeSet::new() };
+        let notice = Notice::Sent { id, packet: Box::new(Packet { audience, ..packet.clone() }) };
+        sets.iter().for_each(|set| notice.post(context, *set));
+    }
     packet
 }
 
@@ -167,7 +182,7 @@ pub(crate) fn refund_orphaned_payment(
         // A lifetime of zero marks the packet as orphaned: see `PacketTerms::is_orphaned`.
         lifetime_ms: 0,
     };
-    let packet = insert_packet(context, id, terms, user, 0);
+    let packet = insert_packet(context, id, terms, user, Audience::default());
     close(context, id, &packet, &mut PacketProgress::new(total));
     Ok(created_reply(&packet))
 }

@@ -1,19 +1,67 @@
-//! Identifiers, and the function that assigns a packet to a shard.
+//! Identifiers. The first 16 bits of the id of a user, chat, account or packet are the number of
+//! its set, so routing needs no lookup.
 //!
 //! The ids of a packet's transfers in the ledger are derived from the packet id. A credit pays one
 //! user's share, and the refund returns the unclaimed money.
 //!
 //! ```text
-//!  packet id    120 bits | 0x00
-//!  credit id    120 bits | number of the share, 0x01 to 0x64 (1 to 100)
-//!  refund id    120 bits | 0xff
+//!  packet id    set | 104 bits | 0x00
+//!  credit id    set | 104 bits | number of the share, 0x01 to 0x64 (1 to 100)
+//!  refund id    set | 104 bits | 0xff
 //! ```
 //!
 //! Clients see these ids. The ledger's idempotency keys have the same parts: the packet and the
 //! share number for a credit, and the packet for a refund. So the ledger books each of these
 //! transfers once. Invariant: the derivation never changes.
 
-use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer, mix_bits};
+use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
+
+/// A set: a ledger shard and a packet shard on the same nodes. Sets are numbered from 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SetId(pub u16);
+tercet_machine::newtype!(SetId(u16));
+
+/// The bits of an id after the number of its set.
+const BITS_AFTER_SET: u32 = 112;
+
+impl SetId {
+    /// The set that an id names.
+    #[must_use]
+    pub const fn of(id: u128) -> Self {
+        let [high, low, ..] = id.to_be_bytes();
+        Self(u16::from_be_bytes([high, low]))
+    }
+
+    /// The id in this set that ends in the last 112 bits of `bits`.
+    #[must_use]
+    pub fn id(self, bits: u128) -> u128 {
+        (u128::from(self.0) << BITS_AFTER_SET) | (bits & !(u128::MAX << BITS_AFTER_SET))
+    }
+
+    /// The set that a shard belongs to. Returns `None` for the directory.
+    #[must_use]
+    pub fn of_shard(shard: ShardId) -> Option<Self> {
+        u16::try_from(shard.0.checked_sub(1)? / 2).ok().map(Self)
+    }
+
+    /// The shard with the set's accounts. Its id is odd.
+    #[must_use]
+    pub fn ledger_shard(self) -> ShardId {
+        ShardId(u32::from(self.0).saturating_mul(2).saturating_add(1))
+    }
+
+    /// The shard with the set's users, chats and packets. Its id is even.
+    #[must_use]
+    pub fn packet_shard(self) -> ShardId {
+        ShardId(self.ledger_shard().0.saturating_add(1))
+    }
+}
+
+impl core::fmt::Display for SetId {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// A user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,11 +69,33 @@ pub struct UserId(pub u128);
 
 tercet_machine::newtype!(UserId(u128));
 
+impl UserId {
+    /// The user's home: the set with the login, the wallet, the memberships and the lists.
+    #[must_use]
+    pub const fn set(self) -> SetId {
+        SetId::of(self.0)
+    }
+
+    /// The user's wallet. It has the same id.
+    #[must_use]
+    pub const fn account(self) -> AccountId {
+        AccountId(self.0)
+    }
+}
+
 /// A chat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChatId(pub u128);
 
 tercet_machine::newtype!(ChatId(u128));
+
+impl ChatId {
+    /// The set that has all members of the chat, and decides its changes.
+    #[must_use]
+    pub const fn set(self) -> SetId {
+        SetId::of(self.0)
+    }
+}
 
 /// The payment of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,12 +131,18 @@ impl PacketId {
         Self(bits & !TRANSFER_BITS)
     }
 
-    /// The packet that `order` pays for. Its id is the order id with the lowest byte set to zero.
-    /// Two orders that differ only in that byte get the same packet id, so the creation of the
-    /// second packet is refused.
+    /// The packet that `sender` pays for with `order`. It is in the sender's set, and has the other
+    /// bits of the order except the lowest byte. Of two orders that get the same packet id, the
+    /// ledger refuses the second.
     #[must_use]
-    pub const fn of_order(order: OrderId) -> Self {
-        Self::new(order.0)
+    pub fn of_order(sender: UserId, order: OrderId) -> Self {
+        Self::new(sender.set().id(order.0))
+    }
+
+    /// The set with the packet and its escrow.
+    #[must_use]
+    pub const fn set(self) -> SetId {
+        SetId::of(self.0)
     }
 
     /// The id as an integer.
@@ -100,24 +176,4 @@ pub fn credit_id(packet: PacketId, share: u16) -> TransferId {
 #[must_use]
 pub const fn refund_id(packet: PacketId) -> TransferId {
     TransferId(packet.0 | TRANSFER_BITS)
-}
-
-/// The shard that stores `packet`. `shards` lists all packet shards in any order, and must not
-/// be empty.
-///
-/// If a shard is added, each packet either keeps its shard or is assigned to the new one. Source:
-/// rendezvous hashing (Thaler, Ravishankar 1996).
-#[must_use]
-pub fn shard_for(packet: PacketId, shards: &[ShardId]) -> ShardId {
-    let best = shards.iter().copied().max_by_key(|shard| (weight(packet, *shard), *shard));
-    assert!(best.is_some(), "there are no shards for packets");
-    best.unwrap_or(ShardId::DIRECTORY)
-}
-
-fn weight(packet: PacketId, shard: ShardId) -> u64 {
-    let mut weight = mix_bits(u64::from(shard.0));
-    for part in packet.0.to_be_bytes().as_chunks::<8>().0 {
-        weight = mix_bits(weight ^ u64::from_be_bytes(*part));
-    }
-    weight
 }

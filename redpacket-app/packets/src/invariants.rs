@@ -5,12 +5,14 @@ use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end}
 
 use crate::audit::{AuditReport, Invariant};
 use crate::chat::{Chat, ChatMember};
-use crate::claim::{Claim, Share};
+use crate::claim::Share;
 use crate::counts::PacketCounts;
 use crate::create::OrderPacket;
 use crate::fen::Fen;
+use crate::ids::{PacketId, UserId};
 use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
-use crate::packet::{LargestShare, PacketPhase};
+use crate::notice::Receipt;
+use crate::packet::{LargestShare, Packet, PacketPhase};
 use crate::read::{PacketView, count_luckiest, from_slice};
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals, year_of};
@@ -88,8 +90,7 @@ pub(crate) fn check_claims(
     let keys: Vec<Key> = view.shares.iter().map(|share| rows::claim(view.id, share.user)).collect();
     let mut claims_match = true;
     for ((number, share), value) in (1_u16..).zip(&view.shares).zip(source.get_many(&keys)?) {
-        let claim = Claim { share: number, fen: share.fen, claimed: share.claimed };
-        claims_match = claims_match && value == Some(claim.to_bytes());
+        claims_match = claims_match && value == Some(share.claim(number).to_bytes());
     }
     let what = "a share differs from the claim of its user";
     report.check(Some(view.id), claims_match, (Invariant::Sums, what));
@@ -115,14 +116,15 @@ pub(crate) fn check_indexes(
         (rows::timed(rows::EXPIRY, view.packet.expires(), id), phase == PacketPhase::Live),
         (rows::timed(rows::REFUND, progress.ended, id), phase == PacketPhase::RefundPending),
         (rows::listed(rows::SENT, terms.sender.0, created, id), true),
-        (rows::recipient_list_entry(&view.packet, id), true),
+        (rows::recipient_list_entry(&view.packet, id), view.packet.is_listed_in(id.set())),
     ];
     expected.extend(progress.settled.map(|settled| (rows::settled(settled.number, id), true)));
     if let Some(user) = view.luckiest() {
-        expected.push((rows::luckiest(user, year_of(progress.ended), id), true));
+        expected.push((rows::luckiest(user, year_of(progress.ended), id), user.set() == id.set()));
     }
     for (number, share) in (1_u16..).zip(&view.shares) {
-        expected.push((rows::listed(rows::RECEIVED, share.user.0, share.claimed, id), true));
+        let received = rows::listed(rows::RECEIVED, share.user.0, share.claimed, id);
+        expected.push((received, share.user.set() == id.set()));
         expected.push((rows::uncredited(share.since, id, number), !share.is_credited()));
     }
     let (keys, should_exist): (Vec<Key>, Vec<bool>) = expected.into_iter().unzip();
@@ -137,6 +139,36 @@ pub(crate) fn check_indexes(
         Some(id),
         is_satisfied,
         (Invariant::Lists, "the order does not refer to the packet"),
+    );
+    Ok(())
+}
+
+/// Checks that the copy of a packet is in the list of its recipient or chat.
+pub(crate) fn check_copy(
+    report: &mut AuditReport,
+    source: &dyn RowSource,
+    id: PacketId,
+) -> Result<(), LoadError> {
+    let copy: Packet = rows::read_existing(source, &rows::copy(id))?;
+    let is_listed = source.get(&rows::recipient_list_entry(&copy, id))?.is_some();
+    report.check(Some(id), is_listed, (Invariant::Lists, "the copy is in no list"));
+    Ok(())
+}
+
+/// Checks that a receipt has a copy of its packet, and is in the list of its user.
+pub(crate) fn check_receipt(
+    report: &mut AuditReport,
+    source: &dyn RowSource,
+    id: PacketId,
+    user: UserId,
+) -> Result<(), LoadError> {
+    let Receipt { claim, .. } = rows::read_existing(source, &rows::receipt(id, user))?;
+    let keys = [rows::copy(id), rows::listed(rows::RECEIVED, user.0, claim.claimed, id)];
+    let is_satisfied = source.get_many(&keys)?.iter().all(Option::is_some);
+    report.check(
+        Some(id),
+        is_satisfied,
+        (Invariant::Lists, "a receipt has no copy, or is in no list"),
     );
     Ok(())
 }
@@ -156,15 +188,16 @@ pub(crate) fn check_users(
             totals = totals.plus(*year);
         }
     })?;
-    let (mut members, mut last_number) = (0_u64, 0);
+    let (mut members, mut last_number, mut sets_match) = (0_u64, 0, true);
     let chats = visit_rows(source, rows::CHAT, from_slice::<Chat>, &mut |chat| {
         members = members.saturating_add(u64::from(chat.members));
-        last_number = last_number.max(chat.invitation);
+        last_number = last_number.max(chat.invitation).max(chat.last_membership);
+        sets_match &= chat.sets.values().copied().fold(0, u32::saturating_add) == chat.members;
     })?;
-    visit_rows(source, rows::MEMBER, from_slice::<ChatMember>, &mut |member| {
+    let member_rows = visit_rows(source, rows::MEMBER, from_slice::<ChatMember>, &mut |member| {
         last_number = last_number.max(member.membership);
     })?;
-    let is_counted = last_number <= crate::read::last_membership(source)?;
+    let is_counted = last_number <= rows::read(source, &rows::chat_counter())?.unwrap_or(0);
     report.check(
         None,
         is_counted,
@@ -174,31 +207,70 @@ pub(crate) fn check_users(
     report.counts.chats = chats;
     let counts = report.counts;
     let totals_match = (totals.sent, totals.sent_fen) == (counts.packets, counts.fen.sent)
-        && (totals.received, totals.received_fen) == (counts.claims, counts.fen.claimed);
+        && totals.received.saturating_add(counts.exported.shares)
+            == counts.claims.saturating_add(counts.imported.shares)
+        && totals.received_fen.plus(counts.exported.fen)
+            == counts.fen.claimed.plus(counts.imported.fen);
     let what = "the totals of the users differ from the packets and claims";
     report.check(None, totals_match || !has_all_years, (Invariant::Sums, what));
-    for (tag, what) in [
-        (rows::MEMBER, "the member counts of the chats differ from the members"),
-        (rows::CHAT_OF, "the users' lists of chats differ from the members"),
-    ] {
-        report.check(None, row_count(source, tag)? == members, (Invariant::Lists, what));
-    }
+    let what = "the member counts of the chats differ from the members";
+    report.check(None, member_rows == members && sets_match, (Invariant::Lists, what));
+    let what = "the users' lists of chats differ from the members";
+    report.check(
+        None,
+        row_count(source, rows::CHAT_OF)? == members_at_home(source)?,
+        (Invariant::Lists, what),
+    );
     Ok(())
 }
 
+/// The memberships of this set's users, according to the chats and the copies of chats.
+fn members_at_home(source: &dyn RowSource) -> Result<u64, LoadError> {
+    let users = (&[rows::USER][..], &*prefix_end(&[rows::USER]));
+    let first = rows::scan(source, users, ScanDirection::Forward, 1, |key, _| UserId::decode(key))?;
+    let Some(home) = first.first().map(|user| user.set()) else { return Ok(0) };
+    let mut members = 0_u64;
+    for tag in [rows::CHAT, rows::CHAT_COPY] {
+        visit_rows(source, tag, from_slice::<Chat>, &mut |chat| {
+            members = members.saturating_add(chat.sets.get(&home).copied().unwrap_or(0).into());
+        })?;
+    }
+    Ok(members)
+}
+
+/// What the lists must have for the packets that an audit has read.
+#[derive(Clone, Copy)]
+pub(crate) struct ListedRows {
+    /// Packets in which a user of this set had the largest share, also those without a row.
+    pub(crate) luckiest: u64,
+    /// Packets in the list of a chat or recipient.
+    pub(crate) recipients: u64,
+}
+
+impl ListedRows {
+    pub(crate) fn add(&mut self, view: &PacketView) {
+        let set = view.id.set();
+        let is_luckiest_here = view.luckiest().is_some_and(|user| user.set() == set);
+        self.luckiest = self.luckiest.saturating_add(is_luckiest_here.into());
+        self.recipients = self.recipients.saturating_add(view.packet.is_listed_in(set).into());
+    }
+}
+
 /// Checks the number of rows of each kind. [`check_indexes`] finds missing rows. This function
-/// finds extra rows that have no packet or claim. `luckiest` counts all packets with a luckiest
-/// user, including dropped ones.
+/// finds extra rows that have no packet or claim.
 pub(crate) fn check_row_counts(
     report: &mut AuditReport,
     source: &dyn RowSource,
     dropped: &PacketCounts,
-    luckiest: u64,
+    ListedRows { luckiest, recipients }: ListedRows,
 ) -> Result<(), LoadError> {
     let counts = report.counts;
     let packets = counts.packets.saturating_sub(dropped.packets);
     let claims = counts.claims.saturating_sub(dropped.claims);
     let settled = counts.settled.saturating_sub(dropped.settled);
+    let exported = counts.exported.shares.saturating_sub(dropped.exported.shares);
+    let received =
+        claims.saturating_sub(exported).saturating_add(row_count(source, rows::RECEIPT)?);
     let table = [
         (rows::ORDER, packets, "an order has no packet"),
         (rows::PROGRESS, packets, "a progress row has no packet"),
@@ -209,7 +281,7 @@ pub(crate) fn check_row_counts(
         (rows::REFUND, counts.refunds, "the index of pending refunds has an extra row"),
         (rows::SETTLED, settled, "the index of settled packets has an extra row"),
         (rows::SENT, packets, "a list of sent packets has an extra row"),
-        (rows::RECEIVED, claims, "a list of received shares has an extra row"),
+        (rows::RECEIVED, received, "a list of received shares has an extra row"),
     ];
     for (tag, count, what) in table {
         report.check(None, row_count(source, tag)? == count, (Invariant::Lists, what));
@@ -220,7 +292,8 @@ pub(crate) fn check_row_counts(
     let recipient_list_rows =
         row_count(source, rows::DIRECT_TO)?.saturating_add(row_count(source, rows::OF_CHAT)?);
     let what = "a list of a chat or recipient has an extra row";
-    report.check(None, recipient_list_rows == packets, (Invariant::Lists, what));
+    let expected = recipients.saturating_add(row_count(source, rows::COPY)?);
+    report.check(None, recipient_list_rows == expected, (Invariant::Lists, what));
     Ok(())
 }
 

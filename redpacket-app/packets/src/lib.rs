@@ -1,10 +1,10 @@
-//! The deterministic state machine of one shard of red packets, with users, logins and chats.
+//! The deterministic state machine of the red packets of one set, with its users, logins and chats.
 //!
 //! A red packet is an amount of money that is divided into shares. A user opens the packet to claim
 //! one share. The transfer of a share to the user's account is called a credit. Money that is
 //! unclaimed when the packet expires is refunded to the payer.
 //!
-//! Each packet lives in one shard. Its shares are assigned in the order of the Raft log, without
+//! A packet lives in the set of its sender. Its shares are assigned in the order of the Raft log, without
 //! locks. The state machine does not move money: it records that a credit or a refund is due, the
 //! ledger (another state machine) books the transfer, and a later command marks it as booked.
 //!
@@ -16,6 +16,9 @@
 //! ```
 //!
 //! Some time after all its money is booked, a packet is dropped: see [`retention`].
+//!
+//! What users of other sets see of a packet or a chat reaches them as a [`Notice`]. The usernames of
+//! all sets are in the [`directory`].
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -29,6 +32,7 @@ mod claim;
 mod command;
 mod counts;
 mod create;
+pub mod directory;
 mod draw;
 mod expiry;
 mod fen;
@@ -38,6 +42,7 @@ pub mod limits;
 pub mod lists;
 mod login;
 mod machine;
+mod notice;
 mod open;
 mod packet;
 pub mod read;
@@ -53,17 +58,18 @@ pub use audit::{AuditReport, Invariant, InvariantViolation, audit, audit_since};
 pub use chat::{Chat, ChatMember};
 pub use claim::{Claim, Credit, CreditState, Refund, Share};
 pub use command::{Command, OpenPacket, OrphanedPayment, Reply};
-pub use counts::{PacketAmounts, PacketCounts};
+pub use counts::{ForeignShares, PacketAmounts, PacketCounts};
 pub use create::check_terms;
 pub use draw::{bounds, draw_equal, draw_lucky};
 pub use fen::Fen;
 pub use ids::{
-    AccountId, ChatId, OrderId, PacketId, TransferId, UserId, credit_id, refund_id, shard_for,
+    AccountId, ChatId, OrderId, PacketId, SetId, TransferId, UserId, credit_id, refund_id,
 };
 pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;
+pub use notice::{Notice, Receipt};
 pub use packet::{
-    LargestShare, Packet, PacketPassphraseHash, PacketPhase, PacketProgress, PacketTerms,
+    Audience, LargestShare, Packet, PacketPassphraseHash, PacketPhase, PacketProgress, PacketTerms,
     PacketType, Settled,
 };
 pub use refusal::Refusal;

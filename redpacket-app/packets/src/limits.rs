@@ -39,8 +39,6 @@ pub const CREDIT_RETRY_MS: u64 = 60_000;
 pub const MAX_TICK_PACKETS: usize = 256;
 /// Maximum number of packets dropped by one `DropPackets`.
 pub const MAX_DROP_PACKETS: usize = 64;
-/// Maximum number of ledger shards that a `DropPackets` names.
-pub const MAX_AUDITED_SHARDS: usize = 1024;
 /// Maximum number of items in a page of a list.
 pub const MAX_PAGE_ITEMS: usize = 100;
 /// Maximum number of claims or refunds read by one sweep (see [`crate::sweep`]).

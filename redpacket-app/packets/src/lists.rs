@@ -1,15 +1,16 @@
 //! Lists of packets and shares, newest first, in pages.
 //!
-//! The packets of a list are spread over several shards. A cursor consists of a time and a
-//! packet, so it is valid in every shard. Servers read a page from each shard with the same cursor
-//! and merge the pages.
+//! A user's home has all of the user's lists. A packet of another set is listed from its copy.
 
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
-use crate::claim::{Claim, Share};
-use crate::ids::{ChatId, PacketId, UserId};
+use crate::chat::ChatMember;
+use crate::claim::Claim;
+use crate::ids::{ChatId, PacketId, SetId, UserId};
 use crate::limits::MAX_PAGE_ITEMS;
+use crate::notice::Receipt;
 use crate::packet::{Packet, PacketProgress};
+use crate::read::from_slice;
 use crate::rows::{self, ScanDirection};
 
 /// The position of an item in a list. The next page begins after this item.
@@ -32,30 +33,13 @@ pub struct ListPage<T> {
     pub next: Option<ListCursor>,
 }
 
-impl<T> ListPage<T> {
-    /// Merges the pages of several shards into one page with at most `limit` items. The pages must
-    /// have been read with the same `limit`, between 1 and [`MAX_PAGE_ITEMS`]. Otherwise items are
-    /// skipped.
-    #[must_use]
-    pub fn merge(pages: Vec<Self>, limit: usize) -> Self {
-        let has_more = pages.iter().any(|page| page.next.is_some());
-        let mut items: Vec<(ListCursor, T)> =
-            pages.into_iter().flat_map(|page| page.items).collect();
-        items.sort_by_key(|(cursor, _)| core::cmp::Reverse(*cursor));
-        let has_more = has_more || items.len() > limit;
-        items.truncate(limit);
-        let next = items.last().map(|(cursor, _)| *cursor).filter(|_| has_more);
-        Self { items, next }
-    }
-}
-
 /// A packet in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PacketItem {
     /// The packet.
     pub packet: Packet,
-    /// Its progress.
-    pub progress: PacketProgress,
+    /// Its progress. It is `None` for a packet of another set.
+    pub progress: Option<PacketProgress>,
 }
 
 /// A share in the list of a user's received shares.
@@ -63,10 +47,8 @@ pub struct PacketItem {
 pub struct ReceivedItem {
     /// The packet.
     pub packet: Packet,
-    /// The number of the share.
-    pub number: u16,
     /// The share.
-    pub share: Share,
+    pub claim: Claim,
     /// Whether it is the largest share of the packet.
     pub is_luckiest: bool,
 }
@@ -78,7 +60,7 @@ pub fn sent(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    read_packet_page(source, &rows::prefix(rows::SENT, user.0), after, limit)
+    read_packet_page(source, user.set(), &rows::prefix(rows::SENT, user.0), after, limit)
 }
 
 /// Direct packets for `user`, opened or not, by time of creation.
@@ -88,17 +70,18 @@ pub fn direct_to(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    read_packet_page(source, &rows::prefix(rows::DIRECT_TO, user.0), after, limit)
+    read_packet_page(source, user.set(), &rows::prefix(rows::DIRECT_TO, user.0), after, limit)
 }
 
-/// Packets in `chat`, by time of creation.
+/// Packets in `chat`, by time of creation. `source` has the rows of the set `home`.
 pub fn of_chat(
     source: &dyn RowSource,
+    home: SetId,
     chat: ChatId,
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
-    read_packet_page(source, &rows::prefix(rows::OF_CHAT, chat.0), after, limit)
+    read_packet_page(source, home, &rows::prefix(rows::OF_CHAT, chat.0), after, limit)
 }
 
 /// Shares claimed by `user`, by time of the claim.
@@ -110,66 +93,76 @@ pub fn received(
 ) -> Result<ListPage<ReceivedItem>, LoadError> {
     let (cursors, next) =
         read_cursors(source, &rows::prefix(rows::RECEIVED, user.0), after, limit)?;
-    let items = packet_items(source, &cursors)?;
-    let keys: Vec<Key> = cursors.iter().map(|cursor| rows::claim(cursor.packet, user)).collect();
-    let claims = rows::read_all::<Claim>(source, &keys)?;
-    let keys = cursors.iter().zip(&claims);
-    let keys: Vec<Key> =
-        keys.map(|(cursor, claim)| rows::share(cursor.packet, claim.share)).collect();
-    let shares = rows::read_all::<Share>(source, &keys)?;
-
-    let items = items.into_iter().zip(claims.into_iter().zip(shares));
-    let items = items.map(|(PacketItem { packet, progress }, (claim, share))| {
-        let is_luckiest = progress.luckiest(&packet) == Some(user);
-        ReceivedItem { packet, number: claim.share, share, is_luckiest }
-    });
-    Ok(ListPage { items: cursors.into_iter().zip(items).collect(), next })
+    let mut items = Vec::with_capacity(cursors.len());
+    for (cursor, item) in cursors.iter().zip(packet_items(source, user.set(), &cursors)?) {
+        let PacketItem { packet, progress } = item;
+        let Receipt { claim, is_luckiest } = match progress {
+            Some(progress) => Receipt {
+                claim: rows::read_existing(source, &rows::claim(cursor.packet, user))?,
+                is_luckiest: progress.luckiest(&packet) == Some(user),
+            },
+            None => rows::read_existing(source, &rows::receipt(cursor.packet, user))?,
+        };
+        items.push((*cursor, ReceivedItem { packet, claim, is_luckiest }));
+    }
+    Ok(ListPage { items, next })
 }
 
-/// Members of `chat` in the order of their ids, starting after the user `after`.
+/// Members of a chat of this set in the order of their ids, starting after the user `after`.
 pub fn members(
     source: &dyn RowSource,
     chat: ChatId,
     after: Option<UserId>,
     limit: usize,
-) -> Result<Vec<UserId>, LoadError> {
-    let after = after.map(|user| rows::member(chat, user));
-    read_ids(source, &rows::prefix(rows::MEMBER, chat.0), after, limit)
+) -> Result<Vec<(UserId, ChatMember)>, LoadError> {
+    scan_members(source, chat, after, limit.clamp(1, MAX_PAGE_ITEMS))
 }
 
-/// Chats of `user` in the order of their ids, starting after the chat `after`.
+pub(crate) fn scan_members(
+    source: &dyn RowSource,
+    chat: ChatId,
+    after: Option<UserId>,
+    limit: usize,
+) -> Result<Vec<(UserId, ChatMember)>, LoadError> {
+    let after = after.map(|user| rows::member(chat, user));
+    read_by_id(source, &rows::prefix(rows::MEMBER, chat.0), after, limit)
+}
+
+/// Chats of `user` with the membership in each, in the order of their ids, starting after the chat
+/// `after`.
 pub fn chats_of(
     source: &dyn RowSource,
     user: UserId,
     after: Option<ChatId>,
     limit: usize,
-) -> Result<Vec<ChatId>, LoadError> {
+) -> Result<Vec<(ChatId, u64)>, LoadError> {
     let after = after.map(|chat| rows::chat_of(user, chat));
-    read_ids(source, &rows::prefix(rows::CHAT_OF, user.0), after, limit)
+    read_by_id(source, &rows::prefix(rows::CHAT_OF, user.0), after, limit.clamp(1, MAX_PAGE_ITEMS))
 }
 
 fn read_packet_page(
     source: &dyn RowSource,
+    home: SetId,
     prefix: &Key,
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<PacketItem>, LoadError> {
     let (cursors, next) = read_cursors(source, prefix, after, limit)?;
-    let items = packet_items(source, &cursors)?;
+    let items = packet_items(source, home, &cursors)?;
     Ok(ListPage { items: cursors.into_iter().zip(items).collect(), next })
 }
 
 fn packet_items(
     source: &dyn RowSource,
+    home: SetId,
     cursors: &[ListCursor],
 ) -> Result<Vec<PacketItem>, LoadError> {
-    let keys = |key: fn(PacketId) -> Key| {
-        cursors.iter().map(|cursor| key(cursor.packet)).collect::<Vec<_>>()
+    let item = |&ListCursor { packet: id, .. }| {
+        let progress = (id.set() == home).then(|| rows::read_existing(source, &rows::progress(id)));
+        let packet = rows::read_existing(source, &rows::packet_in(home, id))?;
+        Ok(PacketItem { packet, progress: progress.transpose()? })
     };
-    let packets = rows::read_all::<Packet>(source, &keys(rows::packet))?;
-    let progress = rows::read_all::<PacketProgress>(source, &keys(rows::progress))?;
-    let items = packets.into_iter().zip(progress);
-    Ok(items.map(|(packet, progress)| PacketItem { packet, progress }).collect())
+    cursors.iter().map(item).collect()
 }
 
 /// The cursors of the items on one page, and the cursor for the next page, if there is one.
@@ -198,18 +191,17 @@ fn read_cursors(
     Ok((cursors, next))
 }
 
-/// The id that follows `prefix` in each key, starting after the key `after`.
-fn read_ids<T: Layout>(
+/// The id that follows `prefix` in each key, with the value, starting after the key `after`.
+fn read_by_id<K: Layout, V: Layout>(
     source: &dyn RowSource,
     prefix: &Key,
     after: Option<Key>,
     limit: usize,
-) -> Result<Vec<T>, LoadError> {
+) -> Result<Vec<(K, V)>, LoadError> {
     let from = after.map_or_else(|| prefix.to_vec(), |key| rows::after(&key));
-    let limit = limit.clamp(1, MAX_PAGE_ITEMS);
-    rows::scan(source, (&from, &prefix_end(prefix)), ScanDirection::Forward, limit, |key, _| {
+    rows::scan(source, (&from, &prefix_end(prefix)), ScanDirection::Forward, limit, |key, value| {
         // Skip the id of the user or chat that owns the list.
         key.u128()?;
-        T::decode(key)
+        Ok((K::decode(key)?, from_slice(value)?))
     })
 }

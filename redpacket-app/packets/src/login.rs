@@ -1,8 +1,7 @@
 //! Logins: the credentials and sessions of a user.
 //!
 //! The servers hash and verify credentials. The state machine only replaces a login by
-//! compare-and-swap on its revision, and keeps usernames unique. All logins are stored in the first
-//! packet shard, so that one shard can check that a username is unique.
+//! compare-and-swap on its revision. The [`crate::directory`] keeps usernames unique.
 
 use bytes::Bytes;
 use tercet_machine::{Layout, Tagged, TimestampMs};
@@ -73,13 +72,7 @@ pub struct LoginSession {
     pub ends: TimestampMs,
 }
 
-/// The row of a username.
-#[derive(bilrost::Message)]
-pub(crate) struct UsernameOwner(pub(crate) UserId);
-
-impl Tagged for UsernameOwner {}
-
-/// Writes the next revision of a login. Refuses: `UserUnknown`, `LoginChanged`, `UsernameTaken`.
+/// Writes the next revision of a login. Refuses: `UserUnknown`, `LoginChanged`.
 pub(crate) fn put(
     context: &mut CommandContext<'_>,
     user: UserId,
@@ -94,14 +87,6 @@ pub(crate) fn put(
     let is_renamed = stored.revision > 0 && stored.username != login.username;
     if is_renamed || stored.revision.checked_add(1) != Some(login.revision) {
         return Err(Refusal::LoginChanged);
-    }
-    // The first revision reserves the username.
-    if stored.revision == 0 && !login.username.is_empty() {
-        let key = rows::username(&login.username);
-        if context.rows.get(&key).is_some() {
-            return Err(Refusal::UsernameTaken);
-        }
-        context.rows.put(key, UsernameOwner(user).to_bytes());
     }
     context.rows.put(rows::login(user), login.to_bytes());
     Ok(Reply::Done)

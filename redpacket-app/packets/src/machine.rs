@@ -1,13 +1,15 @@
 //! The state machine of one shard of packets. It implements [`Machine`], through which a
 //! replica applies commands, and passes each command to the module that handles it.
 
+use bytes::Bytes;
 use tercet_machine::{
-    Context, Key, Layout, LoadError, Machine, RowSource, Rows, StoreFailure, TimestampMs,
+    Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, TimestampMs,
 };
 
 use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::ids::UserId;
+use crate::notice::Notice;
 use crate::refusal::Refusal;
 use crate::{chat, claim, create, expiry, login, open, retention, rows, user};
 
@@ -52,6 +54,24 @@ impl Machine for PacketsMachine {
         }
     }
 
+    fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
+        if let Ok(notice) = Notice::parse(record) {
+            notice.keys(keys);
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        context: &Context,
+        _: ShardId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        let notice = Notice::parse(record)?;
+        notice.apply(&mut CommandContext { entry: context, counts: &mut self.counts, rows });
+        Ok(())
+    }
+
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
         if self.counts.live == 0 { Ok(None) } else { expiry::due(rows, now) }
     }
@@ -60,25 +80,27 @@ impl Machine for PacketsMachine {
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
     command.check_sizes()?;
     match command {
-        Command::RegisterUser { user, account, name } => {
-            user::register(context, user, account, name)
+        Command::RegisterUser { user, name } => user::register(context, user, name),
+        Command::CreateChat { chat, owner, name, owner_name } => {
+            chat::create(context, chat, name, (owner, owner_name))
         }
-        Command::CreateChat { chat, owner, name } => chat::create(context, chat, owner, name),
-        Command::JoinChat { chat, user, invitation } => chat::join(context, chat, user, invitation),
+        Command::JoinChat { chat, user, invitation, name } => {
+            chat::join(context, chat, (user, name), invitation)
+        }
         Command::LeaveChat { chat, user, successor } => chat::leave(context, chat, user, successor),
         Command::RemoveFromChat { chat, owner, user } => chat::remove(context, chat, owner, user),
         Command::ReplaceInvitation { chat, owner } => {
             chat::replace_invitation(context, chat, owner)
         }
-        Command::CreatePacket { packet, terms, fence, last_membership } => {
-            create::create(context, packet, *terms, fence, last_membership)
+        Command::CreatePacket { packet, terms, fence, audience } => {
+            create::create(context, packet, *terms, fence, audience)
         }
         Command::OpenPacket(command) => open::open(context, &command),
         Command::MarkQueued { packet, share } => claim::mark_queued(context, packet, share),
         Command::MarkCredited { packet, share } => claim::mark_credited(context, packet, share),
         Command::MarkRefunded { packet } => expiry::mark_refunded(context, packet),
         Command::DropPackets { packets, audited } => {
-            Ok(retention::drop_packets(context, &packets, &audited))
+            Ok(retention::drop_packets(context, &packets, audited))
         }
         Command::Tick { packets } => Ok(expiry::tick(context, &packets)),
         Command::PutLogin { user, login } => login::put(context, user, &login),
@@ -102,6 +124,13 @@ impl CommandContext<'_> {
     /// The time of the log entry.
     pub(crate) const fn now(&self) -> TimestampMs {
         self.entry.now
+    }
+
+    /// Counts a packet in which the user had the largest share, and that has no row in this shard.
+    pub(crate) fn count_luckiest(&mut self, user: UserId, year: u16) {
+        let key = rows::luckiest_in(user, year);
+        let count = rows::get::<u64>(self.rows, &key).unwrap_or_default();
+        self.rows.put(key, count.saturating_add(1).to_bytes());
     }
 
     /// Checks that the user is registered. Refuses: `UserUnknown`.

@@ -14,6 +14,7 @@ use crate::draw::{draw_equal, draw_lucky};
 use crate::fen::Fen;
 use crate::ids::PacketId;
 use crate::machine::CommandContext;
+use crate::notice::Notice;
 use crate::packet::{Packet, PacketPhase, PacketProgress};
 use crate::refusal::Refusal;
 use crate::rows;
@@ -28,13 +29,16 @@ pub(crate) fn open(
 ) -> Result<Reply, Refusal> {
     let packet = rows::get::<Packet>(context.rows, &rows::packet(command.packet))
         .ok_or(Refusal::PacketUnknown)?;
-    let mut user =
-        rows::get::<User>(context.rows, &rows::user(command.user)).ok_or(Refusal::UserUnknown)?;
+    let (id, is_at_home) = (command.packet, command.user.set() == command.packet.set());
+    let user = rows::get::<User>(context.rows, &rows::user(command.user));
+    if is_at_home && user.is_none() {
+        return Err(Refusal::UserUnknown);
+    }
     let claim_key = rows::claim(command.packet, command.user);
     if let Some(claim) = rows::get::<Claim>(context.rows, &claim_key) {
-        return Ok(Reply::Opened(credit_of(command, &packet, &user, &claim)));
+        return Ok(Reply::Opened(Credit::of(id, &packet, command.user, &claim)));
     }
-    if !packet.terms.kind.is_recipient(command.user, packet.was_sent_to(command.membership)) {
+    if !packet.admits(id.set(), command.user, command.membership) {
         return Err(Refusal::NotRecipient);
     }
     if packet.terms.passphrase.is_some() && packet.terms.passphrase != command.passphrase {
@@ -47,14 +51,20 @@ pub(crate) fn open(
     let share = progress.claim(&packet, command.user, fen, context.now());
     let claim = Claim { share, fen, claimed: context.now() };
     insert_claim(context, command, &claim);
-    user.count_received(fen, context.now());
-    context.rows.put(rows::user(command.user), user.to_bytes());
+    if let Some(mut user) = user.filter(|_| is_at_home) {
+        user.count_received(fen, claim.claimed);
+        context.rows.put(rows::user(command.user), user.to_bytes());
+        let listed = rows::listed(rows::RECEIVED, command.user.0, claim.claimed, id);
+        context.rows.put(listed, Bytes::new());
+    } else {
+        Notice::Claimed { packet: id, user: command.user, claim }.post(context, command.user.set());
+    }
     context.rows.put(rows::progress(command.packet), progress.to_bytes());
     if progress.phase == PacketPhase::SoldOut {
         context.counts.sell_out();
         record_end(context, command.packet, &packet, &progress);
     }
-    Ok(Reply::Opened(credit_of(command, &packet, &user, &claim)))
+    Ok(Reply::Opened(Credit::of(id, &packet, command.user, &claim)))
 }
 
 /// Refuses: `PacketUnknown`.
@@ -74,8 +84,12 @@ pub(crate) fn record_end(
     progress: &PacketProgress,
 ) {
     context.rows.delete(rows::timed(rows::EXPIRY, packet.expires(), id));
-    if let Some(luckiest) = progress.luckiest(packet) {
-        context.rows.put(rows::luckiest(luckiest, year_of(progress.ended), id), Bytes::new());
+    let Some(user) = progress.luckiest(packet) else { return };
+    let year = year_of(progress.ended);
+    if user.set() == id.set() {
+        context.rows.put(rows::luckiest(user, year, id), Bytes::new());
+    } else {
+        Notice::Luckiest { packet: id, user, year }.post(context, user.set());
     }
 }
 
@@ -91,22 +105,16 @@ fn draw(packet: &Packet, progress: &PacketProgress, seed: u64) -> Fen {
 fn insert_claim(context: &mut CommandContext<'_>, command: &OpenPacket, claim: &Claim) {
     let Claim { share, fen, claimed } = *claim;
     let (id, user) = (command.packet, command.user);
-    let row = Share { user, fen, claimed, state: CreditState::Waiting, since: claimed };
+    let row = Share {
+        user,
+        fen,
+        claimed,
+        state: CreditState::Waiting,
+        since: claimed,
+        name: command.name.clone(),
+    };
     context.rows.put(rows::claim(id, user), claim.to_bytes());
     context.rows.put(rows::share(id, share), row.to_bytes());
     context.rows.put(rows::uncredited(claimed, id, share), Bytes::new());
-    context.rows.put(rows::listed(rows::RECEIVED, user.0, claimed, id), Bytes::new());
-    context.counts.claim(fen);
-}
-
-fn credit_of(command: &OpenPacket, packet: &Packet, user: &User, claim: &Claim) -> Credit {
-    Credit {
-        packet: command.packet,
-        share: claim.share,
-        fen: claim.fen,
-        claimed: claim.claimed,
-        payer: packet.terms.payer,
-        user: command.user,
-        payee: user.account,
-    }
+    context.counts.claim(id, &row);
 }

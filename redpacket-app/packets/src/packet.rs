@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use tercet_machine::{Tagged, TimestampMs};
 
 use crate::fen::Fen;
-use crate::ids::{AccountId, ChatId, OrderId, UserId};
+use crate::ids::{AccountId, ChatId, OrderId, SetId, UserId};
 use crate::refusal::Refusal;
 
 /// The recipients of a packet, and how the total is divided.
@@ -122,6 +122,16 @@ impl PacketTerms {
     }
 }
 
+/// Who sees a packet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Audience {
+    /// The newest membership in its chat when it was sent. Later members can neither see nor open
+    /// it.
+    pub last_membership: u64,
+    /// The sets of the members, or of the recipient. A stored packet omits its own set.
+    pub sets: BTreeSet<SetId>,
+}
+
 /// A packet.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Packet {
@@ -131,9 +141,10 @@ pub struct Packet {
     pub terms: PacketTerms,
     /// Its position among all packets that the shard has created, from 1.
     pub number: u64,
-    /// The counter of memberships when the packet was sent. Later members of its chat can neither
-    /// see nor open it.
-    pub last_membership: u64,
+    /// Who sees it.
+    pub audience: Audience,
+    /// The sender's displayed name.
+    pub sender_name: String,
 }
 
 impl Tagged for Packet {}
@@ -142,7 +153,19 @@ impl Packet {
     /// Whether a member of the packet's chat with this membership had joined when it was sent.
     #[must_use]
     pub fn was_sent_to(&self, membership: Option<u64>) -> bool {
-        membership.is_some_and(|membership| membership <= self.last_membership)
+        membership.is_some_and(|membership| membership <= self.audience.last_membership)
+    }
+
+    /// Whether `user` can open the packet, which is in `own_set`. `membership` may have ended
+    /// without the user's home knowing it yet. A set without a copy could not store the receipt.
+    pub(crate) fn admits(&self, own_set: SetId, user: UserId, membership: Option<u64>) -> bool {
+        (user.set() == own_set || self.audience.sets.contains(&user.set()))
+            && self.terms.kind.is_recipient(user, self.was_sent_to(membership))
+    }
+
+    /// Whether the list of its recipient or chat is in `own_set`, the packet's set.
+    pub(crate) fn is_listed_in(&self, own_set: SetId) -> bool {
+        !matches!(self.terms.kind, PacketType::Direct { recipient } if recipient.set() != own_set)
     }
 
     /// The time from which the packet cannot be opened.

@@ -6,15 +6,17 @@
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
 //! runs Raft's ReadIndex first.
 
-use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
+use tercet_machine::{DecodeError, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
-use crate::chat::{Chat, ChatMember};
+use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::counts::PacketCounts;
-use crate::ids::{ChatId, PacketId, UserId};
+use crate::ids::{ChatId, PacketId, SetId, UserId};
 use crate::limits::{MAX_CHAT_MEMBERS, MAX_SHARES};
-use crate::login::{Login, UsernameOwner};
-use crate::packet::{Packet, PacketProgress, PacketTerms};
+use crate::lists;
+use crate::login::Login;
+use crate::notice::Receipt;
+use crate::packet::{Audience, Packet, PacketProgress};
 use crate::refusal::Refusal;
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals};
@@ -36,7 +38,7 @@ pub enum GrabResult {
 }
 
 /// A packet with its claimed shares.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PacketView {
     /// The id.
     pub id: PacketId,
@@ -61,7 +63,7 @@ impl PacketView {
     }
 }
 
-/// Statistics of a user for one year, over the packets of one shard.
+/// Statistics of a user for one year.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct YearView {
     /// Counts and amounts.
@@ -73,7 +75,7 @@ pub struct YearView {
 /// Checks whether `user` could open the packet `id` at `now`. It reserves nothing. `membership` is
 /// as in [`crate::OpenPacket`].
 ///
-/// Refuses like `OpenPacket`: `PacketUnknown`, `UserUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
+/// Refuses like `OpenPacket`: `PacketUnknown`, `NotRecipient`, `SoldOut`, `Expired`.
 pub fn grab(
     source: &dyn RowSource,
     id: PacketId,
@@ -84,21 +86,10 @@ pub fn grab(
     let Some((packet, progress)) = read_packet(source, id)? else {
         return Ok(GrabResult::Refused(Refusal::PacketUnknown));
     };
-    let Some(User { account, .. }) = self::user(source, user)? else {
-        return Ok(GrabResult::Refused(Refusal::UserUnknown));
-    };
     if let Some(claim) = rows::read::<Claim>(source, &rows::claim(id, user))? {
-        return Ok(GrabResult::Claimed(Credit {
-            packet: id,
-            share: claim.share,
-            fen: claim.fen,
-            claimed: claim.claimed,
-            payer: packet.terms.payer,
-            user,
-            payee: account,
-        }));
+        return Ok(GrabResult::Claimed(Credit::of(id, &packet, user, &claim)));
     }
-    if !packet.terms.kind.is_recipient(user, packet.was_sent_to(membership)) {
+    if !packet.admits(id.set(), user, membership) {
         return Ok(GrabResult::Refused(Refusal::NotRecipient));
     }
     if let Err(refusal) = progress.check_available(&packet, now) {
@@ -114,9 +105,35 @@ pub fn packet(source: &dyn RowSource, id: PacketId) -> Result<Option<PacketView>
     Ok(Some(PacketView { id, packet, progress, shares: shares(source, id)? }))
 }
 
-/// The terms of a packet.
-pub fn terms(source: &dyn RowSource, id: PacketId) -> Result<Option<PacketTerms>, LoadError> {
-    Ok(rows::read::<Packet>(source, &rows::packet(id))?.map(|packet| packet.terms))
+/// As [`packet`], if the packet is settled.
+pub fn settled_packet(
+    source: &dyn RowSource,
+    id: PacketId,
+) -> Result<Option<PacketView>, LoadError> {
+    let progress = rows::read::<PacketProgress>(source, &rows::progress(id))?;
+    if progress.is_some_and(|progress| progress.is_settled()) {
+        packet(source, id)
+    } else {
+        Ok(None)
+    }
+}
+
+/// A packet without its progress, as the set `home` stores it: its own, or a copy.
+pub fn packet_in(
+    source: &dyn RowSource,
+    home: SetId,
+    id: PacketId,
+) -> Result<Option<Packet>, LoadError> {
+    rows::read(source, &rows::packet_in(home, id))
+}
+
+/// The share that a user of this set has of a packet of another set.
+pub fn receipt(
+    source: &dyn RowSource,
+    id: PacketId,
+    user: UserId,
+) -> Result<Option<Receipt>, LoadError> {
+    rows::read(source, &rows::receipt(id, user))
 }
 
 /// The credit of a share and its state, if the share is claimed.
@@ -129,40 +146,21 @@ pub fn credit(
         return Ok(None);
     };
     let packet = rows::read::<Packet>(source, &rows::packet(id))?;
-    let (Some(packet), Some(user)) = (packet, user(source, share.user)?) else { return Ok(None) };
-    let credit = Credit {
-        packet: id,
-        share: number,
-        fen: share.fen,
-        claimed: share.claimed,
-        payer: packet.terms.payer,
-        user: share.user,
-        payee: user.account,
-    };
-    Ok(Some((credit, share.state)))
+    Ok(packet
+        .map(|packet| (Credit::of(id, &packet, share.user, &share.claim(number)), share.state)))
 }
 
 /// The claimed shares of a packet, in the order of their numbers.
-pub(crate) fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>, LoadError> {
+pub fn shares(source: &dyn RowSource, id: PacketId) -> Result<Vec<Share>, LoadError> {
     let prefix = rows::prefix(rows::SHARE, id.bits());
     let range = (&*prefix, &*prefix_end(&prefix));
     let limit = usize::from(MAX_SHARES);
     rows::scan(source, range, ScanDirection::Forward, limit, |_, value| from_slice(value))
 }
 
-/// A user. The yearly totals include only the packets of this shard.
+/// A user of this set.
 pub fn user(source: &dyn RowSource, id: UserId) -> Result<Option<User>, LoadError> {
     rows::read(source, &rows::user(id))
-}
-
-/// Several users, read with one call to the store.
-pub fn users(source: &dyn RowSource, ids: &[UserId]) -> Result<Vec<Option<User>>, LoadError> {
-    let keys: Vec<Key> = ids.iter().map(|id| rows::user(*id)).collect();
-    let values = source.get_many(&keys)?;
-    let decode = |(key, value): (&Key, Option<bytes::Bytes>)| {
-        value.map(|value| rows::decode(key, &value)).transpose()
-    };
-    keys.iter().zip(values).map(decode).collect()
 }
 
 /// The login of a user.
@@ -170,38 +168,34 @@ pub fn login(source: &dyn RowSource, user: UserId) -> Result<Option<Login>, Load
     rows::read(source, &rows::login(user))
 }
 
-/// The user with this username.
-pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserId>, LoadError> {
-    Ok(rows::read(source, &rows::username(username))?.map(|UsernameOwner(user)| user))
-}
-
-/// The number of a user's membership in a chat, or `None` if the user is not in it.
+/// The number of a membership, or `None` if the user is not in the chat. The user is of this set.
 pub fn membership(
     source: &dyn RowSource,
     chat: ChatId,
     user: UserId,
 ) -> Result<Option<u64>, LoadError> {
-    Ok(rows::read::<ChatMember>(source, &rows::member(chat, user))?.map(|member| member.membership))
+    rows::read(source, &rows::chat_of(user, chat))
 }
 
-/// A number that is at least that of each membership so far, and below those of all later ones.
-pub fn last_membership(source: &dyn RowSource) -> Result<u64, LoadError> {
-    Ok(rows::read(source, &rows::chat_counter())?.unwrap_or_default())
+/// Whether a user of any set is in a chat of this set.
+pub fn is_member(source: &dyn RowSource, chat: ChatId, user: UserId) -> Result<bool, LoadError> {
+    Ok(source.get(&rows::member(chat, user))?.is_some())
 }
 
-/// As [`last_membership`], for the members who were in a chat at an earlier `time`.
-pub fn last_membership_at(
+/// The members of a chat of this set who had joined at `time`.
+pub fn audience_at(
     source: &dyn RowSource,
     chat: ChatId,
     time: TimestampMs,
-) -> Result<u64, LoadError> {
-    let prefix = rows::prefix(rows::MEMBER, chat.0);
-    let (range, limit) = ((&*prefix, &*prefix_end(&prefix)), MAX_CHAT_MEMBERS as usize);
-    let members = rows::scan(source, range, ScanDirection::Forward, limit, |_, value| {
-        from_slice::<ChatMember>(value)
-    })?;
-    let earlier = members.into_iter().filter(|member| member.joined <= time);
-    Ok(earlier.map(|member| member.membership).max().unwrap_or(0))
+) -> Result<Audience, LoadError> {
+    let mut audience = Audience::default();
+    for (user, member) in lists::scan_members(source, chat, None, MAX_CHAT_MEMBERS as usize)? {
+        if member.joined <= time {
+            audience.last_membership = audience.last_membership.max(member.membership);
+            audience.sets.insert(user.set());
+        }
+    }
+    Ok(audience)
 }
 
 /// The member who has been in a chat longest, apart from `user`.
@@ -210,13 +204,9 @@ pub fn successor(
     chat: ChatId,
     user: UserId,
 ) -> Result<Option<UserId>, LoadError> {
-    let prefix = rows::prefix(rows::MEMBER, chat.0);
-    let (range, limit) = ((&*prefix, &*prefix_end(&prefix)), MAX_CHAT_MEMBERS as usize);
-    let members = rows::scan(source, range, ScanDirection::Forward, limit, |key, value| {
-        let (_, member) = <(ChatId, UserId)>::decode(key)?;
-        Ok((from_slice::<ChatMember>(value)?.membership, member))
-    })?;
-    Ok(members.into_iter().filter(|(_, member)| *member != user).min().map(|(_, member)| member))
+    let members = lists::scan_members(source, chat, None, MAX_CHAT_MEMBERS as usize)?;
+    let others = members.into_iter().filter(|(other, _)| *other != user);
+    Ok(others.min_by_key(|(_, member)| member.membership).map(|(other, _)| other))
 }
 
 /// The counts of the shard.
@@ -224,9 +214,9 @@ pub fn counts(source: &dyn RowSource) -> Result<PacketCounts, LoadError> {
     Ok(rows::read(source, &rows::counts())?.unwrap_or_default())
 }
 
-/// A chat.
-pub fn chat(source: &dyn RowSource, id: ChatId) -> Result<Option<Chat>, LoadError> {
-    rows::read(source, &rows::chat(id))
+/// A chat as the set `home` stores it: its own, or the copy of one with members in `home`.
+pub fn chat_in(source: &dyn RowSource, home: SetId, id: ChatId) -> Result<Option<Chat>, LoadError> {
+    rows::read(source, &if id.set() == home { rows::chat(id) } else { rows::chat_copy(id) })
 }
 
 /// The statistics of a user for `year`. Reads a row for each stored packet in which the user
@@ -238,7 +228,7 @@ pub fn year(source: &dyn RowSource, id: UserId, year: u16) -> Result<YearView, L
     Ok(YearView { totals, luckiest })
 }
 
-/// The number of packets with a luckiest user under `prefix`, including dropped ones.
+/// The number of packets with a luckiest user under `prefix`, including those without a row.
 pub(crate) fn count_luckiest(source: &dyn RowSource, prefix: &[u8]) -> Result<u64, LoadError> {
     let mut sum = Ok(0_u64);
     source.scan(prefix, &prefix_end(prefix), &mut |key, value| {

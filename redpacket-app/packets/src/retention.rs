@@ -1,7 +1,8 @@
 //! Drops packets some time after they were settled. A packet is *settled* when it has ended and the
 //! ledger has booked all its credits and its refund. Only settled packets are dropped.
 //!
-//! All rows of the packet are deleted. Its amounts stay in the counts of the shard and in the
+//! All rows of the packet are deleted, also its copies in other sets. Its
+//! amounts stay in the counts of the shard and in the
 //! totals of its users. The ledger keeps the journal, and the packet's empty escrow account.
 //!
 //! A dropped packet must never be created again. A server creates a packet only after it has seen
@@ -9,10 +10,8 @@
 //! the number of packets that the shard had created before the server saw the money. If the packet
 //! was created and dropped meanwhile, its number is above the fence, and the command is refused.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use tercet_machine::{Key, Layout, LoadError, RowSource, ShardId, Tagged, TimestampMs};
+use tercet_machine::{Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};
@@ -20,6 +19,7 @@ use crate::counts::PacketCounts;
 use crate::ids::{PacketId, UserId};
 use crate::limits::{MAX_DROP_PACKETS, MAX_SHARES};
 use crate::machine::CommandContext;
+use crate::notice::Notice;
 use crate::packet::{Packet, PacketProgress, Settled};
 use crate::read::{self, PacketView};
 use crate::refusal::Refusal;
@@ -31,15 +31,15 @@ use crate::user::year_of;
 pub struct DroppedPackets {
     /// Their part of the counts of the shard.
     pub counts: PacketCounts,
-    /// How many of them had a luckiest user.
+    /// How many of them had a luckiest user of this set.
     pub luckiest: u64,
     /// The highest [`Packet::number`].
     pub last_number: u64,
     /// The highest [`Settled::number`]. The search for more packets to drop begins after it.
     pub last_settled: u64,
-    /// For each ledger shard, the journal entry up to which an audit had compared the journal with
-    /// these packets. No later entry belongs to a dropped packet.
-    pub audited: BTreeMap<ShardId, u64>,
+    /// The entry up to which an audit had compared the set's journal with these packets. No later
+    /// entry pays from a dropped packet.
+    pub audited: u64,
 }
 
 impl Tagged for DroppedPackets {}
@@ -51,13 +51,14 @@ pub struct SettledPacket {
     pub packet: PacketId,
     /// The number of claimed shares.
     pub taken: u16,
-    /// The luckiest user, and the year in which the packet counts.
+    /// The luckiest user if of the same set, and the year in which the packet counts.
     pub luckiest: Option<(UserId, u16)>,
 }
 
 impl SettledPacket {
     fn of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Self {
-        let luckiest = progress.luckiest(packet).map(|user| (user, year_of(progress.ended)));
+        let luckiest = progress.luckiest(packet).filter(|user| user.set() == id.set());
+        let luckiest = luckiest.map(|user| (user, year_of(progress.ended)));
         Self { packet: id, taken: progress.taken, luckiest }
     }
 
@@ -80,7 +81,7 @@ pub fn drop_command(
     source: &dyn RowSource,
     before: TimestampMs,
     settled: u64,
-    audited: &BTreeMap<ShardId, u64>,
+    audited: u64,
 ) -> Result<Option<Command>, LoadError> {
     let from = rows::settled_after(dropped(source)?.last_settled.min(settled));
     let range = (&*from, &*rows::settled_after(settled));
@@ -96,7 +97,7 @@ pub fn drop_command(
             _ => break,
         }
     }
-    Ok((!packets.is_empty()).then(|| Command::DropPackets { packets, audited: audited.clone() }))
+    Ok((!packets.is_empty()).then(|| Command::DropPackets { packets, audited }))
 }
 
 /// Stores the progress of a packet. If the packet has just become settled, it is added to the index
@@ -125,7 +126,7 @@ pub(crate) fn check_fence(context: &CommandContext<'_>, fence: u64) -> Result<()
 pub(crate) fn drop_packets(
     context: &mut CommandContext<'_>,
     packets: &[SettledPacket],
-    audited: &BTreeMap<ShardId, u64>,
+    audited: u64,
 ) -> Reply {
     let before = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
     let mut dropped = before.clone();
@@ -133,9 +134,7 @@ pub(crate) fn drop_packets(
         let Some((view, settled)) = read_settled(context, listed) else { continue };
         delete_rows(context, &view, settled);
         if let Some((user, year)) = listed.luckiest {
-            let key = rows::luckiest_in(user, year);
-            let count = rows::get::<u64>(context.rows, &key).unwrap_or_default();
-            context.rows.put(key, count.saturating_add(1).to_bytes());
+            context.count_luckiest(user, year);
             context.rows.delete(rows::luckiest(user, year, view.id));
             dropped.luckiest = dropped.luckiest.saturating_add(1);
         }
@@ -146,10 +145,7 @@ pub(crate) fn drop_packets(
         dropped.last_settled = dropped.last_settled.max(settled.number);
     }
     if dropped != before {
-        for (shard, entry) in audited {
-            let stored = dropped.audited.entry(*shard).or_default();
-            *stored = (*stored).max(*entry);
-        }
+        dropped.audited = dropped.audited.max(audited);
         context.rows.put(rows::dropped(), dropped.to_bytes());
     }
     Reply::Done
@@ -187,4 +183,9 @@ fn delete_rows(context: &mut CommandContext<'_>, view: &PacketView, settled: Set
         [rows::share(id, number), rows::claim(id, share.user), received]
     });
     of_packet.into_iter().chain(of_shares).for_each(|key| context.rows.delete(key));
+    for set in packet.audience.sets.iter().copied() {
+        let shares = view.shares.iter().filter(|share| share.user.set() == set);
+        let claims = shares.map(|share| (share.user, share.claimed)).collect();
+        Notice::Dropped { packet: id, claims }.post(context, set);
+    }
 }

@@ -8,16 +8,17 @@
 //!  10 user          User             30 expiry packet             live packets
 //!  11 chat          Chat             31 since packet share        uncredited shares
 //!  12 chat user     ChatMember       32 ended packet              pending refunds
-//!  13 user chat     chats of a user  33 number packet             settled packets
+//!  13 user chat     u64: membership  33 number packet             settled packets
 //!  14 order         OrderPacket      40 sender created packet     packets sent by a user
 //!  15 user          Login            41 user claimed packet       shares received by a user
-//!  16 username      UsernameOwner    42 recipient created packet  direct packets for a user
+//!  16 chat          copy of a Chat   42 recipient created packet  direct packets for a user
 //!  20 packet        Packet           43 chat created packet       packets in a chat
 //!  21 packet        PacketProgress   44 user year packet          luckiest user of a packet
-//!  22 packet user   Claim            44 user year                 u64: such rows that were dropped
+//!  22 packet user   Claim            44 user year                 u64: packets without such a row
 //!  23 packet share  Share            50                           PacketCounts
-//!                                    51                           DroppedPackets
-//!                                    52                           u64: the counter of chats
+//!  24 packet        copy of a Packet 51                           DroppedPackets
+//!  25 packet user   Receipt          52                           u64: the counter of chats
+//!                                    53 set                       time of its newest dropped copy
 //! ```
 //!
 //! Keys are big-endian, so the rows of a list are in the order in which they are shown. Index rows
@@ -28,7 +29,7 @@ use tercet_machine::{
     DecodeError, Key, Layout, LoadError, Reader, RowSource, Rows, TimestampMs, Writer,
 };
 
-use crate::ids::{ChatId, OrderId, PacketId, UserId};
+use crate::ids::{ChatId, OrderId, PacketId, SetId, UserId};
 use crate::packet::{Packet, PacketType};
 
 pub(crate) const USER: u8 = 0x10;
@@ -37,11 +38,13 @@ pub(crate) const MEMBER: u8 = 0x12;
 pub(crate) const CHAT_OF: u8 = 0x13;
 pub(crate) const ORDER: u8 = 0x14;
 pub(crate) const LOGIN: u8 = 0x15;
-pub(crate) const USERNAME: u8 = 0x16;
+pub(crate) const CHAT_COPY: u8 = 0x16;
 pub(crate) const PACKET: u8 = 0x20;
 pub(crate) const PROGRESS: u8 = 0x21;
 pub(crate) const CLAIM: u8 = 0x22;
 pub(crate) const SHARE: u8 = 0x23;
+pub(crate) const COPY: u8 = 0x24;
+pub(crate) const RECEIPT: u8 = 0x25;
 pub(crate) const EXPIRY: u8 = 0x30;
 pub(crate) const UNCREDITED: u8 = 0x31;
 pub(crate) const REFUND: u8 = 0x32;
@@ -54,13 +57,14 @@ pub(crate) const LUCKIEST: u8 = 0x44;
 pub(crate) const COUNTS: u8 = 0x50;
 const DROPPED: u8 = 0x51;
 const CHAT_COUNTER: u8 = 0x52;
+const DROPPED_COPIES: u8 = 0x53;
 
 /// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
-/// usernames, indexes by time and counts.
+/// indexes by time and counts.
 #[must_use]
 pub fn id_of_row(key: &[u8]) -> Option<u128> {
     match key.split_first()? {
-        (&(USER..=CHAT_OF | LOGIN | PACKET..=SHARE | SENT..=LUCKIEST), id) => {
+        (&(USER..=CHAT_OF | LOGIN | CHAT_COPY | PACKET..=RECEIPT | SENT..=LUCKIEST), id) => {
             id.first_chunk().map(|id| u128::from_be_bytes(*id))
         }
         _ => None,
@@ -101,8 +105,21 @@ pub(crate) fn login(user: UserId) -> Key {
     key!(LOGIN, user)
 }
 
-pub(crate) fn username(username: &str) -> Key {
-    [&[USERNAME], username.as_bytes()].concat().into()
+pub(crate) fn chat_copy(chat: ChatId) -> Key {
+    key!(CHAT_COPY, chat)
+}
+
+pub(crate) fn copy(packet: PacketId) -> Key {
+    key!(COPY, packet)
+}
+
+/// The key of a packet in the set `home`: of the packet itself, or of its copy.
+pub(crate) fn packet_in(home: SetId, id: PacketId) -> Key {
+    if id.set() == home { packet(id) } else { copy(id) }
+}
+
+pub(crate) fn receipt(packet: PacketId, user: UserId) -> Key {
+    key!(RECEIPT, packet, user)
 }
 
 pub(crate) fn packet(packet: PacketId) -> Key {
@@ -168,7 +185,7 @@ pub(crate) fn recipient_list_entry(packet: &Packet, id: PacketId) -> Key {
 }
 
 /// The key prefix for the packets of `year` in which `user` had the largest share. It is also the
-/// key of the number of those that were dropped.
+/// key of the number of those that were dropped or belong to other sets.
 pub(crate) fn luckiest_in(user: UserId, year: u16) -> Key {
     key!(LUCKIEST, user, year)
 }
@@ -188,6 +205,11 @@ pub(crate) const fn dropped() -> Key {
 /// The last number that a membership or an invitation got.
 pub(crate) const fn chat_counter() -> Key {
     Bytes::from_static(&[CHAT_COUNTER])
+}
+
+/// When the newest packet of `source` was created whose copy is dropped.
+pub(crate) fn dropped_copies(source: SetId) -> Key {
+    key!(DROPPED_COPIES, source.0)
 }
 
 /// The first possible key after `key`.
@@ -214,14 +236,17 @@ pub(crate) fn read_all<T: Layout>(
     keys: &[Key],
 ) -> Result<Vec<T>, LoadError> {
     let values = source.get_many(keys)?;
-    let decode_existing = |(key, value): (&Key, Option<Bytes>)| match value {
-        Some(value) => decode(key, &value),
-        None => Err(LoadError::row(
-            key,
-            DecodeError::Invalid("row: an index refers to it, but it is missing"),
-        )),
-    };
-    keys.iter().zip(values).map(decode_existing).collect()
+    keys.iter().zip(values).map(|(key, value)| decode_existing(key, value)).collect()
+}
+
+/// Reads a row that an index refers to. Fails if it is missing.
+pub(crate) fn read_existing<T: Layout>(source: &dyn RowSource, key: &[u8]) -> Result<T, LoadError> {
+    decode_existing(key, source.get(key)?)
+}
+
+fn decode_existing<T: Layout>(key: &[u8], value: Option<Bytes>) -> Result<T, LoadError> {
+    let missing = DecodeError::Invalid("row: an index refers to it, but it is missing");
+    decode(key, &value.ok_or_else(|| LoadError::row(key, missing))?)
 }
 
 /// Decodes the value of a row.

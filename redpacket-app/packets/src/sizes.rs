@@ -1,11 +1,10 @@
 //! The limits on the sizes and counts in a command. They need no state, so a server checks them
 //! before it proposes the command, and a replica before it reads a row.
 
-use crate::command::Command;
+use crate::command::{Command, OpenPacket};
 use crate::limits::{
-    MAX_AUDITED_SHARDS, MAX_COVER_BYTES, MAX_DROP_PACKETS, MAX_GREETING_BYTES,
-    MAX_LOGIN_FIELD_BYTES, MAX_NAME_BYTES, MAX_PASSKEYS, MAX_SESSIONS, MAX_SHARES,
-    MAX_TICK_PACKETS,
+    MAX_CHAT_MEMBERS, MAX_COVER_BYTES, MAX_DROP_PACKETS, MAX_GREETING_BYTES, MAX_LOGIN_FIELD_BYTES,
+    MAX_NAME_BYTES, MAX_PASSKEYS, MAX_SESSIONS, MAX_SHARES, MAX_TICK_PACKETS,
 };
 use crate::login::Login;
 use crate::packet::{PacketTerms, PacketType};
@@ -15,21 +14,24 @@ impl Command {
     /// Refuses: `BadName`, `GreetingTooLong`, `CoverTooLong`, `TooManyShares`, `TooLarge`.
     pub fn check_sizes(&self) -> Result<(), Refusal> {
         match self {
-            Self::RegisterUser { name, .. } | Self::CreateChat { name, .. } => {
-                require((1..=MAX_NAME_BYTES).contains(&name.len()), Refusal::BadName)
+            Self::RegisterUser { name, .. }
+            | Self::JoinChat { name, .. }
+            | Self::OpenPacket(OpenPacket { name, .. }) => check_name(name),
+            Self::CreateChat { name, owner_name, .. } => {
+                check_name(name).and(check_name(owner_name))
             }
-            Self::CreatePacket { terms, .. } => terms.check_sizes(),
-            Self::DropPackets { packets, audited } => require(
-                packets.len() <= MAX_DROP_PACKETS && audited.len() <= MAX_AUDITED_SHARDS,
-                Refusal::TooLarge,
-            ),
+            Self::CreatePacket { terms, audience, .. } => {
+                terms.check_sizes()?;
+                require(audience.sets.len() <= MAX_CHAT_MEMBERS as usize, Refusal::TooLarge)
+            }
+            Self::DropPackets { packets, .. } => {
+                require(packets.len() <= MAX_DROP_PACKETS, Refusal::TooLarge)
+            }
             Self::Tick { packets } => require(packets.len() <= MAX_TICK_PACKETS, Refusal::TooLarge),
             Self::PutLogin { login, .. } => login.check_sizes(),
-            Self::JoinChat { .. }
-            | Self::LeaveChat { .. }
+            Self::LeaveChat { .. }
             | Self::RemoveFromChat { .. }
             | Self::ReplaceInvitation { .. }
-            | Self::OpenPacket(_)
             | Self::MarkQueued { .. }
             | Self::MarkCredited { .. }
             | Self::MarkRefunded { .. }
@@ -60,6 +62,10 @@ impl Login {
             .chain([password_hash.len()]);
         require(lengths.all(|bytes| bytes <= MAX_LOGIN_FIELD_BYTES), Refusal::TooLarge)
     }
+}
+
+fn check_name(name: &str) -> Result<(), Refusal> {
+    require((1..=MAX_NAME_BYTES).contains(&name.len()), Refusal::BadName)
 }
 
 const fn require(holds: bool, refusal: Refusal) -> Result<(), Refusal> {

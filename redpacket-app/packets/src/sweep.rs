@@ -15,7 +15,6 @@ use crate::limits::MAX_SWEEP_ITEMS;
 use crate::lists::ListCursor;
 use crate::packet::{Packet, PacketProgress};
 use crate::rows::{self, ScanDirection};
-use crate::user::User;
 
 /// A position in the index of uncredited shares, which is ordered by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,19 +82,10 @@ fn read_credits(
     source: &dyn RowSource,
     shares: &[(UncreditedCursor, Share)],
 ) -> Result<Vec<Credit>, LoadError> {
-    let keys: Vec<Key> = shares.iter().map(|(_, share)| rows::user(share.user)).collect();
-    let users = rows::read_all::<User>(source, &keys)?;
     let keys: Vec<Key> = shares.iter().map(|(cursor, _)| rows::packet(cursor.packet)).collect();
     let packets = rows::read_all::<Packet>(source, &keys)?;
-    let credits = shares.iter().zip(users.iter().zip(&packets));
-    let credits = credits.map(|((cursor, share), (user, packet))| Credit {
-        packet: cursor.packet,
-        share: cursor.share,
-        fen: share.fen,
-        claimed: share.claimed,
-        payer: packet.terms.payer,
-        user: share.user,
-        payee: user.account,
+    let credits = shares.iter().zip(&packets).map(|((cursor, share), packet)| {
+        Credit::of(cursor.packet, packet, share.user, &share.claim(cursor.share))
     });
     Ok(credits.collect())
 }

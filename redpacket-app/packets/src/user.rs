@@ -1,8 +1,4 @@
 //! Users, with totals per calendar year.
-//!
-//! Servers copy each user from the first packet shard to all other packet shards. So opening a
-//! packet needs only the shard that stores the packet. Each copy of a user counts only the packets
-//! of its own shard, and servers add up the totals of all copies.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +6,7 @@ use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
 use crate::fen::Fen;
-use crate::ids::{AccountId, UserId};
+use crate::ids::UserId;
 use crate::limits::{MAX_YEARS, YEAR_ZONE_MS};
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
@@ -30,7 +26,7 @@ pub struct YearTotals {
 }
 
 impl YearTotals {
-    /// The sum of these totals and those of another shard.
+    /// The sum of these totals and others.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -45,8 +41,6 @@ impl YearTotals {
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct User {
-    /// The ledger account that receives the user's shares.
-    pub account: AccountId,
     /// The displayed name.
     pub name: String,
     /// When the user was registered.
@@ -75,19 +69,18 @@ impl User {
     }
 }
 
-/// Registers a user. Refuses: `AlreadyExists` (with another account or name).
+/// Registers a user. Refuses: `AlreadyExists` (with another name).
 pub(crate) fn register(
     context: &mut CommandContext<'_>,
     id: UserId,
-    account: AccountId,
     name: String,
 ) -> Result<Reply, Refusal> {
     let key = rows::user(id);
     if let Some(existing) = rows::get::<User>(context.rows, &key) {
-        let is_same = existing.account == account && existing.name == name;
+        let is_same = existing.name == name;
         return if is_same { Ok(Reply::Done) } else { Err(Refusal::AlreadyExists) };
     }
-    let user = User { account, name, registered: context.now(), years: BTreeMap::new() };
+    let user = User { name, registered: context.now(), years: BTreeMap::new() };
     context.rows.put(key, user.to_bytes());
     context.counts.users = context.counts.users.saturating_add(1);
     Ok(Reply::Done)

@@ -34,8 +34,17 @@ use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
 /// A request that is being processed. Dropping it frees its permit.
 pub(crate) struct AdmittedRequest {
     _permit: OwnedSemaphorePermit,
+    /// See [`crate::sets::Sets::permit_to_wait`].
+    _waiting: Option<OwnedSemaphorePermit>,
     /// The request's priority level, for load shedding in the shards that it calls.
     pub(crate) level: u32,
+}
+
+impl AdmittedRequest {
+    /// Holds a second permit for as long as the request is processed.
+    pub(crate) fn holding(self, waiting: Option<OwnedSemaphorePermit>) -> Self {
+        Self { _waiting: waiting, ..self }
+    }
 }
 
 /// The key under which an address is rate-limited. Returns `None` for a loopback address, which is
@@ -134,7 +143,7 @@ impl AdmissionControl {
         self.queue_delay.lock().record(delay_us, now_ms);
         self.shedder.lock().record_delay(delay_us, now_ms);
         match permit {
-            Ok(Ok(permit)) => Ok(AdmittedRequest { _permit: permit, level }),
+            Ok(Ok(permit)) => Ok(AdmittedRequest { _permit: permit, _waiting: None, level }),
             _ => Err(Failure::Busy { after_ms: self.shedder.lock().retry_after_ms(level) }),
         }
     }

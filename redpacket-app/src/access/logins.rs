@@ -3,7 +3,7 @@
 //!
 //! Every request needs that check. Its result is cached, and the login is read again from local
 //! rows only when [`ChangeCounters`] shows that a row of the user has changed. So a session ends on
-//! each node as soon as the node has applied the change.
+//! each node of the user's set as soon as the node has applied the change.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use redpacket_packets::limits::MAX_SESSIONS;
 use redpacket_packets::{Command, Login, LoginSession, Refusal, Reply, UserId, read};
-use tercet_machine::{LoadError, TimestampMs};
+use tercet_machine::TimestampMs;
 
 use crate::access::session::UserSession;
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
@@ -19,7 +19,7 @@ use crate::limits::{
     COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS,
 };
 use crate::packet::change_counters::ChangeCounters;
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CachedSession {
@@ -31,7 +31,7 @@ enum CachedSession {
 }
 
 pub(crate) struct Logins {
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
     changes: Arc<ChangeCounters>,
     session_ms: u64,
     /// The result of the last check, by session id.
@@ -40,7 +40,7 @@ pub(crate) struct Logins {
 
 impl Logins {
     pub(crate) fn new(
-        shards: Arc<ShardMap>,
+        shards: Arc<SetShards>,
         changes: Arc<ChangeCounters>,
         session_ms: u64,
     ) -> Self {
@@ -49,22 +49,8 @@ impl Logins {
 
     /// The current login of a user; an empty one if there is none.
     pub(crate) async fn get(&self, user: UserId) -> Result<Login, Failure> {
-        let read = self.shards.directory().read_linearizable(|state| read::login(state.rows, user));
+        let read = self.shards.packets.read_linearizable(|state| read::login(state.rows, user));
         Ok(read.await?.unwrap_or_default())
-    }
-
-    /// The user and login with this username.
-    pub(crate) async fn find(&self, username: &str) -> Result<Option<(UserId, Login)>, Failure> {
-        let read = self.shards.directory().read_linearizable(|state| {
-            let Some(user) = read::user_named(state.rows, username)? else { return Ok(None) };
-            Ok::<_, LoadError>(read::login(state.rows, user)?.map(|login| (user, login)))
-        });
-        read.await
-    }
-
-    /// The user with this username, according to the local replica.
-    pub(crate) fn find_locally(&self, username: &str) -> Result<Option<UserId>, Failure> {
-        self.shards.directory().read_local(|state| read::user_named(state.rows, username))
     }
 
     /// Changes a login. If another write comes first, the login is read again and `change` is
@@ -75,7 +61,7 @@ impl Logins {
         user: UserId,
         mut change: impl FnMut(&mut Login, TimestampMs) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let shard = self.shards.directory();
+        let shard = &self.shards.packets;
         for _ in 0..MAX_LOGIN_WRITE_ATTEMPTS {
             let read = shard.read_linearizable_with_time(|state| {
                 read::login(state.rows, user).map(|login| (login, state.now))
@@ -142,7 +128,7 @@ impl Logins {
         if self.cache.lock().get(&session.id) == Some(&active) {
             return Ok(true);
         }
-        let directory = self.shards.directory();
+        let directory = &self.shards.packets;
         let login = directory.read_local(|state| read::login(state.rows, session.user))?;
         let is_active =
             login.is_some_and(|login| login.sessions.iter().any(|stored| stored.id == session.id));
@@ -159,7 +145,7 @@ impl Logins {
             return Ok(());
         }
         // The session may have begun on a node that is ahead of this one.
-        self.shards.directory().catch_up().await?;
+        self.shards.packets.catch_up().await?;
         if self.is_active_locally(session)? {
             return Ok(());
         }

@@ -39,6 +39,7 @@ use crate::access::logins::{Logins, device_name};
 use crate::access::session::UserSession;
 use crate::access::sign_in::check_unchanged;
 use crate::failure::{Failure, RequestError};
+use crate::sets::Sets;
 
 /// The purpose for which the state of a sign-in is signed.
 const SIGN_IN_PURPOSE: &[u8] = b"sign in";
@@ -197,7 +198,7 @@ impl Passkeys {
     /// Verifies the signature of a passkey and begins a session. Refuses: `PasskeyRejected`.
     pub(crate) async fn finish_sign_in(
         &self,
-        logins: &Logins,
+        sets: &Sets,
         (ceremony, credential): (&str, &Value),
         device: &str,
     ) -> Result<UserSession, Failure> {
@@ -208,7 +209,11 @@ impl Passkeys {
         let Ok(handle) = response.response().user_handle().encode();
         let user = UserId(u128::from_be_bytes(handle));
         let id = Bytes::copy_from_slice(response.raw_id().as_ref());
-        let session = logins.begin_session(user, device, |login| {
+        if !sets.exists(user.set()).await? {
+            return Err(rejected("unknown passkey"));
+        }
+        let set = sets.home(user.set()).await?;
+        let session = set.logins.begin_session(user, device, |login| {
             let passkey = login.passkeys.iter_mut().find(|passkey| passkey.id == id);
             let passkey = passkey.ok_or_else(|| rejected("unknown passkey"))?;
             self.verify_sign_in(passkey, &ceremony, &response)

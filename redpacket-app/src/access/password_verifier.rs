@@ -23,6 +23,11 @@ use crate::tenpay::ledger_writer::LedgerWriter;
 /// Hashes and verifies the passwords with which users sign in.
 pub(crate) struct PasswordVerifier {
     ledger_writer: LedgerWriter,
+    limits: Arc<HashingLimits>,
+}
+
+/// The limits of all verifiers of a node.
+pub(crate) struct HashingLimits {
     /// Limits concurrent hashing, which is memory-intensive.
     hashing: Arc<Semaphore>,
     /// Limits the waiting requests, because each of them holds a permit of admission control that
@@ -30,13 +35,18 @@ pub(crate) struct PasswordVerifier {
     waiting: Semaphore,
 }
 
-impl PasswordVerifier {
-    pub(crate) fn new(ledger_writer: LedgerWriter) -> Self {
+impl Default for HashingLimits {
+    fn default() -> Self {
         Self {
-            ledger_writer,
             hashing: Arc::new(Semaphore::new(MAX_PASSWORD_CHECKS)),
             waiting: Semaphore::new(MAX_PASSWORDS_WAITING),
         }
+    }
+}
+
+impl PasswordVerifier {
+    pub(crate) const fn new(ledger_writer: LedgerWriter, limits: Arc<HashingLimits>) -> Self {
+        Self { ledger_writer, limits }
     }
 
     /// The hash of a password in the standard PHC string format, which includes the salt and the
@@ -73,8 +83,10 @@ impl PasswordVerifier {
     /// Waits for permission to compute one hash. Errors: `Busy`.
     async fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let busy = || Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS };
-        let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
-        match timeout(PASSWORD_PERMIT_TIMEOUT, Arc::clone(&self.hashing).acquire_owned()).await {
+        let _waiting = self.limits.waiting.try_acquire().map_err(|_| busy())?;
+        match timeout(PASSWORD_PERMIT_TIMEOUT, Arc::clone(&self.limits.hashing).acquire_owned())
+            .await
+        {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(busy()),
         }
@@ -88,7 +100,7 @@ pub(crate) async fn submit_attempt(
     attempt: PasswordAttempt,
 ) -> Result<(), Failure> {
     let check = Operation::CheckPassword(attempt);
-    match ledger_writer.execute(attempt.counter.account, check, COMMAND_TIMEOUT).await {
+    match ledger_writer.execute(check, COMMAND_TIMEOUT).await {
         // The attempt may be counted, but the call that needs the password did not happen.
         Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
         checked => checked.map(drop),
@@ -98,7 +110,7 @@ pub(crate) async fn submit_attempt(
 /// Resets an attempt counter. If that fails, the next correct password resets it.
 pub(crate) async fn clear_attempts(ledger_writer: &LedgerWriter, counter: PasswordCheck) {
     let clear = Operation::ClearPasswordChecks(counter);
-    if let Err(failure) = ledger_writer.execute(counter.account, clear, COMMAND_TIMEOUT).await {
+    if let Err(failure) = ledger_writer.execute(clear, COMMAND_TIMEOUT).await {
         tracing::debug!(%failure, "cannot clear the count of attempts");
     }
 }

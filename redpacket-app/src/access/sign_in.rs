@@ -1,6 +1,6 @@
 //! Sign-up, sign-in by password, and recovery.
 //!
-//! A sign-in or recovery fails in the same way, and after the same work, whether the username
+//! A sign-in or recovery fails in the same way, and after the same hashing, whether the username
 //! exists or not. Only a sign-up shows that a username is taken.
 //!
 //! A *recovery code* is a random secret with which a user can reset a forgotten password or
@@ -8,9 +8,11 @@
 //! be repeated.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use redpacket_ledger::{AccountId, PasswordCheck};
+use redpacket_packets::{Command, SetId};
 use redpacket_packets::{Login, Refusal, UserId};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
@@ -21,6 +23,7 @@ use crate::failure::{Failure, RequestError, after_commit};
 use crate::ids::{derive_id, wallet_of};
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 use crate::pay::payment_passwords::check_strength;
+use crate::sets::Set;
 
 /// Scope of the attempt counters for account passwords. Payment passwords use scope 0.
 const ACCOUNT_PASSWORD_SCOPE: u128 = 1;
@@ -47,14 +50,14 @@ pub(crate) struct SignInForm {
 impl SignInForm {
     /// The user whom the form names, if that user exists. It is not authenticated.
     pub(crate) fn named_user(&self, app: &App) -> Option<UserId> {
-        app.logins.find_locally(&parse_username(&self.username).ok()?).ok()?
+        app.sets.find_username_locally(&parse_username(&self.username).ok()?).ok()?
     }
 }
 
 /// Creates a user with a wallet and a login.
 ///
 /// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`,
-/// `LockedOut`; as [`App::register`]. Errors: `Busy`.
+/// `LockedOut`; as [`Set::register`]. Errors: `Busy`.
 pub(crate) async fn sign_up(
     app: &App,
     form: &SignInForm,
@@ -63,23 +66,29 @@ pub(crate) async fn sign_up(
     let username = parse_username(&form.username)?;
     check_new_password(&form.password, &username)?;
     let recovery_hash = recovery_hash(&form.recovery_code)?;
+    app.check_funding(form.fund_fen, None)?;
+    // A username is never freed, so everything that could refuse the user is checked first.
+    Command::RegisterUser { user: UserId(0), name: form.name.clone() }.check_sizes()?;
     app.admission.check_new_user(address)?;
-    // A repeat derives the same user id, so it completes an interrupted sign-up.
-    let parts = [&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()];
-    let user = UserId(derive_id(&parts));
-    if let Some((owner, login)) = app.logins.find(&username).await? {
-        // A repeat has the same password. Otherwise the recovery code would be a second password.
-        let counter = username_attempt_counter(&username);
-        if owner != user
-            || !app.account_passwords.verify(counter, &login.password_hash, &form.password).await?
-        {
-            return Err(Refusal::UsernameTaken.into());
-        }
+    // A repeat derives the same bits, so it completes an interrupted sign-up.
+    let bits = derive_id(&[&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()]);
+    let user = app.sets.claim_username(&username, bits).await?;
+    if user.0 != user.set().id(bits) {
+        return Err(Refusal::UsernameTaken.into());
     }
-    let password_hash = app.account_passwords.hash(&form.password).await?;
+    let set = app.sets.home(user.set()).await?;
+    let login = set.logins.get(user).await?;
+    // A repeat has the same password. Otherwise the recovery code would be a second password.
+    let counter = username_attempt_counter(&username);
+    if login.revision > 0
+        && !set.account_passwords.verify(counter, &login.password_hash, &form.password).await?
+    {
+        return Err(Refusal::UsernameTaken.into());
+    }
+    let password_hash = set.account_passwords.hash(&form.password).await?;
     // The login is written last, so an account with a login is always complete.
-    app.register(user, &form.name, form.fund_fen, None).await?;
-    let session = app.logins.begin_session(user, &form.device, |login| {
+    set.register(user, &form.name, form.fund_fen).await?;
+    let session = set.logins.begin_session(user, &form.device, |login| {
         // Revision 0 means that no login is stored yet.
         if login.revision == 0 {
             login.username.clone_from(&username);
@@ -101,17 +110,17 @@ pub(crate) async fn sign_in(
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     app.admission.check_sign_in(address)?;
-    let user_and_login = app.logins.find(&username).await?;
+    let (set, user_and_login) = find_login(app, &username).await?;
     let hash = match &user_and_login {
         Some((_, login)) => login.password_hash.clone(),
         None => Bytes::from_static(UNMATCHABLE_HASH.as_bytes()),
     };
-    let is_match = app
+    let is_match = set
         .account_passwords
         .verify(username_attempt_counter(&username), &hash, &form.password)
         .await?;
     let (user, _) = user_and_login.filter(|_| is_match).ok_or(RequestError::SignInFailed)?;
-    app.logins.begin_session(user, &form.device, |login| check_unchanged(login, &hash)).await
+    set.logins.begin_session(user, &form.device, |login| check_unchanged(login, &hash)).await
 }
 
 /// Replaces the password and the recovery code, removes all passkeys and ends all other sessions.
@@ -128,11 +137,12 @@ pub(crate) async fn recover(
     check_new_password(&form.password, &username)?;
     let (code_hash, new_code_hash) = recovery_hashes(&form.recovery_code, &form.new_recovery_code)?;
     app.admission.check_sign_in(address)?;
-    let (user, found) = app.logins.find(&username).await?.ok_or(RequestError::RecoveryCodeWrong)?;
+    let (set, found) = find_login(app, &username).await?;
+    let (user, found) = found.ok_or(RequestError::RecoveryCodeWrong)?;
     let session = if found.recovery_hash == code_hash {
-        let password_hash = app.account_passwords.hash(&form.password).await?;
-        let now = app.recent_time()?;
-        let session = app.logins.begin_session(user, &form.device, |login| {
+        let password_hash = set.account_passwords.hash(&form.password).await?;
+        let now = app.now();
+        let session = set.logins.begin_session(user, &form.device, |login| {
             if login.recovery_hash == new_code_hash {
                 let reason = "another attempt of this recovery came first: retry";
                 return Err(Failure::NotApplied(reason.to_owned()));
@@ -153,24 +163,40 @@ pub(crate) async fn recover(
         // could enter without using it up.
         let (counter, hash) = (session_attempt_counter(user), &found.password_hash);
         if found.recovery_hash != new_code_hash
-            || !app.account_passwords.verify(counter, hash, &form.password).await?
+            || !set.account_passwords.verify(counter, hash, &form.password).await?
         {
             return Err(RequestError::RecoveryCodeWrong.into());
         }
-        app.logins.begin_session(user, &form.device, |login| check_unchanged(login, hash)).await?
+        set.logins.begin_session(user, &form.device, |login| check_unchanged(login, hash)).await?
     };
-    app.account_passwords.clear_attempts(username_attempt_counter(&username)).await;
-    app.account_passwords.clear_attempts(session_attempt_counter(user)).await;
+    set.account_passwords.clear_attempts(username_attempt_counter(&username)).await;
+    set.account_passwords.clear_attempts(session_attempt_counter(user)).await;
     Ok(session)
+}
+
+/// The set of a username, with the user and the login if they exist. The attempts on an unknown
+/// username are counted in a set that its hash selects.
+async fn find_login(
+    app: &App,
+    username: &str,
+) -> Result<(Arc<Set>, Option<(UserId, Login)>), Failure> {
+    let Some(user) = app.sets.find_username(username).await? else {
+        let number = derive_id(&[username.as_bytes()]) % u128::from(app.sets.count().max(1));
+        return Ok((app.sets.home(SetId(u16::try_from(number).unwrap_or(0))).await?, None));
+    };
+    let set = app.sets.home(user.set()).await?;
+    let login = set.logins.get(user).await?;
+    // A sign-up that was interrupted has no login yet.
+    Ok((set, (login.revision > 0).then_some((user, login))))
 }
 
 /// Checks the password of a signed-in user, before a change of credentials. Returns the login.
 /// Refuses: `LockedOut`, `SignInFailed`.
-pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<Login, Failure> {
-    let login = app.logins.get(user).await?;
+pub(crate) async fn confirm(set: &Set, user: UserId, password: &str) -> Result<Login, Failure> {
+    let login = set.logins.get(user).await?;
     let counter = session_attempt_counter(user);
     if login.password_hash.is_empty()
-        || !app.account_passwords.verify(counter, &login.password_hash, password).await?
+        || !set.account_passwords.verify(counter, &login.password_hash, password).await?
     {
         return Err(RequestError::SignInFailed.into());
     }
@@ -181,15 +207,15 @@ pub(crate) async fn confirm(app: &App, user: UserId, password: &str) -> Result<L
 /// attacker with the old password may have added one. Refuses: as [`confirm`];
 /// `AccountPasswordWeak`.
 pub(crate) async fn change_password(
-    app: &App,
+    set: &Set,
     (user, current_session): (UserId, Option<u128>),
     password: &str,
     new_password: &str,
 ) -> Result<(), Failure> {
-    let confirmed = confirm(app, user, password).await?;
+    let confirmed = confirm(set, user, password).await?;
     check_new_password(new_password, &confirmed.username)?;
-    let hash = app.account_passwords.hash(new_password).await?;
-    let update = app.logins.update(user, |login, _| {
+    let hash = set.account_passwords.hash(new_password).await?;
+    let update = set.logins.update(user, |login, _| {
         // The new hash is already stored if an earlier attempt of this update has succeeded.
         if login.password_hash != hash {
             check_unchanged(login, &confirmed.password_hash)?;
@@ -200,22 +226,22 @@ pub(crate) async fn change_password(
         Ok(())
     });
     update.await?;
-    app.account_passwords.clear_attempts(username_attempt_counter(&confirmed.username)).await;
+    set.account_passwords.clear_attempts(username_attempt_counter(&confirmed.username)).await;
     Ok(())
 }
 
 /// Replaces the recovery code. The code can reset the payment password, so the payment password is
 /// required too. Refuses: `RecoveryCodeWrong`; as [`confirm`]; `PasswordNeeded`, `PasswordWrong`.
 pub(crate) async fn replace_recovery_code(
-    app: &App,
+    set: &Set,
     user: UserId,
     (password, pay_password): (&str, &str),
     new_code: &str,
 ) -> Result<(), Failure> {
     let new_code_hash = recovery_hash(new_code)?;
-    let confirmed = confirm(app, user, password).await?;
-    app.passwords.check_if_set(user, pay_password).await?;
-    let update = app.logins.update(user, |login, _| {
+    let confirmed = confirm(set, user, password).await?;
+    set.passwords.check_if_set(user, pay_password).await?;
+    let update = set.logins.update(user, |login, _| {
         check_unchanged(login, &confirmed.password_hash)?;
         login.recovery_hash = new_code_hash;
         Ok(())
@@ -229,7 +255,7 @@ pub(crate) async fn replace_recovery_code(
 /// Refuses: `PasswordWeak`, `PasswordCommon`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
 /// `LockedOut`.
 pub(crate) async fn reset_pay_password(
-    app: &App,
+    set: &Set,
     user: UserId,
     (code, new_code): (&str, &str),
     pay_password: &str,
@@ -237,7 +263,7 @@ pub(crate) async fn reset_pay_password(
     check_strength(pay_password)?;
     let (code_hash, new_code_hash) = recovery_hashes(code, new_code)?;
     let mut is_unfinished = false;
-    let use_code = app.logins.update(user, |login, now| {
+    let use_code = set.logins.update(user, |login, now| {
         if login.recovery_hash == code_hash {
             login.recovery_hash = new_code_hash;
             login.unfinished_reset = new_code_hash;
@@ -251,15 +277,15 @@ pub(crate) async fn reset_pay_password(
     use_code.await?;
     if !is_unfinished {
         // The repeat of a complete reset has the password that was set, and changes nothing.
-        return app.passwords.check(user, pay_password).await.map_err(|failure| {
+        return set.passwords.check(user, pay_password).await.map_err(|failure| {
             let is_wrong = [RequestError::PasswordWrong, RequestError::PasswordMissing]
                 .into_iter()
                 .any(|error| failure == error.into());
             if is_wrong { RequestError::RecoveryCodeWrong.into() } else { failure }
         });
     }
-    app.passwords.reset(user, pay_password).await.map_err(after_commit)?;
-    let finish = app.logins.update(user, |login, _| {
+    set.passwords.reset(user, pay_password).await.map_err(after_commit)?;
+    let finish = set.logins.update(user, |login, _| {
         login.unfinished_reset = [0; 32];
         Ok(())
     });

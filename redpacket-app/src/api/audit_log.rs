@@ -28,6 +28,10 @@ impl AuditedCall<'_> {
     }
 
     pub(super) fn log(&self, kind: AuditKind, failure: Option<&Status>) {
+        // The node of the set logs a request that is forwarded.
+        if failure.is_some_and(|status| status.metadata().contains_key(convert::HOME_SET)) {
+            return;
+        }
         let event = AuditEvent {
             caller: self.caller.to_owned(),
             address: self.address,

@@ -5,6 +5,8 @@
 //! The business rules for money and packets are not here, but in the services and state machines.
 
 mod audit_log;
+mod forwarding;
 pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod http;
+pub(crate) mod peers;

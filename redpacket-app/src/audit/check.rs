@@ -1,10 +1,9 @@
-//! One audit of all shards. Each shard checks its own rows, and what it reads is compared with the
-//! other shards.
+//! One audit of a set. Each of its shards checks its own rows, and what it reads is compared with the
+//! other shard.
 //!
 //! ```text
-//!  snapshot of each packet shard   each packet that is open or newly settled ──> its escrow
-//!  snapshot of each ledger shard   each new credit or refund ──> its packet
-//!                                  each new payment from another shard ──> that shard
+//!  snapshot of the packet shard   each packet that is open or newly settled ──> its escrow
+//!  snapshot of the ledger shard   each new credit or refund ──> its packet
 //! ```
 //!
 //! The shards cannot be read at the same moment while payments continue. But the order of writes is
@@ -13,22 +12,20 @@
 //! before the claim is marked as credited. Each arrow above leads from an effect to its cause, and
 //! the cause is read later. So money in transit causes no false alarm.
 
-use std::collections::BTreeMap;
-
 use redpacket_ledger::{
-    AccountKey, Discrepancy, IdempotencyKey, JournalEntry, JournalNumber, LedgerView, ShareId,
-    shard_for,
+    AccountKey, IdempotencyKey, JournalEntry, JournalNumber, LedgerView, ShareId,
 };
+use redpacket_packets::SetId;
 use redpacket_packets::read::{self, PacketView};
-use redpacket_packets::{AccountId, CreditState, PacketId, PacketPhase, retention};
+use redpacket_packets::{CreditState, PacketId, PacketPhase, retention};
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
 use crate::audit::report::{Report, ledger_invariant, packets_invariant};
 use crate::ids::wallet_of;
-use crate::tenpay::ledger_writer::{ledger_account, ledger_packet};
+use crate::tenpay::ledger_writer::ledger_packet;
 
-/// The rows of all shards on this node. An error ends the audit.
+/// The rows of both shards on this node. An error ends the audit.
 pub(super) trait AuditedShards {
     /// Reads a snapshot of a shard, and its time. `scan` may take long, and may call the other
     /// methods.
@@ -55,13 +52,9 @@ pub(super) trait AuditedShards {
 /// What an audit covers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AuditScope {
-    pub(super) ledger_shards: Vec<ShardId>,
-    pub(super) packet_shards: Vec<ShardId>,
+    pub(super) set: SetId,
     /// A claim that has been neither booked nor queued for this long is late.
     pub(super) late_after_ms: u64,
-    /// Set if all ledger shards are read-only: the number of payments in their outboxes, by source
-    /// and target shard.
-    pub(super) in_outbox: Option<BTreeMap<(ShardId, ShardId), u64>>,
 }
 
 struct Checker<'a, G> {
@@ -81,36 +74,30 @@ pub(super) fn check(
     mut checkpoint: Checkpoint,
 ) -> Result<(Report, Checkpoint), LoadError> {
     shards.catch_up()?;
-    for (shard_id, shard) in checkpoint.ledger.clone() {
-        if !shards.read(shard_id, |rows| LedgerView::over(rows).has_checkpoint(&shard))? {
-            tracing::warn!(
-                shard = shard_id.0,
-                "the journal lacks the checkpoint; the audit is full"
-            );
-            checkpoint = Checkpoint::default();
-        }
+    let (ledger, packets) = (scope.set.ledger_shard(), scope.set.packet_shard());
+    if !shards.read(ledger, |rows| LedgerView::over(rows).has_checkpoint(&checkpoint.ledger))? {
+        tracing::warn!(shard = ledger.0, "the journal lacks the checkpoint; the audit is full");
+        checkpoint = Checkpoint::default();
     }
     let mut checker = Checker { shards, scope, report: Report::new(), has_caught_up: false };
-    let (mut next, mut audited) = (Checkpoint::default(), Vec::new());
-    for shard in scope.packet_shards.iter().copied() {
-        let settled = checkpoint.settled.get(&shard).copied();
-        let settled = shards.scan(shard, |rows, now| {
-            audited.extend(retention::dropped(rows)?.audited);
-            checker.check_packet_shard(shard, rows, now, settled)
-        })?;
-        next.settled.insert(shard, settled);
-    }
-    // The snapshots of the ledger must include all entries of the packets that were settled.
+    let (audited, settled) = shards.scan(packets, |rows, now| {
+        let settled = checker.check_packet_shard(packets, rows, now, checkpoint.settled)?;
+        Ok((retention::dropped(rows)?.audited, settled))
+    })?;
+    // The snapshot of the ledger must include all entries of the packets that were settled.
     shards.catch_up()?;
-    for shard in scope.ledger_shards.iter().copied() {
-        let from = checkpoint.ledger.get(&shard).cloned().unwrap_or_default();
-        let reached =
-            shards.scan(shard, |rows, _| checker.check_ledger_shard(shard, rows, from))?;
-        next.ledger.insert(shard, reached);
-    }
-    checker.check_journal_ends(&next, &audited);
-    checker.check_payment_counts(&next);
+    let from = checkpoint.ledger.clone();
+    let reached = shards.scan(ledger, |rows, _| checker.check_ledger_shard(ledger, rows, from))?;
     let mut report = checker.report;
+    // Invariant 4 for dropped packets: the journal still has the entries with which they were
+    // compared. A recovery can lose them.
+    if reached.last.0 < audited {
+        let what = format!("ends at entry {}, dropped packets need {audited}", reached.last.0);
+        report.add_violation(4, format!("the journal of shard {} {what}", ledger.0));
+    }
+    let issued: i128 = reached.sums.values().map(|sums| -sums.issue).sum();
+    report.add_note(1, format!("{issued} fen issued"));
+    let next = Checkpoint { ledger: reached, settled: Some(settled) };
     let uncredited: u64 = report.counts.iter().map(|counts| counts.uncredited).sum();
     report.add_note(9, format!("{uncredited} claims not credited yet"));
     let checkpoint = if report.has_damage() { checkpoint } else { next };
@@ -152,10 +139,6 @@ impl<G: AuditedShards> Checker<'_, G> {
         self.shards.read(shard, read)
     }
 
-    fn shard_of(&self, payer: AccountId) -> ShardId {
-        shard_for(ledger_account(payer), &self.scope.ledger_shards)
-    }
-
     /// Invariants 5, 10 and 11, which the shard checks in its own rows. `settled` is from the
     /// checkpoint, and its next value is returned.
     fn check_packet_shard(
@@ -194,7 +177,7 @@ impl<G: AuditedShards> Checker<'_, G> {
     /// its escrow, credits and refund, and no claim has waited too long.
     fn check_packet(&mut self, view: &PacketView, now: TimestampMs) -> Result<(), LoadError> {
         let (id, terms, progress) = (view.id.bits(), &view.packet.terms, &view.progress);
-        let shard = self.shard_of(terms.payer);
+        let shard = self.scope.set.ledger_shard();
         let BookedAmounts { escrow, credits, refund } =
             self.read_later(shard, |rows| read_booked(rows, view))?;
         for ((number, share), booked) in (1..).zip(&view.shares).zip(&credits) {
@@ -235,7 +218,7 @@ impl<G: AuditedShards> Checker<'_, G> {
         let total = view.last_entry()?.0.saturating_sub(start);
         let audit = view.audit_since(from, &mut |number, entry| {
             self.shards.show_progress(shard, number.0.saturating_sub(start), total);
-            self.check_entry(shard, number, entry)
+            self.check_entry(number, entry)
         })?;
         for discrepancy in &audit.discrepancies {
             let detail = format!("shard {}: {discrepancy}", shard.0);
@@ -246,47 +229,32 @@ impl<G: AuditedShards> Checker<'_, G> {
 
     fn check_entry(
         &mut self,
-        shard: ShardId,
         number: JournalNumber,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
-        if let Some((source, _)) = entry.received_payment()
-            && !self.read_later(source, |rows| LedgerView::over(rows).has_sent(shard, entry))?
-        {
-            let differs =
-                Discrepancy::PaymentDiffers { source, target: shard, serial: entry.serial };
-            self.report.add_violation(ledger_invariant(&differs), differs.to_string());
-        }
         match entry.key {
-            IdempotencyKey::Credit(share) => {
-                self.check_credit((shard, number), shard, share, entry)
-            }
-            IdempotencyKey::IncomingShare(source, share) => {
-                self.check_credit((shard, number), source, share, entry)
-            }
-            IdempotencyKey::Refund(packet) => self.check_refund(shard, packet, entry),
+            IdempotencyKey::Credit(share) => self.check_credit(number, share, entry),
+            IdempotencyKey::Refund(packet) => self.check_refund(packet, entry),
             _ => Ok(()),
         }
     }
 
-    /// Invariant 4: a credit from an escrow in the shard `source` has a claim with the same user
-    /// and amount, unless its packet was dropped after an audit had checked that.
+    /// Invariant 4: a credit has a claim with the same amount and the same user, or the
+    /// user's set, unless its packet was dropped after an audit had checked that.
     fn check_credit(
         &mut self,
-        (shard, number): (ShardId, JournalNumber),
-        source: ShardId,
+        number: JournalNumber,
         ShareId { packet, share }: ShareId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let id = PacketId::new(packet.0);
-        let packet_shard = redpacket_packets::shard_for(id, &self.scope.packet_shards);
+        let packet_shard = self.scope.set.packet_shard();
         let claim = self.read_later(packet_shard, |rows| {
             u16::try_from(share).map_or(Ok(None), |share| read::credit(rows, id, share))
         })?;
         let claim = claim.map(|(claim, _)| claim);
         let fen = entry.money.amount.0;
-        let what = match (claim.filter(|claim| self.shard_of(claim.payer) == source), entry.credit)
-        {
+        let what = match (claim, entry.credit) {
             (Some(claim), _) if claim.fen.0 != fen => {
                 format!("is booked with {fen}, claimed {}", claim.fen.0)
             }
@@ -296,10 +264,15 @@ impl<G: AuditedShards> Checker<'_, G> {
                     claim.user.0, payee.0
                 )
             }
+            (Some(claim), AccountKey::Clearing(target, _))
+                if target != claim.user.set().ledger_shard() =>
+            {
+                format!("was claimed in set {} and sent to shard {}", claim.user.set(), target.0)
+            }
             (Some(_), _) => return Ok(()),
             (None, _) => {
                 let dropped = self.read_later(packet_shard, retention::dropped)?;
-                if dropped.audited.get(&shard).is_some_and(|last| number.0 <= *last) {
+                if number.0 <= dropped.audited {
                     return Ok(());
                 }
                 format!("is booked with {fen}, and is not claimed")
@@ -310,18 +283,15 @@ impl<G: AuditedShards> Checker<'_, G> {
     }
 
     /// Invariant 7: a refund belongs to a closed packet, and has its unclaimed amount. A refund
-    /// without a packet of this payer returns a payment whose packet could not be created, or its
-    /// packet was dropped.
+    /// without a packet is that of a dropped one.
     fn check_refund(
         &mut self,
-        shard: ShardId,
         packet: redpacket_ledger::PacketId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
         let id = PacketId::new(packet.0);
-        let packet_shard = redpacket_packets::shard_for(id, &self.scope.packet_shards);
+        let packet_shard = self.scope.set.packet_shard();
         let view = self.read_later(packet_shard, |rows| read::packet(rows, id))?;
-        let view = view.filter(|view| self.shard_of(view.packet.terms.payer) == shard);
         let fen = entry.money.amount.0;
         // Only a closed packet has a refund other than zero.
         if let Some(PacketView { progress, .. }) = view.filter(|view| view.progress.refund.0 != fen)
@@ -330,48 +300,6 @@ impl<G: AuditedShards> Checker<'_, G> {
             self.report.add_violation(7, what);
         }
         Ok(())
-    }
-
-    /// Invariant 4 for dropped packets: the journals still have the entries with which they were
-    /// compared. A recovery can lose them.
-    fn check_journal_ends(&mut self, next: &Checkpoint, audited: &[(ShardId, u64)]) {
-        for (shard_id, needed) in audited {
-            let last = next.ledger.get(shard_id).map_or(0, |shard| shard.last.0);
-            if last < *needed {
-                let what = format!("ends at entry {last}, dropped packets need {needed}");
-                self.report.add_violation(4, format!("the journal of shard {} {what}", shard_id.0));
-            }
-        }
-    }
-
-    /// Invariant 1, if all shards are read-only: every sent payment was received or is in the
-    /// outbox. Writable shards cannot be compared in this way, because they change between their
-    /// snapshots.
-    fn check_payment_counts(&mut self, next: &Checkpoint) {
-        let mut in_transit: BTreeMap<(ShardId, ShardId), u64> = BTreeMap::new();
-        for (source, shard) in &next.ledger {
-            for ((target, currency), sent) in &shard.sent {
-                let received = next.ledger.get(target);
-                let received = received.and_then(|shard| shard.received.get(&(*source, *currency)));
-                *in_transit.entry((*source, *target)).or_default() +=
-                    sent.saturating_sub(received.copied().unwrap_or(0));
-            }
-        }
-        let sums = next.ledger.values().flat_map(|shard| shard.sums.values());
-        let issued: i128 = sums.map(|sums| -sums.issue).sum();
-        let count: u64 = in_transit.values().sum();
-        let note = format!("{issued} fen issued, {count} credits in transit between shards");
-        self.report.add_note(1, note);
-        let Some(in_outbox) = &self.scope.in_outbox else { return };
-        for ((source, target), missing) in in_transit {
-            let waiting = in_outbox.get(&(source, target)).copied().unwrap_or(0);
-            if missing > waiting {
-                let (source, target) = (source.0, target.0);
-                let what = format!("of shard {source}, which has {waiting} in its outbox");
-                self.report
-                    .add_violation(1, format!("shard {target} lacks {missing} payments {what}"));
-            }
-        }
     }
 }
 

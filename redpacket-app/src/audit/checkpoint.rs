@@ -1,7 +1,6 @@
 //! The point from which the next audit continues. Each node keeps its own in a file, because it
 //! audits its own replicas, and because read-only shards cannot store one.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -9,24 +8,19 @@ use std::path::Path;
 use bytes::Bytes;
 use redpacket_ledger::AuditCheckpoint;
 use sha2::{Digest as _, Sha256};
-use tercet_machine::{Layout, ShardId, Tagged};
+use tercet_machine::{Layout, Tagged};
 
 /// What has passed an audit. The default is the empty checkpoint, from which an audit is full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Checkpoint {
-    pub(crate) ledger: BTreeMap<ShardId, AuditCheckpoint>,
-    /// The number of settled packets of each shard. `ledger` includes all their journal entries.
-    pub(crate) settled: BTreeMap<ShardId, u64>,
+    pub(crate) ledger: AuditCheckpoint,
+    /// The number of settled packets. `ledger` includes all their journal entries.
+    pub(crate) settled: Option<u64>,
 }
 
 impl Tagged for Checkpoint {}
 
 impl Checkpoint {
-    /// The last audited journal entry of each shard.
-    pub(crate) fn journal_ends(&self) -> BTreeMap<ShardId, u64> {
-        self.ledger.iter().map(|(shard_id, shard)| (*shard_id, shard.last.0)).collect()
-    }
-
     /// Reads the file. If it is missing or damaged, the checkpoint is empty.
     pub(super) fn load(file: &Path) -> Self {
         let decode = |content: Vec<u8>| {
@@ -64,7 +58,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a folder can be made");
         let file = directory.path().join("checkpoint");
         assert_eq!(Checkpoint::load(&file), Checkpoint::default());
-        let saved = Checkpoint { settled: [(ShardId(101), 7)].into(), ..Checkpoint::default() };
+        let saved = Checkpoint { settled: Some(7), ..Checkpoint::default() };
         saved.save(&file).expect("the file is written");
         assert_eq!(Checkpoint::load(&file), saved);
         let content = fs::read(&file).expect("the file is read");

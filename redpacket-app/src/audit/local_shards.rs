@@ -1,11 +1,10 @@
 //! This node's replicas as an audit reads them: on a blocking thread, counted, and with pauses.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join;
 use tercet_machine::{
     BodyRef, LoadError, RowSource, RowVisitor, ScanRange, ShardId, StoreFailure, TimestampMs,
 };
@@ -16,7 +15,8 @@ use crate::audit::Auditor;
 use crate::audit::check::{AuditScope, AuditedShards};
 use crate::failure::Failure;
 use crate::limits::{AUDIT_PAUSE_FACTOR, AUDIT_SLOW_FOR, AUDIT_STEP_ROWS, MAX_AUDIT_PAUSE};
-use crate::shard_map::PacketShard;
+use crate::sets::SetShards;
+use crate::sets::hosting::is_packet_shard;
 
 /// How far the running audit is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,27 +51,12 @@ impl<'a> LocalShards<'a> {
     /// The scope of an audit that begins now.
     pub(super) fn scope(&self) -> AuditScope {
         let shards = &self.auditor.shards;
-        let mut in_outbox: BTreeMap<(ShardId, ShardId), u64> = BTreeMap::new();
-        for shard in shards.ledger_shards() {
-            for status in shard.raft.outbox_status() {
-                *in_outbox.entry((shard.raft.id(), status.target.shard)).or_default() +=
-                    status.waiting;
-            }
-        }
         // A read-only packet shard cannot mark its credits, so none is reported as late.
-        let can_mark = !shards.packet_shards().any(|shard| shard.raft.is_read_only());
-        let is_read_only = shards.ledger_shards().all(|shard| shard.raft.is_read_only());
+        let can_mark = !shards.packets.raft.is_read_only();
         AuditScope {
-            ledger_shards: shards.ledger_shards().map(|shard| shard.raft.id()).collect(),
-            packet_shards: shards.packet_shards().map(|shard| shard.raft.id()).collect(),
+            set: shards.id,
             late_after_ms: if can_mark { self.auditor.late_after_ms } else { u64::MAX },
-            in_outbox: is_read_only.then_some(in_outbox),
         }
-    }
-
-    fn packet_shard(&self, shard_id: ShardId) -> Result<&PacketShard, Failure> {
-        let shard = self.auditor.shards.packet_shards().find(|shard| shard.raft.id() == shard_id);
-        shard.map(|shard| &**shard).ok_or(Failure::NotApplied(format!("no shard {}", shard_id.0)))
     }
 
     /// After every few rows: publishes the progress, and pauses unless the audit is urgent. Fails
@@ -107,15 +92,16 @@ impl AuditedShards for LocalShards<'_> {
         let scan = |rows: &dyn RowSource, now| {
             scan(&CountedRows { rows, shards: self, may_pause: true }, now)
         };
-        let scanned = match self.auditor.shards.ledger_by_shard(shard_id) {
-            Some(shard) => shard.scan(scan),
-            None => self.packet_shard(shard_id).and_then(|shard| {
-                // The check for late claims needs the current time.
-                if shard.raft.with_machine(|machine| machine.counts().uncredited)? > 0 {
-                    Handle::current().block_on(shard.refresh_time());
-                }
-                shard.scan(scan)
-            }),
+        let SetShards { ledger, packets, .. } = &*self.auditor.shards;
+        let scanned = if is_packet_shard(shard_id) {
+            // The check for late claims needs the current time.
+            if packets.raft.with_machine(|machine| machine.counts().uncredited > 0).unwrap_or(false)
+            {
+                Handle::current().block_on(packets.refresh_time());
+            }
+            packets.scan(scan)
+        } else {
+            ledger.scan(scan)
         };
         scanned.map_err(to_load_error)?
     }
@@ -127,19 +113,18 @@ impl AuditedShards for LocalShards<'_> {
     ) -> Result<T, LoadError> {
         let read =
             |rows: &dyn RowSource| read(&CountedRows { rows, shards: self, may_pause: false });
-        let result = match self.auditor.shards.ledger_by_shard(shard_id) {
-            Some(shard) => shard.read_machine(|state| read(state.rows)),
-            None => self
-                .packet_shard(shard_id)
-                .and_then(|shard| shard.read_machine(|state| read(state.rows))),
+        let SetShards { ledger, packets, .. } = &*self.auditor.shards;
+        let result = if is_packet_shard(shard_id) {
+            packets.read_machine(|state| read(state.rows))
+        } else {
+            ledger.read_machine(|state| read(state.rows))
         };
         result.map_err(to_load_error)?
     }
 
     fn catch_up(&self) -> Result<(), LoadError> {
         let shards = &self.auditor.shards;
-        let ledger = try_join_all(shards.ledger_shards().map(|shard| shard.catch_up()));
-        let packets = try_join_all(shards.packet_shards().map(|shard| shard.catch_up()));
+        let (ledger, packets) = (shards.ledger.catch_up(), shards.packets.catch_up());
         Handle::current().block_on(try_join(ledger, packets)).map(drop).map_err(to_load_error)
     }
 

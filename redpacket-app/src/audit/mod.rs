@@ -1,12 +1,15 @@
-//! The audit: checks the accounting invariants across all ledger shards and packet shards.
+//! The audit: checks the accounting invariants of a set. Between sets it compares only the sums of
+//! their payments, see [`clearing`]. An operator audits all sets through [`cluster`].
 //!
 //! Every node audits its own replicas, so that a damaged one is found before it becomes the leader.
-//! An audit is a *job*, and a node runs one at a time: periodically and slowly, or at full speed
+//! An audit is a *job*, and a replica runs one at a time: periodically and slowly, or at full speed
 //! while an operator waits for it. A job continues from the [`Checkpoint`] of the last one that
 //! found no damage. A *full* audit is one from the empty checkpoint.
 
 mod check;
 mod checkpoint;
+pub(crate) mod clearing;
+pub(crate) mod cluster;
 mod local_shards;
 mod report;
 
@@ -16,6 +19,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_machine::LoadError;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -25,13 +29,14 @@ use self::local_shards::{AuditProgress, LocalShards};
 pub(crate) use self::report::Report;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE, PACKET_SHARDS_BASE};
-use crate::shard_map::ShardMap;
+use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE};
+use crate::sets::SetShards;
+use crate::sets::hosting::is_packet_shard;
 
-/// The file of the checkpoint, in the data directory.
+/// The file of the checkpoint, in the data directory. The number of the set follows.
 const FILE_NAME: &str = "audit-checkpoint";
 
-/// The jobs of a node. They have consecutive numbers.
+/// The jobs of one set on this node. They have consecutive numbers.
 #[derive(Debug, Default)]
 struct Jobs {
     /// The number before the first job. It is random, so that a number from before a restart is
@@ -81,14 +86,15 @@ impl Jobs {
 }
 
 /// The answer to a request for an audit.
+#[derive(Clone, Debug, bilrost::Oneof)]
 pub(crate) enum JobState {
     /// The caller repeats the request with the number `job`.
-    Running {
-        job: u64,
-        progress: String,
-    },
+    #[bilrost(tag(1), message)]
+    Running { job: u64, progress: String },
+    #[bilrost(2)]
     Done(Report),
 }
+tercet_machine::tagged_enum!(JobState::Running { job, progress });
 
 /// The last audit that was completed, with or without violations.
 #[derive(Clone, Debug)]
@@ -99,9 +105,11 @@ pub(crate) struct CompletedAudit {
     pub(crate) report: Report,
 }
 
-/// Runs the audits of a node.
+/// Runs the audits of one set on this node.
 pub(crate) struct Auditor {
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
+    /// When this node began to serve the set.
+    pub(crate) started: Instant,
     file: PathBuf,
     /// A claim that has been neither booked nor queued for this long is late.
     late_after_ms: u64,
@@ -115,12 +123,13 @@ pub(crate) struct Auditor {
 }
 
 impl Auditor {
-    pub(crate) fn new(config: &Config, shards: Arc<ShardMap>) -> Self {
+    pub(crate) fn new(config: &Config, shards: Arc<SetShards>) -> Self {
         // Only audited packets are dropped, so a short retention needs frequent audits.
         let retention = Duration::from_millis(config.packet_retention_ms);
         Self {
+            file: config.data.join(format!("{FILE_NAME}-{}", shards.id)),
             shards,
-            file: config.data.join(FILE_NAME),
+            started: Instant::now(),
             late_after_ms: config.resend_after_ms.saturating_add(AUDIT_GRACE_MS),
             pause: retention.clamp(MIN_AUDIT_PAUSE, AUDIT_EVERY),
             jobs: watch::Sender::new(Jobs::new(u64::from(rand::random::<u32>()) << 31)),
@@ -150,7 +159,7 @@ impl Auditor {
             return result.clone().map(JobState::Done);
         }
         let AuditProgress { shard, done, total, rows_read } = *self.progress.lock();
-        let items = if shard.0 > PACKET_SHARDS_BASE { "packets" } else { "journal entries" };
+        let items = if is_packet_shard(shard) { "packets" } else { "journal entries" };
         let mut progress = format!("{rows_read} rows read");
         if total > 0 {
             progress += &format!("; shard {}: {done} of {total} {items}", shard.0);
@@ -192,14 +201,22 @@ impl Auditor {
         }
         let shards = LocalShards::new(self, stop);
         let checked = check::check(&shards, &shards.scope(), from.clone());
-        let (report, checkpoint) = checked.map_err(|error| match error {
+        let (mut report, checkpoint) = checked.map_err(|error| match error {
             LoadError::Store(failure) => failure.0,
             other => other.to_string(),
         })?;
+        Handle::current().block_on(clearing::compare(&self.shards, &mut report));
         for item in report.items.iter().filter(|item| item.violations > 0) {
             let (invariant, violations, details) =
                 (item.number, item.violations, item.details.join("; "));
-            tracing::error!(invariant, violations, details, "audit failed: {}", item.name);
+            tracing::error!(
+                set = self.shards.id.0,
+                invariant,
+                violations,
+                details,
+                "audit failed: {}",
+                item.name()
+            );
         }
         if checkpoint != from
             && let Err(error) = checkpoint.save(&self.file)

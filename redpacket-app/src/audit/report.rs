@@ -1,16 +1,14 @@
 //! The result of an audit, by the number of each invariant. Reports and metrics use these numbers.
 
 use redpacket_ledger::Discrepancy;
+use redpacket_packets::SetId;
 use redpacket_packets::{Invariant, PacketCounts};
 
 use crate::limits::MAX_AUDIT_DETAILS;
 
 /// The number and the text of each invariant.
 const INVARIANTS: [(u32, &str); 12] = [
-    (
-        1,
-        "the sum of all balances is the issued money, and shards agree on the payments between them",
-    ),
+    (1, "the sum of all balances is the issued money, and sets agree on the payments between them"),
     (2, "each balance is the sum of its journal entries, and the journal has no gaps"),
     (3, "no customer's balance is negative, holds included"),
     (4, "booked credits and claims that are marked as credited match, with user and amount"),
@@ -31,15 +29,21 @@ const INVARIANTS: [(u32, &str); 12] = [
 const LATE_CLAIMS: u32 = 9;
 
 /// The result for one invariant.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct InvariantResult {
     pub(crate) number: u32,
-    pub(crate) name: &'static str,
     pub(crate) violations: u64,
     pub(crate) details: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+impl InvariantResult {
+    /// The text of the invariant.
+    pub(crate) fn name(&self) -> &'static str {
+        INVARIANTS.iter().find(|(number, _)| *number == self.number).map_or("", |(_, name)| name)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Report {
     pub(crate) items: Vec<InvariantResult>,
     /// The counts of each packet shard.
@@ -48,8 +52,20 @@ pub(crate) struct Report {
 
 impl Report {
     pub(super) fn new() -> Self {
-        let item = |(number, name)| InvariantResult { number, name, ..InvariantResult::default() };
+        let item = |(number, _)| InvariantResult { number, ..InvariantResult::default() };
         Self { items: INVARIANTS.map(item).into(), counts: Vec::new() }
+    }
+
+    /// Adds the report of a set. The details of violations come before all notes.
+    pub(super) fn add_set(&mut self, set: SetId, report: Self) {
+        self.counts.extend(report.counts);
+        for (sum, item) in self.items.iter_mut().zip(report.items) {
+            let at = if item.violations > 0 { 0 } else { sum.details.len() };
+            let details = item.details.into_iter().map(|detail| format!("set {set}: {detail}"));
+            sum.details.splice(at..at, details);
+            sum.details.truncate(2 * MAX_AUDIT_DETAILS);
+            sum.violations += item.violations;
+        }
     }
 
     /// Whether all invariants hold.
@@ -101,7 +117,6 @@ pub(super) fn ledger_invariant(discrepancy: &Discrepancy) -> u32 {
         | Discrepancy::SumsDiffer { .. }
         | Discrepancy::SuspenseDiffers { .. }
         | Discrepancy::AmountNotPositive { .. }
-        | Discrepancy::PaymentDiffers { .. }
         | Discrepancy::OrderDiffers { .. }
         | Discrepancy::ChecksumDiffers { what: "payments of orders" | "refunds of orders" }
         | Discrepancy::SerialGap { .. } => 1,

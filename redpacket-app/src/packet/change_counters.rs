@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tercet_machine::key_hash;
 use tercet_replica::ChangeListener;
 
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 
 /// Number of counters: they take 2 MiB.
 const COUNTERS: usize = 1 << 19;
@@ -25,25 +25,19 @@ pub(crate) struct ChangeCounters {
 }
 
 impl ChangeCounters {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let counters = (0..COUNTERS).map(|_| AtomicU32::new(0)).collect();
         Self { counters, resets: AtomicU32::new(0) }
     }
 
-    /// Counts the changes in all shards of this node from now on.
-    pub(crate) fn start(shards: &ShardMap) -> Arc<Self> {
-        let counters = Arc::new(Self::new());
-        let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(&counters), id_of });
-        for shard in shards.packet_shards() {
-            shard.raft.set_change_listener(listener(redpacket_packets::id_of_row));
-        }
-        for shard in shards.ledger_shards() {
-            // A wallet has the same id as its user.
-            let id_of: IdOfRow =
-                |key| redpacket_ledger::AccountId::of_row(key).map(|account| account.0);
-            shard.raft.set_change_listener(listener(id_of));
-        }
-        counters
+    /// Counts the changes in a set from now on.
+    pub(crate) fn listen_to(self: &Arc<Self>, shards: &SetShards) {
+        let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(self), id_of });
+        shards.packets.raft.set_change_listener(listener(redpacket_packets::id_of_row));
+        // A wallet has the same id as its user.
+        let id_of: IdOfRow =
+            |key| redpacket_ledger::AccountId::of_row(key).map(|account| account.0);
+        shards.ledger.raft.set_change_listener(listener(id_of));
     }
 
     fn counter(&self, id: u128) -> Option<&AtomicU32> {

@@ -5,8 +5,7 @@
 //! the user's wallet.
 
 pub(crate) mod change_counters;
-pub(crate) mod details;
-pub(crate) mod directory;
+pub(crate) mod chats;
 pub(crate) mod lists;
 pub(crate) mod open;
 pub(crate) mod retention;
@@ -14,3 +13,5 @@ pub(crate) mod settle;
 pub(crate) mod sweep;
 pub(crate) mod timeline;
 pub(crate) mod user_state;
+pub(crate) mod users;
+pub(crate) mod visits;

@@ -1,258 +1,213 @@
-//! The two steps by which a user gets a share of a red packet. A *grab* checks whether a share is
-//! left and reserves nothing. An *open* claims a share and starts its *credit*, the transfer into
-//! the user's wallet.
-//!
-//! ```text
-//!  open ─> cached final result (sold out, or this user's share) ─> answered by this node
-//!    └───> packet's shard: draws the share, stores the claim ─> settle the credit: arrived | waiting | unknown
-//! ```
+//! The two steps by which a user gets a share of a red packet, in the packet's set. A *grab* checks
+//! whether a share is left and reserves nothing. An *open* claims a share and starts its *credit*,
+//! the transfer into the user's wallet.
 //!
 //! A popular packet gets far more opens than it has shares. Results that never change are answered
-//! by any node; only an open that may still get a share is written to the Raft log. A refusal that
-//! may be out of date is confirmed by a linearizable read.
+//! from local rows, and cached by the users' homes (see [`super::visits`]). Only an open that may
+//! still get a share is written to the Raft log. A refusal that may be out of date is confirmed by a
+//! linearizable read.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::Mutex;
-use redpacket_packets::read::{GrabResult, grab};
+use redpacket_packets::read::{self, GrabResult};
 use redpacket_packets::{
-    CachedResult, Command, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash,
-    Refusal, Reply, ResultCache, UserId, read,
+    Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
 };
 use tokio::time::Instant;
 
 use crate::access::degradation::Degradation;
-use crate::failure::{Failure, unexpected};
-use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_MEMBERSHIP_STALENESS};
-use crate::packet::directory::{membership_for, repair_copies};
+use crate::failure::{self, Failure, unexpected};
+use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::packet::settle::{CreditStatus, book_or_enqueue};
 use crate::queues::Queues;
-use crate::shard_map::{PacketShard, ShardMap};
+use crate::sets::{PacketShard, Set, SetCall};
 use crate::tenpay::credit_status::CreditStatusUpdater;
-use crate::tenpay::ledger_writer::LedgerWriter;
-use crate::tenpay::pending_credits::PendingCredits;
-use crate::tenpay::settlement::SettlementState;
+use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 
-#[derive(Clone)]
-pub(crate) struct PacketOpener {
-    pub(crate) shards: Arc<ShardMap>,
-    pub(crate) ledger_writer: LedgerWriter,
-    pub(crate) queues: Queues,
-    pub(crate) credit_status: CreditStatusUpdater,
-    pub(crate) pending: PendingCredits,
-    /// Results that can no longer change: claimed shares and sold-out packets.
-    pub(crate) results: Arc<Mutex<ResultCache>>,
-    pub(crate) degradation: Arc<Degradation>,
+pub(super) const PACKET_UNKNOWN: failure::Refusal =
+    failure::Refusal::Packets(Refusal::PacketUnknown);
+
+/// The reply to a grab or an open.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum OpenOutcome {
+    /// The user may open the packet. Only a grab has this reply.
+    #[bilrost(tag(1), message)]
+    Available { shares: u16, needs_passphrase: bool },
+    /// The user has this share. For a user of another set, `Arrived` means that the credit has left
+    /// the escrow. A grab does not look up the status.
+    #[bilrost(tag(2), message)]
+    Claimed { credit: Credit, status: CreditStatus },
+    /// The user has no share. `holders` are all users with one, or none if the node has not applied
+    /// all claims yet.
+    #[bilrost(tag(3), message)]
+    SoldOut { holders: Vec<UserId> },
 }
+tercet_machine::tagged_enum!(OpenOutcome::SoldOut { holders });
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Grabbed {
-    /// The user may open the packet.
-    Available {
-        /// Shares left at this moment.
-        shares: u16,
-        needs_passphrase: bool,
-    },
-    /// The user already has this share.
-    Claimed(Credit),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OpenAttempt {
-    pub(crate) packet: PacketId,
-    pub(crate) user: UserId,
+/// Checks whether a share is left for a user. Refuses: as [`read::grab`]. Errors: also `Busy`.
+#[derive(bilrost::Message)]
+pub(crate) struct Grab {
+    pub(super) packet: PacketId,
+    pub(super) user: UserId,
+    pub(super) membership: Option<u64>,
     /// The request's priority level for load shedding.
-    pub(crate) level: u32,
+    pub(super) level: u32,
 }
 
-/// A user's share with the status of its credit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OpenedShare {
-    pub(crate) credit: Credit,
-    pub(crate) status: CreditStatus,
-}
+impl SetCall for Grab {
+    type Reply = OpenOutcome;
+    const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
-impl PacketOpener {
-    /// Whether a share is left for the user. Reserves nothing. Refuses: as [`grab`]. Errors: `Busy`
-    /// if the packet's shard is shedding requests of this priority level.
-    pub(crate) async fn grab(
-        &self,
-        packet: PacketId,
-        user: UserId,
-        level: u32,
-    ) -> Result<Grabbed, Failure> {
-        if let Some(CachedResult::Ended(refusal)) = self.cached_result(packet, user) {
-            return Err(refusal.into());
+    /// A possibly stale local read is enough for "claimed" and "sold out", which never change, and
+    /// for "available", which the open checks again.
+    async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
+        let (Self { packet, user, membership, level }, shard) = (self, &set.shards.packets);
+        shard.downstream.check(level, Instant::now())?;
+        let read = || {
+            shard.read_local(|state| read::grab(state.rows, packet, user, membership, state.now))
+        };
+        let mut result = read()?;
+        if matches!(result, GrabResult::Refused(refusal) if refusal != Refusal::SoldOut) {
+            shard.catch_up().await?;
+            result = read()?;
         }
-        self.shards.packet_for(packet).downstream.check(level, Instant::now())?;
-        match self.read_grab(packet, user).await?.0 {
+        match result {
             GrabResult::Available { shares, needs_passphrase } => {
-                Ok(Grabbed::Available { shares, needs_passphrase })
+                Ok(OpenOutcome::Available { shares, needs_passphrase })
             }
-            GrabResult::Claimed(credit) => Ok(Grabbed::Claimed(credit)),
-            GrabResult::Refused(refusal) => Err(refusal.into()),
+            GrabResult::Claimed(credit) => {
+                Ok(OpenOutcome::Claimed { credit, status: CreditStatus::Unknown })
+            }
+            GrabResult::Refused(refusal) => refuse(shard, packet, refusal),
         }
     }
+}
 
-    /// Claims a share. A repeated call returns the same share. Refuses: as [`Command::OpenPacket`].
-    /// Errors: also `Busy`.
-    pub(crate) async fn open(
-        &self,
-        attempt: OpenAttempt,
-        passphrase: Option<PacketPassphraseHash>,
-    ) -> Result<OpenedShare, Failure> {
-        let OpenAttempt { packet, user, level } = attempt;
-        match self.cached_result(packet, user) {
-            Some(CachedResult::Claimed(credit)) => return self.existing_share(credit).await,
-            Some(CachedResult::Ended(refusal)) => return Err(refusal.into()),
-            None => {}
+/// Claims a share, or returns the one that the user has. Refuses: as [`Command::OpenPacket`].
+/// Errors: also `Busy`.
+#[derive(bilrost::Message)]
+pub(crate) struct Open {
+    pub(super) open: OpenPacket,
+    pub(super) level: u32,
+}
+
+impl SetCall for Open {
+    type Reply = OpenOutcome;
+    const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
+        let (Self { open, level }, opener) = (self, &set.packet_opener);
+        let OpenPacket { packet, user, membership, .. } = open;
+        let grab = Grab { packet, user, membership, level };
+        match grab.run(set).await? {
+            OpenOutcome::Available { .. } => {}
+            OpenOutcome::Claimed { credit, .. } => {
+                return Ok(OpenOutcome::Claimed {
+                    credit,
+                    status: opener.status_of(&credit).await?,
+                });
+            }
+            sold_out @ OpenOutcome::SoldOut { .. } => return Ok(sold_out),
         }
-        let shard = self.shards.packet_for(packet);
-        shard.downstream.check(level, Instant::now())?;
-        let (grabbed, membership) = self.read_grab(packet, user).await?;
-        match grabbed {
-            GrabResult::Claimed(credit) => return self.existing_share(credit).await,
-            GrabResult::Refused(refusal) => return Err(refusal.into()),
-            GrabResult::Available { .. } => {}
-        }
-        let open = Command::OpenPacket(OpenPacket { packet, user, membership, passphrase });
-        match shard.propose_with_level(level, &open, COMMAND_TIMEOUT).await?.reply {
+        let command = Command::OpenPacket(open);
+        match opener.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
-                self.results.lock().insert_claim(&credit);
-                let status = self.settle(&credit).await;
-                Ok(OpenedShare { credit, status })
+                Ok(OpenOutcome::Claimed { credit, status: opener.settle(&credit).await })
             }
-            Reply::Refused(refusal) => {
-                if refusal == Refusal::SoldOut {
-                    self.cache_sold_out(shard, packet)?;
-                }
-                Err(refusal.into())
-            }
+            Reply::Refused(refusal) => refuse(&opener.shard, packet, refusal),
             other => Err(unexpected(&other)),
         }
     }
-
-    fn cached_result(&self, packet: PacketId, user: UserId) -> Option<CachedResult> {
-        self.results.lock().get(packet, user)
-    }
-
-    /// The state of the packet for this user, and the user's membership in its chat. A possibly
-    /// stale local read is enough for "claimed" and "sold out", which never change, and for
-    /// "available", which the open checks again. Other refusals are confirmed by a linearizable read.
-    async fn read_grab(
-        &self,
-        packet: PacketId,
-        user: UserId,
-    ) -> Result<(GrabResult, Option<u64>), Failure> {
-        let shard = self.shards.packet_for(packet);
-        let membership =
-            membership_for(&self.shards, packet, user, MAX_MEMBERSHIP_STALENESS).await?;
-        let answer =
-            shard.read_local(|state| grab(state.rows, packet, user, membership, state.now))?;
-        match answer {
-            GrabResult::Available { .. } | GrabResult::Claimed(_) => Ok((answer, membership)),
-            GrabResult::Refused(Refusal::SoldOut) => {
-                self.cache_sold_out(shard, packet)?;
-                Ok((answer, membership))
-            }
-            GrabResult::Refused(_) => read_grab_linearizable(&self.shards, packet, user).await,
-        }
-    }
-
-    /// Caches that a packet is sold out, once this node has applied all of its claims.
-    fn cache_sold_out(&self, shard: &PacketShard, packet: PacketId) -> Result<(), Failure> {
-        let view = shard.read_local(|state| read::packet(state.rows, packet))?;
-        if let Some(view) =
-            view.filter(|view| view.shares.len() == usize::from(view.packet.terms.shares))
-        {
-            self.results.lock().insert_ended(packet, Refusal::SoldOut, view.holders());
-        }
-        Ok(())
-    }
-
-    /// A share that the user already has, with the current status of its credit. If the credit is
-    /// neither booked nor queued, this call tries again to book it.
-    async fn existing_share(&self, credit: Credit) -> Result<OpenedShare, Failure> {
-        let shard = self.shards.packet_for(credit.packet);
-        let view = shard.read_local(|state| read::packet(state.rows, credit.packet))?;
-        let index = usize::from(credit.share).saturating_sub(1);
-        let share = view.and_then(|view| view.shares.get(index).copied());
-        let status = match share.map(|share| share.state) {
-            Some(CreditState::Credited | CreditState::CreditedFromQueue) => CreditStatus::Arrived,
-            Some(CreditState::Queued) => CreditStatus::Waiting,
-            Some(CreditState::Waiting) | None => self.settle(&credit).await,
-        };
-        Ok(OpenedShare { credit, status })
-    }
 }
 
-/// The current state of the packet for this user, and the user's membership, from linearizable
-/// reads. If the packet's shard lacks the user, the user is copied from the directory shard first.
-pub(super) async fn read_grab_linearizable(
-    shards: &ShardMap,
-    packet: PacketId,
-    user: UserId,
-) -> Result<(GrabResult, Option<u64>), Failure> {
-    let shard = shards.packet_for(packet);
-    shard.catch_up().await?;
-    let membership = membership_for(shards, packet, user, Duration::ZERO).await?;
-    let read = || shard.read_local(|state| grab(state.rows, packet, user, membership, state.now));
-    if read()? == GrabResult::Refused(Refusal::UserUnknown) {
-        repair_copies(shards, shard, &[user]).await?;
-        shard.catch_up().await?;
+/// The result for a refusal. That of a sold-out packet lets the user's home cache it.
+fn refuse(shard: &PacketShard, packet: PacketId, refusal: Refusal) -> Result<OpenOutcome, Failure> {
+    if refusal != Refusal::SoldOut {
+        return Err(refusal.into());
     }
-    Ok((read()?, membership))
+    let view = shard.read_local(|state| read::packet(state.rows, packet))?;
+    let complete = view.filter(|view| view.shares.len() == usize::from(view.packet.terms.shares));
+    Ok(OpenOutcome::SoldOut {
+        holders: complete.map(|view| view.holders().collect()).unwrap_or_default(),
+    })
+}
+
+/// Starts the credits of the claims of one set.
+#[derive(Clone)]
+pub(crate) struct PacketOpener {
+    pub(crate) shard: Arc<PacketShard>,
+    pub(crate) ledger_writer: LedgerWriter,
+    pub(crate) queues: Queues,
+    pub(crate) credit_status: CreditStatusUpdater,
+    pub(crate) degradation: Arc<Degradation>,
 }
 
 impl PacketOpener {
-    async fn settle(&self, credit: &Credit) -> CreditStatus {
-        book_or_enqueue(move || self.try_settle(credit), move || self.try_enqueue(credit)).await
+    /// The status of an earlier claim. If its credit is neither booked nor queued, this call tries
+    /// again to book it.
+    async fn status_of(&self, credit: &Credit) -> Result<CreditStatus, Failure> {
+        let stored =
+            self.shard.read_local(|state| read::credit(state.rows, credit.packet, credit.share))?;
+        Ok(match stored.map(|(_, state)| state) {
+            Some(CreditState::Credited | CreditState::CreditedFromQueue) => CreditStatus::Arrived,
+            Some(CreditState::Queued) => CreditStatus::Waiting,
+            Some(CreditState::Waiting) | None => self.settle(credit).await,
+        })
     }
 
-    /// Tries to book the credit. Returns whether it was settled within a short timeout.
-    async fn try_settle(&self, credit: &Credit) -> bool {
+    async fn settle(&self, credit: &Credit) -> CreditStatus {
+        book_or_enqueue(move || self.try_book(credit), move || self.try_enqueue(credit)).await
+    }
+
+    /// Tries to book the credit. Returns whether it has left the escrow within a short timeout, and
+    /// was not suspended.
+    async fn try_book(&self, credit: &Credit) -> bool {
         if self.degradation.has_queued_credits() {
             return false;
         }
-        let is_settled = match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
-            Ok(state) => state == SettlementState::Settled,
+        match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
+            Ok(Booking::Settled) => {
+                self.credit_status.mark_credited_later(credit.packet, credit.share);
+            }
+            // The user's home sees the credit arrive, so the reply need not wait.
+            Ok(Booking::Sent { index }) => {
+                drop(tokio::spawn(self.clone().follow_delivery(*credit, index)));
+            }
+            Ok(Booking::Suspended) => return false,
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
                     let (packet, share) = (credit.packet.bits(), credit.share);
                     tracing::error!(packet, share, %failure, "the ledger refuses a credit");
                 }
-                false
+                return false;
             }
-        };
-        if is_settled {
-            self.credit_status.mark_credited_later(credit.packet, credit.share);
         }
-        is_settled
+        true
+    }
+
+    /// Marks a credit for another set once it is delivered, and queues it if that takes long.
+    async fn follow_delivery(self, credit: Credit, index: u64) {
+        if self.ledger_writer.wait_delivered(&credit, index).await {
+            self.credit_status.mark_credited_later(credit.packet, credit.share);
+        } else {
+            self.try_enqueue(&credit).await;
+        }
     }
 
     /// Sends the credit to the queue. Returns whether the queue has confirmed it.
     async fn try_enqueue(&self, credit: &Credit) -> bool {
-        // Add the credit to the index of pending credits in the background. No money depends on
-        // that index, so the reply need not wait for it.
-        let (credit_status, pending) = (self.credit_status.clone(), self.pending.clone());
-        let owned_credit = *credit;
-        tokio::spawn(async move { pending.add_to_index(&owned_credit).await });
-        match self.queues.send_credit(credit).await {
-            Ok(()) => {
-                // Mark the credit as queued only after the queue has confirmed it, because this
-                // status makes a repeated open return "waiting".
-                tokio::spawn(async move {
-                    if let Err(failure) = credit_status.mark_queued(&owned_credit).await {
-                        tracing::debug!(%failure, "status update failed; the sweep will retry");
-                    }
-                });
-                true
-            }
-            Err(failure) => {
-                tracing::warn!(%failure, "the queue does not confirm a credit");
-                false
-            }
+        if let Err(failure) = self.queues.send_credit(credit).await {
+            tracing::warn!(%failure, "the queue does not confirm a credit");
+            return false;
         }
+        // Mark the credit as queued only after the queue has confirmed it, because this status
+        // makes a repeated open return "waiting".
+        let (credit_status, credit) = (self.credit_status.clone(), *credit);
+        tokio::spawn(async move {
+            if let Err(failure) = credit_status.mark_queued(&credit).await {
+                tracing::debug!(%failure, "status update failed; the sweep will retry");
+            }
+        });
+        true
     }
 }

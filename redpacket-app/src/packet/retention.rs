@@ -11,7 +11,7 @@ use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::audit::Checkpoint;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::shard_map::PacketShard;
+use crate::sets::PacketShard;
 
 /// Drops packets while this node leads the shard, until `stop`.
 pub(crate) async fn run(
@@ -39,12 +39,12 @@ async fn drop_due(
     retention_ms: u64,
     checkpoint: &Checkpoint,
 ) -> Result<(), Failure> {
-    let settled = checkpoint.settled.get(&shard.raft.id()).copied().unwrap_or(0);
-    let audited = checkpoint.journal_ends();
+    let settled = checkpoint.settled.unwrap_or(0);
+    let audited = checkpoint.ledger.last.0;
     let mut previous = None;
     while shard.raft.is_active_leader() {
         let command = shard.read_local(|state| {
-            retention::drop_command(state.rows, state.now.minus(retention_ms), settled, &audited)
+            retention::drop_command(state.rows, state.now.minus(retention_ms), settled, audited)
         })?;
         // The same command again means that the last one has dropped nothing.
         let Some(command) = command.filter(|command| previous.as_ref() != Some(command)) else {

@@ -12,14 +12,14 @@
 //! After "unknown" the phone repeats the request. Even if it does not, the share is paid, because
 //! [`super::sweep`] finds every unpaid claim.
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub(crate) enum CreditStatus {
     /// The ledger has booked the credit, so the user can spend the money.
-    Arrived,
+    Arrived = 1,
     /// The queue has stored the credit, and a worker will book it.
-    Waiting,
+    Waiting = 2,
     /// Neither the ledger nor the queue has confirmed the credit.
-    Unknown,
+    Unknown = 0,
 }
 
 /// Books the credit of a claim, or queues it if the ledger does not confirm it in time.

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use crate::failure::Failure;
 use crate::limits::{RESEND_AGAIN_FACTOR, SWEEP_BATCH, SWEEP_EVERY};
 use crate::queues::Queues;
-use crate::shard_map::PacketShard;
+use crate::sets::PacketShard;
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::packet_refunds::PacketRefunds;
 

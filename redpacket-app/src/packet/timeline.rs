@@ -3,22 +3,23 @@
 
 use std::sync::Arc;
 
+use redpacket_packets::Share;
 use redpacket_packets::lists::{ListPage, PacketItem};
-use redpacket_packets::read::{self, GrabResult};
+use redpacket_packets::read::{self};
 use redpacket_packets::{ChatId, PacketId, UserId};
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
 use crate::packet::lists::{self, PageRequest};
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TimelineItem {
     pub(crate) item: PacketItem,
-    pub(crate) sender_name: String,
     /// The sender sees all claims; other users see only their own.
     pub(crate) claims: Vec<TimelineClaim>,
-    /// The claim with the largest share, once all shares are taken.
+    /// The claim with the largest share, once all shares are taken. Of a packet of another set,
+    /// only the luckiest user sees it here.
     pub(crate) luckiest: Option<TimelineClaim>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct TimelineClaim {
 /// Reads a page of the timeline from this node's replicas, newest first. Without a chat, the page
 /// has the direct packets for the user.
 pub(crate) fn read_timeline(
-    shards: &Arc<ShardMap>,
+    shards: &Arc<SetShards>,
     user: UserId,
     chat: Option<ChatId>,
     page: PageRequest,
@@ -41,44 +42,38 @@ pub(crate) fn read_timeline(
         Some(chat) => lists::of_chat(shards, chat, user, page)?,
         None => lists::direct_to(shards, user, page)?,
     };
-    let mut items = Vec::with_capacity(page.items.len());
-    for (cursor, (item, sender_name)) in page.items {
-        let (claims, luckiest) = shards.packet_for(cursor.packet).read_local(|state| {
-            let claims = claims_for(state.rows, user, cursor.packet, &item)?;
-            let luckiest = item.progress.luckiest(&item.packet);
-            let luckiest = luckiest.map(|user| (user, item.progress.ended));
-            let luckiest = add_names(state.rows, luckiest.into_iter().collect())?.pop();
-            Ok::<_, LoadError>((add_names(state.rows, claims)?, luckiest))
-        })?;
-        items.push((cursor, TimelineItem { item, sender_name, claims, luckiest }));
-    }
-    Ok(ListPage { items, next: page.next })
-}
-
-/// The user and time of each claim that `user` may see.
-fn claims_for(
-    rows: &dyn RowSource,
-    user: UserId,
-    packet: PacketId,
-    item: &PacketItem,
-) -> Result<Vec<(UserId, TimestampMs)>, LoadError> {
-    if item.packet.terms.sender == user {
-        let shares = read::packet(rows, packet)?.into_iter().flat_map(|view| view.shares);
-        return Ok(shares.map(|share| (share.user, share.claimed)).collect());
-    }
-    Ok(match read::grab(rows, packet, user, None, item.packet.created)? {
-        GrabResult::Claimed(credit) => vec![(user, credit.claimed)],
-        GrabResult::Available { .. } | GrabResult::Refused(_) => Vec::new(),
+    shards.packets.read_local(|state| {
+        let mut items = Vec::with_capacity(page.items.len());
+        for (cursor, item) in &page.items {
+            items.push((*cursor, with_claims(state.rows, user, cursor.packet, item.clone())?));
+        }
+        Ok::<_, LoadError>(ListPage { items, next: page.next })
     })
 }
 
-fn add_names(
+/// Adds the claims that `user` may see.
+fn with_claims(
     rows: &dyn RowSource,
-    claims: Vec<(UserId, TimestampMs)>,
-) -> Result<Vec<TimelineClaim>, LoadError> {
-    let ids: Vec<UserId> = claims.iter().map(|(user, _)| *user).collect();
-    let named_claims = claims.into_iter().zip(read::users(rows, &ids)?).map(|((user, at), row)| {
-        TimelineClaim { user, name: row.map(|row| row.name).unwrap_or_default(), at }
-    });
-    Ok(named_claims.collect())
+    user: UserId,
+    packet: PacketId,
+    item: PacketItem,
+) -> Result<TimelineItem, LoadError> {
+    let Some(progress) = item.progress else {
+        let Some(receipt) = read::receipt(rows, packet, user)? else {
+            return Ok(TimelineItem { item, claims: Vec::new(), luckiest: None });
+        };
+        let name = read::user(rows, user)?.map(|user| user.name).unwrap_or_default();
+        let claim = TimelineClaim { user, name, at: receipt.claim.claimed };
+        let luckiest = receipt.is_luckiest.then(|| claim.clone());
+        return Ok(TimelineItem { item, claims: vec![claim], luckiest });
+    };
+    let shares = read::shares(rows, packet)?;
+    let claim =
+        |share: &Share, at| TimelineClaim { user: share.user, name: share.name.clone(), at };
+    let luckiest = progress.luckiest(&item.packet);
+    let luckiest = shares.iter().find(|share| Some(share.user) == luckiest);
+    let visible =
+        shares.iter().filter(|share| [share.user, item.packet.terms.sender].contains(&user));
+    let claims = visible.map(|share| claim(share, share.claimed)).collect();
+    Ok(TimelineItem { luckiest: luckiest.map(|share| claim(share, progress.ended)), item, claims })
 }

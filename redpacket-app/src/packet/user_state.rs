@@ -6,25 +6,25 @@
 
 use std::sync::Arc;
 
-use redpacket_packets::lists::{ListCursor, PacketItem, ReceivedItem};
+use redpacket_packets::lists::{ListCursor, PacketItem};
 use redpacket_packets::{Chat, ChatId, UserId};
 
 use crate::failure::Failure;
 use crate::ids::wallet_of;
 use crate::limits::STATE_ITEMS;
-use crate::packet::lists::{self, PageRequest, WithSenderName};
-use crate::shard_map::ShardMap;
+use crate::packet::lists::{self, PageRequest, ReceivedShare};
+use crate::sets::SetShards;
 use crate::tenpay::accounts::{Accounts, Balance};
 
 /// An item with its cursor.
-pub(crate) type ListedItem<T> = (ListCursor, WithSenderName<T>);
+pub(crate) type ListedItem<T> = (ListCursor, T);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserState {
     /// `None` if the user has no wallet.
     pub(crate) balance: Option<Balance>,
     /// The newest shares that the user has opened.
-    pub(crate) received: Vec<ListedItem<ReceivedItem>>,
+    pub(crate) received: Vec<ListedItem<ReceivedShare>>,
     /// The newest packets that the user has sent.
     pub(crate) sent: Vec<ListedItem<PacketItem>>,
     /// The newest direct packets for the user.
@@ -35,7 +35,7 @@ pub(crate) struct UserState {
 
 /// Reads the state of a user. Fails only if this node cannot read one of its shards.
 pub(crate) fn read_state(
-    shards: &Arc<ShardMap>,
+    shards: &Arc<SetShards>,
     accounts: &Accounts,
     user: UserId,
 ) -> Result<UserState, Failure> {
@@ -57,8 +57,7 @@ pub(crate) fn read_state(
 
 impl UserState {
     /// The sorted ids of the user, packets and chats in this state. An event stream watches these
-    /// ids for changes. It does not watch the senders, so a changed sender name appears only with
-    /// the next other change.
+    /// ids for changes.
     pub(crate) fn ids(&self, user: UserId) -> Vec<u128> {
         let packets = self.sent.iter().chain(&self.direct).map(|(cursor, _)| cursor);
         let packets = packets.chain(self.received.iter().map(|(cursor, _)| cursor));

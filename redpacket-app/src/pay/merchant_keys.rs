@@ -23,7 +23,7 @@ use crate::access::keys::{ClusterKeys, HmacKey};
 use crate::failure::{Failure, RequestError, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::pay::payment_passwords::fingerprint;
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
 /// The number of times a merchant's keys were renewed.
@@ -41,7 +41,7 @@ impl KeyGeneration {
 /// Derives and verifies merchants' keys.
 #[derive(Clone)]
 pub(crate) struct MerchantKeys {
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
     ledger_writer: LedgerWriter,
     call_key: HmacKey,
     webhook_key: HmacKey,
@@ -49,7 +49,7 @@ pub(crate) struct MerchantKeys {
 
 impl MerchantKeys {
     pub(crate) fn new(
-        shards: Arc<ShardMap>,
+        shards: Arc<SetShards>,
         ledger_writer: LedgerWriter,
         keys: &ClusterKeys,
     ) -> Self {
@@ -59,7 +59,7 @@ impl MerchantKeys {
 
     /// The generation as this node has applied it.
     fn local_generation(&self, merchant: AccountId) -> Result<KeyGeneration, Failure> {
-        let shard = self.shards.ledger_for(merchant);
+        let shard = &self.shards.ledger;
         let row = shard.read_local(|state| LedgerView::over(state.rows).password_hash(merchant))?;
         Ok(KeyGeneration::of(row.as_ref()))
     }
@@ -68,7 +68,7 @@ impl MerchantKeys {
         &self,
         merchant: AccountId,
     ) -> Result<Option<PasswordHash>, Failure> {
-        let shard = self.shards.ledger_for(merchant);
+        let shard = &self.shards.ledger;
         let read =
             shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(merchant));
         read.await
@@ -93,7 +93,7 @@ impl MerchantKeys {
             hash: Bytes::copy_from_slice(&renewed.0.to_be_bytes()),
         };
         let operation = Operation::SetPasswordHash(set);
-        match self.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await {
+        match self.ledger_writer.execute(operation, COMMAND_TIMEOUT).await {
             Ok(Effect::Updated) => Ok(renewed),
             Ok(other) => Err(unexpected(&other)),
             // A concurrent request has renewed the keys first.
@@ -116,15 +116,6 @@ impl MerchantKeys {
         format!("whsec_{}", STANDARD.encode(secret))
     }
 
-    /// The merchant and generation of a key that this cluster has signed. This does not check
-    /// whether the key is still current; [`Self::check`] does. Refuses: `BadToken`.
-    pub(crate) fn authenticate(
-        &self,
-        key: Option<&str>,
-    ) -> Result<(AccountId, KeyGeneration), RequestError> {
-        key.and_then(|key| decode_key(&self.call_key, key)).ok_or(RequestError::BadToken)
-    }
-
     /// Whether `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.
     pub(crate) async fn check(
         &self,
@@ -132,7 +123,7 @@ impl MerchantKeys {
         merchant: AccountId,
     ) -> Result<(), Failure> {
         let invalid = || Failure::from(RequestError::BadToken);
-        let (owner, generation) = self.authenticate(key)?;
+        let (owner, generation) = authenticate(&self.call_key, key)?;
         if owner != merchant {
             return Err(invalid());
         }
@@ -146,6 +137,15 @@ impl MerchantKeys {
         };
         if generation == current { Ok(()) } else { Err(invalid()) }
     }
+}
+
+/// The merchant and generation of a key that this cluster has signed. This does not check whether
+/// the key is still current; [`MerchantKeys::check`] does. Refuses: `BadToken`.
+pub(crate) fn authenticate(
+    signing_key: &HmacKey,
+    key: Option<&str>,
+) -> Result<(AccountId, KeyGeneration), RequestError> {
+    key.and_then(|key| decode_key(signing_key, key)).ok_or(RequestError::BadToken)
 }
 
 fn call_key(

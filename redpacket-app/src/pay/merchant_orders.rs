@@ -20,20 +20,24 @@ use redpacket_ledger::{
     AccountId, CloseOrder, Currency, CustomerKind, Effect, IdempotencyKey, LedgerView, Merchant,
     OpenAccount, Operation, Order, OrderId, OrderState, PayOrder, PlaceOrder, Refusal, TransferId,
 };
+use redpacket_packets::SetId;
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 use tokio::time::Instant;
 
+use crate::failure;
 use crate::failure::{Failure, after_commit, unexpected};
 use crate::ids::derive_id;
 use crate::limits::{MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
+use crate::sets::{Set, SetCall};
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
+use crate::tenpay::settlement::await_transfer;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
 /// An order together with the time at which it was read, which decides whether it has expired.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct OrderView {
     pub(crate) id: OrderId,
     pub(crate) order: Order,
@@ -93,10 +97,29 @@ fn next_attempt(
     Ok(NextAttempt::Repeat(last_returned.unwrap_or_else(|| payment_id(order, payer, 0))))
 }
 
-/// The orders of all merchants.
+/// Reads an order in its merchant's set. Refuses: `OrderUnknown`.
+#[derive(bilrost::Message)]
+pub(crate) struct GetOrder {
+    order: OrderId,
+}
+
+impl SetCall for GetOrder {
+    type Reply = OrderView;
+    const UNKNOWN_SET: failure::Refusal = failure::Refusal::Ledger(Refusal::OrderUnknown);
+
+    async fn run(self, set: &Set) -> Result<OrderView, Failure> {
+        let read = set
+            .shards
+            .ledger
+            .read_linearizable_with_time(|state| order_view(state.rows, state.now, self.order));
+        Ok(read.await?.ok_or(Refusal::OrderUnknown)?)
+    }
+}
+
+/// The orders of the merchants of a set, and the payments of its users.
 #[derive(Clone)]
 pub(crate) struct MerchantOrders {
-    pub(crate) shards: Arc<ShardMap>,
+    pub(crate) shards: Arc<SetShards>,
     pub(crate) accounts: Accounts,
     pub(crate) pending: PendingCredits,
     pub(crate) risk: Arc<RiskCheck>,
@@ -109,13 +132,13 @@ impl MerchantOrders {
         let open = OpenAccount { account: merchant, kind, currency };
         self.accounts
             .ledger_writer
-            .execute_expecting(merchant, Operation::OpenAccount(open), Effect::Opened)
+            .execute_expecting(Operation::OpenAccount(open), Effect::Opened)
             .await
     }
 
     /// The current row of a merchant.
     pub(crate) async fn merchant(&self, merchant: AccountId) -> Result<Merchant, Failure> {
-        let shard = self.shards.ledger_for(merchant);
+        let shard = &self.shards.ledger;
         shard.read_linearizable(|state| LedgerView::over(state.rows).merchant(merchant)).await
     }
 
@@ -124,7 +147,7 @@ impl MerchantOrders {
         let (merchant, order) = (place.merchant, place.order);
         self.accounts
             .ledger_writer
-            .execute_expecting(merchant, Operation::PlaceOrder(place), Effect::Opened)
+            .execute_expecting(Operation::PlaceOrder(place), Effect::Opened)
             .await?;
         self.get(merchant, order).await.map_err(after_commit)
     }
@@ -135,7 +158,7 @@ impl MerchantOrders {
         merchant: AccountId,
         order: OrderId,
     ) -> Result<OrderView, Failure> {
-        let shard = self.shards.ledger_for(merchant);
+        let shard = &self.shards.ledger;
         let read = shard
             .read_linearizable_with_time(|state| order_view(state.rows, state.now, order))
             .await?;
@@ -159,7 +182,7 @@ impl MerchantOrders {
             Some(order) => Some((self.get(merchant, order).await?.order.placed, order)),
             None => None,
         };
-        let read = self.shards.ledger_for(merchant).read_linearizable_with_time(|state| {
+        let read = self.shards.ledger.read_linearizable_with_time(|state| {
             let orders = LedgerView::over(state.rows).orders_of(merchant, after, limit)?;
             let merchant = LedgerView::over(state.rows).merchant(merchant)?;
             let view =
@@ -169,25 +192,12 @@ impl MerchantOrders {
         read.await
     }
 
-    /// Finds an order without its merchant, by searching all shards. The local replicas are
-    /// searched first, which usually saves the linearizable reads of the other shards. Refuses:
-    /// `OrderUnknown`.
+    /// Reads an order of any set. Refuses: `OrderUnknown`.
     pub(crate) async fn find(&self, order: OrderId) -> Result<OrderView, Failure> {
-        for shard in self.shards.ledger_shards() {
-            // A shard that cannot be read locally is read again below.
-            let local = shard.read_local(|state| order_view(state.rows, state.now, order));
-            if let Ok(Some(view)) = local {
-                return self.get(view.order.merchant, order).await;
-            }
+        match self.shards.sets.call(SetId::of(order.0), GetOrder { order }).await {
+            Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
+            found => found,
         }
-        for shard in self.shards.ledger_shards() {
-            let read =
-                shard.read_linearizable_with_time(|state| order_view(state.rows, state.now, order));
-            if let Some(view) = read.await? {
-                return Ok(view);
-            }
-        }
-        Err(Refusal::OrderUnknown.into())
     }
 
     /// Closes an order, so that it cannot be paid any more. Refuses: `OrderUnknown`,
@@ -200,7 +210,7 @@ impl MerchantOrders {
         let close = CloseOrder { order, merchant };
         self.accounts
             .ledger_writer
-            .execute_expecting(merchant, Operation::CloseOrder(close), Effect::Closed)
+            .execute_expecting(Operation::CloseOrder(close), Effect::Closed)
             .await?;
         self.get(merchant, order).await.map_err(after_commit)
     }
@@ -218,9 +228,9 @@ impl MerchantOrders {
         let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
         let view = self.find(order).await?;
         let Order { merchant, money, .. } = view.order;
-        let to_shard = self.shards.ledger_shard(merchant);
+        let to_shard = SetId::of(merchant.0).ledger_shard();
         let is_open = view.state() == OrderState::Open;
-        let read = self.shards.ledger_for(payer).read_linearizable(|state| {
+        let read = self.shards.ledger.read_linearizable(|state| {
             next_attempt(order, is_open, payer, |id| {
                 let stored = LedgerView::over(state.rows).transfer(IdempotencyKey::Client(id))?;
                 let was_returned = || Ok(return_reason(state.rows, to_shard, id)?.is_some());
@@ -259,23 +269,15 @@ impl MerchantOrders {
         pay: &PayOrder,
         deadline: Instant,
     ) -> Result<SettlementState, Failure> {
-        let source = self.shards.ledger_for(pay.payer);
-        let target = self.shards.ledger_for(pay.merchant);
-        let key = IdempotencyKey::IncomingTransfer(source.raft.id(), pay.id);
-        let check = || {
-            let stored = target.read_local(|state| LedgerView::over(state.rows).transfer(key))?;
-            match stored.map(|stored| stored.effect) {
-                Some(Effect::Booked(_)) => Ok(Some(Ok(SettlementState::Settled))),
-                Some(_) => {
-                    let reason = source
-                        .read_local(|state| return_reason(state.rows, pay.to_shard, pay.id))?;
-                    Ok(reason.map(Err))
-                }
-                None => Ok(None),
-            }
-        };
-        match wait_for_settlement((source, target), deadline, check).await? {
-            Some(result) => Ok(result?),
+        let max_wait = deadline.saturating_duration_since(Instant::now());
+        let arrival = await_transfer(&self.shards, pay.merchant, pay.id, max_wait).await;
+        if !arrival.is_returned {
+            return Ok(arrival.state);
+        }
+        let shard = &self.shards.ledger;
+        let check = || shard.read_local(|state| return_reason(state.rows, pay.to_shard, pay.id));
+        match wait_for_settlement(shard, deadline, check).await? {
+            Some(reason) => Err(reason.into()),
             None => Ok(SettlementState::InTransit),
         }
     }

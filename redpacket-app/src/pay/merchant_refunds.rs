@@ -13,14 +13,13 @@ use redpacket_ledger::{
     OrderState, RefundOrder, Refusal, TransferId,
 };
 use tercet_machine::TimestampMs;
-use tokio::time::Instant;
 
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::ids::derive_id;
 use crate::limits::{COMMAND_TIMEOUT, SETTLEMENT_TIMEOUT};
 use crate::pay::merchant_orders::MerchantOrders;
 use crate::tenpay::ledger_writer::settlement_state;
-use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
+use crate::tenpay::settlement::{SettlementState, await_transfer};
 
 /// The current state of a refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,12 +57,11 @@ impl MerchantOrders {
             number: Bytes::copy_from_slice(number.as_bytes()),
         };
         let operation = Operation::RefundOrder(refund);
-        let effect =
-            self.accounts.ledger_writer.execute(merchant, operation, COMMAND_TIMEOUT).await?;
+        let effect = self.accounts.ledger_writer.execute(operation, COMMAND_TIMEOUT).await?;
         if effect.journal_number().is_none() {
             return Err(unexpected(&effect));
         }
-        let view = self.refund_view(merchant, (order, payment), number, SETTLEMENT_TIMEOUT).await;
+        let view = self.refund_view((order, payment), number, SETTLEMENT_TIMEOUT).await;
         view.map_err(after_commit)
     }
 
@@ -76,7 +74,7 @@ impl MerchantOrders {
         number: &str,
     ) -> Result<RefundView, Failure> {
         let payment = self.read_payment(merchant, order).await?;
-        self.refund_view(merchant, (order, payment), number, Duration::ZERO).await
+        self.refund_view((order, payment), number, Duration::ZERO).await
     }
 
     /// The payment with which an order was paid. Refuses: `OrderUnpaid`.
@@ -95,13 +93,12 @@ impl MerchantOrders {
     /// `RefundUnknown`.
     async fn refund_view(
         &self,
-        merchant: AccountId,
         (order, payment): (OrderId, OrderPayment),
         number: &str,
         timeout: Duration,
     ) -> Result<RefundView, Failure> {
-        let (deadline, id) = (Instant::now() + timeout, refund_id(order, number));
-        let source = self.shards.ledger_for(merchant);
+        let id = refund_id(order, number);
+        let source = &self.shards.ledger;
         let read = source.read_linearizable(|state| {
             let view = LedgerView::over(state.rows);
             let effect = view.transfer(IdempotencyKey::Client(id))?.map(|stored| stored.effect);
@@ -111,16 +108,17 @@ impl MerchantOrders {
         });
         let (effect, entry) = read.await?.ok_or(RequestError::RefundUnknown)?;
         let view = |state| RefundView { money: entry.money, state, at: entry.at };
-        // The payer's shard stores the credit under this key.
-        let key = match effect {
-            Effect::Booked(_) => return Ok(view(SettlementState::Settled)),
-            Effect::InSuspense(_) => IdempotencyKey::Client(id),
-            Effect::Sent(_) => IdempotencyKey::IncomingTransfer(source.raft.id(), id),
-            other => return Err(unexpected(&other)),
-        };
-        let target = self.shards.ledger_for(payment.payer);
-        let check = || target.read_local(|state| settlement_state(state.rows, key));
-        let state = wait_for_settlement((target, target), deadline, check).await?;
-        Ok(view(state.unwrap_or(SettlementState::InTransit)))
+        match effect {
+            Effect::Booked(_) => Ok(view(SettlementState::Settled)),
+            Effect::InSuspense(_) => {
+                let key = IdempotencyKey::Client(id);
+                let state = source.read_local(|state| settlement_state(state.rows, key))?;
+                Ok(view(state.unwrap_or(SettlementState::Suspended)))
+            }
+            Effect::Sent(_) => {
+                Ok(view(await_transfer(&self.shards, payment.payer, id, timeout).await.state))
+            }
+            other => Err(unexpected(&other)),
+        }
     }
 }

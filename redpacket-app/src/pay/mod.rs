@@ -23,7 +23,7 @@ pub(crate) use merchant_keys::MerchantKeys;
 pub(crate) use merchant_orders::MerchantOrders;
 pub(crate) use orphaned_payments::OrphanedPayments;
 pub(crate) use packet_creator::PacketCreator;
-pub(crate) use packet_sender::{PacketLimits, PacketSender, SentPacket};
+pub(crate) use packet_sender::{PacketLimits, PacketSender};
 pub(crate) use payment_passwords::PaymentPasswords;
 pub(crate) use risk::{RiskCheck, RiskClient};
 pub(crate) use webhooks::WebhookPublisher;

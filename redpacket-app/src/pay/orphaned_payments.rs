@@ -13,14 +13,12 @@
 //! The refund is left to the packet's shard, because the message may still arrive, and only that
 //! shard can stop it from creating the packet.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use redpacket_ledger::{LedgerView, PaidPacket};
-use tercet_machine::ShardId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -30,15 +28,15 @@ use crate::limits::{
     SWEEP_EVERY,
 };
 use crate::pay::packet_creator::PacketCreator;
-use crate::shard_map::LedgerShard;
+use crate::sets::LedgerShard;
 
-/// The setting and the results of the searches, shared by all shards of this node.
+/// The setting and the results of the searches, in one set.
 #[derive(Clone)]
 pub(crate) struct OrphanedPayments {
     /// Age at which a payment without a packet is refunded, in milliseconds.
     after_ms: u64,
-    /// The number of payments that could not be refunded, by shard.
-    stuck: Arc<Mutex<BTreeMap<ShardId, u64>>>,
+    /// The number of payments that could not be refunded.
+    stuck: Arc<Mutex<Option<u64>>>,
 }
 
 impl OrphanedPayments {
@@ -46,9 +44,9 @@ impl OrphanedPayments {
         Self { after_ms, stuck: Arc::default() }
     }
 
-    /// How many payments the last search could not refund, for each shard that this node leads.
-    pub(crate) fn stuck(&self) -> BTreeMap<ShardId, u64> {
-        self.stuck.lock().clone()
+    /// How many payments the last search could not refund. `None` unless this node leads the ledger.
+    pub(crate) fn stuck(&self) -> Option<u64> {
+        *self.stuck.lock()
     }
 }
 
@@ -67,12 +65,12 @@ impl OrphanSearch {
         let interval = interval.max(SWEEP_EVERY);
         while timeout(interval, stop.wait_for(|stopped| *stopped)).await.is_err() {
             if !self.shard.raft.is_active_leader() {
-                self.payments.stuck.lock().remove(&shard);
+                *self.payments.stuck.lock() = None;
                 continue;
             }
             match self.search(&mut stop).await {
                 Ok(stuck) => {
-                    self.payments.stuck.lock().insert(shard, stuck);
+                    *self.payments.stuck.lock() = Some(stuck);
                 }
                 Err(failure) => {
                     tracing::warn!(shard = shard.0, %failure, "cannot search for orphaned payments");

@@ -4,9 +4,8 @@
 //! finds that the packet exists. The consumer reads the terms and the payment from the ledger: the
 //! message only names the packet.
 //!
-//! A payment is refunded only if its packet can never be created: the terms are invalid, another
-//! payer has the packet id, or the payment was given up as orphaned (see
-//! [`super::orphaned_payments`]).
+//! A payment is refunded only if its packet can never be created: the terms are invalid, or
+//! the payment was given up as orphaned (see [`super::orphaned_payments`]).
 //!
 //! A missing packet may have been dropped. So a packet is created only while its escrow has money,
 //! and the command carries a fence, see [`redpacket_packets::retention`].
@@ -16,30 +15,31 @@ use std::time::Duration;
 
 use redpacket_ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
 use redpacket_packets::{
-    AccountId, Command, Fen, OrderId, OrphanedPayment, PacketId, PacketTerms, Refund, Refusal,
-    Reply, check_terms, read,
+    AccountId, Command, Fen, OrderId, OrphanedPayment, PacketId, PacketTerms, Refusal, Reply,
+    check_terms, read,
 };
+use redpacket_packets::{Audience, ChatId};
 use tercet_client::Delivery;
-use tercet_machine::{Layout as _, LoadError, RowSource, ShardId, TimestampMs};
+use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
 use crate::ids::owner_of;
 use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
+use crate::packet::chats::GetAudience;
 use crate::queues::PACKET_PAID;
-use crate::shard_map::ShardMap;
-use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account, ledger_packet};
+use crate::sets::SetShards;
+use crate::tenpay::ledger_writer::ledger_packet;
 
 #[derive(Clone)]
 pub(crate) struct PacketCreator {
-    pub(crate) shards: Arc<ShardMap>,
-    pub(crate) ledger_writer: LedgerWriter,
+    pub(crate) shards: Arc<SetShards>,
 }
 
 /// What a sender read just before it booked a payment.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct NewPayment {
     pub(crate) fence: u64,
-    pub(crate) last_membership: u64,
+    pub(crate) audience: Audience,
 }
 
 /// What is known about the packet of a payment.
@@ -57,8 +57,8 @@ fn read_escrow(rows: &dyn RowSource, packet: PacketId) -> Result<Option<Account>
 
 impl PacketCreator {
     /// The fence for a packet that is paid after this call.
-    pub(crate) fn fence(&self, packet: PacketId) -> Result<u64, Failure> {
-        Ok(self.shards.packet_for(packet).raft.with_machine(|machine| machine.counts().packets)?)
+    pub(crate) fn fence(&self) -> Result<u64, Failure> {
+        Ok(self.shards.packets.raft.with_machine(|machine| machine.counts().packets)?)
     }
 
     /// Creates the packet unless it exists or was dropped. Returns its time of expiry. `paid` is
@@ -70,32 +70,34 @@ impl PacketCreator {
         paid: Option<NewPayment>,
         timeout: Duration,
     ) -> Result<TimestampMs, Failure> {
-        let (payment, lifetime_ms) = ((terms.payer, terms.total), terms.lifetime_ms);
-        let fence = paid.map(|paid| paid.fence);
-        let created = match self.find(packet, payment, fence, |stored| *stored == terms).await? {
+        let (lifetime_ms, fence) = (terms.lifetime_ms, paid.as_ref().map(|paid| paid.fence));
+        let created = match self.find(packet, fence, |stored| *stored == terms).await? {
             Creation::Done(created) => created,
             Creation::Missing { fence, paid_at } => {
-                let last_membership = match (paid, terms.kind.chat().zip(paid_at)) {
-                    (Some(paid), _) => paid.last_membership,
-                    (None, None) => 0,
-                    (None, Some((chat, paid_at))) => {
-                        let directory = self.shards.directory();
-                        let read = directory.read_linearizable(|state| {
-                            read::last_membership_at(state.rows, chat, paid_at)
-                        });
-                        directory.unless_stalled(read).await?
-                    }
+                let audience = match (paid, terms.kind.chat().zip(paid_at)) {
+                    (Some(paid), _) => paid.audience,
+                    (None, None) => Audience::default(),
+                    (None, Some((chat, paid_at))) => self.audience_at(chat, paid_at).await?,
                 };
-                let command = Command::CreatePacket {
-                    packet,
-                    terms: Box::new(terms),
-                    fence,
-                    last_membership,
-                };
-                self.propose(packet, &command, payment, timeout).await?
+                let command =
+                    Command::CreatePacket { packet, terms: Box::new(terms), fence, audience };
+                self.propose(&command, timeout).await?
             }
         };
         Ok(created.plus(lifetime_ms))
+    }
+
+    /// The members of a chat at the time of a payment. The chat's set is asked only if somebody has
+    /// joined since, or this set has no members any more.
+    async fn audience_at(&self, chat: ChatId, at: TimestampMs) -> Result<Audience, Failure> {
+        let SetShards { id, packets, sets, .. } = &*self.shards;
+        match packets.read_linearizable(|state| read::chat_in(state.rows, *id, chat)).await? {
+            Some(current) if current.last_joined <= at => Ok(current.audience()),
+            _ => match sets.call(chat.set(), GetAudience { chat, at }).await {
+                Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
+                audience => audience,
+            },
+        }
     }
 
     /// Closes a packet that was paid and never created, so that the payment is refunded. Does
@@ -103,9 +105,9 @@ impl PacketCreator {
     pub(crate) async fn close(&self, paid: &PaidPacket) -> Result<(), Failure> {
         let (order, sender) = (OrderId(paid.order.0), owner_of(paid.payer));
         let (payer, total) = (AccountId(paid.payer.0), Fen(paid.left.0));
-        let packet = PacketId::of_order(order);
+        let packet = PacketId::of_order(sender, order);
         let closing = async {
-            let found = self.find(packet, (payer, total), None, |stored| stored.payer == payer);
+            let found = self.find(packet, None, |stored| stored.payer == payer);
             let Creation::Missing { fence, .. } = found.await? else { return Ok(()) };
             tracing::warn!(
                 packet = packet.bits(),
@@ -114,9 +116,9 @@ impl PacketCreator {
             let orphan = OrphanedPayment { order, sender, payer, total, fence };
             // A single attempt: the next search for orphaned payments retries.
             let command = Command::RefundOrphanedPayment(orphan);
-            self.propose(packet, &command, (payer, total), ATTEMPT_TIMEOUT).await.map(drop)
+            self.propose(&command, ATTEMPT_TIMEOUT).await.map(drop)
         };
-        match self.shards.packet_for(packet).unless_stalled(closing).await {
+        match self.shards.packets.unless_stalled(closing).await {
             Err(failure) if failure != Refusal::AlreadyExists.into() => Err(failure),
             _ => Ok(()),
         }
@@ -124,22 +126,20 @@ impl PacketCreator {
 
     /// Finds out whether the packet of a payment must be created. `is_same` recognizes its terms.
     ///
-    /// Refuses: `AlreadyExists` if another payer has the packet id, or the packet was closed.
-    /// In both cases the payment is refunded.
+    /// Refuses: `AlreadyExists` if the packet was closed as an orphan, which refunds the payment.
     async fn find(
         &self,
         packet: PacketId,
-        (payer, total): (AccountId, Fen),
         fence: Option<u64>,
         is_same: impl Fn(&PacketTerms) -> bool,
     ) -> Result<Creation, Failure> {
-        let shard = self.shards.packet_for(packet);
+        let shard = &self.shards.packets;
         // If the other path (direct or queued) ran first, the packet is usually in the local rows.
-        let local_fence = self.fence(packet)?;
+        let local_fence = self.fence()?;
         let mut existing = shard.read_local(|state| read::packet(state.rows, packet))?;
         let (mut empty_escrow, mut paid_at) = (None, None);
         if existing.is_none() && fence.is_none() {
-            let ledger = self.shards.ledger_for(ledger_account(payer));
+            let ledger = &self.shards.ledger;
             let escrow = ledger.read_linearizable(|state| read_escrow(state.rows, packet)).await?;
             paid_at = escrow.as_ref().map(|escrow| escrow.opened);
             empty_escrow = escrow.filter(|escrow| escrow.balance.0 == 0);
@@ -149,33 +149,18 @@ impl PacketCreator {
             existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await?;
         }
         match (existing.map(|view| view.packet), empty_escrow) {
-            (Some(existing), _) if is_same(&existing.terms) => {
-                return Ok(Creation::Done(existing.created));
-            }
-            (Some(_), _) => self.refund_duplicate(packet, payer, total).await?,
-            (None, Some(escrow)) => return Ok(Creation::Done(escrow.opened)),
-            (None, None) => {
-                return Ok(Creation::Missing { fence: fence.unwrap_or(local_fence), paid_at });
-            }
+            (Some(existing), _) if is_same(&existing.terms) => Ok(Creation::Done(existing.created)),
+            (Some(_), _) => Err(Refusal::AlreadyExists.into()),
+            (None, Some(escrow)) => Ok(Creation::Done(escrow.opened)),
+            (None, None) => Ok(Creation::Missing { fence: fence.unwrap_or(local_fence), paid_at }),
         }
-        Err(Refusal::AlreadyExists.into())
     }
 
     /// Proposes a command to the packet's shard. Returns the packet's time of creation. Refuses: as
     /// [`Self::find`].
-    async fn propose(
-        &self,
-        packet: PacketId,
-        command: &Command,
-        (payer, total): (AccountId, Fen),
-        timeout: Duration,
-    ) -> Result<TimestampMs, Failure> {
-        match self.shards.packet_for(packet).propose(command, timeout).await?.reply {
+    async fn propose(&self, command: &Command, timeout: Duration) -> Result<TimestampMs, Failure> {
+        match self.shards.packets.propose(command, timeout).await?.reply {
             Reply::Created { created, .. } => Ok(created),
-            Reply::Refused(Refusal::AlreadyExists) => {
-                self.refund_duplicate(packet, payer, total).await?;
-                Err(Refusal::AlreadyExists.into())
-            }
             // The next attempt has a new fence.
             Reply::Refused(late @ Refusal::CreationTooLate) => {
                 Err(Failure::NotApplied(late.to_string()))
@@ -185,40 +170,12 @@ impl PacketCreator {
         }
     }
 
-    /// Refunds a payment for a packet id that belongs to another payer. This happens when payers on
-    /// different ledger shards use one order id concurrently: each shard accepts its payment. Fails
-    /// if the ledger does not confirm the refund.
-    async fn refund_duplicate(
-        &self,
-        packet: PacketId,
-        payer: AccountId,
-        fen: Fen,
-    ) -> Result<(), Failure> {
-        let shard = self.shards.packet_for(packet);
-        let existing = shard.read_linearizable(|state| read::packet(state.rows, packet)).await?;
-        match existing.map(|view| view.packet) {
-            Some(existing) if existing.terms.payer != payer => {
-                let refund = Refund { packet, payer, fen, ended: TimestampMs(0), is_undone: true };
-                self.ledger_writer.refund(&refund, COMMAND_TIMEOUT).await
-            }
-            // The packet was closed as an orphan, which already triggers a refund.
-            Some(existing) if existing.terms.is_orphaned() => Ok(()),
-            _ => {
-                let packet = packet.bits();
-                tracing::error!(packet, "cannot create a paid packet: it exists with other terms");
-                Err(Failure::NotApplied("the packet exists with other terms".to_owned()))
-            }
-        }
-    }
-
-    /// The payment for a packet in a ledger shard. Returns `None` if there is no payment or the
-    /// packet has ended.
+    /// The payment for a packet. Returns `None` if there is no payment or the packet has ended.
     async fn find_payment(
         &self,
-        shard_id: ShardId,
         packet: redpacket_ledger::PacketId,
     ) -> Result<Option<PaidPacket>, Failure> {
-        let Some(shard) = self.shards.ledger_by_shard(shard_id) else { return Ok(None) };
+        let shard = &self.shards.ledger;
         match shard.read_local(|state| LedgerView::over(state.rows).paid_packet(packet))? {
             None => {
                 let read = shard
@@ -233,11 +190,11 @@ impl PacketCreator {
     /// message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
         let record = LedgerRecord::from_bytes(&delivery.message.body);
-        let Ok(LedgerRecord::PacketPaid { shard: shard_id, packet }) = record else {
+        let Ok(LedgerRecord::PacketPaid { packet, .. }) = record else {
             tracing::warn!(queue = PACKET_PAID, "dropped a message without a packet");
             return Ok(());
         };
-        let Some(payment) = self.find_payment(shard_id, packet).await? else { return Ok(()) };
+        let Some(payment) = self.find_payment(packet).await? else { return Ok(()) };
         let packet = PacketId::new(packet.0);
         let terms = PacketTerms::from_bytes(&payment.details).map_err(|error| {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))
@@ -245,9 +202,9 @@ impl PacketCreator {
         if check_terms(&terms).is_err() {
             return self.close(&payment).await;
         }
-        let shard = self.shards.packet_for(packet);
+        let shard = &self.shards.packets;
         let result = shard.unless_stalled(self.create(packet, terms, None, COMMAND_TIMEOUT)).await;
-        // The packet id is taken, and `create` has already arranged the refund.
+        // The packet was closed as an orphan, which refunds the payment.
         if result == Err(Refusal::AlreadyExists.into()) {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
 use crate::ids::wallet_of;
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketOrderState {
@@ -49,16 +49,16 @@ const ABSENT: PacketOrderStatus = PacketOrderStatus {
 
 /// Reads the state of an order of `sender`.
 pub(crate) async fn find(
-    shards: &Arc<ShardMap>,
+    shards: &Arc<SetShards>,
     order: OrderId,
     sender: UserId,
 ) -> Result<PacketOrderStatus, Failure> {
     let payer = wallet_of(sender);
-    let shard = shards.ledger_for(payer);
+    let shard = &shards.ledger;
     let read = shard.read_linearizable(|state| ledger_status(state.rows, order, payer));
     let mut status = read.await?;
     if let (PacketOrderState::Paid, Some(packet)) = (status.state, status.packet) {
-        let shard = shards.packet_for(packet);
+        let shard = &shards.packets;
         if shard.read_local(|state| was_created_for(state.rows, packet, payer))?
             || shard.read_linearizable(|state| was_created_for(state.rows, packet, payer)).await?
         {
@@ -68,8 +68,8 @@ pub(crate) async fn find(
     Ok(status)
 }
 
-/// Whether the packet was created for this payer. False if another payer has used its id, or if the
-/// id was closed because the packet was not created in time. In both cases the payment is refunded.
+/// Whether the packet was created for this payer. False if its id was closed because the packet was
+/// not created in time. Then the payment is refunded.
 fn was_created_for(
     rows: &dyn RowSource,
     packet: PacketId,

@@ -13,19 +13,20 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
-use redpacket_packets::{
-    ChatId, PacketId, PacketTerms, PacketType, Refusal, UserId, check_terms, read,
-};
-use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
+use redpacket_packets::Audience;
+use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
+use tercet_machine::{Layout as _, LoadError, TimestampMs};
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::PACKET_CREATION_TIMEOUT;
-use crate::packet::directory::repair_copies;
+use crate::packet::chats::CheckMembers;
+use crate::packet::users::{GetUser, name_of};
 use crate::pay::packet_creator::{NewPayment, PacketCreator};
 use crate::pay::packet_order::{self, PacketOrderState};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
-use crate::shard_map::ShardMap;
+use crate::sets::Set;
+use crate::sets::SetShards;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::ledger_writer::{ledger_account, ledger_packet};
 use crate::tenpay::pending_credits::PendingCredits;
@@ -65,9 +66,27 @@ impl PacketLimits {
     }
 }
 
+impl Set {
+    /// Sends a packet, and checks the sender's payment password. `level` is the request's priority
+    /// level for load shedding.
+    ///
+    /// Refuses: as [`PacketSender::check`]; `PasswordNeeded`; as [`PacketSender::send`];
+    /// `LockedOut`, `PasswordWrong`.
+    pub(crate) async fn send_packet(
+        &self,
+        terms: PacketTerms,
+        password: &str,
+        level: u32,
+    ) -> Result<SentPacket, Failure> {
+        self.packet_sender.check(&terms, level)?;
+        let send = |attempt| self.packet_sender.send(terms.clone(), attempt);
+        self.passwords.authorize(terms.sender, password, send).await
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct PacketSender {
-    pub(crate) shards: Arc<ShardMap>,
+    pub(crate) shards: Arc<SetShards>,
     pub(crate) accounts: Accounts,
     pub(crate) pending: PendingCredits,
     pub(crate) packet_creator: PacketCreator,
@@ -86,16 +105,21 @@ impl PacketSender {
         terms: PacketTerms,
         attempt: PasswordAttempt,
     ) -> Result<SentPacket, Failure> {
-        let packet = PacketId::of_order(terms.order);
-        self.check_participants(packet, &terms).await?;
-        let last_membership = self.check_chat(&terms).await?;
+        let packet = PacketId::of_order(terms.sender, terms.order);
+        let audience = match self.check_participants(packet, &terms).await {
+            Ok(audience) => Some(audience),
+            // The repeat of a paid order does not fail because somebody has left, or a set is down.
+            Err(_) if !self.is_new_order(&terms).await? => None,
+            Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
+            Err(failure) => return Err(failure),
+        };
         self.check_risk(&terms).await?;
-        let fence = self.packet_creator.fence(packet)?;
+        let fence = self.packet_creator.fence()?;
         let is_new = self.pay(packet, &terms, attempt).await?;
-        let paid = is_new.then_some(NewPayment { fence, last_membership });
+        let paid = audience.filter(|_| is_new).map(|audience| NewPayment { fence, audience });
         match self.packet_creator.create(packet, terms, paid, PACKET_CREATION_TIMEOUT).await {
             Ok(expires) => Ok(SentPacket { packet, expires: Some(expires) }),
-            // The payment is refunded: another payer has the packet id, or the packet was closed.
+            // The payment is refunded: the packet was closed as an orphan.
             Err(failure) if failure == Refusal::AlreadyExists.into() => Err(failure),
             Err(failure) => {
                 tracing::debug!(packet = packet.bits(), %failure, "a worker will create the packet");
@@ -111,43 +135,47 @@ impl PacketSender {
         check_terms(terms)?;
         self.limits.check(terms)?;
         let now = Instant::now();
-        self.shards.ledger_for(ledger_account(terms.payer)).downstream.check(level, now)?;
-        self.shards.packet_for(PacketId::of_order(terms.order)).downstream.check(level, now)
+        self.shards.ledger.downstream.check(level, now)?;
+        self.shards.packets.downstream.check(level, now)
     }
 
-    /// Checks that the sender and a direct recipient exist. Users are never removed, so
-    /// the result still holds when the packet is created.
+    /// Checks that the sender and the named recipients exist and are in the chat, and that no other
+    /// payer has used the packet id. Only named recipients need another set.
     async fn check_participants(
         &self,
         packet: PacketId,
         terms: &PacketTerms,
-    ) -> Result<(), Failure> {
-        let shard = self.shards.packet_for(packet);
-        if shard.read_local(|state| validate_participants(state.rows, terms))?.is_ok() {
-            return Ok(());
+    ) -> Result<Audience, Failure> {
+        let SetShards { id: home, packets, sets, .. } = &*self.shards;
+        let existing = packets.read_local(|state| read::packet_in(state.rows, *home, packet))?;
+        if existing.is_some_and(|existing| existing.terms.payer != terms.payer) {
+            return Err(Refusal::AlreadyExists.into());
         }
-        // The packet's shard may lack its copies of the users.
-        repair_copies(&self.shards, shard, &users_of(terms)).await?;
-        let valid =
-            shard.read_linearizable(|state| validate_participants(state.rows, terms)).await?;
-        valid?;
-        Ok(())
-    }
-
-    /// Checks that the sender and the named recipients are in the chat. Returns the packet's
-    /// `last_membership`.
-    async fn check_chat(&self, terms: &PacketTerms) -> Result<u64, Failure> {
-        let Some(chat) = terms.kind.chat() else { return Ok(0) };
-        let read = self.shards.directory().read_linearizable(|state| {
-            let members = validate_members(state.rows, chat, terms)?;
-            Ok::<_, LoadError>((members, read::last_membership(state.rows)?))
+        name_of(&self.shards, terms.sender).await?;
+        let chat = match terms.kind {
+            PacketType::Direct { recipient: user } => {
+                return sets.call(user.set(), GetUser { user }).await.map(|()| Audience::default());
+            }
+            PacketType::GroupEqual { chat }
+            | PacketType::GroupLucky { chat }
+            | PacketType::Exclusive { chat, .. } => chat,
+        };
+        let read = packets.read_linearizable(|state| {
+            let membership = read::membership(state.rows, chat, terms.sender)?;
+            Ok::<_, LoadError>((read::chat_in(state.rows, *home, chat)?, membership))
         });
-        let (members, last_membership) = read.await?;
-        // The repeat of a paid order is not refused because somebody has left since.
-        if members.is_err() && self.is_new_order(terms).await? {
-            members?;
+        let audience = match read.await? {
+            (Some(stored), Some(_)) => stored.audience(),
+            (None, _) if chat.set() == *home || !sets.exists(chat.set()).await? => {
+                return Err(Refusal::ChatUnknown.into());
+            }
+            _ => return Err(Refusal::NotMember.into()),
+        };
+        if let PacketType::Exclusive { users, .. } = &terms.kind {
+            sets.call(chat.set(), CheckMembers { chat, users: users.iter().copied().collect() })
+                .await?;
         }
-        Ok(last_membership)
+        Ok(audience)
     }
 
     async fn is_new_order(&self, terms: &PacketTerms) -> Result<bool, Failure> {
@@ -194,57 +222,10 @@ impl PacketSender {
     }
 }
 
-/// The sender and the named recipients.
-fn users_of(terms: &PacketTerms) -> Vec<UserId> {
-    let mut users = vec![terms.sender];
-    match &terms.kind {
-        PacketType::Direct { recipient } => users.push(*recipient),
-        PacketType::Exclusive { users: recipients, .. } => users.extend(recipients),
-        PacketType::GroupEqual { .. } | PacketType::GroupLucky { .. } => {}
-    }
-    users
-}
-
-/// Checks that the sender and a direct recipient exist in the packet's shard, and that no
-/// other payer has used the packet id.
-fn validate_participants(
-    rows: &dyn RowSource,
-    terms: &PacketTerms,
-) -> Result<Result<(), Refusal>, LoadError> {
-    // The payer's shard cannot detect an id that was used on another shard, so check it here.
-    let existing = read::packet(rows, PacketId::of_order(terms.order))?;
-    if existing.is_some_and(|existing| existing.packet.terms.payer != terms.payer) {
-        return Ok(Err(Refusal::AlreadyExists));
-    }
-    let users = users_of(terms);
-    // An unknown recipient in a chat is refused later, as a non-member.
-    let must_exist = if terms.kind.chat().is_some() { &users[..1] } else { &users[..] };
-    if read::users(rows, must_exist)?.iter().any(Option::is_none) {
-        return Ok(Err(Refusal::UserUnknown));
-    }
-    Ok(Ok(()))
-}
-
-/// Checks that the chat exists, and that the sender and the named recipients are in it.
-fn validate_members(
-    rows: &dyn RowSource,
-    chat: ChatId,
-    terms: &PacketTerms,
-) -> Result<Result<(), Refusal>, LoadError> {
-    if read::chat(rows, chat)?.is_none() {
-        return Ok(Err(Refusal::ChatUnknown));
-    }
-    for user in users_of(terms) {
-        if read::membership(rows, chat, user)?.is_none() {
-            return Ok(Err(Refusal::NotMember));
-        }
-    }
-    Ok(Ok(()))
-}
-
 #[cfg(test)]
 mod tests {
     use redpacket_packets::{AccountId, Fen, OrderId};
+    use redpacket_packets::{ChatId, UserId};
 
     use super::*;
 

@@ -23,21 +23,21 @@ use crate::access::keys::HmacKey;
 use crate::access::password_verifier::{clear_attempts, submit_attempt};
 use crate::failure::{Failure, RequestError};
 use crate::ids::wallet_of;
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
 const SALT_BYTES: usize = 16;
 
 /// Sets and checks payment passwords.
 pub(crate) struct PaymentPasswords {
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
     ledger_writer: LedgerWriter,
     key: HmacKey,
 }
 
 impl PaymentPasswords {
     pub(crate) const fn new(
-        shards: Arc<ShardMap>,
+        shards: Arc<SetShards>,
         ledger_writer: LedgerWriter,
         key: HmacKey,
     ) -> Self {
@@ -100,7 +100,7 @@ impl PaymentPasswords {
         pay: impl Fn(PasswordAttempt) -> F,
     ) -> Result<T, Failure> {
         let account = wallet_of(user);
-        let shard = self.shards.ledger_for(account);
+        let shard = &self.shards.ledger;
         let local =
             shard.read_local(|state| LedgerView::over(state.rows).password_hash(account))?;
         match pay(self.attempt(user, local.as_ref(), password)?).await {
@@ -143,13 +143,13 @@ impl PaymentPasswords {
         let hash = hash(&self.key, account, password);
         let set = SetPasswordHash { account, previous: fingerprint(stored), hash };
         let operation = Operation::SetPasswordHash(set);
-        self.ledger_writer.execute_expecting(account, operation, Effect::Updated).await
+        self.ledger_writer.execute_expecting(operation, Effect::Updated).await
     }
 
     /// The user's current password hash, or `None` if the user has no password.
     async fn read_hash(&self, user: UserId) -> Result<Option<PasswordHash>, Failure> {
         let account = wallet_of(user);
-        let shard = self.shards.ledger_for(account);
+        let shard = &self.shards.ledger;
         shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(account)).await
     }
 }

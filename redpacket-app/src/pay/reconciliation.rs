@@ -13,7 +13,7 @@ use redpacket_packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
 use tercet_machine::{LoadError, TimestampMs};
 
 use crate::failure::{Failure, RequestError};
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 use crate::tenpay::statement::{kind_name, subject_of};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -22,13 +22,13 @@ const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen\n";
 /// The file of a day, in chunks. For a day that has not ended, it has the entries until now, and
 /// its last row is `interim` instead of `closing`. Refuses: `DayInvalid`.
 pub(crate) async fn reconciliation_file(
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
     merchant: AccountId,
     day: &str,
 ) -> Result<impl Stream<Item = Result<String, Failure>> + use<>, Failure> {
     let from = start_of_day(day).ok_or(RequestError::DayInvalid)?;
     let day_end = from.plus(DAY_MS);
-    let read = shards.ledger_for(merchant).read_linearizable_with_time(|state| {
+    let read = shards.ledger.read_linearizable_with_time(|state| {
         // The file ends before the current millisecond, in which more entries may be booked.
         let (view, before) = (LedgerView::over(state.rows), day_end.min(state.now));
         let balances = (view.balance_at(merchant, from)?, view.balance_at(merchant, before)?);
@@ -67,11 +67,11 @@ pub(crate) async fn reconciliation_file(
 /// Returns the CSV rows of one page of the statement, and the query for the next page if there is
 /// one.
 fn read_page(
-    shards: &ShardMap,
+    shards: &SetShards,
     merchant: AccountId,
     query: StatementQuery,
 ) -> Result<(String, Option<StatementQuery>), Failure> {
-    let shard = shards.ledger_for(merchant);
+    let shard = &shards.ledger;
     let page =
         shard.read_local(|state| LedgerView::over(state.rows).statement(merchant, &query))?;
     let mut rows = String::new();

@@ -18,6 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use redpacket_ledger::{AccountId, LedgerRecord};
+use redpacket_packets::SetId;
 use serde_json::json;
 use tercet_client::{Error, Subscription};
 
@@ -51,7 +52,7 @@ struct WebhookEvent {
 /// The topic of a merchant's webhooks: merchants are spread over sixteen topics, because a topic
 /// can have only a limited number of subscriptions.
 fn topic(merchant: AccountId) -> String {
-    format!("webhooks-{:x}", merchant.0 & 0xf)
+    format!("webhooks-{}-{:x}", SetId::of(merchant.0), merchant.0 & 0xf)
 }
 
 fn routing_key(merchant: AccountId) -> String {
@@ -232,7 +233,7 @@ mod tests {
         let paid_event = event_from_record(&paid()).expect("it concerns a merchant");
         assert_eq!(
             (paid_event.merchant, topic(paid_event.merchant).as_str()),
-            (AccountId(0x1f), "webhooks-f")
+            (AccountId(0x1f), "webhooks-0-f")
         );
         let payload: Value =
             serde_json::from_str(&paid_event.payload).expect("the payload is JSON");

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 
 use redpacket_ledger::Command;
-use redpacket_packets::{ChatId, UserId};
 use tempfile::TempDir;
 use tercet_machine::{FeatureLevel, ShardId, StoreFailure};
 use tercet_replica::{
@@ -18,8 +17,6 @@ use tercet_replica::{
 
 use super::*;
 use crate::access::load_shedding::{RequestClass, level};
-use crate::packet::directory::Directory;
-use crate::shard_map::ShardMap;
 
 /// The shard that a test overloads, and a shard that stays idle.
 const HOT: ShardId = ShardId(1);
@@ -30,7 +27,6 @@ struct Node {
     _replica: RaftNode,
     _data: TempDir,
     shards: BTreeMap<ShardId, Arc<Shard<LedgerMachine>>>,
-    directory: Directory,
 }
 
 async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>) -> Node {
@@ -67,14 +63,7 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
             )),
         );
     }
-    let packet_shard = replica.add_shard(ShardId(101)).await.expect("the shard opens");
-    let packet_shards = vec![Arc::new(Shard::new(packet_shard, replica.recent_fsyncs()))];
-    let shard_map = ShardMap::new(shards.values().cloned().collect(), packet_shards);
-    let directory = Directory {
-        shards: Arc::new(shard_map),
-        invitation_key: crate::access::keys::HmacKey::new([0; 32]),
-    };
-    Node { _replica: replica, _data: data, shards, directory }
+    Node { _replica: replica, _data: data, shards }
 }
 
 async fn start_cluster() -> Vec<Node> {
@@ -139,24 +128,6 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     let failure = LoadError::Store(StoreFailure("the disk fails".to_owned()));
     let read = follower.read_after_commit::<()>(applied(), |_| Err(failure.clone())).await;
     assert!(matches!(read, Err(Failure::Unknown(_))), "{read:?}");
-
-    assert_joins_count_the_new_member(&nodes).await;
-}
-
-/// Joins a chat at each node in turn, so most joins are at a follower.
-async fn assert_joins_count_the_new_member(nodes: &[Node]) {
-    let (first, chat, owner) = (&nodes[0].directory, ChatId(9), UserId(1));
-    let command = PacketsMachine::time_command();
-    first.shards.directory().propose(&command, DEADLINE).await.expect("the shard serves");
-    first.register(owner, "owner").await.expect("the owner is registered");
-    let created = first.create_chat(chat, owner, "chat").await.expect("the chat is created");
-    let code = created.invitation.expect("a new chat has an invitation");
-    for (members, node) in (2..=10_u32).zip(nodes.iter().cycle()) {
-        let user = UserId(u128::from(members));
-        node.directory.register(user, "user").await.expect("the user is registered");
-        let joined = node.directory.join_chat(chat, user, code).await;
-        assert_eq!(joined.map(|view| view.chat.members), Ok(members));
-    }
 }
 
 /// Simulates many opens with a long queueing delay at the leader.
@@ -217,16 +188,4 @@ async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
         hot.propose(&tick(), DEADLINE).await.expect("level 0 is never shed");
     }
     hot.propose_with_level(low_priority, &tick(), DEADLINE).await.expect("it is accepted");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_of_sessions_advances_on_followers_of_idle_shards() {
-    let nodes = start_cluster().await;
-    // The wall clock passes the time of any entry from the start.
-    sleep(Duration::from_millis(5)).await;
-    let wall_time = TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000);
-    for node in &nodes {
-        let now = node.directory.shards.now().expect("the local replica is readable");
-        assert!(now >= wall_time, "{now:?} is before {wall_time:?}");
-    }
 }

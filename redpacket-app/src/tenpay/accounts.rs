@@ -13,7 +13,7 @@ use redpacket_packets::UserId;
 use crate::failure::Failure;
 use crate::ids::{derive_id, wallet_of};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
 /// The balance of an account, in fen.
@@ -49,7 +49,7 @@ pub(crate) struct InitialLimits {
 /// Opens, funds and reads accounts.
 #[derive(Clone)]
 pub(crate) struct Accounts {
-    pub(crate) shards: Arc<ShardMap>,
+    pub(crate) shards: Arc<SetShards>,
     pub(crate) ledger_writer: LedgerWriter,
     pub(crate) initial_limits: InitialLimits,
 }
@@ -60,7 +60,7 @@ impl Accounts {
     pub(crate) async fn open_wallet(&self, user: UserId, fund_fen: i64) -> Result<(), Failure> {
         let account = wallet_of(user);
         let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
-        self.ledger_writer.execute(account, Operation::OpenAccount(open), COMMAND_TIMEOUT).await?;
+        self.ledger_writer.execute(Operation::OpenAccount(open), COMMAND_TIMEOUT).await?;
         // Set the limits before the user has a session and can pay. Limits set by an operator are
         // kept.
         if self.initial_limits != InitialLimits::default() {
@@ -71,14 +71,12 @@ impl Accounts {
                 max_day: Some(max_day),
                 is_initial: true,
             };
-            self.ledger_writer
-                .execute(account, Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT)
-                .await?;
+            self.ledger_writer.execute(Operation::SetSpendingLimit(limit), COMMAND_TIMEOUT).await?;
         }
         if fund_fen > 0 {
             let id = first_funding_id(user);
             let fund = ExternalTransfer { id, account, money: Money::cny(fund_fen), memo: 0 };
-            self.ledger_writer.execute(account, Operation::Fund(fund), COMMAND_TIMEOUT).await?;
+            self.ledger_writer.execute(Operation::Fund(fund), COMMAND_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -97,7 +95,7 @@ impl Accounts {
         account: redpacket_ledger::AccountId,
         max_age: Duration,
     ) -> Result<AccountView, Failure> {
-        let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
+        let read = self.shards.ledger.read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let row = view.account(AccountKey::Customer(account))?;
             Ok::<_, tercet_machine::LoadError>((
@@ -117,7 +115,7 @@ impl Accounts {
         &self,
         account: redpacket_ledger::AccountId,
     ) -> Result<Option<Balance>, Failure> {
-        self.shards.ledger_for(account).read_local(|state| {
+        self.shards.ledger.read_local(|state| {
             let view = LedgerView::over(state.rows);
             let Some(row) = view.account(AccountKey::Customer(account))? else { return Ok(None) };
             Ok::<_, tercet_machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
@@ -132,7 +130,7 @@ impl Accounts {
         query: &StatementQuery,
         max_age: Duration,
     ) -> Result<StatementPage, Failure> {
-        let read = self.shards.ledger_for(account).read_bounded_stale(max_age, |state| {
+        let read = self.shards.ledger.read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let exists = view.account(AccountKey::Customer(account))?.is_some();
             Ok::<_, tercet_machine::LoadError>((exists, view.statement(account, query)?))

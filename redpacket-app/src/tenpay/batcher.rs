@@ -23,7 +23,7 @@ use crate::limits::{
     COMMAND_TIMEOUT, LARGE_BATCH_OPERATIONS, MAX_BATCH_BYTES, MAX_BATCH_REQUESTS_WAITING,
     MAX_BATCHES_IN_FLIGHT,
 };
-use crate::shard_map::LedgerShard;
+use crate::sets::LedgerShard;
 
 /// Approximate size of an operation in the log, without the details of a packet.
 const OPERATION_BYTES: usize = 96;

@@ -15,21 +15,21 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
-use crate::shard_map::ShardMap;
+use crate::sets::PacketShard;
 
 /// Reads and updates the status of credits.
 #[derive(Clone)]
 pub(crate) struct CreditStatusUpdater {
-    shards: Arc<ShardMap>,
+    shard: Arc<PacketShard>,
     background: mpsc::Sender<(PacketId, u16)>,
 }
 
 impl CreditStatusUpdater {
     /// Starts the background task; it ends with the last clone.
-    pub(crate) fn start(shards: Arc<ShardMap>) -> Self {
+    pub(crate) fn start(shard: Arc<PacketShard>) -> Self {
         let (background, updates) = mpsc::channel(MAX_STATUS_UPDATES_WAITING);
-        tokio::spawn(run(Arc::clone(&shards), updates));
-        Self { shards, background }
+        tokio::spawn(run(Arc::clone(&shard), updates));
+        Self { shard, background }
     }
 
     /// The credit of a share with its status, or `None` if nobody has opened the share.
@@ -39,7 +39,7 @@ impl CreditStatusUpdater {
     ) -> Result<Option<(Credit, CreditState)>, Failure> {
         let Ok(number) = u16::try_from(share.share) else { return Ok(None) };
         let packet = PacketId::new(share.packet.0);
-        let shard = self.shards.packet_for(packet);
+        let shard = &self.shard;
         match shard.read_local(|state| read::credit(state.rows, packet, number))? {
             None => {
                 let read =
@@ -61,25 +61,24 @@ impl CreditStatusUpdater {
     /// Marks a credit as booked.
     pub(crate) async fn mark_credited(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shards, NEVER_SHED_LEVEL, packet, Command::MarkCredited { packet, share })
-            .await
+        update(&self.shard, NEVER_SHED_LEVEL, Command::MarkCredited { packet, share }).await
     }
 
     /// Marks a credit as queued.
     pub(crate) async fn mark_queued(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shards, NEVER_SHED_LEVEL, packet, Command::MarkQueued { packet, share }).await
+        update(&self.shard, NEVER_SHED_LEVEL, Command::MarkQueued { packet, share }).await
     }
 }
 
-async fn run(shards: Arc<ShardMap>, mut updates: mpsc::Receiver<(PacketId, u16)>) {
+async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<(PacketId, u16)>) {
     let in_flight = Arc::new(Semaphore::new(MAX_STATUS_UPDATES_IN_FLIGHT));
     while let Some((packet, share)) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
-        let shards = Arc::clone(&shards);
+        let shard = Arc::clone(&shard);
         tokio::spawn(async move {
             let command = Command::MarkCredited { packet, share };
-            if let Err(failure) = update(&shards, BACKGROUND_LEVEL, packet, command).await {
+            if let Err(failure) = update(&shard, BACKGROUND_LEVEL, command).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");
             }
             drop(permit);
@@ -87,13 +86,7 @@ async fn run(shards: Arc<ShardMap>, mut updates: mpsc::Receiver<(PacketId, u16)>
     }
 }
 
-async fn update(
-    shards: &ShardMap,
-    level: u32,
-    packet: PacketId,
-    command: Command,
-) -> Result<(), Failure> {
-    let shard = shards.packet_for(packet);
+async fn update(shard: &PacketShard, level: u32, command: Command) -> Result<(), Failure> {
     let proposal = shard.propose_with_level(level, &command, COMMAND_TIMEOUT);
     match shard.unless_stalled(proposal).await?.reply {
         Reply::Done => Ok(()),

@@ -8,6 +8,9 @@
 //!            └──── not yet ────> list it as a pending credit ──> redelivery, with a growing delay
 //! ```
 //!
+//! A credit for a user of another set counts as booked once that set has it. So while that set is
+//! down, the credit waits in this queue.
+//!
 //! A message is only a hint. User, account and amount are read from the packet's shard, so a forged
 //! message books at most what is due anyway. Messages without a claim are dropped: the periodic
 //! sweep ([`crate::packet::sweep`]) sends real claims again.
@@ -27,9 +30,8 @@ use crate::failure::Failure;
 use crate::limits::WORKER_CREDIT_TIMEOUT;
 use crate::queues::CREDITS;
 use crate::tenpay::credit_status::CreditStatusUpdater;
-use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 use crate::tenpay::pending_credits::PendingCredits;
-use crate::tenpay::settlement::SettlementState;
 
 pub(crate) struct CreditWorker {
     pub(crate) ledger_writer: LedgerWriter,
@@ -54,14 +56,17 @@ impl CreditWorker {
         }
         let (packet, share) = (credit.packet.bits(), credit.share);
         match self.ledger_writer.credit(&credit, WORKER_CREDIT_TIMEOUT).await {
-            Ok(SettlementState::Settled) => self.credit_status.mark_credited(&credit).await,
-            Ok(SettlementState::Suspended) => {
+            Ok(Booking::Sent { index })
+                if !self.ledger_writer.wait_delivered(&credit, index).await =>
+            {
+                Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
+            }
+            Ok(Booking::Settled | Booking::Sent { .. }) => {
+                self.credit_status.mark_credited(&credit).await
+            }
+            Ok(Booking::Suspended) => {
                 tracing::error!(packet, share, "credit suspended: its account cannot take it");
                 Ok(())
-            }
-            Ok(SettlementState::InTransit) => {
-                self.pending.add_to_index(&credit).await;
-                Err(Failure::NotApplied("the credit is in transit to another shard".to_owned()))
             }
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::failure::Failure;
 use crate::limits::MAX_WATCH_LINES;
-use crate::shard_map::LedgerShard;
+use crate::sets::LedgerShard;
 
 /// A position in a shard's journal.
 pub(crate) struct JournalCursor {
@@ -56,8 +56,12 @@ impl JournalCursor {
             if self.shard.read_machine(|state| state.machine.journal_end().0)? >= self.next {
                 return Ok(());
             }
-            let stopping = |_| Failure::NotApplied("the node is stopping".to_owned());
-            self.applied.changed().await.map_err(stopping)?;
+            tokio::select! {
+                Ok(()) = self.applied.changed() => {}
+                () = self.shard.raft.wait_closed() => {
+                    return Err(Failure::NotApplied("the shard has left this node".to_owned()));
+                }
+            }
         }
     }
 }

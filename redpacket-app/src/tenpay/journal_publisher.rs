@@ -23,7 +23,7 @@ use crate::limits::{
     COMMAND_TIMEOUT, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
 };
 use crate::queues::Queues;
-use crate::shard_map::LedgerShard;
+use crate::sets::LedgerShard;
 
 /// Encodes a page of postings as a message. The second argument is the number of the last posting
 /// in the whole journal.

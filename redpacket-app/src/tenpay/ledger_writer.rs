@@ -12,7 +12,6 @@
 //! The id of a credit consists of the packet and the share, and the ledger books each id only once.
 //! So any node may try to book a credit any number of times.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +20,16 @@ use redpacket_ledger::{
     RefundPacket, ShareId,
 };
 use redpacket_packets::{Credit, Refund};
-use tercet_machine::{LoadError, RowSource, ShardId};
+use redpacket_packets::{PacketId, SetId};
+use tercet_machine::{LoadError, RowSource};
 use tercet_proto::traces;
 use tokio::time::Instant;
 
-use crate::failure::{Failure, RequestError, unexpected};
+use crate::failure::{Failure, unexpected};
+use crate::ids::wallet_of;
 use crate::limits::COMMAND_TIMEOUT;
-use crate::shard_map::{LedgerShard, ShardMap};
+use crate::limits::IMMEDIATE_CREDIT_TIMEOUT;
+use crate::sets::SetShards;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
@@ -67,23 +69,31 @@ const fn is_new_business(operation: &Operation) -> bool {
     )
 }
 
-/// Executes operations in the shards of the ledger.
+/// What has become of a credit in the packet's set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Booking {
+    /// It is in the user's account, or in one that an operator chose.
+    Settled,
+    /// The user's account cannot take it, and it waits for an operator.
+    Suspended,
+    /// It is for another set, and was in the outbox after the log entry at `index`.
+    Sent { index: u64 },
+}
+
+/// Executes operations in the ledger of one set.
 #[derive(Clone)]
 pub(crate) struct LedgerWriter {
-    shards: Arc<ShardMap>,
-    batchers: Arc<BTreeMap<ShardId, LedgerBatcher>>,
+    shards: Arc<SetShards>,
+    batcher: LedgerBatcher,
     /// Whether the callers are workers, which do not wait for a stalled shard.
     is_background: bool,
 }
 
 impl LedgerWriter {
-    /// Starts a batcher for each shard.
-    pub(crate) fn start(shards: Arc<ShardMap>) -> Self {
-        let batchers = shards
-            .ledger_shards()
-            .map(|shard| (shard.raft.id(), LedgerBatcher::start(Arc::clone(shard))))
-            .collect();
-        Self { shards, batchers: Arc::new(batchers), is_background: false }
+    /// Starts the batcher.
+    pub(crate) fn start(shards: Arc<SetShards>) -> Self {
+        let batcher = LedgerBatcher::start(Arc::clone(&shards.ledger));
+        Self { shards, batcher, is_background: false }
     }
 
     /// A writer for workers, see [`crate::shard::Shard::unless_stalled`].
@@ -91,62 +101,52 @@ impl LedgerWriter {
         Self { is_background: true, ..self.clone() }
     }
 
-    async fn wait_for<T>(
-        &self,
-        shard: &LedgerShard,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        if self.is_background { shard.unless_stalled(work).await } else { work.await }
-    }
-
-    /// Books the credit of a share, and waits until it has reached the user's account or `timeout`
-    /// has passed. `Refused` means that the ledger has rejected a valid claim, which an operator
-    /// must resolve. After any other error the caller should retry.
+    /// Pays a share from its escrow. `Refused` means that the ledger has rejected a valid claim,
+    /// which an operator must resolve. After any other error the caller should retry.
     pub(crate) async fn credit(
         &self,
         credit: &Credit,
         timeout: Duration,
-    ) -> Result<SettlementState, Failure> {
-        let account = ledger_account(credit.payee);
+    ) -> Result<Booking, Failure> {
         let operation = CreditShare {
             share: ledger_share(credit),
             payer: ledger_account(credit.payer),
-            account,
-            to_shard: self.shards.ledger_shard(account),
+            account: wallet_of(credit.user),
+            to_shard: credit.user.set().ledger_shard(),
             money: Money::cny(credit.fen.0),
         };
-        self.credit_share(operation, timeout).await
-    }
-
-    /// As [`Self::credit`], for a caller that has already built the ledger operation.
-    pub(crate) async fn credit_share(
-        &self,
-        operation: CreditShare,
-        timeout: Duration,
-    ) -> Result<SettlementState, Failure> {
+        let items = vec![BatchItem::single(Operation::CreditShare(operation))];
         let span = tercet_proto::child_span!("tenpay.book");
-        traces::run(span, self.book(operation, timeout)).await
-    }
-
-    async fn book(
-        &self,
-        operation: CreditShare,
-        timeout: Duration,
-    ) -> Result<SettlementState, Failure> {
-        let deadline = Instant::now() + timeout;
-        let shard = self.shards.ledger_for(operation.payer);
-        match self.execute(operation.payer, Operation::CreditShare(operation), timeout).await? {
-            Effect::Booked(_) => Ok(SettlementState::Settled),
-            Effect::InSuspense(_) => {
-                let key = IdempotencyKey::Credit(operation.share);
-                let state = shard.read_local(|state| settlement_state(state.rows, key))?;
-                // `None` means that this node has not applied the entry yet. Then the credit was
-                // suspended only a moment ago, and is reported as suspended.
-                Ok(state.unwrap_or(SettlementState::Suspended))
+        let reply = traces::run(span, self.execute_batch(items, timeout)).await?;
+        match reply.single()? {
+            Effect::Booked(_) => Ok(Booking::Settled),
+            Effect::Sent(_) => Ok(Booking::Sent { index: reply.index }),
+            // An operator may have moved it since.
+            Effect::InSuspense(_) if has_arrived(&self.shards, credit.packet, credit.share)? => {
+                Ok(Booking::Settled)
             }
-            Effect::Sent(_) => self.wait_for_arrival(shard.raft.id(), &operation, deadline).await,
+            Effect::InSuspense(_) => Ok(Booking::Suspended),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Waits a short time until the user's set has a credit that was [`Booking::Sent`].
+    pub(crate) async fn wait_delivered(&self, credit: &Credit, index: u64) -> bool {
+        let target = credit.user.set().ledger_shard();
+        self.shards.ledger.wait_delivered(index, target, IMMEDIATE_CREDIT_TIMEOUT).await
+    }
+
+    /// Waits until a share for a user of this set is booked. Returns whether it is in the wallet.
+    pub(crate) async fn wait_for_arrival(
+        &self,
+        packet: PacketId,
+        share: u16,
+        max_wait: Duration,
+    ) -> bool {
+        let (shard, key) = (&self.shards.ledger, arrival_key(self.shards.id, packet, share));
+        let check = || shard.read_local(|state| settlement_state(state.rows, key));
+        let state = wait_for_settlement(shard, Instant::now() + max_wait, check).await;
+        state == Ok(Some(SettlementState::Settled))
     }
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
@@ -158,66 +158,67 @@ impl LedgerWriter {
             money: Money::cny(refund.fen.0),
             is_undone: refund.is_undone,
         };
-        match self.execute(payer, Operation::RefundPacket(operation), timeout).await? {
+        match self.execute(Operation::RefundPacket(operation), timeout).await? {
             Effect::Booked(_) => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Executes one operation in the shard of `account`.
+    /// Executes one operation.
     pub(crate) async fn execute(
         &self,
-        account: redpacket_ledger::AccountId,
         operation: Operation,
         timeout: Duration,
     ) -> Result<Effect, Failure> {
-        let items = vec![BatchItem::single(operation)];
-        self.execute_batch(self.shards.ledger_shard(account), items, timeout).await?.single()
+        self.execute_batch(vec![BatchItem::single(operation)], timeout).await?.single()
     }
 
-    /// Executes an operation in the shard of `account`. It must have only one possible effect,
-    /// `expected`.
+    /// Executes an operation that has only one possible effect, `expected`.
     pub(crate) async fn execute_expecting(
         &self,
-        account: redpacket_ledger::AccountId,
         operation: Operation,
         expected: Effect,
     ) -> Result<(), Failure> {
-        let effect = self.execute(account, operation, COMMAND_TIMEOUT).await?;
+        let effect = self.execute(operation, COMMAND_TIMEOUT).await?;
         if effect == expected { Ok(()) } else { Err(unexpected(&effect)) }
     }
 
-    /// Executes operations in a shard. Refuses: `ShardUnknown`; as [`BatchItem::check_sizes`].
-    /// Errors: also `NotApplied` for new business while disks are nearly full.
+    /// Executes operations. Refuses: as [`BatchItem::check_sizes`]. Errors: also `NotApplied` for
+    /// new business while disks are nearly full.
     pub(crate) async fn execute_batch(
         &self,
-        shard_id: ShardId,
         items: Vec<BatchItem>,
         timeout: Duration,
     ) -> Result<LedgerReply, Failure> {
-        let batcher = self.batchers.get(&shard_id).ok_or(RequestError::ShardUnknown)?;
-        let shard = self.shards.ledger_by_shard(shard_id).ok_or(RequestError::ShardUnknown)?;
+        let shard = &self.shards.ledger;
         BatchItem::check_sizes(&items)?;
         if items.iter().any(|item| is_new_business(&item.operation)) {
             shard.raft.check_disk_space()?;
         }
-        self.wait_for(shard, batcher.execute(items, timeout)).await
+        let execution = self.batcher.execute(items, timeout);
+        if self.is_background { shard.unless_stalled(execution).await } else { execution.await }
     }
+}
 
-    /// Waits until the local copy of the user's shard has applied a credit from another shard.
-    async fn wait_for_arrival(
-        &self,
-        source: ShardId,
-        operation: &CreditShare,
-        deadline: Instant,
-    ) -> Result<SettlementState, Failure> {
-        let shard = self.shards.ledger_for(operation.account);
-        let key = IdempotencyKey::IncomingShare(source, operation.share);
-        let check = || shard.read_local(|state| settlement_state(state.rows, key));
-        let state =
-            self.wait_for(shard, wait_for_settlement((shard, shard), deadline, check)).await?;
-        Ok(state.unwrap_or(SettlementState::InTransit))
+/// The key under which the set `home` books a share for one of its users.
+fn arrival_key(home: SetId, packet: PacketId, share: u16) -> IdempotencyKey {
+    let share = ShareId { packet: ledger_packet(packet), share: share.into() };
+    if packet.set() == home {
+        IdempotencyKey::Credit(share)
+    } else {
+        IdempotencyKey::IncomingShare(packet.set().ledger_shard(), share)
     }
+}
+
+/// Whether a share of a user of this set is in the wallet, according to this node's replica.
+pub(crate) fn has_arrived(
+    shards: &SetShards,
+    packet: PacketId,
+    share: u16,
+) -> Result<bool, Failure> {
+    let key = arrival_key(shards.id, packet, share);
+    let state = shards.ledger.read_local(|state| settlement_state(state.rows, key))?;
+    Ok(state == Some(SettlementState::Settled))
 }
 
 /// The state of a credit in the user's shard, or `None` if it has not arrived there. A credit that

@@ -16,3 +16,4 @@ pub(crate) mod packet_refunds;
 pub(crate) mod pending_credits;
 pub(crate) mod settlement;
 pub(crate) mod statement;
+pub(crate) mod transfer_batch;

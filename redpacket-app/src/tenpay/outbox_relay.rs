@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::failure::Failure;
 use crate::pay::WebhookPublisher;
 use crate::queues::Queues;
-use crate::shard_map::LedgerShard;
+use crate::sets::LedgerShard;
 
 /// Relays one stream while this node leads the shard, until `stop`.
 pub(crate) async fn relay(

@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, MAX_REFUNDS_IN_FLIGHT, SWEEP_BATCH};
-use crate::shard_map::PacketShard;
+use crate::sets::PacketShard;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
 /// Books refunds, then marks them in their packet's shard.

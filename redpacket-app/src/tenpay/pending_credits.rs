@@ -5,62 +5,81 @@
 //!
 //! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
 //! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no
-//! longer exists. Before a credit is booked, its *claim* (the record of the open) is therefore
-//! looked up in the packet's shard.
+//! longer exists. So the packet's set books a credit from its *claim*, the record of the open.
 
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use redpacket_ledger::ShareId;
 use redpacket_ledger::{
-    AccountId, AccountKey, AddPendingCredit, BatchItem, CreditShare, LedgerView, Money, Operation,
-    PasswordAttempt, PendingCredit, PendingCreditKey,
+    AccountId, AccountKey, AddPendingCredit, BatchItem, LedgerView, Money, Operation,
+    PasswordAttempt, PendingCreditKey,
 };
-use redpacket_packets::{Credit, PacketId, read};
-use tercet_machine::{LoadError, RowSource};
+use redpacket_packets::Refusal;
+use redpacket_packets::{Credit, PacketId};
 use tokio::time::{Instant, timeout};
 
+use crate::failure;
 use crate::failure::Failure;
+use crate::ids::wallet_of;
 use crate::limits::{
     COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT,
 };
-use crate::shard_map::ShardMap;
+use crate::sets::SetShards;
+use crate::sets::{Set, SetCall};
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::batcher::LedgerReply;
-use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account, ledger_share};
-use crate::tenpay::settlement::SettlementState;
+use crate::tenpay::ledger_writer::{LedgerWriter, ledger_share};
 
 /// Pending credits of one account that are booked concurrently.
 const MAX_CREDITS_IN_FLIGHT: usize = MAX_CREDITS_PER_PAYMENT / 8;
 
-/// A pending credit, with the account that paid for its packet.
-struct VerifiedClaim {
-    key: PendingCreditKey,
-    claim: PendingCredit,
-    payer: AccountId,
+/// Pays a pending credit from its escrow. Refuses: `ClaimUnknown` if the claim does not exist, or
+/// has another user or amount.
+#[derive(bilrost::Message)]
+pub(crate) struct BookCredit {
+    share: ShareId,
+    account: AccountId,
+    money: Money,
 }
 
-/// Access to the pending credits of all ledger shards.
+impl SetCall for BookCredit {
+    type Reply = ();
+    const UNKNOWN_SET: failure::Refusal = failure::Refusal::Packets(Refusal::ClaimUnknown);
+
+    async fn run(self, set: &Set) -> Result<(), Failure> {
+        let is_same = |credit: &Credit| {
+            (wallet_of(credit.user), Money::cny(credit.fen.0)) == (self.account, self.money)
+        };
+        let credit = set.credit_status.find(self.share).await?.map(|(credit, _)| credit);
+        let credit = credit.filter(is_same).ok_or(Refusal::ClaimUnknown)?;
+        set.ledger_writer.credit(&credit, PENDING_CREDITS_TIMEOUT).await.map(drop)
+    }
+}
+
+/// Access to the pending credits of one set.
 #[derive(Clone)]
 pub(crate) struct PendingCredits {
-    shards: Arc<ShardMap>,
+    shards: Arc<SetShards>,
     ledger_writer: LedgerWriter,
 }
 
 impl PendingCredits {
-    pub(crate) const fn new(shards: Arc<ShardMap>, ledger_writer: LedgerWriter) -> Self {
+    pub(crate) const fn new(shards: Arc<SetShards>, ledger_writer: LedgerWriter) -> Self {
         Self { shards, ledger_writer }
     }
 
     /// Adds a credit to its account's index, on a best-effort basis. The ledger ignores a credit
-    /// that was booked meanwhile.
+    /// that was booked meanwhile. A credit for another set is left to that set.
     pub(crate) async fn add_to_index(&self, credit: &Credit) {
-        let account = ledger_account(credit.payee);
-        let source = self.shards.ledger_shard(ledger_account(credit.payer));
+        if credit.user.set() != self.shards.id {
+            return;
+        }
+        let (account, source) = (wallet_of(credit.user), credit.packet.set().ledger_shard());
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
         let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
         let operation = Operation::AddPendingCredit(addition);
-        if let Err(failure) =
-            self.ledger_writer.execute(account, operation, IMMEDIATE_CREDIT_TIMEOUT).await
+        if let Err(failure) = self.ledger_writer.execute(operation, IMMEDIATE_CREDIT_TIMEOUT).await
         {
             tracing::debug!(%failure, "a pending credit is not indexed yet");
         }
@@ -75,21 +94,14 @@ impl PendingCredits {
     ) -> Result<i64, Failure> {
         let mut booked_fen = 0;
         let settling = async {
-            let claims = self.verified_claims(account).await?;
-            let mut credits = futures::stream::iter(claims)
-                .map(|VerifiedClaim { key, claim, payer }| async move {
-                    let operation = CreditShare {
-                        share: key.share,
-                        payer,
-                        account,
-                        to_shard: self.shards.ledger_shard(key.account),
-                        money: claim.money,
-                    };
-                    let state =
-                        self.ledger_writer.credit_share(operation, PENDING_CREDITS_TIMEOUT).await;
-                    if state == Ok(SettlementState::Settled) { claim.money.amount.0 } else { 0 }
-                })
-                .buffered(MAX_CREDITS_IN_FLIGHT);
+            let read = self
+                .shards
+                .ledger
+                .read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
+            let oldest = read.await?.into_iter().take(MAX_CREDITS_PER_PAYMENT);
+            let mut credits = futures::stream::iter(oldest)
+                .map(|(key, credit)| self.book(key, credit.money))
+                .buffer_unordered(MAX_CREDITS_IN_FLIGHT);
             while booked_fen < missing_fen
                 && let Some(fen) = credits.next().await
             {
@@ -127,7 +139,7 @@ impl PendingCredits {
         refused_at: Instant,
     ) -> Result<(), Failure> {
         let key = AccountKey::Customer(payer);
-        let shard = self.shards.ledger_for(payer);
+        let shard = &self.shards.ledger;
         let read = shard.read_bounded_stale(refused_at.elapsed(), |state| {
             LedgerView::over(state.rows).account(key)
         });
@@ -159,7 +171,6 @@ impl PendingCredits {
         attempt: Option<PasswordAttempt>,
         operation: Operation,
     ) -> Result<LedgerReply, Failure> {
-        let shard = self.shards.ledger_shard(payer);
         // With this flag the ledger does not store a refusal that pending credits could still
         // avert.
         let first_attempt =
@@ -169,152 +180,45 @@ impl PendingCredits {
             ..BatchItem::single(Operation::CheckPassword(attempt))
         });
         let items = check.into_iter().chain([first_attempt]).collect();
-        let mut reply = self.ledger_writer.execute_batch(shard, items, COMMAND_TIMEOUT).await?;
+        let mut reply = self.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
         reply.answers.drain(..reply.answers.len().saturating_sub(1));
         if reply.answers.first() != Some(&Err(redpacket_ledger::Refusal::InsufficientUntilCredited))
         {
             return Ok(reply);
         }
         self.cover(accounts, payer, fen).await?;
-        self.ledger_writer
-            .execute_batch(shard, vec![BatchItem::single(operation)], COMMAND_TIMEOUT)
-            .await
+        self.ledger_writer.execute_batch(vec![BatchItem::single(operation)], COMMAND_TIMEOUT).await
     }
 
-    /// The oldest claims of an account with their payers. Claims that do not exist in their
-    /// packet's shard are removed from the index.
-    async fn verified_claims(&self, account: AccountId) -> Result<Vec<VerifiedClaim>, Failure> {
-        let shard = self.shards.ledger_for(account);
-        let read =
-            shard.read_linearizable(|state| LedgerView::over(state.rows).pending_credits(account));
-        let claims = read.await?;
-        let mut verified = Vec::new();
-        for (key, claim) in claims.into_iter().take(MAX_CREDITS_PER_PAYMENT) {
-            match self.find_payer(&key, &claim).await {
-                Ok(Some(payer)) => verified.push(VerifiedClaim { key, claim, payer }),
-                Ok(None) => self.remove(key).await,
-                // A halted shard delays only its own credits.
-                Err(failure) => {
-                    tracing::debug!(%failure, "cannot read the packet of a pending credit");
+    /// Books a pending credit, and returns the fen that have arrived. One without a claim is removed
+    /// from the index.
+    async fn book(&self, key: PendingCreditKey, money: Money) -> i64 {
+        let (packet, PendingCreditKey { share, account, .. }) =
+            (PacketId::new(key.share.packet.0), key);
+        match self.shards.sets.call(packet.set(), BookCredit { share, account, money }).await {
+            Ok(()) => {
+                let number = u16::try_from(share.share).unwrap_or(0);
+                if self
+                    .ledger_writer
+                    .wait_for_arrival(packet, number, PENDING_CREDITS_TIMEOUT)
+                    .await
+                {
+                    return money.amount.0;
                 }
             }
+            Err(failure) if failure == Refusal::ClaimUnknown.into() => self.remove(key).await,
+            Err(failure) => tracing::debug!(%failure, "cannot book a pending credit"),
         }
-        Ok(verified)
-    }
-
-    /// The payer of a claim's packet, or `None` if the claim does not exist. Errors: `NotApplied`.
-    async fn find_payer(
-        &self,
-        key: &PendingCreditKey,
-        claim: &PendingCredit,
-    ) -> Result<Option<AccountId>, Failure> {
-        let shard = self.shards.packet_for(PacketId::new(key.share.packet.0));
-        match shard.read_local(|state| payer_of(state.rows, key, claim))? {
-            None => shard.read_linearizable(|state| payer_of(state.rows, key, claim)).await,
-            payer => Ok(payer),
-        }
+        0
     }
 
     async fn remove(&self, key: PendingCreditKey) {
         let (packet, share) = (key.share.packet.0, key.share.share);
         tracing::warn!(packet, share, "a pending credit has no claim: removing it from the index");
         let operation = Operation::RemovePendingCredit(key);
-        if let Err(failure) =
-            self.ledger_writer.execute(key.account, operation, IMMEDIATE_CREDIT_TIMEOUT).await
+        if let Err(failure) = self.ledger_writer.execute(operation, IMMEDIATE_CREDIT_TIMEOUT).await
         {
             tracing::debug!(%failure, "cannot remove a pending credit from the index");
-        }
-    }
-}
-
-/// The payer of a claim's packet. Returns `None` if the claim does not exist, or has another
-/// account or amount.
-fn payer_of(
-    rows: &dyn RowSource,
-    key: &PendingCreditKey,
-    claim: &PendingCredit,
-) -> Result<Option<AccountId>, LoadError> {
-    let Ok(number) = u16::try_from(key.share.share) else { return Ok(None) };
-    let credit = read::credit(rows, PacketId::new(key.share.packet.0), number)?;
-    let expected = (key.account, claim.money.amount.0);
-    let credit = credit
-        .map(|(credit, _)| credit)
-        .filter(|credit| (ledger_account(credit.payee), credit.fen.0) == expected);
-    Ok(credit.map(|credit| ledger_account(credit.payer)))
-}
-
-#[cfg(test)]
-mod tests {
-    use redpacket_packets::{
-        Command, Fen, OpenPacket, OrderId, PacketTerms, PacketType, PacketsMachine, UserId,
-    };
-    use tercet_machine::{Host, LogIndex, MemoryStore, ShardId, TimestampMs};
-
-    use super::*;
-    use crate::ids::wallet_of;
-
-    const SENDER: UserId = UserId(1);
-    const RECIPIENT: UserId = UserId(2);
-
-    /// A packet with one share of 5 fen that the recipient has opened.
-    fn opened_packet() -> (MemoryStore, PacketId) {
-        let packet = PacketId::new(0x100);
-        let register = |user: UserId| {
-            let account = redpacket_packets::AccountId(user.0);
-            Command::RegisterUser { user, account, name: "somebody".to_owned() }
-        };
-        let terms = PacketTerms {
-            order: OrderId(0x100),
-            sender: SENDER,
-            payer: redpacket_packets::AccountId(SENDER.0),
-            kind: PacketType::Direct { recipient: RECIPIENT },
-            total: Fen(5),
-            shares: 1,
-            greeting: String::new(),
-            cover: String::new(),
-            passphrase: None,
-            lifetime_ms: 1000,
-        };
-        let mut store = MemoryStore::default();
-        let mut host: Host<PacketsMachine> =
-            store.host(ShardId(101)).expect("an empty store loads");
-        let create =
-            Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 };
-        let open = Command::OpenPacket(OpenPacket {
-            packet,
-            user: RECIPIENT,
-            membership: None,
-            passphrase: None,
-        });
-        for (index, command) in (1..).zip([register(SENDER), register(RECIPIENT), create, open]) {
-            store
-                .run(&mut host, LogIndex(index), TimestampMs(1), &command)
-                .expect("the command is applied");
-        }
-        (store, packet)
-    }
-
-    #[test]
-    fn only_existing_claims_are_paid() {
-        let (store, packet_id) = opened_packet();
-        let key = |packet: PacketId, share: u32, user: UserId| {
-            let share = redpacket_ledger::ShareId {
-                packet: redpacket_ledger::PacketId(packet.bits()),
-                share,
-            };
-            PendingCreditKey { account: wallet_of(user), source: ShardId(1), share }
-        };
-        let table = [
-            ("claimed", key(packet_id, 1, RECIPIENT), 5, Some(wallet_of(SENDER))),
-            ("claimed by another user", key(packet_id, 1, SENDER), 5, None),
-            ("claimed with another amount", key(packet_id, 1, RECIPIENT), 4, None),
-            ("not claimed", key(packet_id, 2, RECIPIENT), 5, None),
-            ("no such share", key(packet_id, 0, RECIPIENT), 5, None),
-            ("no such packet", key(PacketId::new(0x200), 1, RECIPIENT), 5, None),
-        ];
-        for (name, key, fen, payer) in table {
-            let credit = PendingCredit { money: Money::cny(fen), since: TimestampMs(1) };
-            assert_eq!(payer_of(&store, &key, &credit), Ok(payer), "{name}");
         }
     }
 }

@@ -2,48 +2,107 @@
 //! transfer is debited in one shard and delivered to the other one through an outbox, so it is *in
 //! transit* for a moment.
 //!
-//! The local state of both shards is checked again after each entry that this node applies, so
-//! waiting sends no requests.
+//! The local state is checked again after each entry that this node applies, so waiting sends no
+//! further requests.
 
+use std::time::Duration;
+
+use redpacket_ledger::{AccountId, Effect, IdempotencyKey, LedgerView, TransferId};
+use redpacket_packets::SetId;
+use tercet_machine::{LoadError, ShardId};
+use tokio::time::timeout;
 use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
-use crate::shard_map::LedgerShard;
+use crate::limits::SETTLEMENT_TIMEOUT;
+use crate::sets::LedgerShard;
+use crate::sets::{Set, SetCall, SetShards};
+use crate::tenpay::ledger_writer::settlement_state;
 
 /// The progress of a credit, payment or refund.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub(crate) enum SettlementState {
     /// The money is credited to the target account, or to an account that an operator chose.
-    Settled,
+    Settled = 1,
     /// The money has left the source account, and the outbox delivers it to the target's shard.
-    InTransit,
+    InTransit = 0,
     /// The target account cannot be credited. The money waits in the suspense account for an
     /// operator.
-    Suspended,
+    Suspended = 2,
 }
 
-/// Repeats `check` whenever a shard has applied an entry, until it returns a value. Returns `None`
-/// if the deadline passes first. A caller that watches only one shard passes it twice.
+/// Repeats `check` whenever the shard has applied an entry, until it returns a value. Returns `None`
+/// if the deadline passes first.
 pub(crate) async fn wait_for_settlement<T>(
-    (source, target): (&LedgerShard, &LedgerShard),
+    shard: &LedgerShard,
     deadline: Instant,
     mut check: impl FnMut() -> Result<Option<T>, Failure>,
 ) -> Result<Option<T>, Failure> {
-    let (mut source, mut target) = (source.raft.applied_index(), target.raft.applied_index());
+    let mut applied = shard.raft.applied_index();
     loop {
-        source.mark_unchanged();
-        target.mark_unchanged();
+        applied.mark_unchanged();
         if let Some(result) = check()? {
             return Ok(Some(result));
         }
-        let has_advanced = async {
-            tokio::select! {
-                changed = source.changed() => changed.is_ok(),
-                changed = target.changed() => changed.is_ok(),
-            }
-        };
-        if !matches!(timeout_at(deadline, has_advanced).await, Ok(true)) {
+        if Instant::now() >= deadline
+            || !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(())))
+        {
             return Ok(None);
         }
     }
+}
+
+/// Waits in the target's set until a transfer from the shard `source` is there.
+#[derive(bilrost::Message)]
+pub(crate) struct AwaitTransfer {
+    source: ShardId,
+    id: TransferId,
+    max_wait_ms: u64,
+}
+
+/// What the target's set has done with a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct Arrival {
+    pub(crate) state: SettlementState,
+    /// Whether the money was sent back.
+    pub(crate) is_returned: bool,
+}
+
+impl Arrival {
+    const IN_TRANSIT: Self = Self { state: SettlementState::InTransit, is_returned: false };
+}
+
+impl SetCall for AwaitTransfer {
+    type Reply = Arrival;
+
+    async fn run(self, set: &Set) -> Result<Arrival, Failure> {
+        let (shard, key) =
+            (&set.shards.ledger, IdempotencyKey::IncomingTransfer(self.source, self.id));
+        let deadline =
+            Instant::now() + Duration::from_millis(self.max_wait_ms).min(SETTLEMENT_TIMEOUT);
+        let check = || {
+            shard.read_local(|state| {
+                let stored = LedgerView::over(state.rows).transfer(key)?;
+                let is_returned =
+                    stored.is_some_and(|stored| matches!(stored.effect, Effect::Reversed(_)));
+                let state = settlement_state(state.rows, key)?;
+                Ok::<_, LoadError>(state.map(|state| Arrival { state, is_returned }))
+            })
+        };
+        Ok(wait_for_settlement(shard, deadline, check).await?.unwrap_or(Arrival::IN_TRANSIT))
+    }
+}
+
+/// Asks the set of `payee` for a transfer that this set has sent, and waits up to `max_wait` for
+/// it. If that set does not answer, the transfer is reported as in transit.
+pub(crate) async fn await_transfer(
+    shards: &SetShards,
+    payee: AccountId,
+    id: TransferId,
+    max_wait: Duration,
+) -> Arrival {
+    let max_wait_ms = u64::try_from(max_wait.as_millis()).unwrap_or(u64::MAX);
+    let call = AwaitTransfer { source: shards.id.ledger_shard(), id, max_wait_ms };
+    let arrival = timeout(SETTLEMENT_TIMEOUT, shards.sets.call(SetId::of(payee.0), call)).await;
+    arrival.ok().and_then(Result::ok).unwrap_or(Arrival::IN_TRANSIT)
 }

@@ -1,14 +1,21 @@
 //! Looks up what a statement line is about: a packet or a merchant's order. The ledger stores only
 //! ids, but a statement also shows texts such as the greeting and the sender's name.
 
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
 use redpacket_ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
+use redpacket_packets::{Packet, SetId};
 use redpacket_packets::{PacketId, read};
+use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::shard_map::ShardMap;
+use crate::limits::ORDER_SUBJECT_TIMEOUT;
+use crate::sets::SetShards;
+use crate::sets::{Set, SetCall};
 
 /// The subject of a line. Fields that do not apply are empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct LineSubject {
     pub(crate) packet: Option<PacketId>,
     pub(crate) order: Option<OrderId>,
@@ -37,8 +44,54 @@ pub(crate) const fn kind_name(line: &StatementLine) -> &'static str {
     }
 }
 
+/// The subjects of the lines of a page. Orders are looked up in their merchants' sets; if one does
+/// not answer, its lines have no texts.
+pub(crate) async fn subjects_of(
+    shards: &SetShards,
+    lines: &[StatementLine],
+) -> Result<Vec<LineSubject>, Failure> {
+    let mut subjects =
+        lines.iter().map(|line| subject_of(shards, line)).collect::<Result<Vec<_>, _>>()?;
+    let mut foreign: BTreeMap<SetId, Vec<OrderId>> = BTreeMap::new();
+    for line in lines.iter().filter(|line| line.kind == EntryKind::Payment) {
+        foreign.entry(SetId::of(line.entry.memo)).or_default().push(OrderId(line.entry.memo));
+    }
+    foreign.remove(&shards.id);
+    let calls = foreign.into_iter().map(|(set, orders)| {
+        timeout(ORDER_SUBJECT_TIMEOUT, shards.sets.call(set, GetOrderSubjects { orders }))
+    });
+    for found in
+        join_all(calls).await.into_iter().flatten().flatten().flat_map(|reply| reply.subjects)
+    {
+        let of_order =
+            |subject: &&mut LineSubject| subject.packet.is_none() && subject.order == found.order;
+        subjects.iter_mut().filter(of_order).for_each(|subject| subject.clone_from(&found));
+    }
+    Ok(subjects)
+}
+
+/// Looks up orders of the set's merchants.
+#[derive(bilrost::Message)]
+pub(crate) struct GetOrderSubjects {
+    orders: Vec<OrderId>,
+}
+
+#[derive(bilrost::Message)]
+pub(crate) struct OrderSubjects {
+    subjects: Vec<LineSubject>,
+}
+
+impl SetCall for GetOrderSubjects {
+    type Reply = OrderSubjects;
+
+    async fn run(self, set: &Set) -> Result<OrderSubjects, Failure> {
+        let subjects = self.orders.into_iter().map(|order| order_subject(&set.shards, order));
+        Ok(OrderSubjects { subjects: subjects.collect::<Result<_, _>>()? })
+    }
+}
+
 /// Looks up the packet or order of a line in local rows.
-pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<LineSubject, Failure> {
+pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<LineSubject, Failure> {
     if line.kind == EntryKind::Payment {
         // The memo of an order's payment or refund holds the order id.
         return order_subject(shards, OrderId(line.entry.memo));
@@ -52,42 +105,34 @@ pub(crate) fn subject_of(shards: &ShardMap, line: &StatementLine) -> Result<Line
         _ => return Ok(LineSubject::default()),
     };
     let packet = PacketId::new(packet.0);
-    shards.packet_for(packet).read_local(|state| {
-        let Some(terms) = read::terms(state.rows, packet)? else {
+    shards.packets.read_local(|state| {
+        let Some(Packet { terms, sender_name, .. }) =
+            read::packet_in(state.rows, shards.id, packet)?
+        else {
             // The packet was dropped, or is not created yet.
             return Ok(LineSubject { packet: Some(packet), ..LineSubject::default() });
         };
-        // The stored packet may belong to another payer that has used the same packet id. Its
-        // details must not be shown for this line.
-        let payer_wallet = AccountKey::Customer(redpacket_ledger::AccountId(terms.payer.0));
-        if line.kind != EntryKind::Credit
-            && ![line.entry.debit, line.entry.credit].contains(&payer_wallet)
-        {
-            return Ok(LineSubject::default());
-        }
-        let sender = read::user(state.rows, terms.sender)?;
         Ok::<_, tercet_machine::LoadError>(LineSubject {
             packet: Some(packet),
             order: Some(OrderId(terms.order.0)),
             order_number: String::new(),
             merchant_name: String::new(),
             title: terms.greeting,
-            sender_name: sender.map(|sender| sender.name).unwrap_or_default(),
+            sender_name,
         })
     })
 }
 
-fn order_subject(shards: &ShardMap, order: OrderId) -> Result<LineSubject, Failure> {
+fn order_subject(shards: &SetShards, order: OrderId) -> Result<LineSubject, Failure> {
     let mut subject = LineSubject { order: Some(order), ..LineSubject::default() };
-    for shard in shards.ledger_shards() {
-        if let Some(row) = shard.read_local(|state| LedgerView::over(state.rows).order(order))? {
-            subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
-            subject.title = String::from_utf8_lossy(&row.subject).into_owned();
-            let merchant =
-                shard.read_local(|state| LedgerView::over(state.rows).merchant(row.merchant));
-            subject.merchant_name = merchant?.name;
-            break;
-        }
+    if let Some(row) =
+        shards.ledger.read_local(|state| LedgerView::over(state.rows).order(order))?
+    {
+        subject.order_number = String::from_utf8_lossy(&row.number).into_owned();
+        subject.title = String::from_utf8_lossy(&row.subject).into_owned();
+        let merchant =
+            shards.ledger.read_local(|state| LedgerView::over(state.rows).merchant(row.merchant));
+        subject.merchant_name = merchant?.name;
     }
     Ok(subject)
 }

@@ -26,13 +26,15 @@ use crate::codes::{
     PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT,
     SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger,
 };
-use crate::grpc_helpers::{assert_audit_passes, assert_refused, join_request, with_token};
+use crate::grpc_helpers::{
+    OTHER_SET, assert_audit_passes, assert_refused, join_request, with_token,
+};
 use crate::http_api::hex_id;
 use crate::node::{id, start};
 
 const CHAT: u128 = 9;
 const SENDER: u128 = 1;
-const RECIPIENT: u128 = 2;
+const RECIPIENT: u128 = OTHER_SET + 2;
 const STRANGER: u128 = 3;
 /// A user with a closed account.
 const CLOSED_USER: u128 = 4;
@@ -308,8 +310,7 @@ async fn invalid_packet_requests_are_refused_without_effect() {
         reply.expect("reply").into_inner().state()
     };
     assert_eq!(state(SENDER).await, OrderState::Sent);
-    // Try enough users that some of them are in the sender's ledger shard.
-    for other_user in RECIPIENT..=20 {
+    for other_user in [RECIPIENT, STRANGER] {
         assert_eq!(state(other_user).await, OrderState::Absent, "only the payer sees a payment");
     }
     assert_unchanged(&channel, share_fen).await;
@@ -337,8 +338,8 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
         ("a negative amount", pay(1, SENDER, RECIPIENT, -5), AMOUNT_NOT_POSITIVE),
         ("an amount above the maximum", pay(1, SENDER, RECIPIENT, i64::MAX), AMOUNT_TOO_LARGE),
         ("to itself", pay(1, SENDER, SENDER, 5), SAME_ACCOUNT),
-        ("from an unknown account", pay(1, 77, RECIPIENT, 5), DEBIT_UNKNOWN),
-        ("from a closed account", pay(1, CLOSED_USER, RECIPIENT, 5), DEBIT_CLOSED),
+        ("from an unknown account", pay(70, 77, RECIPIENT, 5), DEBIT_UNKNOWN),
+        ("from a closed account", pay(71, CLOSED_USER, RECIPIENT, 5), DEBIT_CLOSED),
         ("more than the balance", pay(1, SENDER, RECIPIENT, 1_000_000), INSUFFICIENT_FUNDS),
         (
             "a code that is reserved for the ledger",

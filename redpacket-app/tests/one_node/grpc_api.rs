@@ -27,7 +27,7 @@ use crate::codes::{
     SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN,
     from_ledger,
 };
-use crate::grpc_helpers::{assert_audit_passes, join_request, shard_of};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, join_request, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 fn new_packet(order: u128, sender: u128) -> SendPacketRequest {
@@ -199,15 +199,10 @@ async fn wait_for_balance(ledger_client: &mut LedgerApi, account: u128, fen: i64
 
 /// Opens accounts. Returns two that are in one shard, and a third that is in the other shard.
 async fn three_accounts(ledger_client: &mut LedgerApi) -> (u128, u128, u128) {
-    let mut by_shard = [Vec::new(), Vec::new()];
-    for account in 1..=32 {
-        let shard = open_account(ledger_client, account).await;
-        by_shard[usize::try_from(shard - 1).expect("two shards")].push(account);
+    for (account, shard) in [(1, 1), (2, 1), (OTHER_SET + 3, 3)] {
+        assert_eq!(open_account(ledger_client, account).await, shard);
     }
-    match by_shard {
-        [one, other] if one.len() > 1 && !other.is_empty() => (one[0], one[1], other[0]),
-        by_shard => panic!("accounts spread over the shards: {by_shard:?}"),
-    }
+    (1, 2, OTHER_SET + 3)
 }
 
 #[tokio::test]
@@ -226,11 +221,7 @@ async fn transfers_are_booked_within_and_between_shards() {
     wait_for_balance(&mut ledger_client, remote, 1_050).await;
 
     // A transfer to an unknown account of the other shard is returned, with the reason.
-    let unknown_account = (1_000_u128..).find(|account| shard_of(*account) != shard_of(ann));
-    ledger_client
-        .transfer(pay(3, ann, unknown_account.expect("such an id exists"), 70))
-        .await
-        .expect("sent");
+    ledger_client.transfer(pay(3, ann, OTHER_SET + 1_000, 70)).await.expect("sent");
     wait_for_balance(&mut ledger_client, ann, 850).await;
     let get_transfer = GetTransferRequest { id: id(3), account: id(ann) };
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -249,7 +240,7 @@ async fn transfers_are_booked_within_and_between_shards() {
     let hold = HoldRequest { transfer: Some(pay(4, ann, ben, 40)), timeout_ms: 60_000 };
     ledger_client.hold(hold).await.expect("held");
     ledger_client
-        .post(PostRequest { id: id(5), hold: id(4), amount_fen: 30 })
+        .post(PostRequest { id: id(5), debit: id(ann), hold: id(4), amount_fen: 30 })
         .await
         .expect("posted");
     let posted = ledger_client
@@ -260,7 +251,7 @@ async fn transfers_are_booked_within_and_between_shards() {
 
     let hold = HoldRequest { transfer: Some(pay(7, ann, remote, 20)), timeout_ms: 60_000 };
     ledger_client.hold(hold).await.expect("held for an account of the other shard");
-    let post = PostRequest { id: id(8), hold: id(7), amount_fen: 15 };
+    let post = PostRequest { id: id(8), debit: id(ann), hold: id(7), amount_fen: 15 };
     let sent = ledger_client.post(post.clone()).await.expect("sent").into_inner();
     assert!(sent.in_transit);
     assert_eq!(ledger_client.post(post).await.expect("a repeat").into_inner(), sent);
@@ -318,11 +309,12 @@ async fn void_ends_only_its_own_hold() {
         let hold = HoldRequest { transfer: Some(pay(number, ann, ben, fen)), timeout_ms: 60_000 };
         ledger_client.hold(hold).await.expect("held");
     }
-    let void = |number: u128, hold: u128| VoidRequest { id: id(number), hold: id(hold) };
+    let void =
+        |number: u128, hold: u128| VoidRequest { id: id(number), debit: id(ann), hold: id(hold) };
     for attempt in ["first", "again"] {
         ledger_client.void(void(10, 1)).await.expect(attempt);
     }
-    let post = PostRequest { id: id(11), hold: id(3), amount_fen: 0 };
+    let post = PostRequest { id: id(11), debit: id(ann), hold: id(3), amount_fen: 0 };
     let posted = ledger_client.post(post.clone()).await.expect("posted").into_inner();
     assert_eq!(ledger_client.post(post).await.expect("a repeat").into_inner(), posted);
     let table = [
@@ -355,8 +347,7 @@ async fn transfer_uses_the_requested_currency() {
     const WRONG_CURRENCY: Outcome = Outcome::Refused { number: CURRENCY_MISMATCH };
     let (_node, channel) = start(&["--open-registration"]).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
-    let (ann, ben) =
-        (1, (2..).find(|account| shard_of(*account) == shard_of(1)).expect("such an id exists"));
+    let (ann, ben) = (1, 2);
     let fund = |account: u128, currency: u32| FundRequest {
         id: id(account << 64),
         account: id(account),

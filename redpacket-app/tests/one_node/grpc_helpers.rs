@@ -12,12 +12,12 @@ use tonic::{Request, Response, Status};
 
 use crate::node::id;
 
-/// The shards of the ledger that a node has by default.
-const LEDGER_SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+/// Small ids are in set 0. With this added, they are in the other set that a node has by default.
+pub(crate) const OTHER_SET: u128 = 1 << 112;
 
 /// The ledger shard that holds an account.
 pub(crate) fn shard_of(account: u128) -> ShardId {
-    redpacket_ledger::shard_for(redpacket_ledger::AccountId(account), &LEDGER_SHARDS)
+    redpacket_packets::SetId::of(account).ledger_shard()
 }
 
 /// A request with a bearer token. If `token` is empty, the request has no authorization header.
@@ -49,7 +49,7 @@ pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
     let mut run = async |full| {
         let mut job = 0;
         loop {
-            let reply = admin.audit(AuditRequest { full, job }).await;
+            let reply = admin.audit(AuditRequest { full, job, set: None }).await;
             match reply.expect("the audit runs").into_inner() {
                 running if running.job != 0 => job = running.job,
                 audit => break audit,

@@ -16,7 +16,7 @@ use crate::grpc_helpers::{assert_refused, with_token};
 use crate::http_api::hex_id;
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
 
-const DIRECTORY_SHARD: u32 = 101;
+const PACKET_SHARD: u32 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_would_decode_to_much_more_is_refused_before_it_is_decoded() {
@@ -87,7 +87,7 @@ async fn an_oversized_command_never_reaches_the_log() {
     node.wait_until_ready();
     node.register(1, 0);
     // A command that is proposed to this shard gets no reply.
-    let pause = PauseWritesRequest { shard: DIRECTORY_SHARD, timeout_ms: 10_000 };
+    let pause = PauseWritesRequest { shard: PACKET_SHARD, timeout_ms: 10_000 };
     BackupsClient::new(channel.clone()).pause_writes(pause).await.expect("paused");
     let request = CreateChatRequest { chat: id(9), name: "x".repeat(60_000), owner: id(1) };
     assert_refused(RedPacketClient::new(channel).create_chat(request).await, BAD_NAME, "a name");

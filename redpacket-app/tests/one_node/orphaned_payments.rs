@@ -11,7 +11,7 @@ use crate::node::Node;
 
 /// Payments without a packet are refunded after a second.
 const FLAGS: [&str; 3] = ["--open-registration", "--orphaned-after-ms", "1000"];
-const PACKET_SHARDS: [u32; 2] = [101, 102];
+const PACKET_SHARDS: [u32; 2] = [2, 4];
 /// The packet's id is the order's id without its lowest byte. That byte is not 0 here, so the two
 /// ids differ.
 const ORDER: u128 = 0x507;

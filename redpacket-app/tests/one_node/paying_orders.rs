@@ -23,10 +23,10 @@ use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::{
-    ALREADY_EXISTS, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED, PAY_PASSWORD_WRONG,
-    SHARE_ABOVE_LIMIT, from_ledger,
+    ALREADY_EXISTS, ID_REUSED, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED,
+    PAY_PASSWORD_WRONG, SHARE_ABOVE_LIMIT, from_ledger,
 };
-use crate::grpc_helpers::{assert_audit_passes, shard_of, with_token};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, with_token};
 use crate::http_api::hex_id;
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
 use crate::pending_credits::wait_for_suspense_item;
@@ -172,9 +172,7 @@ impl Fixture {
 #[tokio::test]
 async fn order_can_be_paid_again_after_the_payment_was_returned() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let merchant = (0x51_u128..)
-        .find(|account| shard_of(*account) != shard_of(PAYER))
-        .expect("such an id exists");
+    let merchant = OTHER_SET + 0x51;
     let (mut phone, mut wallet) =
         (RedPacketClient::new(channel.clone()), WalletClient::new(channel.clone()));
     let register =
@@ -258,8 +256,8 @@ const RACES: u128 = 8;
 #[tokio::test]
 async fn only_one_of_two_payers_with_the_same_order_is_debited() {
     let (_node, channel) = start(&["--open-registration"]).await;
-    let other_payer =
-        (2_u128..).find(|user| shard_of(*user) != shard_of(PAYER)).expect("such an id exists");
+    // In another set, the order would be another packet.
+    let other_payer = 2;
     let mut phone = RedPacketClient::new(channel.clone());
     for user in [PAYER, other_payer] {
         let register =
@@ -286,11 +284,10 @@ async fn only_one_of_two_payers_with_the_same_order_is_debited() {
         let is_sent = [first, second].map(|answer| match answer {
             Ok(_) => true,
             Err(status) => {
-                assert_eq!(
-                    outcome_of(&status),
-                    Outcome::Refused { number: ALREADY_EXISTS },
-                    "{status}"
-                );
+                // The winner's packet exists, or so far only its payment.
+                let expected = [ALREADY_EXISTS, from_ledger(ID_REUSED)]
+                    .map(|number| Outcome::Refused { number });
+                assert!(expected.contains(&outcome_of(&status)), "{status}");
                 false
             }
         });

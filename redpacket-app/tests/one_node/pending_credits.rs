@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
-    AccountKind, BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest,
-    OpenAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, TransferRequest,
-    WithdrawRequest,
+    BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest, RestrictAccountRequest,
+    RetrySuspenseItemRequest, TransferRequest, WithdrawRequest,
 };
 use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::packet::v1::{
@@ -21,7 +20,7 @@ use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
-use crate::grpc_helpers::{assert_audit_passes, degrade, join_request, shard_of};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, degrade, join_request};
 use crate::node::{WAIT_TIMEOUT, id, start};
 
 const SENDER: u128 = 1;
@@ -79,21 +78,6 @@ async fn fixture(phone: &mut Phone, users: &[u128]) {
     for user in users {
         phone.join_chat(join_request(&created, *user)).await.expect("joined");
     }
-}
-
-/// An account in the shard of `account`, so that a hold stays within the shard.
-async fn account_in_same_shard(ledger: &mut LedgerClient<Channel>, account: u128) -> u128 {
-    let mut account_shard = None;
-    for number in std::iter::once(account).chain(0x800..) {
-        let open =
-            OpenAccountRequest { account: id(number), kind: AccountKind::User.into(), currency: 0 };
-        let shard = ledger.open_account(open).await.expect("opened").into_inner().shard;
-        if number != account && account_shard == Some(shard) {
-            return number;
-        }
-        account_shard.get_or_insert(shard);
-    }
-    unreachable!("some id maps to the same shard")
 }
 
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
@@ -157,8 +141,7 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         .transfer(transfer(0x701, payer, spendable[0]))
         .await
         .expect("both shares are booked first");
-    let credit = id(account_in_same_shard(&mut ledger, holder).await);
-    let held_transfer = TransferRequest { credit, ..transfer(0x702, holder, spendable[1]) };
+    let held_transfer = transfer(0x702, holder, spendable[1]);
     let hold = HoldRequest { transfer: Some(held_transfer), timeout_ms: 60_000 };
     ledger.hold(hold).await.expect("the share is booked first");
     let packet = SendPacketRequest {
@@ -202,10 +185,6 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     assert_audit_passes(channel).await;
 }
 
-fn is_in_sender_shard(user: u128) -> bool {
-    shard_of(user) == shard_of(SENDER)
-}
-
 /// Waits until a credit for `account` has become a suspense item: money that the account cannot
 /// accept, which the ledger keeps until an operator retries it. Returns the item's shard and
 /// number.
@@ -215,7 +194,7 @@ pub(crate) async fn wait_for_suspense_item(
 ) -> (u32, u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        for shard in [1, 2] {
+        for shard in [1, 3] {
             let listed = ledger_client
                 .list_suspense_items(ListSuspenseItemsRequest { shard, after: 0, limit: 0 })
                 .await;
@@ -234,9 +213,7 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
     let (_node, channel) = start(&["--open-registration"]).await;
     let (mut phone, mut ledger_client) =
         (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
-    let recipients = [true, false].map(|is_same_shard| {
-        (2..).find(|user| is_in_sender_shard(*user) == is_same_shard).expect("such an id exists")
-    });
+    let recipients = [2, OTHER_SET + 2];
     fixture(&mut phone, &recipients).await;
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let max_balance = |ceiling_fen| {

@@ -104,7 +104,9 @@ async fn queue_that_cannot_be_created_does_not_block_others() {
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
     let _node = Node::spawn(&["--open-registration", "--queue", &address]);
     let has_all = |queues: &BTreeSet<String>| {
-        ["credits", "packet-paid", "webhooks-dead"].iter().all(|queue| queues.contains(*queue))
+        ["credits-0", "credits-1", "packet-paid-1", "webhooks-dead-1"]
+            .iter()
+            .all(|queue| queues.contains(*queue))
     };
     let has_requested_all =
         matches!(timeout(WAIT_TIMEOUT, queues.wait_for(has_all)).await, Ok(Ok(_)));

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
 use crate::codes::PACKET_UNKNOWN;
-use crate::grpc_helpers::{assert_audit_passes, shard_of};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes};
 use crate::http_api::hex_id;
 use crate::node::Node;
 
@@ -28,7 +28,7 @@ fn direct(sender: u128, order: u128, lifetime_ms: u64) -> Value {
 #[tokio::test]
 async fn dropped_packets_are_never_paid_again() {
     let mut node = Node::start(&FLAGS);
-    let stranger = (3..).find(|user| shard_of(*user) != shard_of(1)).expect("there are two shards");
+    let stranger = OTHER_SET + 3;
     for user in [1, 2, stranger] {
         node.register(user, 1_000);
     }
@@ -50,14 +50,14 @@ async fn dropped_packets_are_never_paid_again() {
     node.restart(&FLAGS);
     node.wait_until_ready();
     node.wait_until("an audit has ended", || metric(&node, "audit_rows_read").is_some());
-    assert!(node.data.path().join("audit-checkpoint").exists());
+    assert!(node.data.path().join("audit-checkpoint-0").exists());
     assert!(metric(&node, "audit_age_seconds").is_some());
     for packet in [&opened, &expired] {
         let sent = node.post("/api/send", packet, None);
         assert_eq!((sent.status, sent.body["is_sent"].as_bool()), (200, Some(true)), "{sent:?}");
     }
     assert_eq!(node.post("/api/open", &open, None).status_and_code().1, PACKET_UNKNOWN);
-    // In another shard, the id is a new packet with its own escrow.
+    // In another set, the order is a new packet with its own escrow.
     assert_eq!(node.post("/api/send", &direct(stranger, 0x100, 3_600_000), None).status, 200);
 
     let balances =
@@ -71,6 +71,7 @@ async fn dropped_packets_are_never_paid_again() {
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
     let audit = assert_audit_passes(endpoint.connect().await.expect("the node answers")).await;
     assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (4, 1_200, 600, 1));
+    let open = json!({ "user": hex_id(2), "packet": hex_id(OTHER_SET + 0x100) });
     assert_eq!(node.post("/api/open", &open, None).status, 200);
     node.wait_until("the share has arrived", || get(&node, "balance?", 2)["balance_fen"] == 1_600);
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");

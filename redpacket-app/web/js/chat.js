@@ -66,7 +66,8 @@ function PacketCard({ item, user, onOpen }) {
   const isOpened = item.claims.some((claim) => claim.user === user);
   let status = "";
   if (isOpened) status = t("opened");
-  else if (packet.state !== "live") status = t(packet.state);
+  // The state of a packet of another set is unknown until the user taps it.
+  else if (!["live", "unknown"].includes(packet.state)) status = t(packet.state);
   else if (!item.is_for_user) status = t("forOthers");
   const open = () => (isOpened ? navigate(`packet/${packet.packet}`) : onOpen(packet));
   return html`

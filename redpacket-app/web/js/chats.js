@@ -113,7 +113,8 @@ export function Contacts() {
 }
 
 export function NewChat() {
-  const [chat] = useState(randomId);
+  // The first four digits of an id name its set. A chat is stored in that of its creator.
+  const [chat] = useState(() => session.value.user.slice(0, 4) + randomId().slice(4));
   async function create({ name }) {
     await post("/api/chats", { chat, name: name.trim() });
     navigate(`chat-info/${chat}`);

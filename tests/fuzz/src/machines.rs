@@ -42,8 +42,9 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
                 command = Command::System(SystemCommand::Deliver {
                     source,
                     stream: OutboxStream::default(),
-                    incarnation: 0,
-                    first: index,
+                    // A new incarnation begins at 1, so the record reaches the state machine.
+                    incarnation: index,
+                    first: 1,
                     records: vec![bytes],
                 });
             }
@@ -82,11 +83,12 @@ fn fuzz_machine<M: Machine>(level: FeatureLevel, mut input: &[u8]) {
 fuzz_target!(|input: &[u8]| {
     let [selector, rest @ ..] = input else { return };
     // The two levels differ once there is a level 2.
-    let level = if selector / 4 % 2 == 0 { FeatureLevel::FIRST } else { FeatureLevel::LATEST };
-    match selector % 4 {
+    let level = if selector / 5 % 2 == 0 { FeatureLevel::FIRST } else { FeatureLevel::LATEST };
+    match selector % 5 {
         0 => fuzz_machine::<QueueMachine>(level, rest),
         1 => fuzz_machine::<DirectoryMachine>(level, rest),
         2 => fuzz_machine::<LedgerMachine>(level, rest),
-        _ => fuzz_machine::<PacketsMachine>(level, rest),
+        3 => fuzz_machine::<PacketsMachine>(level, rest),
+        _ => fuzz_machine::<redpacket_packets::directory::DirectoryMachine>(level, rest),
     }
 });

@@ -278,8 +278,8 @@ fn documented_grants_cover_all_queues_of_the_app() {
         source.lines().filter(|line| line.contains("const ") && line.contains(": &str = \""));
     let queues: Vec<&str> = queues.filter_map(|line| line.split('"').nth(1)).collect();
     assert!(queues.contains(&"credits") && queues.len() >= 3, "{queues:?}");
-    // The names of the webhook queues are built at run time, so one is added as a sample.
-    for queue in queues.into_iter().chain(["webhooks-f"]) {
+    // Each name ends in the number of its set. The last one is a sample of the topics for webhooks.
+    for queue in queues.iter().map(|queue| format!("{queue}-7")).chain(["webhooks-7-f".into()]) {
         let covers = |grant: &&str| {
             grant.strip_suffix('*').map_or(*grant == queue, |prefix| queue.starts_with(prefix))
         };

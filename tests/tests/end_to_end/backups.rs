@@ -206,7 +206,8 @@ async fn restore_and_check(dir: &Path, node_count: &str, sent: &[u64]) {
     );
     wait_for_audit(&cluster, "all credits", |audit| {
         let items = audit["items"].as_array().expect("JSON array");
-        items.iter().any(|item| item["detail"] == "0 claims not credited yet")
+        let done = "set 0: 0 claims not credited yet; set 1: 0 claims not credited yet";
+        items.iter().any(|item| item["detail"] == done)
     });
 }
 

@@ -17,6 +17,8 @@ use tercet_tests::local::LocalCluster;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
+use crate::fixtures::in_set;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INITIAL_BALANCE_FEN: i64 = 100_000;
 const TRANSFERS: u128 = 600;
@@ -28,11 +30,16 @@ const fn id(number: u128) -> Id {
     number.to_be_bytes()
 }
 
+/// The accounts are spread over both sets, so that a batch has payers and payees in each.
+const fn account_id(number: u128) -> Id {
+    id(in_set(if number.is_multiple_of(3) { 1 } else { 0 }, number))
+}
+
 const fn transfer(number: u128, debit: u128, credit: u128, amount_fen: i64) -> Transfer {
     Transfer {
         id: id(number),
-        debit: id(debit),
-        credit: id(credit),
+        debit: account_id(debit),
+        credit: account_id(credit),
         amount_fen,
         code: 0,
         memo: id(0),
@@ -51,7 +58,7 @@ fn endpoints(cluster: &LocalCluster) -> Endpoints {
 }
 
 async fn open_account(endpoints: &Endpoints, account: u128, fund_fen: i64) {
-    let account = Bytes::copy_from_slice(&id(account));
+    let account = Bytes::copy_from_slice(&account_id(account));
     let request = OpenAccountRequest {
         account: account.clone(),
         kind: AccountKind::User.into(),
@@ -74,7 +81,7 @@ async fn open_account(endpoints: &Endpoints, account: u128, fund_fen: i64) {
 }
 
 async fn balance(endpoints: &Endpoints, account: u128) -> i64 {
-    let account = Bytes::copy_from_slice(&id(account));
+    let account = Bytes::copy_from_slice(&account_id(account));
     let reply = endpoints.call(TIMEOUT, |channel| {
         let request = GetAccountRequest { account: account.clone(), max_stale_ms: 0 };
         async move { LedgerClient::new(channel).get_account(request).await }

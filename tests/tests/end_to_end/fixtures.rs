@@ -28,6 +28,11 @@ pub(crate) fn id(number: u128) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
+/// The id that ends in `number` and names a set of the app.
+pub(crate) const fn in_set(set: u16, number: u128) -> u128 {
+    (set as u128) << 112 | number
+}
+
 /// Waits until background tasks have increased `counter` by `amount`.
 pub(crate) async fn wait_for_increase(counter: &AtomicU64, amount: u64) {
     let target = counter.load(Ordering::Relaxed) + amount;

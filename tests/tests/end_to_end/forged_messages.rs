@@ -19,11 +19,11 @@ use tercet_machine::{Layout as _, ShardId, TimestampMs};
 use tercet_tests::local::LocalCluster;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::fixtures::id;
+use crate::fixtures::{id, in_set};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SENDER: u128 = 1;
-const OWNER: u128 = 2;
+const OWNER: u128 = in_set(1, 2);
 const THIEF: u128 = 3;
 const INITIAL_BALANCE_FEN: i64 = 50_000;
 const SHARE_FEN: i64 = 20_000;
@@ -63,8 +63,7 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
         fen: Fen(SHARE_FEN),
         claimed: TimestampMs(1),
         payer: AccountId(SENDER),
-        user: UserId(OWNER),
-        payee: AccountId(THIEF),
+        user: UserId(THIEF),
     };
     let unknown_packet = PacketId::new(0x7700);
     let payment_record = |shard: u32, packet: PacketId| {
@@ -75,20 +74,23 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
     let invalid_terms = Bytes::from([payment_record(1, packet).as_ref(), &[0; 64]].concat());
     [
         (
-            "credits",
+            "credits-0",
             vec![
                 share(packet, 1),
                 bilrost::Message::encode_to_bytes(&stolen_credit),
                 share(packet, 70_000),
                 share(unknown_packet, 1),
+                share(PacketId::new(in_set(1, 0x500)), 1),
+                share(PacketId::new(in_set(9, 0x500)), 1),
                 id(5),
             ],
         ),
         (
-            "packet-paid",
+            "packet-paid-0",
             vec![
                 payment_record(1, packet),
                 payment_record(2, packet),
+                payment_record(3, packet),
                 payment_record(9, packet),
                 payment_record(1, unknown_packet),
                 invalid_terms,
@@ -129,8 +131,8 @@ async fn forged_messages_move_no_money_and_are_dropped() {
             let message = |body: &Bytes| NewMessage { body: body.clone(), ..NewMessage::default() };
             queue_client.send(queue, bodies.iter().map(message).collect()).await.expect("send");
         }
-        wait_until_empty(&queue_client, "credits").await;
-        wait_until_empty(&queue_client, "packet-paid").await;
+        wait_until_empty(&queue_client, "credits-0").await;
+        wait_until_empty(&queue_client, "packet-paid-0").await;
     };
 
     send_forged().await;

@@ -15,7 +15,7 @@ use tercet_client::{Client, Endpoint, QueueAttributes, Receive, Subscription};
 use tercet_proto::Message as _;
 use tercet_tests::local::{LocalCluster, binary};
 
-const TOPIC: &str = "journal";
+const TOPIC: &str = "journal-0";
 const QUEUE: &str = "books";
 const TIMEOUT: Duration = Duration::from_secs(60);
 

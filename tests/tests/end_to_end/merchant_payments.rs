@@ -1,8 +1,8 @@
-//! Merchant orders across two ledger shards: payments, refunds, webhooks to an endpoint that fails
+//! Merchant orders across two sets: payments, refunds, webhooks to an endpoint that fails
 //! and recovers, and a leader failover. All balances are exact at the end.
 //!
-//! The ledger's accounts are spread over shards. Each of the two shards gets one user and one
-//! merchant, so half of the payments cross shards. Amounts are in fen (1/100 yuan).
+//! Each set gets one user and one merchant, so half of the payments cross sets. Amounts are in fen
+//! (1/100 yuan).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use redpacket_proto::ledger::v1::GetAccountRequest;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
-use redpacket_proto::ledger::v1::{AccountKind, GetAccountRequest, OpenAccountRequest};
 use redpacket_proto::packet::v1::RegisterUserRequest;
 use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use crate::fixtures::id;
+use crate::fixtures::{id, in_set};
 use crate::topics::WebhookReceiver;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,31 +90,6 @@ impl AppConnections {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         unreachable!("there are nodes")
-    }
-
-    /// Opens an account and returns the ledger shard in which the server has placed it.
-    async fn open_account_in_any_shard(&self, account: u128, kind: AccountKind) -> u32 {
-        let request = OpenAccountRequest { account: id(account), kind: kind.into(), currency: 0 };
-        let reply = self.call(|node| {
-            let request = request.clone();
-            async move { LedgerClient::new(node).open_account(request).await }
-        });
-        reply.await.expect("open the account").shard
-    }
-
-    /// Opens accounts with ids from `first_id` on, until it has one in each of the two ledger
-    /// shards.
-    async fn open_account_per_shard(&self, first_id: u128, kind: AccountKind) -> [u128; 2] {
-        let mut account_by_shard = BTreeMap::new();
-        for account in first_id.. {
-            account_by_shard
-                .entry(self.open_account_in_any_shard(account, kind).await)
-                .or_insert(account);
-            if let [one, two] = account_by_shard.values().copied().collect::<Vec<_>>()[..] {
-                return [one, two];
-            }
-        }
-        unreachable!("there are two shards")
     }
 
     async fn balance(&self, account: u128) -> i64 {
@@ -584,12 +559,11 @@ async fn orders_webhooks_and_refunds_survive_a_leader_failover() {
     let cluster = LocalCluster::start_with_app();
     let app = AppConnections::new(&cluster);
     let mut endpoint = WebhookReceiver::listen(500).await;
-    let users = app.open_account_per_shard(100, AccountKind::User).await;
+    let users = [0, 1].map(|set| in_set(set, 100));
     for user in users {
         app.register(user).await;
     }
-    let [first_merchant, second_merchant] =
-        app.open_account_per_shard(200, AccountKind::Merchant).await;
+    let [first_merchant, second_merchant] = [0, 1].map(|set| in_set(set, 200));
     let shops = [
         Shop::open(&app, first_merchant, &endpoint.url).await,
         Shop::open(&app, second_merchant, &endpoint.url).await,

@@ -228,7 +228,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     cluster.bench_ok(&["check", "payments", "--secs", "3"]);
     let deadline = Instant::now() + TIMEOUT;
     while !expect_success(&cluster, &["audit", "--full"])
-        .contains("4 of 4 shards are equal on all replicas")
+        .contains("5 of 5 shards are equal on all replicas")
     {
         assert!(Instant::now() < deadline, "the replicas differ although the load has ended");
     }
@@ -238,7 +238,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let dir = cluster.path().join("a3");
     let files_before = read_files(&dir);
     let report = expect_success(&cluster, &["recover", "run", "a3"]);
-    assert!(report.contains("shard 102") && report.contains("nothing was changed"), "{report}");
+    assert!(report.contains("shard 4") && report.contains("nothing was changed"), "{report}");
     assert!(files_before == read_files(&dir), "the dry run changed a file");
     assert!(
         expect_success(&cluster, &["recover", "run", "a3", "--yes"])
@@ -249,8 +249,8 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     for _ in 0..2 {
         cluster.run_ok(&["dev", "start", "a3"]);
         let health = expect_failure(&cluster, &["cluster", "health"]);
-        // Shards 1 and 2 are the ledger's, and shards 101 and 102 store the red packets.
-        for shard in ["shard 1:", "shard 2:", "shard 101:", "shard 102:"] {
+        // Each of the two sets has a ledger shard and a packet shard.
+        for shard in ["shard 1:", "shard 2:", "shard 3:", "shard 4:"] {
             let is_read_only_line =
                 |line: &str| line.contains(shard) && line.contains("read-only after a recovery");
             assert!(health.lines().any(is_read_only_line), "{shard} {health}");
@@ -274,7 +274,7 @@ async fn recovered_ledger_is_read_only_until_an_audit_succeeds() {
     let unlocked = expect_success(&cluster, &["unlock"]);
     assert!(
         unlocked.contains("ok: all")
-            && unlocked.contains("shards 102, 101, 2, 1 accept commands again"),
+            && unlocked.contains("shards 2, 4, 1, 3 accept commands again"),
         "{unlocked}"
     );
     assert!(

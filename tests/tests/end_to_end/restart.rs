@@ -40,12 +40,12 @@ async fn messages_leases_and_delays_survive_killing_all_nodes() {
 const MAX_RETENTION_S: u32 = 1_296_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the queue `packet-paid` has the maximum retention. Its messages trigger the creation
+/// Waits until the queue `packet-paid-1` has the maximum retention. Its messages trigger the creation
 /// of red packets that are already paid for, so they should not expire.
 async fn wait_for_max_retention(client: &Client) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let queue = client.get_queue("packet-paid").await;
+        let queue = client.get_queue("packet-paid-1").await;
         let retention_s = queue
             .ok()
             .and_then(|queue| queue.attributes)
@@ -64,7 +64,7 @@ async fn app_restores_the_maximum_retention_of_paid_packets_at_start() {
     let client = cluster.client().await;
     wait_for_max_retention(&client).await;
     let four_days = QueueAttributes { retention_s: Some(345_600), ..QueueAttributes::default() };
-    client.set_queue_attributes("packet-paid", four_days).await.expect("shorten the retention");
+    client.set_queue_attributes("packet-paid-1", four_days).await.expect("shorten the retention");
     cluster.run_ok(&["dev", "kill", "a1"]);
     cluster.run_ok(&["dev", "start", "a1"]);
     wait_for_max_retention(&client).await;

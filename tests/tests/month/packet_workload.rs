@@ -2,8 +2,8 @@
 //! refunds that are not booked.
 
 use redpacket_packets::{
-    AccountId, ChatId, Command, Fen, OpenPacket, OrderId, PacketId, PacketTerms, PacketType,
-    PacketsMachine, Reply, UserId, sweep,
+    AccountId, Audience, ChatId, Command, Fen, OpenPacket, OrderId, PacketId, PacketTerms,
+    PacketType, PacketsMachine, Reply, UserId, sweep,
 };
 use tercet_machine::TimestampMs;
 
@@ -13,6 +13,10 @@ const CHAT: ChatId = ChatId(1);
 const USER: UserId = UserId(1);
 const PACKETS: u64 = 8;
 const SWEEP_ITEMS: usize = 100;
+
+fn name() -> String {
+    "li".to_owned()
+}
 
 impl Run<PacketsMachine> {
     fn accept(&mut self, kind: &'static str, command: &Command) -> Reply {
@@ -36,12 +40,18 @@ impl Run<PacketsMachine> {
             passphrase: None,
             lifetime_ms: 2 * MINUTE_MS,
         };
-        let packet = PacketId::of_order(order);
+        let packet = PacketId::of_order(USER, order);
         self.accept(
             "create",
-            &Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 },
+            &Command::CreatePacket {
+                packet,
+                terms: Box::new(terms),
+                fence: 0,
+                audience: Audience::default(),
+            },
         );
-        let open = OpenPacket { packet, user: USER, membership: Some(0), passphrase: None };
+        let open =
+            OpenPacket { packet, user: USER, membership: Some(0), passphrase: None, name: name() };
         let reply = self.accept("open", &Command::OpenPacket(open));
         let Reply::Opened(credit) = reply else { panic!("{reply:?}") };
         (packet, credit.share)
@@ -83,11 +93,16 @@ fn round(run: &mut Run<PacketsMachine>, stuck: PacketId) {
 fn packets_cost_as_much_after_a_month() {
     let mut run = Run::new();
     for user in [USER, UserId(2)] {
-        let (account, name) = (AccountId(user.0), format!("user {}", user.0));
-        run.accept("create", &Command::RegisterUser { user, account, name });
+        run.accept("create", &Command::RegisterUser { user, name: name() });
     }
-    run.accept("create", &Command::CreateChat { chat: CHAT, owner: USER, name: "all".to_owned() });
-    run.accept("create", &Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1 });
+    run.accept(
+        "create",
+        &Command::CreateChat { chat: CHAT, owner: USER, name: name(), owner_name: name() },
+    );
+    run.accept(
+        "create",
+        &Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1, name: name() },
+    );
     // Its credit and its refund are never booked, so both indexes have a row before all tombstones.
     let (stuck, _) = run.create_and_open(0, 2);
     run.check_month(&["due", "credit sweep", "refund sweep"], |run| round(run, stuck));

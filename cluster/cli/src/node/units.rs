@@ -56,7 +56,8 @@ pub async fn move_unit(
     let mut shards = known_shards(&views);
     shards.retain(|shard| *shard > 0 && placement.unit_of(*shard) == unit);
     if shards.is_empty() {
-        return Err(Error::Other("no node reports it; see: tercet shard list".to_owned()));
+        let list = if kind == NodeKind::App { "redpacket-app set" } else { "tercet shard" };
+        return Err(Error::Other(format!("no node reports it; see: {list} list")));
     }
     for shard in &shards {
         placement.shards.insert(*shard, members.shard_members(*shard).await?);

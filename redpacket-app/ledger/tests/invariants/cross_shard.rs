@@ -9,9 +9,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use redpacket_ledger::limits::{MAX_AMOUNT_FEN, MAX_BALANCE_FEN};
 use redpacket_ledger::{
-    AccountId, AccountKey, AuditCheckpoint, Currency, Effect, Fen, IdempotencyKey, JournalEntry,
-    JournalNumber, LedgerRecord, Operation, PaymentId, PostHold, Refusal, StatementQuery,
-    TransferId, VoidHold,
+    AccountId, AccountKey, AuditCheckpoint, Currency, Effect, Fen, JournalNumber, LedgerRecord,
+    Operation, PaymentId, PostHold, Refusal, StatementQuery, TransferId, VoidHold,
 };
 use tercet_machine::{DeliveryReply, Layout, OutboxStream, ShardId, SystemCommand};
 
@@ -108,9 +107,8 @@ impl ShardPair {
             let peer = &self.shards[&other(*shard_id)];
             let arrived = peer.audit().checkpoint.received;
             let audit = shard.view().audit_since(AuditCheckpoint::default(), &mut |_, entry| {
-                if entry.received_payment().is_some() {
-                    assert!(peer.view().has_sent(*shard_id, entry)?, "{entry:?}");
-                } else if let AccountKey::Clearing(_, currency) = entry.credit
+                if entry.received_payment().is_none()
+                    && let AccountKey::Clearing(_, currency) = entry.credit
                     && entry.serial > arrived.get(&(*shard_id, currency)).copied().unwrap_or(0)
                 {
                     in_transit += i128::from(entry.money.amount.0);
@@ -263,23 +261,6 @@ fn an_invalid_record_is_refused_and_stays_in_the_outbox() {
     }
     assert_eq!(pair.at(THERE).balance(BEN), 10);
     pair.check();
-}
-
-#[test]
-fn a_payment_that_differs_from_the_sent_one_is_found() {
-    let mut pair = ShardPair::new();
-    pair.send_share(HERE, 1, BEN, 10).expect("sent");
-    pair.deliver_all();
-    let key = |number| IdempotencyKey::IncomingShare(HERE, share(1, number));
-    let entry = pair.shards[&THERE].view().entry_of(key(1)).expect("rows decode").expect("booked");
-    for (received, is_sent) in [
-        (entry, true),
-        (JournalEntry { money: redpacket_ledger::Money::cny(11), ..entry }, false),
-        (JournalEntry { serial: 2, ..entry }, false),
-        (JournalEntry { key: key(2), ..entry }, false),
-    ] {
-        assert_eq!(pair.shards[&HERE].view().has_sent(THERE, &received), Ok(is_sent));
-    }
 }
 
 #[test]

@@ -4,10 +4,10 @@
 use redpacket_ledger::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use redpacket_ledger::{
     AccountKey, BatchItem, ChainHash, Command, Currency, Effect, Fen, HashedPage, JournalNumber,
-    Refusal, ReplyBody, shard_for,
+    Refusal, ReplyBody,
 };
 use sha2::{Digest, Sha256};
-use tercet_machine::{EntryWriter, Layout, LogIndex, RequestId, ShardId, TimestampMs};
+use tercet_machine::{EntryWriter, Layout, LogIndex, RequestId, TimestampMs};
 
 use crate::shard::{
     ANN, BEN, HERE, LINKED, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, booked,
@@ -230,23 +230,6 @@ fn a_reply_shows_whether_an_earlier_command_booked_its_effect() {
     assert_eq!((reply.at, reply.first), (TimestampMs(2_000), JournalNumber(2)));
     let repeat = shard.reply(&command);
     assert_eq!((repeat.body, repeat.first), (reply.body, JournalNumber(3)));
-}
-
-#[test]
-fn accounts_move_only_to_a_new_shard() {
-    let shards = [ShardId(1), ShardId(2), ShardId(3)];
-    let extended_shards = [ShardId(4), ShardId(3), ShardId(2), ShardId(1)];
-    let mut counts = [0_u32; 5];
-    for account in (0..4_000_u128).map(|n| redpacket_ledger::AccountId(n << 64 | n)) {
-        let (before, after) = (shard_for(account, &shards), shard_for(account, &extended_shards));
-        assert!(after == before || after == ShardId(4));
-        counts[usize::try_from(after.0).expect("few shards")] += 1;
-    }
-    assert!(counts[1..].iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
-    assert_eq!(shard_for(redpacket_ledger::AccountId(1), &[]), ShardId::DIRECTORY);
-    let golden_shards: Vec<u32> =
-        (0..12).map(|n| shard_for(redpacket_ledger::AccountId(n), &shards).0).collect();
-    assert_eq!(golden_shards, [1, 2, 1, 3, 2, 3, 1, 1, 1, 1, 3, 3]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use redpacket_packets::{Command, PacketTerms, UserId, audit};
 use tercet_machine::MemoryStore;
 
+use crate::sets::Sets;
 use crate::shard::{TestShard, direct, exclusive, lucky, register};
 
 type RowMap = BTreeMap<Bytes, Bytes>;
@@ -42,6 +43,26 @@ fn rows(shard: &TestShard) -> RowMap {
     rows.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
+/// The rows of [`shard`], and those of a set with copies and receipts.
+fn own_and_copied_rows() -> [RowMap; 2] {
+    let mut copied = rows(&Sets::example().shards[1]);
+    // Nothing else records when the last dropped copy was created.
+    copied.retain(|key, _| key[0] != 0x53);
+    [rows(&shard()), copied]
+}
+
+#[test]
+fn a_misplaced_copy_or_receipt_is_found() {
+    let [_, rows] = own_and_copied_rows();
+    for (key, value) in rows.iter().filter(|(key, _)| matches!(key[0], 0x24 | 0x25 | 0x41..=0x43)) {
+        let (mut broken, mut moved) = (rows.clone(), key.to_vec());
+        moved[5] ^= 1;
+        broken.remove(key);
+        broken.insert(moved.into(), value.clone());
+        assert!(!is_clean(&broken), "with row {key:02x?} moved");
+    }
+}
+
 fn is_clean(rows: &RowMap) -> bool {
     let mut store = MemoryStore::default();
     store.replace(rows.clone(), BTreeMap::new());
@@ -50,29 +71,31 @@ fn is_clean(rows: &RowMap) -> bool {
 
 #[test]
 fn a_lost_row_is_found() {
-    let rows = rows(&shard());
-    assert!(is_clean(&rows));
-    for key in rows.keys() {
-        let mut broken = rows.clone();
-        broken.remove(key);
-        assert!(!is_clean(&broken), "without row {key:02x?}");
+    for rows in own_and_copied_rows() {
+        assert!(is_clean(&rows));
+        for key in rows.keys() {
+            let mut broken = rows.clone();
+            broken.remove(key);
+            assert!(!is_clean(&broken), "without row {key:02x?}");
+        }
     }
 }
 
 #[test]
 fn an_additional_row_is_found() {
-    let rows = rows(&shard());
-    for (key, value) in &rows {
-        let mut extra_key = key.to_vec();
-        // The second byte of a key is the highest byte of an id or a time. It is zero in all rows
-        // of this test, so changing it gives a key that does not exist yet.
-        match extra_key.get_mut(1) {
-            Some(byte) => *byte ^= 0x40,
-            None => continue,
+    for rows in own_and_copied_rows() {
+        for (key, value) in &rows {
+            let mut extra_key = key.to_vec();
+            // The second byte of a key is the highest byte of an id or a time. It is below 0x40 in all rows
+            // of this test, so changing it gives a key that does not exist yet.
+            match extra_key.get_mut(1) {
+                Some(byte) => *byte ^= 0x40,
+                None => continue,
+            }
+            let mut broken = rows.clone();
+            broken.insert(extra_key.into(), value.clone());
+            assert!(!is_clean(&broken), "with a row like {key:02x?}");
         }
-        let mut broken = rows.clone();
-        broken.insert(extra_key.into(), value.clone());
-        assert!(!is_clean(&broken), "with a row like {key:02x?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use redpacket_packets::limits::INVITATION_LIFETIME_MS;
 use redpacket_packets::{Chat, Command, OpenPacket, PacketId, Refusal, Reply, UserId, read};
 
-use crate::shard::{CHAT, SENDER, TestShard, lucky, register};
+use crate::shard::{CHAT, HOME, SENDER, TestShard, lucky, name, register};
 
 const GUEST: UserId = UserId(9);
 const INVALID: Reply = Reply::Refused(Refusal::InvitationInvalid);
@@ -16,11 +16,11 @@ fn shard() -> TestShard {
 }
 
 fn chat(shard: &TestShard) -> Chat {
-    read::chat(&shard.store, CHAT).expect("rows").expect("the chat exists")
+    read::chat_in(&shard.store, HOME, CHAT).expect("rows").expect("the chat exists")
 }
 
 fn join(shard: &mut TestShard, user: UserId, invitation: u64) -> Reply {
-    shard.run(&Command::JoinChat { chat: CHAT, user, invitation })
+    shard.run(&Command::JoinChat { chat: CHAT, user, invitation, name: name() })
 }
 
 fn leave(shard: &mut TestShard, user: UserId) {
@@ -32,7 +32,7 @@ fn leave(shard: &mut TestShard, user: UserId) {
 /// Opens a packet with the user's present membership, as a server does.
 fn can_open(shard: &mut TestShard, packet: PacketId, user: UserId) -> bool {
     let membership = read::membership(&shard.store, CHAT, user).expect("rows");
-    let open = OpenPacket { packet, user, membership, passphrase: None };
+    let open = OpenPacket { packet, user, membership, name: name(), passphrase: None };
     matches!(shard.run(&Command::OpenPacket(open)), Reply::Opened(_))
 }
 
@@ -100,7 +100,12 @@ fn the_oldest_member_succeeds_the_owner_and_the_last_one_leaves_no_row() {
     assert!(shard.store.rows().all(|(key, _)| !matches!(key.first(), Some(0x11..=0x13))));
 
     // Anybody can use the id again, and gets nothing of the old chat.
-    shard.run(&Command::CreateChat { chat: CHAT, owner: GUEST, name: "mine".to_owned() });
+    shard.run(&Command::CreateChat {
+        chat: CHAT,
+        owner: GUEST,
+        owner_name: name(),
+        name: "mine".to_owned(),
+    });
     assert!(!can_open(&mut shard, packet, GUEST));
     assert_eq!(join(&mut shard, SENDER, 1), INVALID);
 }
@@ -108,9 +113,9 @@ fn the_oldest_member_succeeds_the_owner_and_the_last_one_leaves_no_row() {
 #[test]
 fn a_packet_that_is_created_late_is_for_the_members_at_its_payment() {
     let mut shard = shard();
-    let (paid, before) = (chat(&shard).created, read::last_membership(&shard.store).expect("rows"));
+    let (paid, before) = (chat(&shard).created, chat(&shard).last_membership);
     shard.advance(1);
     assert_eq!(join(&mut shard, GUEST, 1), Reply::Done);
-    let last_at = |time| read::last_membership_at(&shard.store, CHAT, time).expect("rows");
+    let last_at = |time| read::audience_at(&shard.store, CHAT, time).expect("rows").last_membership;
     assert_eq!((last_at(paid), last_at(paid.plus(1))), (before, before + 1));
 }

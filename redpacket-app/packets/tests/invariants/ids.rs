@@ -1,45 +1,19 @@
-//! The transfer ids that are derived from a packet id, and the assignment of packets to
-//! shards.
+//! The set that an id names, and the transfer ids that are derived from a packet id.
 
-use redpacket_packets::{OrderId, PacketId, TransferId, credit_id, refund_id, shard_for};
+use redpacket_packets::{OrderId, PacketId, SetId, TransferId, UserId, credit_id, refund_id};
 use tercet_machine::ShardId;
 
-fn packet(number: u128) -> PacketId {
-    PacketId::of_order(OrderId(number << 8))
-}
-
 #[test]
-fn the_shard_of_a_packet_does_not_depend_on_the_order_of_shards() {
-    let shards = [ShardId(3), ShardId(1), ShardId(2)];
-    let sorted = [ShardId(1), ShardId(2), ShardId(3)];
-    for number in 0..1_000 {
-        assert_eq!(shard_for(packet(number), &shards), shard_for(packet(number), &sorted));
+fn a_packet_is_in_the_set_of_its_sender_whatever_the_order() {
+    for (set, ledger, packets) in [(0, 1, 2), (0x0102, 517, 518), (u16::MAX, 131_071, 131_072)] {
+        let set = SetId(set);
+        let packet = PacketId::of_order(UserId(set.id(1)), OrderId(u128::MAX));
+        assert_eq!((packet.set(), packet.bits() << 16), (set, u128::MAX << 24));
+        let shards = [set.ledger_shard(), set.packet_shard()];
+        assert_eq!(shards, [ledger, packets].map(ShardId));
+        assert_eq!(shards.map(SetId::of_shard), [Some(set); 2]);
     }
-}
-
-#[test]
-fn the_shard_of_a_packet_never_changes() {
-    let shards: Vec<ShardId> = (1..=4).map(ShardId).collect();
-    let shards_of_packets: Vec<u32> =
-        (0..16).map(|number| shard_for(packet(number), &shards).0).collect();
-    assert_eq!(shards_of_packets, GOLDEN_SHARDS);
-}
-
-#[test]
-fn packets_are_distributed_evenly_and_move_only_to_a_new_shard() {
-    let four_shards: Vec<ShardId> = (1..=4).map(ShardId).collect();
-    let five_shards: Vec<ShardId> = (1..=5).map(ShardId).collect();
-    let mut packets_per_shard = [0_u32; 6];
-    for number in 0..10_000 {
-        let (before, after) =
-            (shard_for(packet(number), &four_shards), shard_for(packet(number), &five_shards));
-        assert!(after == before || after == ShardId(5), "packets move only to the new shard");
-        packets_per_shard[usize::try_from(after.0).expect("a small number")] += 1;
-    }
-    assert!(
-        packets_per_shard[1..].iter().all(|count| (1_850..=2_150).contains(count)),
-        "{packets_per_shard:?}"
-    );
+    assert_eq!(SetId::of_shard(ShardId::DIRECTORY), None);
 }
 
 #[test]
@@ -51,5 +25,3 @@ fn transfer_ids_are_derived_from_the_packet() {
     assert_eq!(refund_id(id), TransferId(0xab_cdef_12ff));
     assert_eq!(PacketId::new(credit_id(id, 100).0), id);
 }
-
-const GOLDEN_SHARDS: [u32; 16] = [2, 1, 2, 2, 1, 1, 3, 4, 3, 2, 1, 2, 4, 2, 2, 2];

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use redpacket_packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
 use redpacket_packets::lists::{self, ListCursor, ListPage};
 use redpacket_packets::read;
-use redpacket_packets::{ChatId, Command, CreditState, Fen, PacketId, Reply, UserId, id_of_row};
+use redpacket_packets::{ChatId, Command, Fen, PacketId, Reply, UserId, id_of_row};
 use tercet_machine::MemoryStore;
 
-use crate::shard::{CHAT, SENDER, TestShard, direct, lucky, order};
+use crate::shard::{CHAT, HOME, SENDER, TestShard, direct, lucky, name, order};
 
 /// Reads a whole list in pages of `limit` items.
 fn read_all<T>(
@@ -41,7 +41,7 @@ fn pages_contain_each_item_once_and_newest_first() {
         let sent =
             read_all(limit, |after, limit| lists::sent(store, SENDER, after, limit).expect("rows"));
         let in_chat = read_all(limit, |after, limit| {
-            lists::of_chat(store, CHAT, after, limit).expect("rows")
+            lists::of_chat(store, HOME, CHAT, after, limit).expect("rows")
         });
         let received = read_all(limit, |after, limit| {
             lists::received(store, UserId(2), after, limit).expect("rows")
@@ -53,46 +53,14 @@ fn pages_contain_each_item_once_and_newest_first() {
 }
 
 #[test]
-fn pages_of_several_shards_are_merged() {
-    let (mut left, mut right) = (TestShard::with_users(1), TestShard::with_users(1));
-    let mut packets = Vec::new();
-    for number in 1..=9 {
-        let shard = if number % 3 == 0 { &mut left } else { &mut right };
-        packets.insert(0, shard.send(lucky(number, 100, 1)));
-        left.advance(1);
-        right.advance(1);
-    }
-    let merged_page = |after, limit| {
-        let pages = [&left, &right]
-            .map(|shard| lists::sent(&shard.store, SENDER, after, limit).expect("rows"));
-        ListPage::merge(pages.into(), limit)
-    };
-    for limit in [1, 2, 4, 9, 20] {
-        assert_eq!(read_all(limit, merged_page), packets, "pages of {limit}");
-    }
-}
-
-#[test]
-fn a_received_share_shows_the_state_of_its_credit() {
+fn a_direct_packet_is_listed_for_its_recipient() {
     let mut shard = TestShard::with_users(2);
     let packet = shard.send(direct(1, 2, 88));
     let direct_packets = lists::direct_to(&shard.store, UserId(2), None, 9).expect("rows");
     assert_eq!(direct_packets.items.iter().map(|(at, _)| at.packet).collect::<Vec<_>>(), [packet]);
     shard.open(packet, 2).expect("user 2 is the recipient");
-    let states = [
-        (None, CreditState::Waiting),
-        (Some(Command::MarkQueued { packet, share: 1 }), CreditState::Queued),
-        (Some(Command::MarkCredited { packet, share: 1 }), CreditState::CreditedFromQueue),
-    ];
-    for (command, state) in states {
-        if let Some(command) = command {
-            assert_eq!(shard.run(&command), Reply::Done);
-        }
-        let page = lists::received(&shard.store, UserId(2), None, 9).expect("rows");
-        let items: Vec<_> =
-            page.items.iter().map(|(_, item)| (item.share.state, item.share.fen)).collect();
-        assert_eq!(items, [(state, Fen(88))]);
-    }
+    let page = lists::received(&shard.store, UserId(2), None, 9).expect("rows");
+    assert_eq!(page.items.iter().map(|(_, item)| item.claim.fen).collect::<Vec<_>>(), [Fen(88)]);
     shard.check();
 }
 
@@ -117,21 +85,29 @@ fn yearly_totals_use_the_time_zone_of_china() {
 fn members_and_chats_are_listed_by_id() {
     let mut shard = TestShard::with_users(5);
     let other = ChatId(0xc1);
-    shard.run(&Command::CreateChat { chat: other, owner: UserId(3), name: "family".to_owned() });
-    let ids = |users: &[UserId]| users.iter().map(|user| user.0).collect::<Vec<_>>();
+    shard.run(&Command::CreateChat {
+        chat: other,
+        owner: UserId(3),
+        owner_name: name(),
+        name: "family".to_owned(),
+    });
+    let ids = |users: &[(UserId, _)]| users.iter().map(|(user, _)| user.0).collect::<Vec<_>>();
     let first = lists::members(&shard.store, CHAT, None, 3).expect("rows");
     assert_eq!(ids(&first), [1, 2, 3]);
-    let rest = lists::members(&shard.store, CHAT, first.last().copied(), 3).expect("rows");
+    let rest =
+        lists::members(&shard.store, CHAT, first.last().map(|(user, _)| *user), 3).expect("rows");
     assert_eq!(ids(&rest), [4, 5]);
     let chats = lists::chats_of(&shard.store, UserId(3), None, 9).expect("rows");
-    assert_eq!(chats, [CHAT, other]);
-    assert_eq!(lists::chats_of(&shard.store, UserId(3), Some(CHAT), 9).expect("rows"), [other]);
-    assert_eq!(read::chat(&shard.store, CHAT).expect("rows").map(|chat| chat.members), Some(5));
-    let names = read::users(&shard.store, &[UserId(2), UserId(77)]).expect("rows");
+    assert_eq!(chats, [(CHAT, 4), (other, 8)]);
     assert_eq!(
-        names.iter().map(|user| user.as_ref().map(|user| user.name.as_str())).collect::<Vec<_>>(),
-        [Some("user 2"), None]
+        lists::chats_of(&shard.store, UserId(3), Some(CHAT), 9).expect("rows"),
+        [(other, 8)]
     );
+    assert_eq!(
+        read::chat_in(&shard.store, HOME, CHAT).expect("rows").map(|chat| chat.members),
+        Some(5)
+    );
+    assert_eq!(first[1].1.name, name());
     shard.check();
 }
 
@@ -143,10 +119,12 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let chats = lists::chats_of(store, user, None, 9).expect("rows");
     let newest = chats
         .iter()
-        .map(|chat| lists::of_chat(store, *chat, None, 1).expect("rows"))
+        .map(|(chat, _)| lists::of_chat(store, HOME, *chat, None, 1).expect("rows"))
         .collect::<Vec<_>>();
-    let chat_rows =
-        chats.iter().map(|chat| read::chat(store, *chat).expect("rows")).collect::<Vec<_>>();
+    let chat_rows = chats
+        .iter()
+        .map(|(chat, _)| read::chat_in(store, HOME, *chat).expect("rows"))
+        .collect::<Vec<_>>();
 
     let packets = [&sent, &direct_packets]
         .into_iter()
@@ -155,7 +133,7 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let packets = packets
         .chain(received.items.iter().map(|(cursor, _)| cursor))
         .map(|cursor| cursor.packet.bits());
-    let ids = packets.chain(chats.iter().map(|chat| chat.0)).chain([user.0]).collect();
+    let ids = packets.chain(chats.iter().map(|(chat, _)| chat.0)).chain([user.0]).collect();
     (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {chat_rows:?}"), ids)
 }
 
@@ -173,7 +151,8 @@ fn changed_row_ids(before: &MemoryStore, after: &MemoryStore) -> BTreeSet<u128> 
 #[test]
 fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
     let mut shard = TestShard::with_users(3);
-    let (direct_packet, chat_packet) = (PacketId::of_order(order(1)), PacketId::of_order(order(2)));
+    let (direct_packet, chat_packet) =
+        (PacketId::of_order(SENDER, order(1)), PacketId::of_order(SENDER, order(2)));
     let steps: [&dyn Fn(&mut TestShard); 9] = [
         &|shard| assert_eq!(shard.send(direct(1, 2, 88)), direct_packet),
         &|shard| assert_eq!(shard.send(lucky(2, 300, 3)), chat_packet),
@@ -195,6 +174,7 @@ fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
             let chat = Command::CreateChat {
                 chat: ChatId(0xc1),
                 owner: UserId(3),
+                owner_name: name(),
                 name: "two".to_owned(),
             };
             assert_eq!(shard.run(&chat), Reply::Done);
@@ -204,7 +184,8 @@ fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
                 shard.run(&Command::JoinChat {
                     chat: ChatId(0xc1),
                     user: UserId(1),
-                    invitation: 5
+                    invitation: 5,
+                    name: name()
                 }),
                 Reply::Done
             );

@@ -1,9 +1,12 @@
 //! A login (a user's credentials and sessions) is replaced only by its next revision, and usernames
 //! are unique.
 
-use redpacket_packets::{Login, Refusal, Reply, UserId, read};
+use redpacket_packets::directory::{ClaimUsername, DirectoryMachine, user_named};
+use redpacket_packets::limits::MAX_NAME_BYTES;
+use redpacket_packets::{Login, Refusal, Reply, SetId, UserId, read};
+use tercet_machine::{LogIndex, MemoryStore, ShardId};
 
-use crate::shard::{TestShard, login, put_login};
+use crate::shard::{START, TestShard, login, put_login};
 
 #[test]
 fn only_the_next_revision_replaces_a_login() {
@@ -23,14 +26,28 @@ fn only_the_next_revision_replaces_a_login() {
 }
 
 #[test]
-fn usernames_are_unique_unless_empty() {
-    let mut shard = TestShard::with_users(3);
-    assert_eq!(shard.run(&put_login(1, login("ann", 1))), Reply::Done);
-    assert_eq!(shard.expect_refusal(&put_login(2, login("ann", 1))), Refusal::UsernameTaken);
-    for user in [2, 3] {
-        assert_eq!(shard.run(&put_login(user, login("", 1))), Reply::Done);
+fn a_username_keeps_its_first_owner_and_is_counted_once() {
+    let [ann, eve] = [0, 1].map(|set| UserId(SetId(set).id(1)));
+    let (longest, too_long) = ("x".repeat(MAX_NAME_BYTES), "x".repeat(MAX_NAME_BYTES + 1));
+    let table = [
+        ("ann", ann, Some(ann)),
+        ("ann", ann, Some(ann)),
+        ("ann", eve, Some(ann)),
+        ("an", eve, Some(eve)),
+        (&longest, eve, Some(eve)),
+        (&too_long, eve, None),
+        ("", eve, None),
+    ];
+    let mut store = MemoryStore::default();
+    let load = |store: &MemoryStore| {
+        store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("the rows load")
+    };
+    let mut host = load(&store);
+    for (index, (username, user, owner)) in (1..).zip(table) {
+        let claim = ClaimUsername { username: username.to_owned(), user };
+        let reply = store.run(&mut host, LogIndex(index), START, &claim).expect("it is applied");
+        assert_eq!((reply.user, user_named(&store, username)), (owner, Ok(owner)), "{claim:?}");
+        assert_eq!(load(&store).machine(), host.machine());
     }
-    for (username, user) in [("ann", Some(UserId(1))), ("an", None), ("", None)] {
-        assert_eq!(read::user_named(&shard.store, username), Ok(user), "{username}");
-    }
+    assert_eq!([0, 1, 2].map(|set| host.machine().usernames(SetId(set))), [1, 2, 0]);
 }

@@ -15,5 +15,6 @@ mod properties;
 mod refusals;
 mod result_cache;
 mod retention;
+mod sets;
 mod shard;
 mod sizes;

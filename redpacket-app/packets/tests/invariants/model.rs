@@ -178,7 +178,7 @@ impl Model {
         now: TimestampMs,
     ) -> Reply {
         let OrphanedPayment { order, sender, payer, total, .. } = *orphaned_payment;
-        let id = PacketId::of_order(order);
+        let id = PacketId::of_order(sender, order);
         if let Some(existing) = self.find(id) {
             return Reply::Created { created: existing.created, expires: existing.expires() };
         }

@@ -58,10 +58,7 @@ fn the_sender_can_open_a_group_packet() {
     let mut shard = TestShard::with_users(1);
     let packet = shard.send(lucky(1, 5, 1));
     let credit = shard.open(packet, SENDER.0).expect("members can open it");
-    assert_eq!(
-        (credit.fen, credit.payer, credit.payee),
-        (Fen(5), account(SENDER), account(SENDER))
-    );
+    assert_eq!((credit.fen, credit.payer, credit.user), (Fen(5), account(SENDER), SENDER));
 }
 
 #[test]
@@ -145,7 +142,8 @@ fn a_grab_predicts_the_result_of_an_open_and_changes_nothing() {
     let credit = shard.open(packet, 2).expect("a share is left");
     assert_eq!(grab(&shard, 2), GrabResult::Claimed(credit));
     assert_eq!(grab(&shard, 3), GrabResult::Refused(redpacket_packets::Refusal::SoldOut));
-    assert_eq!(grab(&shard, 9), GrabResult::Refused(redpacket_packets::Refusal::UserUnknown));
+    let stranger = read::grab(&shard.store, packet, UserId(9), None, shard.now);
+    assert_eq!(stranger, Ok(GrabResult::Refused(redpacket_packets::Refusal::NotRecipient)));
 }
 
 #[test]

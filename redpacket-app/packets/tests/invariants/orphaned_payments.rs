@@ -2,7 +2,7 @@
 //! the outbox record for it was lost. `RefundOrphanedPayment` then creates a closed packet instead.
 
 use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
-use redpacket_packets::{Command, Fen, PacketId, Refund, Refusal, Reply, read, sweep};
+use redpacket_packets::{Audience, Command, Fen, PacketId, Refund, Refusal, Reply, read, sweep};
 use tercet_machine::Machine;
 
 use crate::shard::{SENDER, TestShard, account, lucky, orphaned_payment};
@@ -11,15 +11,19 @@ use crate::shard::{SENDER, TestShard, account, lucky, orphaned_payment};
 fn an_orphaned_payment_is_refunded_once_even_if_its_record_arrives_late() {
     let mut shard = TestShard::with_users(2);
     let lost_terms = lucky(1, 1_000_000, 100);
-    let packet = PacketId::of_order(lost_terms.order);
+    let packet = PacketId::of_order(SENDER, lost_terms.order);
     let refund_command = Command::RefundOrphanedPayment(orphaned_payment(1, 1_000_000));
     let (ended, created) = (shard.now, Reply::Created { created: shard.now, expires: shard.now });
     assert_eq!(shard.run(&refund_command), created);
     shard.advance(5);
     assert_eq!(shard.run(&refund_command), created, "a repeat changes nothing");
 
-    let late_create =
-        Command::CreatePacket { packet, terms: Box::new(lost_terms), fence: 0, last_membership: 0 };
+    let late_create = Command::CreatePacket {
+        packet,
+        terms: Box::new(lost_terms),
+        fence: 0,
+        audience: Audience::default(),
+    };
     assert_eq!(shard.expect_refusal(&late_create), Refusal::AlreadyExists);
     assert_eq!(
         shard.open(packet, 2),

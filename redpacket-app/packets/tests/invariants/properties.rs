@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use redpacket_packets::{
-    Command, OpenPacket, PacketId, PacketTerms, PacketType, PacketsMachine, UserId,
+    Audience, Command, OpenPacket, PacketId, PacketTerms, PacketType, PacketsMachine, UserId,
 };
 use tercet_machine::{
     Answer, Command as EntryCommand, EntryWriter, Host, Layout, LogIndex, MemoryStore, RequestId,
@@ -13,13 +13,14 @@ use tercet_machine::{
 
 use crate::model::Model;
 use crate::shard::{
-    CHAT, SHARD, START, TestShard, direct, exclusive, lucky, order, orphaned_payment, terms,
+    CHAT, HOME, SENDER, START, TestShard, direct, exclusive, lucky, name, order, orphaned_payment,
+    terms,
 };
 
 const USERS: u128 = 5;
 
 fn packet() -> impl Strategy<Value = PacketId> {
-    (1_u128..=5).prop_map(|number| PacketId::of_order(order(number)))
+    (1_u128..=5).prop_map(|number| PacketId::of_order(SENDER, order(number)))
 }
 
 fn any_terms() -> impl Strategy<Value = PacketTerms> {
@@ -40,10 +41,10 @@ fn command() -> impl Strategy<Value = Command> {
     let share = || (packet(), 1_u16..=4);
     prop_oneof![
         3 => any_terms().prop_map(|terms| {
-            Command::CreatePacket { packet: PacketId::of_order(terms.order), terms: Box::new(terms), fence: 0, last_membership: 0 }
+            Command::CreatePacket { packet: PacketId::of_order(SENDER, terms.order), terms: Box::new(terms), fence: 0, audience: Audience::default() }
         }),
         12 => (packet(), 1..=USERS + 1).prop_map(|(packet, user)| {
-            Command::OpenPacket(OpenPacket { packet, user: UserId(user), membership: Some(0), passphrase: None })
+            Command::OpenPacket(OpenPacket { packet, user: UserId(user), membership: Some(0), name: name(), passphrase: None })
         }),
         2 => share().prop_map(|(packet, share)| Command::MarkQueued { packet, share }),
         3 => share().prop_map(|(packet, share)| Command::MarkCredited { packet, share }),
@@ -66,7 +67,7 @@ fn apply(
     batch: usize,
 ) -> (MemoryStore, Vec<Answer>) {
     let mut store = start.clone();
-    let mut host: Host<PacketsMachine> = store.host(SHARD).expect("the rows load");
+    let mut host: Host<PacketsMachine> = store.host(HOME.packet_shard()).expect("the rows load");
     let mut answers = Vec::new();
     for chunk in entries.chunks(batch) {
         let outcome = host.apply(chunk, &store).expect("rows in memory can be read");

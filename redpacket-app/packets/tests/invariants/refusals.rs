@@ -5,12 +5,12 @@ use redpacket_packets::limits::{
     MAX_NAME_BYTES, MAX_TOTAL_FEN,
 };
 use redpacket_packets::{
-    AccountId, ChatId, Command, Fen, OpenPacket, OrphanedPayment, PacketId, PacketTerms,
-    PacketType, Refusal, Reply, UserId,
+    Audience, ChatId, Command, Fen, OpenPacket, OrphanedPayment, PacketId, PacketTerms, PacketType,
+    Refusal, Reply, UserId,
 };
 
 use crate::shard::{
-    CHAT, SENDER, TestShard, account, direct, exclusive, login, lucky, open, order,
+    CHAT, SENDER, TestShard, account, direct, exclusive, login, lucky, name, open, order,
     orphaned_payment, passphrase, put_login, register, terms,
 };
 
@@ -34,24 +34,20 @@ fn shard() -> TestShard {
 type Fix = fn(&mut PacketTerms);
 
 fn id(number: u128) -> PacketId {
-    PacketId::of_order(order(number))
+    PacketId::of_order(SENDER, order(number))
 }
 
 fn create(terms: PacketTerms) -> Command {
     Command::CreatePacket {
-        packet: PacketId::of_order(terms.order),
+        packet: PacketId::of_order(SENDER, terms.order),
         terms: Box::new(terms),
         fence: 0,
-        last_membership: 0,
+        audience: Audience::default(),
     }
 }
 
 fn register_as(user: u128, name: &str) -> Command {
-    Command::RegisterUser {
-        user: UserId(user),
-        account: account(UserId(user)),
-        name: name.to_owned(),
-    }
+    Command::RegisterUser { user: UserId(user), name: name.to_owned() }
 }
 
 fn open_in(number: u128, user: u128, membership: Option<u64>) -> Command {
@@ -59,6 +55,7 @@ fn open_in(number: u128, user: u128, membership: Option<u64>) -> Command {
         packet: id(number),
         user: UserId(user),
         membership,
+        name: name(),
         passphrase: None,
     })
 }
@@ -75,7 +72,7 @@ fn refused_creates() -> Vec<(Command, Refusal)> {
                 packet: id(9),
                 terms: Box::new(lucky(1, 300, 3)),
                 fence: 0,
-                last_membership: 0,
+                audience: Audience::default(),
             },
             Refusal::AlreadyExists,
         ),
@@ -121,35 +118,39 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
         (Command::MarkQueued { packet: id(2), share: 2 }, Refusal::ClaimUnknown),
         (register_as(2, "another"), Refusal::AlreadyExists),
         (
-            Command::RegisterUser {
-                user: UserId(2),
-                account: AccountId(0),
-                name: "user 2".to_owned(),
+            Command::CreateChat {
+                chat: CHAT,
+                owner: UserId(2),
+                owner_name: name(),
+                name: "new year".to_owned(),
             },
-            Refusal::AlreadyExists,
-        ),
-        (
-            Command::CreateChat { chat: CHAT, owner: UserId(2), name: "new year".to_owned() },
             Refusal::AlreadyExists,
         ),
         (register_as(9, ""), Refusal::BadName),
         (register_as(9, &"x".repeat(MAX_NAME_BYTES + 1)), Refusal::BadName),
         (open(id(1), 99), Refusal::UserUnknown),
-        (Command::JoinChat { chat: CHAT, user: missing_user, invitation: 1 }, Refusal::UserUnknown),
         (
-            Command::CreateChat { chat: ChatId(9), owner: missing_user, name: "n".to_owned() },
+            Command::JoinChat { chat: CHAT, user: missing_user, invitation: 1, name: name() },
             Refusal::UserUnknown,
         ),
         (
-            Command::JoinChat { chat: ChatId(9), user: UserId(2), invitation: 1 },
+            Command::CreateChat {
+                chat: ChatId(9),
+                owner: missing_user,
+                owner_name: name(),
+                name: "n".to_owned(),
+            },
+            Refusal::UserUnknown,
+        ),
+        (
+            Command::JoinChat { chat: ChatId(9), user: UserId(2), invitation: 1, name: name() },
             Refusal::ChatUnknown,
         ),
         (put_login(2, login(&"n".repeat(MAX_NAME_BYTES + 1), 1)), Refusal::BadName),
         (put_login(missing_user.0, login("eve", 1)), Refusal::UserUnknown),
         (put_login(1, login("ann", 3)), Refusal::LoginChanged),
-        (put_login(2, login("ann", 1)), Refusal::UsernameTaken),
         (
-            Command::JoinChat { chat: CHAT, user: UserId(5), invitation: 2 },
+            Command::JoinChat { chat: CHAT, user: UserId(5), invitation: 2, name: name() },
             Refusal::InvitationInvalid,
         ),
         (Command::ReplaceInvitation { chat: CHAT, owner: UserId(2) }, Refusal::NotOwner),
@@ -199,9 +200,14 @@ fn other_refusals() -> Vec<(Command, Refusal)> {
 fn every_refusal_has_a_cause_and_changes_nothing() {
     let mut shard = shard();
     // `ChatFull` needs a large chat, so it has a test of its own. So have `CreationTooLate` and
-    // `TooLarge`. Only servers refuse with `NotMember`.
-    let mut covered =
-        vec![Refusal::ChatFull, Refusal::CreationTooLate, Refusal::TooLarge, Refusal::NotMember];
+    // `TooLarge`. Only servers refuse with `NotMember` and `UsernameTaken`.
+    let mut covered = vec![
+        Refusal::ChatFull,
+        Refusal::CreationTooLate,
+        Refusal::TooLarge,
+        Refusal::NotMember,
+        Refusal::UsernameTaken,
+    ];
     for (command, refusal) in refused_creates().into_iter().chain(other_refusals()) {
         let before: Vec<_> =
             shard.store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -222,11 +228,16 @@ fn a_full_chat_refuses_new_members() {
     let mut shard = TestShard::with_users(u128::from(MAX_CHAT_MEMBERS));
     shard.run(&register(UserId(1_000)));
     assert_eq!(
-        shard.expect_refusal(&Command::JoinChat { chat: CHAT, user: UserId(1_000), invitation: 1 }),
+        shard.expect_refusal(&Command::JoinChat {
+            chat: CHAT,
+            user: UserId(1_000),
+            invitation: 1,
+            name: name()
+        }),
         Refusal::ChatFull
     );
     assert_eq!(
-        shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1 }),
+        shard.run(&Command::JoinChat { chat: CHAT, user: UserId(2), invitation: 1, name: name() }),
         Reply::Done
     );
     shard.check();
@@ -273,7 +284,13 @@ fn an_open_returns_the_refusal_with_the_lowest_number() {
     let attempt = |user, byte| {
         let passphrase = Some(passphrase(byte));
         let membership = (user != 5).then_some(0);
-        Command::OpenPacket(OpenPacket { packet, user: UserId(user), membership, passphrase })
+        Command::OpenPacket(OpenPacket {
+            packet,
+            user: UserId(user),
+            membership,
+            name: name(),
+            passphrase,
+        })
     };
     assert!(matches!(shard.run(&attempt(2, 1)), Reply::Opened(_)));
     shard.advance(1);

@@ -1,16 +1,14 @@
 //! Settled packets are dropped with all their rows, and are never created again.
 
-use std::collections::BTreeMap;
-
 use redpacket_packets::limits::MAX_DROP_PACKETS;
 use redpacket_packets::retention::{self, SettledPacket};
-use redpacket_packets::{Command, PacketTerms, Refusal, Reply, UserId, read};
+use redpacket_packets::{Audience, Command, PacketTerms, Refusal, Reply, UserId, read};
 
 use crate::shard::{TestShard, lucky, open, orphaned_payment};
 
 fn drop_anyway(packet: redpacket_packets::PacketId, taken: u16) -> Command {
     let packets = vec![SettledPacket { packet, taken, luckiest: None }];
-    Command::DropPackets { packets, audited: BTreeMap::new() }
+    Command::DropPackets { packets, audited: 0 }
 }
 
 #[test]
@@ -58,10 +56,9 @@ fn a_packet_stays_until_all_its_money_is_booked() {
             shard.run(&command);
             shard.check();
         }
-        let too_young = retention::drop_command(&shard.store, shard.now, 1, &BTreeMap::new());
+        let too_young = retention::drop_command(&shard.store, shard.now, 1, 0);
         assert_eq!(too_young, Ok(None));
-        let not_audited =
-            retention::drop_command(&shard.store, shard.now.plus(1), 0, &BTreeMap::new());
+        let not_audited = retention::drop_command(&shard.store, shard.now.plus(1), 0, 0);
         assert_eq!(not_audited, Ok(None));
         shard.run(&drop_anyway(packet, 0));
         assert_eq!(shard.host.machine().counts().dropped, 0, "the share was not declared");
@@ -82,7 +79,7 @@ fn late_commands_for_a_dropped_packet_change_nothing() {
     let terms = Box::new(lucky(1, 100, 2));
     for (command, refusal) in [
         (
-            Command::CreatePacket { packet, terms, fence: 0, last_membership: 0 },
+            Command::CreatePacket { packet, terms, fence: 0, audience: Audience::default() },
             Refusal::CreationTooLate,
         ),
         (Command::RefundOrphanedPayment(orphaned_payment(1, 100)), Refusal::CreationTooLate),

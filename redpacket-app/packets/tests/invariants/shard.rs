@@ -1,18 +1,18 @@
 //! The test harness: the state machine of one shard of packets with its rows in memory, and
 //! short constructors for commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
 use redpacket_packets::{
     AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
     OrphanedPayment, PacketId, PacketPassphraseHash, PacketTerms, PacketType, PacketsMachine,
-    Passkey, Refusal, Reply, UserId, audit, audit_since, retention,
+    Passkey, Refusal, Reply, SetId, UserId, audit, audit_since, read, retention,
 };
-use tercet_machine::{Host, LogIndex, MemoryStore, ShardId, TimestampMs};
+use tercet_machine::{Host, LogIndex, MemoryStore, TimestampMs};
 
-pub(crate) const SHARD: ShardId = ShardId(7);
+pub(crate) const HOME: SetId = SetId(0);
 pub(crate) const CHAT: ChatId = ChatId(0xc0);
 pub(crate) const SENDER: UserId = UserId(1);
 /// The first instant of the year 2026 in China.
@@ -20,6 +20,7 @@ pub(crate) const START: TimestampMs = TimestampMs(1_767_196_800_000);
 
 /// A shard with its rows and the current time.
 pub(crate) struct TestShard {
+    pub(crate) set: SetId,
     pub(crate) store: MemoryStore,
     pub(crate) host: Host<PacketsMachine>,
     pub(crate) index: u64,
@@ -28,23 +29,33 @@ pub(crate) struct TestShard {
 
 impl TestShard {
     /// A shard without users.
-    pub(crate) fn empty() -> Self {
+    pub(crate) fn empty(set: SetId) -> Self {
         let store = MemoryStore::default();
-        let host = store.host(SHARD).expect("an empty store loads");
-        Self { store, host, index: 0, now: START }
+        let host = store.host(set.packet_shard()).expect("an empty store loads");
+        Self { set, store, host, index: 0, now: START }
     }
 
     /// A shard with users 1 to `users`, all in one chat.
     pub(crate) fn with_users(users: u128) -> Self {
-        let mut shard = Self::empty();
+        let mut shard = Self::empty(HOME);
         for user in 1..=users {
             assert_eq!(shard.run(&register(UserId(user))), Reply::Done);
         }
-        let chat = Command::CreateChat { chat: CHAT, owner: SENDER, name: "new year".to_owned() };
+        let chat = Command::CreateChat {
+            chat: CHAT,
+            owner: SENDER,
+            owner_name: name(),
+            name: "new year".to_owned(),
+        };
         assert_eq!(shard.run(&chat), Reply::Done);
         for user in 2..=users {
             assert_eq!(
-                shard.run(&Command::JoinChat { chat: CHAT, user: UserId(user), invitation: 1 }),
+                shard.run(&Command::JoinChat {
+                    chat: CHAT,
+                    user: UserId(user),
+                    invitation: 1,
+                    name: name()
+                }),
                 Reply::Done
             );
         }
@@ -70,15 +81,12 @@ impl TestShard {
 
     /// Creates a packet for the present members, and returns its id.
     pub(crate) fn send(&mut self, terms: PacketTerms) -> PacketId {
-        let packet = PacketId::of_order(terms.order);
+        let packet = PacketId::of_order(terms.sender, terms.order);
         let fence = self.host.machine().counts().packets;
-        let last_membership = redpacket_packets::read::last_membership(&self.store).expect("rows");
-        let reply = self.run(&Command::CreatePacket {
-            packet,
-            terms: Box::new(terms),
-            fence,
-            last_membership,
-        });
+        let chat = read::chat_in(&self.store, self.set, CHAT).expect("rows");
+        let audience = chat.map(|chat| chat.audience()).unwrap_or_default();
+        let reply =
+            self.run(&Command::CreatePacket { packet, terms: Box::new(terms), fence, audience });
         assert!(matches!(reply, Reply::Created { .. }), "the packet was refused: {reply:?}");
         packet
     }
@@ -104,8 +112,7 @@ impl TestShard {
 
     /// Drops all packets that were settled before now.
     pub(crate) fn drop_settled(&mut self) {
-        let audited = BTreeMap::from([(ShardId(1), 9)]);
-        while let Some(command) = retention::drop_command(&self.store, self.now, u64::MAX, &audited)
+        while let Some(command) = retention::drop_command(&self.store, self.now, u64::MAX, 9)
             .expect("the rows can be read")
         {
             assert_eq!(self.run(&command), Reply::Done);
@@ -127,7 +134,8 @@ impl TestShard {
         let fen = &report.counts.fen;
         let sum = [fen.left, fen.claimed, fen.refunding, fen.refunded].into_iter().sum::<Fen>();
         assert_eq!(sum, fen.sent, "the amounts add up");
-        let reloaded = self.store.host::<PacketsMachine>(SHARD).expect("the rows load");
+        let reloaded =
+            self.store.host::<PacketsMachine>(self.set.packet_shard()).expect("the rows load");
         assert_eq!(reloaded.machine(), self.host.machine());
     }
 }
@@ -136,8 +144,13 @@ pub(crate) fn account(user: UserId) -> AccountId {
     AccountId(user.0 | 0xacc0_0000)
 }
 
+/// The displayed name in a command.
+pub(crate) fn name() -> String {
+    "li".to_owned()
+}
+
 pub(crate) fn register(user: UserId) -> Command {
-    Command::RegisterUser { user, account: account(user), name: format!("user {}", user.0) }
+    Command::RegisterUser { user, name: format!("user {}", user.0) }
 }
 
 /// The order with this number. The lowest byte stays zero, because packet ids ignore it.
@@ -150,6 +163,7 @@ pub(crate) fn open(packet: PacketId, user: u128) -> Command {
         packet,
         user: UserId(user),
         membership: Some(0),
+        name: name(),
         passphrase: None,
     })
 }

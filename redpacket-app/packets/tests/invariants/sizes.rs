@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use redpacket_packets::retention::SettledPacket;
 use redpacket_packets::{
-    AccountId, Command, Login, PacketId, PacketTerms, PacketType, Refusal, UserId,
+    Audience, Command, Login, OpenPacket, PacketId, PacketTerms, PacketType, Refusal, SetId, UserId,
 };
-use tercet_machine::{Machine as _, ShardId};
+use tercet_machine::Machine as _;
 
-use crate::shard::{CHAT, SENDER, TestShard, login, lucky, put_login};
+use crate::shard::{CHAT, SENDER, TestShard, login, lucky, name, put_login};
 
 const LARGE: u32 = 10_000;
 
@@ -22,17 +22,19 @@ fn oversized_commands() -> Vec<(Command, Refusal)> {
         packet,
         terms: Box::new(terms),
         fence: 0,
-        last_membership: 0,
+        audience: Audience::default(),
     };
     let users = (0..LARGE).map(|user| UserId(user.into())).collect();
     let settled = SettledPacket { packet, taken: 100, luckiest: None };
-    let audited = (0..LARGE).map(|shard| (ShardId(shard), 1)).collect();
+    let audience = Audience { last_membership: 0, sets: (0..=500).map(SetId).collect() };
+    let opening =
+        OpenPacket { packet, user: SENDER, membership: None, passphrase: None, name: text() };
     let mut commands = vec![
+        (Command::RegisterUser { user: SENDER, name: text() }, Refusal::BadName),
         (
-            Command::RegisterUser { user: SENDER, account: AccountId(1), name: text() },
+            Command::CreateChat { chat: CHAT, owner: SENDER, owner_name: name(), name: text() },
             Refusal::BadName,
         ),
-        (Command::CreateChat { chat: CHAT, owner: SENDER, name: text() }, Refusal::BadName),
         (create(PacketTerms { greeting: text(), ..lucky(1, 9, 9) }), Refusal::GreetingTooLong),
         (create(PacketTerms { cover: text(), ..lucky(1, 9, 9) }), Refusal::CoverTooLong),
         (
@@ -44,10 +46,22 @@ fn oversized_commands() -> Vec<(Command, Refusal)> {
         ),
         (Command::Tick { packets: vec![packet; LARGE as usize] }, Refusal::TooLarge),
         (
-            Command::DropPackets { packets: vec![settled; LARGE as usize], audited: [].into() },
+            Command::DropPackets { packets: vec![settled; LARGE as usize], audited: 0 },
             Refusal::TooLarge,
         ),
-        (Command::DropPackets { packets: vec![settled], audited }, Refusal::TooLarge),
+        (
+            Command::CreatePacket { packet, terms: Box::new(lucky(1, 9, 9)), fence: 0, audience },
+            Refusal::TooLarge,
+        ),
+        (Command::OpenPacket(opening), Refusal::BadName),
+        (
+            Command::JoinChat { chat: CHAT, user: SENDER, invitation: 1, name: text() },
+            Refusal::BadName,
+        ),
+        (
+            Command::CreateChat { chat: CHAT, owner: SENDER, name: name(), owner_name: text() },
+            Refusal::BadName,
+        ),
         (put_login(1, login(&text(), 1)), Refusal::BadName),
     ];
     let enlargements: [fn(&mut Login); 8] = [

@@ -76,11 +76,11 @@ impl Admin for ApiService {
         _: Request<OutboxStatusRequest>,
     ) -> Result<Response<OutboxStatusReply>, Status> {
         let app = self.app()?;
-        let ledger =
-            app.shards.ledger_shards().map(|shard| (shard.raft.id(), shard.raft.outbox_backlog()));
-        let packets =
-            app.shards.packet_shards().map(|shard| (shard.raft.id(), shard.raft.outbox_backlog()));
-        let pairs = ledger.chain(packets).flat_map(|(source, targets)| {
+        let backlogs = app.sets.all_local().into_iter().flat_map(|set| {
+            let (ledger, packets) = (&set.shards.ledger.raft, &set.shards.packets.raft);
+            [(ledger.id(), ledger.outbox_backlog()), (packets.id(), packets.outbox_backlog())]
+        });
+        let pairs = backlogs.flat_map(|(source, targets)| {
             targets.into_iter().map(move |backlog| OutboxBacklog {
                 source: source.0,
                 target: backlog.status.target.shard.0,
@@ -125,7 +125,7 @@ async fn wait_for_new_leader(app: &App, shard: ShardId) -> Result<u64, Status> {
 fn bad_node() -> Status {
     refused(
         Code::InvalidArgument,
-        tercet_proto::outcome::API_REFUSALS + RequestError::BadField as u16,
+        tercet_proto::outcome::API_REFUSALS + RequestError::BadField.number(),
         "unknown node",
     )
 }

@@ -1,11 +1,15 @@
 //! The gRPC service `Audits`, for operators. After a cluster was recovered from one node, all shards
 //! are read-only. `Unlock` runs an audit, and makes them writable again if it passes.
 
+use std::collections::BTreeSet;
+
+use redpacket_packets::SetId;
 use redpacket_proto::admin::v1::audits_server::Audits;
 use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest, UnlockReply, UnlockRequest};
 use tonic::{Request, Response, Status};
 
 use super::convert::packet_status;
+use super::decode;
 use super::service::ApiService;
 use crate::api::audit_log::OperatorCall;
 use crate::audit::JobState;
@@ -13,8 +17,13 @@ use crate::audit::JobState;
 #[tonic::async_trait]
 impl Audits for ApiService {
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
-        let AuditRequest { full, job } = request.into_inner();
-        let state = self.app()?.auditor.request(job, full).await.map_err(packet_status)?;
+        let (app, AuditRequest { full, job, set }) = (self.app()?, request.into_inner());
+        let sets = if let Some(set) = set {
+            vec![SetId(decode::u16_field(set).map_err(packet_status)?)]
+        } else {
+            app.sets.current_ids().await.map_err(packet_status)?
+        };
+        let state = app.audits.request(&app.sets, sets, job, full).await.map_err(packet_status)?;
         Ok(Response::new(audit_reply(state)))
     }
 
@@ -23,8 +32,15 @@ impl Audits for ApiService {
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockReply>, Status> {
         let (app, is_full) = (self.app()?, false);
-        let state =
-            app.auditor.request(request.get_ref().job, is_full).await.map_err(packet_status)?;
+        let sets: BTreeSet<SetId> = app
+            .replica
+            .status()
+            .iter()
+            .filter_map(|status| SetId::of_shard(status.shard))
+            .collect();
+        let sets = sets.into_iter().collect();
+        let state = app.audits.request(&app.sets, sets, request.get_ref().job, is_full).await;
+        let state = state.map_err(packet_status)?;
         let unlocked = match &state {
             JobState::Done(report) => {
                 let call = OperatorCall::begin(
@@ -51,7 +67,7 @@ fn audit_reply(state: JobState) -> AuditReply {
     let ok = report.is_ok();
     let items = report.items.into_iter().map(|item| AuditItem {
         number: item.number,
-        name: item.name.to_owned(),
+        name: item.name().to_owned(),
         ok: item.violations == 0,
         detail: if item.violations == 0 {
             item.details.join("; ")

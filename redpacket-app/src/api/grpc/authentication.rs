@@ -46,6 +46,7 @@ use crate::limits::{
     MAX_GRPC_OPEN_BYTES, MAX_PROTECTED_CONNECTIONS_PER_USER, MAX_REQUEST_BYTES, MAX_TRUSTED_BYTES,
     MAX_TRUSTED_SHARE_BYTES, WRITE_STALL_TIMEOUT,
 };
+use crate::pay::merchant_keys;
 
 // One caller can send two of the largest requests at a time.
 const _: () = assert!(MAX_TRUSTED_SHARE_BYTES > 2 * MAX_WIRE_BYTES);
@@ -182,16 +183,15 @@ impl Authentication {
             Access::Open => return Ok(Caller::Anonymous),
             Access::User => {
                 let app = self.api.app()?;
-                let now = app.recent_time().map_err(packet_status)?;
                 let caller =
-                    app.sessions.authenticate(token, now).and_then(|session| match session {
+                    app.sessions.authenticate(token, app.now()).and_then(|session| match session {
                         Some(session) => Ok(Caller::User(session.user)),
                         None => app.sessions.check_program(token).map(Caller::Program),
                     });
                 caller.map_err(packet_status)
             }
             Access::Merchant => {
-                let key = self.api.app()?.merchant_keys.authenticate(token);
+                let key = merchant_keys::authenticate(&self.api.app()?.keys.merchants, token);
                 key.map(|(merchant, _)| Caller::Merchant(merchant)).map_err(packet_status)
             }
             Access::Program => {

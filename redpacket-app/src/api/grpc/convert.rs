@@ -2,12 +2,16 @@
 //! and admit the requests of phones.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redpacket_ledger::AccountId;
+use redpacket_packets::SetId;
 use redpacket_packets::UserId;
 use redpacket_packets::lists::ListCursor;
 use tercet_machine::Layout as _;
+use tercet_machine::ShardId;
 use tercet_proto::outcome::{self, API_REFUSALS, Hint};
 use tonic::{Code, Request, Response, Status};
 
@@ -17,10 +21,15 @@ use crate::access::load_shedding::RequestClass;
 use crate::app::App;
 use crate::failure::{Failure, Refusal, RequestError};
 use crate::packet::lists::PageRequest;
+use crate::sets::Set;
 
 /// Added to the number of a ledger refusal when a service for phones or merchants reports it, so
 /// that it differs from the numbers of packet refusals.
 const PAYMENT_REFUSALS: u16 = API_REFUSALS + 1000;
+
+/// The header of a response that names the set to which the request must be forwarded. No client
+/// sees it.
+pub(in crate::api) const HOME_SET: &str = "tercet-home-set";
 
 /// The service that reports a failure. It determines the error number: a service reports the errors
 /// of its own state machine unchanged, and adds an offset to all others.
@@ -38,6 +47,11 @@ pub(super) fn status(failure: &Failure, service: ServiceKind) -> Status {
             &refusal.to_string(),
         ),
         Failure::NotApplied(reason) => outcome::not_applied(reason, Hint::default()),
+        Failure::Elsewhere(set) => {
+            let mut status = outcome::not_applied("", Hint::default());
+            status.metadata_mut().insert(HOME_SET, set.0.into());
+            status
+        }
         Failure::Busy { after_ms } => {
             let retry_after = Some(Duration::from_millis(*after_ms));
             outcome::not_applied(&failure.to_string(), Hint { retry_after, ..Hint::default() })
@@ -68,7 +82,7 @@ fn refusal_number(refusal: Refusal, service: ServiceKind) -> u16 {
         (Refusal::Packets(refusal), _) => refusal.number(),
         (Refusal::Ledger(refusal), ServiceKind::Ledger) => refusal.number(),
         (Refusal::Ledger(refusal), ServiceKind::Packets) => PAYMENT_REFUSALS + refusal.number(),
-        (Refusal::Request(error), _) => API_REFUSALS + error as u16,
+        (Refusal::Request(error), _) => API_REFUSALS + error.number(),
     }
 }
 
@@ -118,6 +132,7 @@ fn grpc_code(refusal: Refusal) -> Code {
         ) => Code::PermissionDenied,
         Refusal::Request(
             RequestError::ShardUnknown
+            | RequestError::SetUnknown
             | RequestError::HoldUnknown
             | RequestError::CallUnknown
             | RequestError::RefundUnknown,
@@ -175,26 +190,41 @@ pub(super) fn check_address<T>(app: &App, request: &Request<T>) -> Result<(), Fa
     address(request).map_or(Ok(()), |address| app.admission.check_address(address))
 }
 
+/// The set of an account. Refuses: `SetUnknown`. Errors: `Elsewhere`.
+pub(in crate::api) async fn home_of(app: &App, account: AccountId) -> Result<Arc<Set>, Failure> {
+    app.sets.home(SetId::of(account.0)).await
+}
+
+/// The set of a ledger shard. Refuses: `ShardUnknown`. Errors: `Elsewhere`.
+pub(super) async fn set_of_ledger(app: &App, shard: u32) -> Result<Arc<Set>, Failure> {
+    match SetId::of_shard(ShardId(shard)).filter(|set| set.ledger_shard().0 == shard) {
+        Some(set) if app.sets.exists(set).await? => app.sets.home(set).await,
+        _ => Err(RequestError::ShardUnknown.into()),
+    }
+}
+
 /// Admits a phone's request: checks its address and session, then waits for admission control.
-/// Refuses: `BadToken`. Errors: `Busy`.
+/// Returns also the user's home. Refuses: `BadToken`, `SetUnknown`. Errors: `Busy`, `Elsewhere`.
 pub(in crate::api) async fn admit<T>(
     app: &App,
     request: &Request<T>,
     class: RequestClass,
     user: UserId,
-) -> Result<AdmittedRequest, Failure> {
+) -> Result<(AdmittedRequest, Arc<Set>), Failure> {
     check_address(app, request)?;
-    let session = app.sessions.check(token(request), user, app.recent_time()?)?;
+    let session = app.sessions.check(token(request), user, app.now())?;
+    let set = app.sets.home(user.set()).await?;
     // Reject sessions cached as ended before the user's rate limit is counted, so that a client
     // that was signed out does not use it up.
-    if session.is_some_and(|session| app.logins.is_cached_as_ended(&session)) {
+    if session.is_some_and(|session| set.logins.is_cached_as_ended(&session)) {
         return Err(RequestError::BadToken.into());
     }
-    let admitted = app.admission.admit(class, user).await?;
+    let waiting = app.sets.permit_to_wait(user.set())?;
+    let admitted = app.admission.admit(class, user).await?.holding(waiting);
     // The full session check follows admission: it may read a row, and rejecting a request must be
     // cheap.
     if let Some(session) = session {
-        app.logins.check(&session).await?;
+        set.logins.check(&session).await?;
     }
-    Ok(admitted)
+    Ok((admitted, set))
 }

@@ -37,7 +37,7 @@ fn to_status(error: &DegradationError) -> Status {
     let text = error.to_string();
     match error {
         DegradationError::InvalidSetting(_) => {
-            refused(Code::InvalidArgument, API_REFUSALS + RequestError::BadField as u16, &text)
+            refused(Code::InvalidArgument, API_REFUSALS + RequestError::BadField.number(), &text)
         }
         // The error may come after the file was replaced. Then a restart applies the change.
         DegradationError::File(_) => unknown(&text, Hint::default()),

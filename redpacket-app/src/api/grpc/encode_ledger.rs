@@ -2,41 +2,21 @@
 
 use bytes::Bytes;
 use redpacket_ledger::{
-    AccountKey, ChainHash, CrossShardTransfer, Currency, CustomerKind, Effect, JournalEntry,
-    JournalNumber, Operation, OperationResult,
+    AccountKey, ChainHash, Currency, CustomerKind, Effect, JournalEntry, JournalNumber,
 };
 use redpacket_proto::ledger::v1::{
     AccountKind, Posting, StatementLine, SuspenseItem, TransferRequest, TransferResult,
 };
-use tercet_machine::{ShardId, TimestampMs};
 
 use super::convert::wire_id;
 use super::decode::wire_line_kind;
 use super::encode_packet::transfer_id;
-use crate::shard_map::ShardMap;
-
-/// The result of an operation, with the booking time if this call has booked it.
-pub(super) type TimedResult = (OperationResult, Option<TimestampMs>);
+use crate::tenpay::transfer_batch::TimedResult;
 
 pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
     match kind {
         CustomerKind::User => AccountKind::User,
         CustomerKind::Merchant => AccountKind::Merchant,
-    }
-}
-
-/// Builds the ledger operation for a transfer that is debited in the shard `from`. It is a
-/// cross-shard transfer if the credited account is in another shard.
-pub(super) fn transfer_operation(
-    shards: &ShardMap,
-    from: ShardId,
-    transfer: redpacket_ledger::Transfer,
-) -> Operation {
-    let to_shard = shards.ledger_shard(transfer.credit);
-    if to_shard == from {
-        Operation::Transfer(transfer)
-    } else {
-        Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_shard })
     }
 }
 

@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use redpacket_ledger::{IdempotencyKey, StatementLine as LedgerLine};
-use redpacket_packets::lists::{PacketItem, ReceivedItem};
+use redpacket_packets::lists::PacketItem;
 use redpacket_packets::read::{PacketView, YearView};
 use redpacket_packets::{
-    ChatId, Credit, CreditState as StoredCreditState, Packet as StoredPacket, PacketId,
-    PacketPhase, PacketProgress, PacketType, Share,
+    ChatId, Credit, Packet as StoredPacket, PacketId, PacketPhase, PacketProgress, PacketType,
+    Share,
 };
+use redpacket_packets::{Claim as StoredClaim, UserId};
 use redpacket_proto::packet::v1 as wire;
 use redpacket_proto::packet::v1::{
     Claim, CreditState, GetPacketReply, OrderReply, OrderState, Packet, PacketKind, PacketState,
@@ -17,10 +18,10 @@ use redpacket_proto::packet::v1::{
 use tercet_machine::Layout as _;
 
 use super::convert::wire_id;
-use crate::packet::details::PacketDetails;
-use crate::packet::directory::ChatView;
-use crate::packet::open::OpenedShare;
+use crate::packet::chats::ChatView;
+use crate::packet::lists::ReceivedShare;
 use crate::packet::settle::CreditStatus;
+use crate::packet::visits::OpenedShare;
 use crate::pay::packet_order::{PacketOrderState, PacketOrderStatus};
 
 /// The share that a user has just opened.
@@ -47,29 +48,28 @@ pub(super) fn claimed_share(credit: &Credit) -> Claim {
 }
 
 /// A stored share, with the status of its credit.
-fn share(packet: PacketId, number: u16, share: &Share, name: &str) -> Claim {
-    let credit = match share.state {
-        StoredCreditState::Waiting | StoredCreditState::Queued => CreditState::Waiting,
-        StoredCreditState::Credited | StoredCreditState::CreditedFromQueue => CreditState::Arrived,
-    };
+fn share(packet: PacketId, user: UserId, claim: StoredClaim, has_arrived: bool) -> Claim {
     Claim {
-        user: wire_id(share.user.0),
-        name: name.to_owned(),
-        share: u32::from(number),
-        fen: share.fen.0,
-        claimed_ms: share.claimed.0,
-        credit: credit.into(),
-        credit_id: wire_id(redpacket_packets::credit_id(packet, number).0),
+        user: wire_id(user.0),
+        name: String::new(),
+        share: u32::from(claim.share),
+        fen: claim.fen.0,
+        claimed_ms: claim.claimed.0,
+        credit: if has_arrived { CreditState::Arrived } else { CreditState::Waiting }.into(),
+        credit_id: wire_id(redpacket_packets::credit_id(packet, claim.share).0),
     }
 }
 
-pub(super) fn details(details: &PacketDetails) -> GetPacketReply {
-    let PacketView { id, packet, progress, shares } = &details.view;
-    let claims = (1_u16..).zip(shares.iter().zip(&details.names));
+pub(super) fn details(view: &PacketView) -> GetPacketReply {
+    let PacketView { id, packet, progress, shares } = view;
+    let claim = |(number, stored): (u16, &Share)| Claim {
+        name: stored.name.clone(),
+        ..share(*id, stored.user, stored.claim(number), stored.is_credited())
+    };
     let has_luckiest = progress.luckiest(packet).is_some();
     GetPacketReply {
-        packet: Some(self::packet(*id, packet, progress, &details.sender)),
-        claims: claims.map(|(number, (stored, name))| share(*id, number, stored, name)).collect(),
+        packet: Some(self::packet(*id, packet, Some(progress))),
+        claims: (1..).zip(shares).map(claim).collect(),
         luckiest_share: progress
             .largest
             .filter(|_| has_luckiest)
@@ -78,47 +78,44 @@ pub(super) fn details(details: &PacketDetails) -> GetPacketReply {
 }
 
 /// An item of a list of packets.
-pub(in crate::api) fn item(id: PacketId, item: &PacketItem, sender_name: &str) -> Packet {
-    packet(id, &item.packet, &item.progress, sender_name)
+pub(in crate::api) fn item(id: PacketId, item: &PacketItem) -> Packet {
+    packet(id, &item.packet, item.progress.as_ref())
 }
 
 /// An item of the list of shares that a user has received.
-pub(in crate::api) fn received(id: PacketId, item: &ReceivedItem, sender_name: &str) -> Received {
+pub(in crate::api) fn received(id: PacketId, user: UserId, received: &ReceivedShare) -> Received {
+    let ReceivedShare { item, has_arrived } = received;
     let terms = &item.packet.terms;
     Received {
         packet: wire_id(id.bits()),
         sender: wire_id(terms.sender.0),
-        sender_name: sender_name.to_owned(),
+        sender_name: item.packet.sender_name.clone(),
         kind: wire_kind(&terms.kind).into(),
-        claim: Some(share(id, item.number, &item.share, "")),
+        claim: Some(share(id, user, item.claim, *has_arrived)),
         is_luckiest: item.is_luckiest,
     }
 }
 
-fn packet(
-    id: PacketId,
-    packet: &StoredPacket,
-    progress: &PacketProgress,
-    sender_name: &str,
-) -> Packet {
+fn packet(id: PacketId, packet: &StoredPacket, progress: Option<&PacketProgress>) -> Packet {
     let terms = &packet.terms;
-    let state = match progress.phase {
-        PacketPhase::Live => PacketState::Live,
-        PacketPhase::SoldOut => PacketState::SoldOut,
-        PacketPhase::RefundPending => PacketState::Expired,
-        PacketPhase::Refunded => PacketState::Refunded,
+    let state = match progress.map(|progress| progress.phase) {
+        None => PacketState::Unknown,
+        Some(PacketPhase::Live) => PacketState::Live,
+        Some(PacketPhase::SoldOut) => PacketState::SoldOut,
+        Some(PacketPhase::RefundPending) => PacketState::Expired,
+        Some(PacketPhase::Refunded) => PacketState::Refunded,
     };
     Packet {
         packet: wire_id(id.bits()),
         order: wire_id(terms.order.0),
         sender: wire_id(terms.sender.0),
-        sender_name: sender_name.to_owned(),
+        sender_name: packet.sender_name.clone(),
         kind: wire_kind(&terms.kind).into(),
         chat: terms.kind.chat().map_or_else(Bytes::new, |chat| wire_id(chat.0)),
         total_fen: terms.total.0,
-        left_fen: progress.left.0,
+        left_fen: progress.map_or(0, |progress| progress.left.0),
         shares: u32::from(terms.shares),
-        shares_left: u32::from(progress.shares_left(packet)),
+        shares_left: progress.map_or(0, |progress| progress.shares_left(packet).into()),
         greeting: terms.greeting.clone(),
         cover: terms.cover.clone(),
         has_passphrase: terms.passphrase.is_some(),
@@ -266,7 +263,7 @@ pub(super) fn chat(id: ChatId, view: ChatView) -> wire::Chat {
         name: chat.name,
         members: chat.members,
         owner: wire_id(chat.owner.0),
-        invitation: invitation.map(wire_id).unwrap_or_default(),
+        invitation: invitation.map(|code| wire_id(code.0)).unwrap_or_default(),
         invitation_expires_ms: chat.invitation_expires.0,
     }
 }

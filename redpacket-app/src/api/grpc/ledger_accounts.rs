@@ -13,6 +13,7 @@ use redpacket_proto::ledger::v1::{
 };
 use tercet_machine::TimestampMs;
 
+use super::convert::home_of;
 use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
@@ -24,11 +25,12 @@ pub(super) async fn open(
     request: &OpenAccountRequest,
 ) -> Result<OpenAccountReply, Failure> {
     let account = decode::account(&request.account)?;
+    let set = home_of(app, account).await?;
     let currency = decode::currency(decode::u16_field(request.currency)?);
     let open = OpenAccount { account, kind: decode::customer_kind(request.kind())?, currency };
     let operation = Operation::OpenAccount(open);
-    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Opened).await?;
-    Ok(OpenAccountReply { shard: app.shards.ledger_shard(account).0 })
+    set.ledger_writer.execute_expecting(operation, Effect::Opened).await?;
+    Ok(OpenAccountReply { shard: set.shards.id.ledger_shard().0 })
 }
 
 /// Freezes or unfreezes an account, or changes its maximum balance.
@@ -37,13 +39,14 @@ pub(super) async fn restrict(
     request: &RestrictAccountRequest,
 ) -> Result<RestrictAccountReply, Failure> {
     let account = decode::account(&request.account)?;
+    let set = home_of(app, account).await?;
     let restrict = RestrictAccount {
         account,
         max_balance: request.ceiling_fen.map(redpacket_ledger::Fen),
         is_frozen: request.frozen,
     };
     let operation = Operation::RestrictAccount(restrict);
-    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Updated).await?;
+    set.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
     Ok(RestrictAccountReply {})
 }
 
@@ -52,8 +55,9 @@ pub(super) async fn close(
     request: &CloseAccountRequest,
 ) -> Result<CloseAccountReply, Failure> {
     let account = decode::account(&request.account)?;
+    let set = home_of(app, account).await?;
     let operation = Operation::CloseAccount(account);
-    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Closed).await?;
+    set.ledger_writer.execute_expecting(operation, Effect::Closed).await?;
     Ok(CloseAccountReply {})
 }
 
@@ -62,7 +66,8 @@ pub(super) async fn get(
     request: &GetAccountRequest,
 ) -> Result<GetAccountReply, Failure> {
     let account = decode::account(&request.account)?;
-    let view = app.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
+    let set = home_of(app, account).await?;
+    let view = set.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
     let customer = view.account.customer();
     Ok(GetAccountReply {
         kind: customer
@@ -76,7 +81,7 @@ pub(super) async fn get(
         pending_fen: view.balance.pending,
         pending_credits: view.balance.pending_credits,
         opened_ms: view.account.opened.0,
-        shard: app.shards.ledger_shard(account).0,
+        shard: set.shards.id.ledger_shard().0,
         frozen: customer.is_some_and(|customer| customer.status == AccountStatus::Frozen),
         ceiling_fen: customer.map_or(0, |customer| customer.max_balance.0),
         incoming_fen: customer.map_or(0, |customer| customer.incoming.0),
@@ -89,7 +94,8 @@ pub(super) async fn balance_at(
     request: &BalanceAtRequest,
 ) -> Result<BalanceAtReply, Failure> {
     let account = decode::account(&request.account)?;
-    let read = app.shards.ledger_for(account).read_linearizable(|state| {
+    let set = home_of(app, account).await?;
+    let read = set.shards.ledger.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
         let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
         Ok::<_, tercet_machine::LoadError>((
@@ -107,6 +113,7 @@ pub(super) async fn statement(
     request: &StatementRequest,
 ) -> Result<StatementReply, Failure> {
     let account = decode::account(&request.account)?;
+    let set = home_of(app, account).await?;
     // Protobuf encodes an absent time as 0.
     let optional_time = |ms: u64| (ms > 0).then_some(TimestampMs(ms));
     let query = StatementQuery {
@@ -121,7 +128,7 @@ pub(super) async fn statement(
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
         limit: decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
-    let page = app.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
+    let page = set.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
     Ok(StatementReply {
         lines: page.lines.iter().map(|line| encode::statement_line(account, line)).collect(),
         next: page.next.map_or(0, |number| number.0),

@@ -1,7 +1,8 @@
 //! Calls of the ledger service for holds. A hold reserves money until it is posted (booked as a
 //! transfer) or voided (released).
 //!
-//! A caller names a hold by its id only, but the ledger operation also needs the hold's accounts.
+//! A caller names a hold by its id and its debit account, but the ledger operation needs both
+//! accounts.
 //! The accounts never change, so a possibly stale local read is enough to find them. The ledger
 //! checks the hold again when it applies the operation.
 
@@ -14,11 +15,12 @@ use redpacket_proto::ledger::v1::{
 };
 use tercet_machine::LoadError;
 
+use super::convert::home_of;
 use super::decode;
-use super::ledger_queries::find_in_any_shard;
 use super::ledger_transfers::book;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
+use crate::sets::Set;
 
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer =
@@ -30,16 +32,17 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
     } else {
         request.timeout_ms
     };
-    let to_shard = app.shards.ledger_shard(credit);
+    let set = home_of(app, debit).await?;
+    let to_shard = set.shards.shard_to_credit(credit).await?;
     let operation =
         Operation::Hold(Hold { id, debit, credit, to_shard, money, hold_ms, code, memo });
     let payer = (debit, money.amount.0);
-    let reply = app.packet_opener.pending.spend(&app.accounts, payer, operation).await?;
+    let reply = set.pending.spend(&set.accounts, payer, operation).await?;
     match reply.single()? {
         Effect::Held => {}
         other => return Err(unexpected(&other)),
     }
-    let shard = app.shards.ledger_for(debit);
+    let shard = &set.shards.ledger;
     let stored_hold =
         shard.read_after_commit(reply.index, |state| LedgerView::over(state.rows).hold(id)).await?;
     Ok(HoldReply { ends_ms: stored_hold.map_or(0, |stored_hold| stored_hold.deadline.0) })
@@ -47,29 +50,28 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
 
 pub(super) async fn post(app: &App, request: &PostRequest) -> Result<TransferReply, Failure> {
     let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
-    let (debit, credit) = match find_hold(app, hold, id).await? {
+    let named_debit = decode::account(&request.debit)?;
+    let set = home_of(app, named_debit).await?;
+    let (debit, credit) = match find_hold(&set, named_debit, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         // A repeated call: the hold is gone, and the accounts are in the journal entry.
         FoundHold::Ended { posting, .. } => posting.ok_or(RequestError::HoldEnded)?,
     };
     let amount = (request.amount_fen != 0).then_some(redpacket_ledger::Fen(request.amount_fen));
-    book(
-        app,
-        app.shards.ledger_shard(debit),
-        Operation::PostHold(PostHold { id, hold, debit, credit, amount }),
-    )
-    .await
+    book(&set, Operation::PostHold(PostHold { id, hold, debit, credit, amount })).await
 }
 
 pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, Failure> {
     let (id, hold) = (decode::transfer_id(&request.id)?, decode::transfer_id(&request.hold)?);
-    let (debit, credit) = match find_hold(app, hold, id).await? {
+    let named_debit = decode::account(&request.debit)?;
+    let set = home_of(app, named_debit).await?;
+    let (debit, credit) = match find_hold(&set, named_debit, hold, id).await? {
         FoundHold::Live(accounts) => accounts,
         FoundHold::Ended { is_voided: true, .. } => return Ok(VoidReply {}),
         FoundHold::Ended { .. } => return Err(RequestError::HoldEnded.into()),
     };
     let operation = Operation::VoidHold(VoidHold { id, hold, debit, credit });
-    app.accounts.ledger_writer.execute_expecting(debit, operation, Effect::Voided).await?;
+    set.ledger_writer.execute_expecting(operation, Effect::Voided).await?;
     Ok(VoidReply {})
 }
 
@@ -87,24 +89,29 @@ enum FoundHold {
     },
 }
 
-/// Finds `hold` in any shard. `id` is the caller's id for posting or voiding it; if the hold has
-/// ended, the result shows whether an earlier call with this id ended it. Refuses: `HoldUnknown`.
-async fn find_hold(app: &App, hold: TransferId, id: TransferId) -> Result<FoundHold, Failure> {
-    for shard in app.shards.ledger_shards() {
-        // Errors are ignored here: if no local read finds the hold, `find_in_any_shard` reads the
-        // shards again and reports them.
-        if let Ok(Some(stored_hold)) =
-            shard.read_local(|state| LedgerView::over(state.rows).hold(hold))
-        {
-            return Ok(FoundHold::Live((stored_hold.debit, stored_hold.credit_key())));
+/// Finds a hold on the account `debit`. `id` is the caller's id for posting or voiding it; if the hold
+/// has ended, the result shows whether an earlier call with this id ended it. Refuses: `HoldUnknown`.
+async fn find_hold(
+    set: &Set,
+    debit: AccountId,
+    hold: TransferId,
+    id: TransferId,
+) -> Result<FoundHold, Failure> {
+    let shard = &set.shards.ledger;
+    let found = match shard.read_local(|state| LedgerView::over(state.rows).hold(hold))? {
+        Some(stored_hold) => Some(FoundHold::Live((stored_hold.debit, stored_hold.credit_key()))),
+        None => {
+            shard
+                .read_linearizable(|state| hold_in_shard(&LedgerView::over(state.rows), hold, id))
+                .await?
         }
-    }
-    find_in_any_shard(app, |view| hold_in_shard(view, hold, id))
-        .await?
-        .ok_or_else(|| RequestError::HoldUnknown.into())
+    };
+    let is_of_debit =
+        |found: &FoundHold| !matches!(found, FoundHold::Live((held, _)) if *held != debit);
+    Ok(found.filter(is_of_debit).ok_or(RequestError::HoldUnknown)?)
 }
 
-/// As [`find_hold`], in one shard. Returns `None` if this shard does not have the hold.
+/// As [`find_hold`]. Returns `None` if the shard has never had the hold.
 fn hold_in_shard(
     view: &LedgerView<'_>,
     hold: TransferId,

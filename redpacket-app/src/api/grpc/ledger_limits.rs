@@ -6,6 +6,7 @@ use redpacket_proto::ledger::v1::{
     GetPaymentLimitsReply, GetPaymentLimitsRequest, LimitPaymentsReply, LimitPaymentsRequest,
 };
 
+use super::convert::home_of;
 use super::decode;
 use crate::app::App;
 use crate::failure::Failure;
@@ -15,6 +16,7 @@ pub(super) async fn set(
     request: &LimitPaymentsRequest,
 ) -> Result<LimitPaymentsReply, Failure> {
     let account = decode::account(&request.account)?;
+    let set = home_of(app, account).await?;
     let limit = SetSpendingLimit {
         account,
         max_payment: request.max_payment_fen.map(Fen),
@@ -22,7 +24,7 @@ pub(super) async fn set(
         is_initial: false,
     };
     let operation = Operation::SetSpendingLimit(limit);
-    app.accounts.ledger_writer.execute_expecting(account, operation, Effect::Updated).await?;
+    set.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
     Ok(LimitPaymentsReply {})
 }
 
@@ -31,7 +33,8 @@ pub(super) async fn get(
     request: &GetPaymentLimitsRequest,
 ) -> Result<GetPaymentLimitsReply, Failure> {
     let account = decode::account(&request.account)?;
-    let read = app.shards.ledger_for(account).read_linearizable_with_time(|state| {
+    let set = home_of(app, account).await?;
+    let read = set.shards.ledger.read_linearizable_with_time(|state| {
         let view = LedgerView::over(state.rows);
         let row = view.account(redpacket_ledger::AccountKey::Customer(account))?;
         Ok::<_, tercet_machine::LoadError>((row, view.spending_limit(account)?, state.now))

@@ -16,47 +16,28 @@ use redpacket_proto::ledger::v1::{
     ListSuspenseItemsReply, ListSuspenseItemsRequest, TransferRequest, TransferState,
     WatchAccountReply, WatchAccountRequest,
 };
-use tercet_machine::ShardId;
 use tercet_proto::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
+use super::convert::{home_of, set_of_ledger};
 use super::convert::{ledger_status, wire_id};
 use super::decode;
 use super::encode_ledger as encode;
 use crate::app::App;
-use crate::failure::{Failure, RequestError};
+use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_LEDGER_PAGE};
-use crate::shard_map::LedgerShard;
 use crate::tenpay::journal_cursor::{JournalCursor, next_statement_lines};
 
 /// Entries in a page of the journal if the request gives no limit.
 const DEFAULT_JOURNAL_PAGE: u32 = 100;
 
-/// Searches all shards of the ledger, with linearizable reads, and returns the first match.
-pub(super) async fn find_in_any_shard<T>(
-    app: &App,
-    search: impl Fn(&LedgerView<'_>) -> Result<Option<T>, tercet_machine::LoadError>,
-) -> Result<Option<T>, Failure> {
-    for shard in app.shards.ledger_shards() {
-        if let Some(result) =
-            shard.read_linearizable(|state| search(&LedgerView::over(state.rows))).await?
-        {
-            return Ok(Some(result));
-        }
-    }
-    Ok(None)
-}
-
-fn shard(app: &App, shard: u32) -> Result<&Arc<LedgerShard>, Failure> {
-    app.shards.ledger_by_shard(ShardId(shard)).ok_or_else(|| RequestError::ShardUnknown.into())
-}
-
 pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<JournalReply, Failure> {
     let limit = if request.limit == 0 { DEFAULT_JOURNAL_PAGE } else { request.limit };
     let limit = decode::limit(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
-    let read = shard(app, request.shard)?.read_linearizable(|state| {
+    let set = set_of_ledger(app, request.shard).await?;
+    let read = set.shards.ledger.read_linearizable(|state| {
         let page = LedgerView::over(state.rows).journal(from, limit)?;
         Ok::<_, tercet_machine::LoadError>((page, state.machine.journal_end().0))
     });
@@ -85,11 +66,11 @@ fn stream_permit(app: &App) -> Result<OwnedSemaphorePermit, Failure> {
         .map_err(|_| Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS })
 }
 
-pub(super) fn follow_journal(
+pub(super) async fn follow_journal(
     app: &App,
     request: &FollowJournalRequest,
 ) -> Result<BoxStream<'static, Result<JournalReply, Status>>, Failure> {
-    let shard = Arc::clone(shard(app, request.shard)?);
+    let shard = Arc::clone(&set_of_ledger(app, request.shard).await?.shards.ledger);
     let state = Some((JournalCursor::new(shard, JournalNumber(request.from)), stream_permit(app)?));
     let pages = unfold(state, |state| async move {
         let (mut cursor, permit) = state?;
@@ -106,7 +87,7 @@ pub(super) async fn watch_account(
     request: &WatchAccountRequest,
 ) -> Result<BoxStream<'static, Result<WatchAccountReply, Status>>, Failure> {
     let account = decode::account(&request.account)?;
-    let shard = Arc::clone(app.shards.ledger_for(account));
+    let shard = Arc::clone(&home_of(app, account).await?.shards.ledger);
     let permit = stream_permit(app)?;
     let read = shard.read_linearizable(|state| {
         let row = LedgerView::over(state.rows).account(AccountKey::Customer(account))?;
@@ -142,7 +123,10 @@ pub(super) async fn list_suspense_items(
 ) -> Result<ListSuspenseItemsReply, Failure> {
     let limit = decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?;
     let after = JournalNumber(request.after);
-    let read = shard(app, request.shard)?
+    let set = set_of_ledger(app, request.shard).await?;
+    let read = set
+        .shards
+        .ledger
         .read_linearizable(|state| LedgerView::over(state.rows).suspense_items(after, limit));
     let items =
         read.await?.iter().map(|(number, credit)| encode::suspense_item(*number, credit)).collect();
@@ -154,7 +138,8 @@ pub(super) async fn get_transfer(
     request: &GetTransferRequest,
 ) -> Result<GetTransferReply, Failure> {
     let (id, account) = (decode::transfer_id(&request.id)?, decode::account(&request.account)?);
-    let shard = app.shards.ledger_for(account);
+    let set = home_of(app, account).await?;
+    let shard = &set.shards.ledger;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
         let stored = view.transfer(IdempotencyKey::Client(id))?;

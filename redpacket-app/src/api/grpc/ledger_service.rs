@@ -151,7 +151,7 @@ impl Ledger for ApiService {
         &self,
         request: Request<FollowJournalRequest>,
     ) -> Reply<Self::FollowJournalStream> {
-        reply(queries::follow_journal(self.app_for_program(&request)?, request.get_ref()))
+        reply(queries::follow_journal(self.app_for_program(&request)?, request.get_ref()).await)
     }
 
     async fn get_transfer(&self, request: Request<GetTransferRequest>) -> Reply<GetTransferReply> {

@@ -6,15 +6,18 @@ use redpacket_ledger::{
     LedgerView, Operation, PaymentId, RetrySuspenseItem,
 };
 use redpacket_packets::PacketId;
+use redpacket_packets::SetId;
 use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
-use tercet_machine::{ShardId, TimestampMs};
+use tercet_machine::TimestampMs;
 
+use super::convert::{home_of, set_of_ledger};
 use super::decode;
-use super::encode_ledger as encode;
 use crate::app::App;
-use crate::failure::{Failure, RequestError, unexpected};
+use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
+use crate::sets::Set;
 use crate::tenpay::batcher::LedgerReply;
+use crate::tenpay::transfer_batch::transfer_operation;
 
 /// Funds a wallet, or withdraws from it. `operation` is `Operation::Fund` or `Operation::Withdraw`.
 pub(super) async fn fund_or_withdraw(
@@ -24,15 +27,15 @@ pub(super) async fn fund_or_withdraw(
     operation: fn(ExternalTransfer) -> Operation,
 ) -> Result<TransferReply, Failure> {
     let account = decode::account(account)?;
+    let set = home_of(app, account).await?;
     let transfer = ExternalTransfer {
         id: decode::transfer_id(id)?,
         account,
         money: decode::money(fen, currency)?,
         memo: 0,
     };
-    let reply =
-        app.packet_opener.pending.spend(&app.accounts, (account, fen), operation(transfer)).await?;
-    transfer_reply(app, app.shards.ledger_shard(account), &reply).await
+    let reply = set.pending.spend(&set.accounts, (account, fen), operation(transfer)).await?;
+    transfer_reply(&set, &reply).await
 }
 
 pub(super) async fn transfer(
@@ -40,11 +43,11 @@ pub(super) async fn transfer(
     request: &TransferRequest,
 ) -> Result<TransferReply, Failure> {
     let transfer = decode::transfer_request(request)?;
-    let shard = app.shards.ledger_shard(transfer.debit);
+    let set = home_of(app, transfer.debit).await?;
     let payer = (transfer.debit, transfer.money.amount.0);
-    let operation = encode::transfer_operation(&app.shards, shard, transfer);
-    let reply = app.packet_opener.pending.spend(&app.accounts, payer, operation).await?;
-    transfer_reply(app, shard, &reply).await
+    let operation = transfer_operation(&set.shards, transfer).await?;
+    let reply = set.pending.spend(&set.accounts, payer, operation).await?;
+    transfer_reply(&set, &reply).await
 }
 
 /// Moves a credit out of the suspense account, where it went because its account could not take it.
@@ -54,10 +57,10 @@ pub(super) async fn retry_suspense_item(
     app: &App,
     request: &RetrySuspenseItemRequest,
 ) -> Result<TransferReply, Failure> {
-    let shard_id = ShardId(request.shard);
+    let set = set_of_ledger(app, request.shard).await?;
     let (id, item_number) =
         (decode::transfer_id(&request.id)?, redpacket_ledger::JournalNumber(request.number));
-    let shard = app.shards.ledger_by_shard(shard_id).ok_or(RequestError::ShardUnknown)?;
+    let shard = &set.shards.ledger;
     let read = shard.read_linearizable(|state| {
         let view = LedgerView::over(state.rows);
         let before = redpacket_ledger::JournalNumber(item_number.0.saturating_sub(1));
@@ -78,15 +81,16 @@ pub(super) async fn retry_suspense_item(
         (true, _) => return Err(redpacket_ledger::Refusal::SuspenseItemUnknown.into()),
     };
     let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
-    let to_shard = app.shards.ledger_shard(account);
+    let to_shard = set.shards.shard_to_credit(account).await?;
     let retry = RetrySuspenseItem { id, item: item_number, account, to_shard, currency };
-    let reply = book(app, shard_id, Operation::RetrySuspenseItem(retry)).await?;
+    let reply = book(&set, Operation::RetrySuspenseItem(retry)).await?;
     if let Some(PaymentId::Share(share)) = item.map(|credit| credit.payment_id)
+        && SetId::of(share.packet.0) == set.shards.id
         && let Ok(number) = u16::try_from(share.share)
     {
         // Update the status now, or the phone would show "waiting" until the sweep queues the
         // credit again.
-        app.packet_opener.credit_status.mark_credited_later(PacketId::new(share.packet.0), number);
+        set.credit_status.mark_credited_later(PacketId::new(share.packet.0), number);
     }
     Ok(reply)
 }
@@ -108,24 +112,16 @@ fn find_booked(
 }
 
 /// Executes an operation that books one journal entry.
-pub(super) async fn book(
-    app: &App,
-    shard: ShardId,
-    operation: Operation,
-) -> Result<TransferReply, Failure> {
+pub(super) async fn book(set: &Set, operation: Operation) -> Result<TransferReply, Failure> {
     let items = vec![BatchItem::single(operation)];
-    let reply = app.accounts.ledger_writer.execute_batch(shard, items, COMMAND_TIMEOUT).await?;
-    transfer_reply(app, shard, &reply).await
+    let reply = set.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
+    transfer_reply(set, &reply).await
 }
 
-async fn transfer_reply(
-    app: &App,
-    shard: ShardId,
-    reply: &LedgerReply,
-) -> Result<TransferReply, Failure> {
+async fn transfer_reply(set: &Set, reply: &LedgerReply) -> Result<TransferReply, Failure> {
     let effect = reply.single()?;
     let Some(journal) = effect.journal_number() else { return Err(unexpected(&effect)) };
-    let booked_ms = booked_at(app, shard, reply, effect).await?.0;
+    let booked_ms = booked_at(set, reply, effect).await?.0;
     Ok(TransferReply {
         journal: journal.0,
         booked_ms,
@@ -134,21 +130,14 @@ async fn transfer_reply(
 }
 
 /// The booking time of `effect`. If an earlier call booked it, the time is read from the journal.
-async fn booked_at(
-    app: &App,
-    shard_id: ShardId,
-    reply: &LedgerReply,
-    effect: Effect,
-) -> Result<TimestampMs, Failure> {
+async fn booked_at(set: &Set, reply: &LedgerReply, effect: Effect) -> Result<TimestampMs, Failure> {
     if let Some(at) = reply.booked_at(effect) {
         return Ok(at);
     }
-    let (Some(shard), Some(number)) =
-        (app.shards.ledger_by_shard(shard_id), effect.journal_number())
-    else {
-        return Err(unexpected(&effect));
-    };
-    let entry = shard
+    let Some(number) = effect.journal_number() else { return Err(unexpected(&effect)) };
+    let entry = set
+        .shards
+        .ledger
         .read_after_commit(reply.index, |state| LedgerView::over(state.rows).journal_entry(number))
         .await?;
     Ok(entry.map_or(TimestampMs(0), |entry| entry.at))

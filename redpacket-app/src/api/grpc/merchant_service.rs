@@ -19,6 +19,7 @@ use super::{decode, encode_pay as encode};
 use crate::app::App;
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::pay::merchant_profile::{check_name, check_return_url};
+use crate::sets::Set;
 
 #[tonic::async_trait]
 impl Merchants for ApiService {
@@ -32,42 +33,42 @@ impl Merchants for ApiService {
     }
 
     async fn place_order(&self, request: Request<PlaceOrderRequest>) -> Reply<Order> {
-        let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let place = decode::place_order(request.get_ref(), |number| app.order_id(merchant, number));
         let place = place.map_err(packet_status)?;
-        reply(app.orders.place(place).await.map(|order| encode::order(&order)))
+        reply(set.orders.place(place).await.map(|order| encode::order(&order)))
     }
 
     async fn get_order(&self, request: Request<GetOrderRequest>) -> Reply<Order> {
-        let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let GetOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
-        reply(app.orders.get(merchant, order).await.map(|order| encode::order(&order)))
+        reply(set.orders.get(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn close_order(&self, request: Request<CloseOrderRequest>) -> Reply<Order> {
-        let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let CloseOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
-        reply(app.orders.close(merchant, order).await.map(|order| encode::order(&order)))
+        reply(set.orders.close(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn refund_order(&self, request: Request<RefundOrderRequest>) -> Reply<Refund> {
-        let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let RefundOrderRequest { order, number, refund, amount_fen, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
         let refund_number = decode::merchant_number(refund).map_err(packet_status)?;
         let refund =
-            app.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
+            set.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 
     async fn get_refund(&self, request: Request<GetRefundRequest>) -> Reply<Refund> {
-        let (app, merchant) = self.authorize(&request, |request| &request.merchant).await?;
+        let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let GetRefundRequest { order, number, refund, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(packet_status)?;
         let refund_number = decode::merchant_number(refund).map_err(packet_status)?;
-        let refund = app.orders.get_refund(merchant, order, refund_number).await;
+        let refund = set.orders.get_refund(merchant, order, refund_number).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 }
@@ -90,39 +91,40 @@ async fn register(
     request: &RegisterMerchantRequest,
 ) -> Result<RegisterMerchantReply, Failure> {
     let merchant = decode::account(&request.merchant)?;
-    if !request.name.is_empty() || app.orders.merchant(merchant).await?.name.is_empty() {
+    let set = convert::home_of(app, merchant).await?;
+    if !request.name.is_empty() || set.orders.merchant(merchant).await?.name.is_empty() {
         check_name(&request.name)?;
     }
     request.return_url.as_deref().filter(|url| !url.is_empty()).map_or(Ok(()), check_return_url)?;
-    app.orders.open_merchant(merchant).await?;
-    configure(app, merchant, request).await.map_err(after_commit)
+    set.orders.open_merchant(merchant).await?;
+    configure(&set, merchant, request).await.map_err(after_commit)
 }
 
 /// Applies a registration to an open account. A repeat completes an interrupted one.
 async fn configure(
-    app: &App,
+    set: &Set,
     merchant: AccountId,
     request: &RegisterMerchantRequest,
 ) -> Result<RegisterMerchantReply, Failure> {
-    let keys = &app.merchant_keys;
+    let keys = &set.merchant_keys;
     match request.webhook_url.as_deref() {
         None => {}
-        Some("") => app.webhooks.unsubscribe(merchant).await?,
+        Some("") => set.webhooks.unsubscribe(merchant).await?,
         Some(url) => {
             let secret = keys.webhook_secret(merchant, keys.generation(merchant, false).await?);
-            app.webhooks.subscribe(merchant, url, &secret).await?;
+            set.webhooks.subscribe(merchant, url, &secret).await?;
         }
     }
-    let set = Operation::SetMerchant(SetMerchant {
+    let change = Operation::SetMerchant(SetMerchant {
         merchant,
         name: Some(request.name.clone()).filter(|name| !name.is_empty()),
         return_url: request.return_url.clone(),
         has_webhooks: request.webhook_url.as_ref().map(|url| !url.is_empty()),
     });
-    app.accounts.ledger_writer.execute_expecting(merchant, set, Effect::Updated).await?;
+    set.ledger_writer.execute_expecting(change, Effect::Updated).await?;
     let mut generation = keys.generation(merchant, request.renew_keys).await?;
-    while app.orders.merchant(merchant).await?.has_webhooks {
-        app.webhooks.set_secret(merchant, &keys.webhook_secret(merchant, generation)).await?;
+    while set.orders.merchant(merchant).await?.has_webhooks {
+        set.webhooks.set_secret(merchant, &keys.webhook_secret(merchant, generation)).await?;
         // This may have overwritten the secret of a concurrent renewal.
         let current = keys.generation(merchant, false).await?;
         if std::mem::replace(&mut generation, current) == current {
@@ -142,12 +144,13 @@ impl ApiService {
         &self,
         request: &Request<T>,
         merchant_field: impl Fn(&T) -> &Bytes + Send,
-    ) -> Result<(&Arc<App>, AccountId), Status> {
+    ) -> Result<(&Arc<App>, Arc<Set>, AccountId), Status> {
         let app = self.app()?;
         convert::check_address(app, request).map_err(packet_status)?;
         let merchant = decode::account(merchant_field(request.get_ref())).map_err(packet_status)?;
         let key = convert::token(request);
-        app.merchant_keys.check(key, merchant).await.map_err(packet_status)?;
-        Ok((app, merchant))
+        let set = convert::home_of(app, merchant).await.map_err(packet_status)?;
+        set.merchant_keys.check(key, merchant).await.map_err(packet_status)?;
+        Ok((app, set, merchant))
     }
 }

@@ -4,7 +4,7 @@
 //! ```text
 //!  connection ─> connection limits ─┬─> certificate of a node ─> Replication
 //!                                   └─> authentication, memory limits ─┬─> admin, health, reflection
-//!                                                                      └─> timeout ─> RedPacket, Ledger, Merchants, Wallet
+//!                                                                      └─> timeout ─> forwarding ─> RedPacket, Ledger, Merchants, Wallet
 //! ```
 
 mod admin;
@@ -62,6 +62,7 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tracing::Instrument as _;
 
+use super::forwarding::{EntryNode, Protocol, forward};
 use crate::app::AppCell;
 use crate::limits::{
     GRPC_CALL_TIMEOUT, GRPC_CONNECTION_TIMEOUTS, GRPC_CONNECTION_WINDOW_BYTES,
@@ -98,16 +99,13 @@ pub(crate) async fn serve(
         let stream = incoming.next().await?;
         Some((Ok::<_, std::io::Error>(stream), incoming))
     });
-    let phones = RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
-    let merchants = MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
-    let wallet = WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES);
     let degradation =
         DegradationServer::new(api.clone()).max_decoding_message_size(MAX_DEGRADE_REQUEST_BYTES);
-    let routes = Routes::new(phones)
-        .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
-        .add_service(merchants)
-        .add_service(wallet);
-    let routes = routes.into_axum_router().layer(from_fn_with_state(shutdown, with_timeout));
+    let entry =
+        EntryNode { api: api.clone(), protocol: Protocol::Grpc, shutdown: shutdown.clone() };
+    let routes = calls(&api)
+        .layer(from_fn_with_state(entry, forward))
+        .layer(from_fn_with_state(shutdown, with_timeout));
     let routes =
         if tercet_telemetry::is_tracing() { routes.layer(from_fn(traced)) } else { routes };
     let routes = Routes::from(routes)
@@ -133,6 +131,15 @@ pub(crate) async fn serve(
         .serve_with_incoming(connections)
         .await
         .map_err(|error| error.to_string())
+}
+
+/// The services whose calls belong to a set.
+pub(super) fn calls(api: &ApiService) -> axum::Router {
+    Routes::new(RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
+        .add_service(MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
+        .add_service(WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
+        .into_axum_router()
 }
 
 /// Applies the call timeout; for a stream, only until the response begins. After a timeout the

@@ -20,6 +20,7 @@ use crate::app::App;
 use crate::failure::{Failure, unexpected};
 use crate::ids::{derive_id, wallet_of};
 use crate::limits::COMMAND_TIMEOUT;
+use crate::sets::Set;
 
 #[tonic::async_trait]
 impl Wallet for ApiService {
@@ -27,47 +28,43 @@ impl Wallet for ApiService {
         &self,
         request: Request<SetPayPasswordRequest>,
     ) -> Reply<SetPayPasswordReply> {
-        let app = self.app()?;
-        let (_admitted, user) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
         let SetPayPasswordRequest { current_password, password, .. } = request.get_ref();
-        let set = app.passwords.set(user, current_password, password).await;
-        let reply = reply(set.map(|()| SetPayPasswordReply {}));
+        let changed = set.passwords.set(user, current_password, password).await;
+        let reply = reply(changed.map(|()| SetPayPasswordReply {}));
         log_credential_change(user, address(&request), "SetPayPassword", reply.as_ref().err());
         reply
     }
 
     async fn show_order(&self, request: Request<ShowOrderRequest>) -> Reply<ShowOrderReply> {
-        let app = self.app()?;
-        let (_admitted, user) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(show_order(app, user, &request.get_ref().order).await)
+        reply(show_order(&set, user, &request.get_ref().order).await)
     }
 
     async fn pay_order(&self, request: Request<PayOrderRequest>) -> Reply<PayOrderReply> {
-        let app = self.app()?;
-        let (_admitted, user) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(pay_order(app, user, request.get_ref()).await)
+        reply(pay_order(&set, user, request.get_ref()).await)
     }
 
     async fn top_up(&self, request: Request<TopUpRequest>) -> Reply<TopUpReply> {
         let app = self.app()?;
-        let (_admitted, user) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(top_up(app, user, &request).await)
+        reply(top_up(app, &set, user, &request).await)
     }
 
     async fn withdraw(&self, request: Request<WithdrawRequest>) -> Reply<WithdrawReply> {
-        let app = self.app()?;
-        let (_admitted, user) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Money).await?;
-        reply(withdraw(app, user, request.get_ref()).await)
+        reply(withdraw(&set, user, request.get_ref()).await)
     }
 }
 
-async fn show_order(app: &App, user: UserId, order: &Bytes) -> Result<ShowOrderReply, Failure> {
-    let order = app.orders.find(OrderId(decode::id(order)?)).await?;
+async fn show_order(set: &Set, user: UserId, order: &Bytes) -> Result<ShowOrderReply, Failure> {
+    let order = set.orders.find(OrderId(decode::id(order)?)).await?;
     // An open order is visible to every user, a paid one only to its payer, and a closed one to
     // nobody.
     let is_visible = match order.state() {
@@ -78,46 +75,46 @@ async fn show_order(app: &App, user: UserId, order: &Bytes) -> Result<ShowOrderR
     if !is_visible {
         return Err(redpacket_ledger::Refusal::OrderUnknown.into());
     }
-    let has_password = app.passwords.is_set(user).await?;
+    let has_password = set.passwords.is_set(user).await?;
     Ok(ShowOrderReply { order: Some(encode::order(&order)), has_password })
 }
 
 async fn pay_order(
-    app: &App,
+    set: &Set,
     user: UserId,
     request: &PayOrderRequest,
 ) -> Result<PayOrderReply, Failure> {
     let order = OrderId(decode::id(&request.order)?);
-    app.passwords.check(user, &request.password).await?;
-    let state = app.orders.pay(order, wallet_of(user)).await?;
+    set.passwords.check(user, &request.password).await?;
+    let state = set.orders.pay(order, wallet_of(user)).await?;
     Ok(PayOrderReply { state: encode::state(state).into() })
 }
 
 async fn top_up(
     app: &App,
+    set: &Set,
     user: UserId,
     request: &Request<TopUpRequest>,
 ) -> Result<TopUpReply, Failure> {
     let TopUpRequest { id, amount_fen, .. } = request.get_ref();
     app.check_funding(*amount_fen, convert::token(request))?;
     let operation = Operation::Fund(wallet_transfer(user, id, *amount_fen)?);
-    let account = wallet_of(user);
-    match app.accounts.ledger_writer.execute(account, operation, COMMAND_TIMEOUT).await? {
+    match set.ledger_writer.execute(operation, COMMAND_TIMEOUT).await? {
         Effect::Booked(_) => Ok(TopUpReply {}),
         other => Err(unexpected(&other)),
     }
 }
 
 async fn withdraw(
-    app: &App,
+    set: &Set,
     user: UserId,
     request: &WithdrawRequest,
 ) -> Result<WithdrawReply, Failure> {
     let transfer = wallet_transfer(user, &request.id, request.amount_fen)?;
-    app.passwords.check(user, &request.password).await?;
+    set.passwords.check(user, &request.password).await?;
     let spender = (wallet_of(user), request.amount_fen);
-    let pending = &app.packet_opener.pending;
-    match pending.spend(&app.accounts, spender, Operation::Withdraw(transfer)).await?.single()? {
+    let pending = &set.pending;
+    match pending.spend(&set.accounts, spender, Operation::Withdraw(transfer)).await?.single()? {
         Effect::Booked(_) => Ok(WithdrawReply {}),
         other => Err(unexpected(&other)),
     }

@@ -19,6 +19,7 @@ use crate::api::grpc::convert::packet_status;
 use crate::api::grpc::{ApiService, decode};
 use crate::app::App;
 use crate::failure::{Failure, after_commit};
+use crate::packet::users::name_of;
 
 /// The body of a `POST`. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
@@ -44,7 +45,10 @@ fn empty_reply() -> JsonReply {
 }
 
 async fn session_reply(app: &App, session: UserSession) -> JsonReply {
-    let name = app.directory.name_of(session.user).await.map_err(after_commit)?;
+    // The set may have left this node since. The request must not be forwarded and run again.
+    let set = app.sets.local(session.user.set());
+    let set = set.ok_or_else(|| Failure::Unknown("the set has moved: retry".to_owned()))?;
+    let name = name_of(&set.shards, session.user).await.map_err(after_commit)?;
     let (user, token) = (id_to_hex(session.user.0), app.sessions.issue(&session));
     Ok(Json(json!({ "user": user, "name": name, "token": token })))
 }
@@ -85,7 +89,9 @@ fn change_reply(
 pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
     let app = api.app()?;
     let origin = app.origin.as_ref().map(|origin| &origin.url);
-    Ok(Json(json!({ "origin": origin, "can_top_up": app.check_funding(1, None).is_ok() })))
+    Ok(Json(
+        json!({ "origin": origin, "sets": app.sets.count(), "can_top_up": app.check_funding(1, None).is_ok() }),
+    ))
 }
 
 pub(super) async fn sign_up(Post(call, form): Post<SignInForm>) -> JsonReply {
@@ -120,18 +126,18 @@ pub(super) async fn sign_in_with_passkey(Post(call, command): Post<AccountComman
     let app = call.api.app()?;
     app.admission.check_sign_in(call.address)?;
     let response = (command.ceremony.as_str(), &command.credential);
-    let session = app.passkeys.finish_sign_in(&app.logins, response, &command.device).await;
+    let session = app.passkeys.finish_sign_in(&app.sets, response, &command.device).await;
     let session = log_sign_in(&call, ("SignInWithPasskey", AuditKind::Read), || None, session)?;
     session_reply(app, session).await
 }
 
 pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&query.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
     let (login, has_pay_password) =
-        (app.logins.get(user).await?, app.passwords.is_set(user).await?);
+        (set.logins.get(user).await?, set.passwords.is_set(user).await?);
     let current_session_id = call.session(user)?.map(|session| session.id);
-    let now = app.recent_time()?;
+    let now = app.now();
     let sessions = login.sessions.iter().filter(|session| now < session.ends).map(|session| {
         json!({
             "session": id_to_hex(session.id), "device": session.device,
@@ -155,15 +161,14 @@ pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
 /// Ends sessions. The field `session` selects them: empty for the caller's own, an id for that
 /// session, or "others" for all except the caller's.
 pub(super) async fn sign_out(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let current_session_id = call.session(user)?.map(|session| session.id);
     let (selected, keeps_only_selected) = match command.session.as_str() {
         "" => (current_session_id, false),
         "others" => (current_session_id, true),
         session => (Some(decode::id(&id(session))?), false),
     };
-    let update = app.logins.update(user, |login, _| {
+    let update = set.logins.update(user, |login, _| {
         login.sessions.retain(|stored| {
             let is_selected = Some(stored.id) == selected;
             if keeps_only_selected { is_selected } else { !is_selected }
@@ -175,53 +180,49 @@ pub(super) async fn sign_out(Post(call, command): Post<AccountCommand>) -> JsonR
 }
 
 pub(super) async fn change_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let caller = (user, call.session(user)?.map(|session| session.id));
     let changed =
-        sign_in::change_password(app, caller, &command.password, &command.new_password).await;
+        sign_in::change_password(&set, caller, &command.password, &command.new_password).await;
     change_reply(&call, user, "ChangePassword", changed)
 }
 
 pub(super) async fn replace_recovery_code(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let passwords = (command.password.as_str(), command.pay_password.as_str());
     let changed =
-        sign_in::replace_recovery_code(app, user, passwords, &command.new_recovery_code).await;
+        sign_in::replace_recovery_code(&set, user, passwords, &command.new_recovery_code).await;
     change_reply(&call, user, "ReplaceRecoveryCode", changed)
 }
 
 pub(super) async fn reset_pay_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let codes = (command.recovery_code.as_str(), command.new_recovery_code.as_str());
-    let reset = sign_in::reset_pay_password(app, user, codes, &command.pay_password);
+    let reset = sign_in::reset_pay_password(&set, user, codes, &command.pay_password);
     change_reply(&call, user, "ResetPayPassword", reset.await)
 }
 
 pub(super) async fn begin_adding_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
-    let login = sign_in::confirm(app, user, &command.password).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
+    let login = sign_in::confirm(&set, user, &command.password).await?;
     Ok(Json(json!(app.passkeys.begin_registration(user, &login)?)))
 }
 
 pub(super) async fn add_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
     let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let response = (command.ceremony.as_str(), &command.credential);
     let changed =
-        app.passkeys.finish_registration(&app.logins, user, response, &command.device).await;
+        app.passkeys.finish_registration(&set.logins, user, response, &command.device).await;
     change_reply(&call, user, "AddPasskey", changed)
 }
 
 pub(super) async fn remove_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let remove = async {
-        sign_in::confirm(app, user, &command.password).await?;
-        let update = app.logins.update(user, |login, _| {
+        sign_in::confirm(&set, user, &command.password).await?;
+        let update = set.logins.update(user, |login, _| {
             login.passkeys.retain(|passkey| to_hex(&passkey.id) != command.passkey);
             Ok(())
         });

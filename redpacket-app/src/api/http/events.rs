@@ -39,12 +39,15 @@ use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
 use crate::packet::lists::PageRequest;
 use crate::packet::timeline::read_timeline;
 use crate::packet::user_state::{ListedItem, UserState, read_state};
+use crate::sets::Set;
 
 /// Bytes of the digest in an event's id.
 const DIGEST_BYTES: usize = 12;
 
 struct EventStream {
     app: Arc<App>,
+    /// The user's home.
+    set: Arc<Set>,
     subscriber: Subscriber,
     user: UserId,
     /// Signing this session out ends the stream; its expiry is noticed when the phone reconnects.
@@ -71,11 +74,11 @@ pub(super) async fn subscribe(
     let app = call.api.app()?;
     // The stream shows whether a credit has arrived, so it is admitted as a money request. Its
     // permit is released before the stream begins.
-    let (admitted, user) = call.admit(&query.user, RequestClass::Money).await?;
+    let (admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
     let session = call.session(user)?;
     let timeline = match query.chat.as_str() {
         "" => None,
-        chat => Some(timeline_chat(app, user, chat).await?),
+        chat => Some(timeline_chat(&set, user, chat).await?),
     };
     drop(admitted);
     let subscriber = app.subscribers.add(user)?;
@@ -83,6 +86,7 @@ pub(super) async fn subscribe(
         call.headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     let stream = EventStream {
         app: Arc::clone(app),
+        set: Arc::clone(&set),
         subscriber,
         user,
         session,
@@ -97,8 +101,14 @@ pub(super) async fn subscribe(
         let event = stream.next().await?;
         Some((Ok(event), stream))
     });
-    // At a shutdown the stream ends, and the phone opens one at another node.
-    Ok(Sse::new(events.take_until(shutdown.closing())).keep_alive(KeepAlive::default()))
+    // At a shutdown, or when the set leaves this node, the stream ends. The phone opens another one.
+    let end = async move {
+        tokio::select! {
+            () = shutdown.closing() => {}
+            () = set.shards.closed() => {}
+        }
+    };
+    Ok(Sse::new(events.take_until(end)).keep_alive(KeepAlive::default()))
 }
 
 impl EventStream {
@@ -131,15 +141,15 @@ impl EventStream {
     fn read(&mut self) -> Result<Value, Failure> {
         let changes = self.app.changes.sum(&self.ids);
         if let Some(session) = &self.session
-            && !self.app.logins.is_active_locally(session)?
+            && !self.set.logins.is_active_locally(session)?
         {
             return Err(RequestError::BadToken.into());
         }
-        let state = read_state(&self.app.shards, &self.app.accounts, self.user)?;
-        let (mut ids, mut encoded) = (state.ids(self.user), encode(&state));
+        let state = read_state(&self.set.shards, &self.set.accounts, self.user)?;
+        let (mut ids, mut encoded) = (state.ids(self.user), encode(&state, self.user));
         if let Some(chat) = self.timeline {
             let page = PageRequest { after: None, limit: STATE_ITEMS };
-            let page = read_timeline(&self.app.shards, self.user, chat, page)?;
+            let page = read_timeline(&self.set.shards, self.user, chat, page)?;
             ids.extend(page.items.iter().map(|(cursor, _)| cursor.packet.bits()));
             ids.extend(chat.map(|chat| chat.0));
             encoded["timeline"] = json::timeline(&page, self.user);
@@ -157,13 +167,14 @@ fn digest(state: &str) -> String {
     to_hex(hash.get(..DIGEST_BYTES).unwrap_or_default())
 }
 
-fn encode(state: &UserState) -> Value {
-    let packet = |(cursor, (item, name)): &ListedItem<PacketItem>| {
-        json::packet(&encode_packet::item(cursor.packet, item, name))
+fn encode(state: &UserState, user: UserId) -> Value {
+    let packet = |(cursor, item): &ListedItem<PacketItem>| {
+        json::packet(&encode_packet::item(cursor.packet, item))
     };
-    let received = state.received.iter().map(|(cursor, (item, name))| {
-        json::received(&encode_packet::received(cursor.packet, item, name))
-    });
+    let received = state
+        .received
+        .iter()
+        .map(|(cursor, item)| json::received(&encode_packet::received(cursor.packet, user, item)));
     let chats = state.chats.iter().map(|(id, chat, newest)| {
         json!({
             "chat": to_hex(&id.0.to_be_bytes()), "name": chat.name, "members": chat.members,
@@ -207,6 +218,6 @@ mod tests {
         let empty = json!({
             "balance": null, "received": [], "sent": [], "direct": [], "chats": [], "chats_next": "",
         });
-        assert_eq!(encode(&state), empty);
+        assert_eq!(encode(&state, UserId(1)), empty);
     }
 }

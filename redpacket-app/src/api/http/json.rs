@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tercet_proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
 use tonic::{Code, Status};
 
+use crate::api::grpc::convert::HOME_SET;
 use crate::api::grpc::convert::{packet_status, wire_cursor};
 use crate::api::grpc::{decode, encode_packet};
 use crate::failure::{Failure, RequestError};
@@ -27,7 +28,7 @@ use crate::packet::timeline::{TimelineClaim, TimelineItem};
 
 /// The response of a failed call. Its field `outcome` states whether the call was refused, was not
 /// applied, or may have been applied.
-pub(super) struct ErrorResponse(pub(super) Status);
+pub(in crate::api) struct ErrorResponse(pub(super) Status);
 
 impl From<Status> for ErrorResponse {
     fn from(status: Status) -> Self {
@@ -49,6 +50,9 @@ impl From<RequestError> for ErrorResponse {
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
+        if let Some(set) = self.0.metadata().as_ref().get(HOME_SET) {
+            return (StatusCode::MISDIRECTED_REQUEST, [(HOME_SET, set.clone())]).into_response();
+        }
         let outcome = outcome_of(&self.0);
         let (status, refusal, retry_after) = match &outcome {
             Outcome::Refused { number } => {
@@ -74,7 +78,7 @@ impl IntoResponse for ErrorResponse {
 }
 
 fn refused_status(number: u16, code: Code) -> StatusCode {
-    let number_of = |refusal: RequestError| API_REFUSALS + refusal as u16;
+    let number_of = |refusal: RequestError| API_REFUSALS + refusal.number();
     if number == number_of(RequestError::BadToken) {
         return StatusCode::UNAUTHORIZED;
     }
@@ -170,6 +174,7 @@ pub(super) fn packet(packet: &Packet) -> Value {
         PacketState::SoldOut => "sold-out",
         PacketState::Expired => "expired",
         PacketState::Refunded => "refunded",
+        PacketState::Unknown => "unknown",
         PacketState::Unspecified => "",
     };
     json!({
@@ -221,13 +226,14 @@ pub(super) fn year(year: &YearTotals) -> Value {
 pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
     let claim = |claim: &TimelineClaim| json!({ "user": id_to_hex(claim.user.0), "name": claim.name, "at_ms": claim.at.0 });
     let item = |(cursor, entry): &(ListCursor, TimelineItem)| {
-        let TimelineItem { item, sender_name, claims, luckiest } = entry;
+        let TimelineItem { item, claims, luckiest } = entry;
         json!({
-            "packet": packet(&encode_packet::item(cursor.packet, item, sender_name)),
+            "packet": packet(&encode_packet::item(cursor.packet, item)),
             "is_for_user": item.packet.terms.kind.is_recipient(user, true),
             "claims": claims.iter().map(claim).collect::<Vec<_>>(),
             "luckiest": luckiest.as_ref().map(claim),
-            "refund_fen": item.progress.refund.0, "ended_ms": item.progress.ended.0,
+            "refund_fen": item.progress.map_or(0, |progress| progress.refund.0),
+            "ended_ms": item.progress.map_or(0, |progress| progress.ended.0),
         })
     };
     let items: Vec<Value> = page.items.iter().map(item).collect();

@@ -23,11 +23,13 @@ use tercet_net::SharedBudget;
 use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
 use super::phone_api::JsonReply;
 use super::request::{Get, Post};
+use crate::api::grpc::convert::home_of;
 use crate::api::grpc::{decode, encode_pay};
 use crate::app::App;
 use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
 use crate::pay::reconciliation::reconciliation_file;
+use crate::sets::Set;
 
 /// The body of a registration.
 #[derive(Default, Deserialize)]
@@ -79,10 +81,15 @@ fn refund_json(refund: &Refund) -> JsonReply {
 }
 
 /// Checks the merchant's key. Refuses: `BadId`, `BadToken`.
-async fn authorize(app: &App, key: Option<&str>, merchant: &str) -> Result<AccountId, Failure> {
+async fn authorize(
+    app: &App,
+    key: Option<&str>,
+    merchant: &str,
+) -> Result<(AccountId, Arc<Set>), Failure> {
     let merchant = decode::account(&id(merchant))?;
-    app.merchant_keys.check(key, merchant).await?;
-    Ok(merchant)
+    let set = home_of(app, merchant).await?;
+    set.merchant_keys.check(key, merchant).await?;
+    Ok((merchant, set))
 }
 
 pub(super) async fn register(Post(call, fields): Post<Registration>) -> JsonReply {
@@ -130,10 +137,10 @@ pub(super) async fn refund(Get(call, fields): Get<MerchantFields>) -> JsonReply 
 
 pub(super) async fn orders(Get(call, fields): Get<MerchantFields>) -> JsonReply {
     let app = call.api.app()?;
-    let merchant = authorize(app, call.token(), &fields.merchant).await?;
+    let (merchant, set) = authorize(app, call.token(), &fields.merchant).await?;
     let limit = decode::limit(fields.limit, MAX_PAGE_ITEMS)?;
     let after = json::id_cursor(&fields.cursor)?.map(OrderId);
-    let orders = app.orders.list(merchant, after, limit).await?;
+    let orders = set.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);
     let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
     let orders: Vec<Value> =
@@ -145,8 +152,8 @@ pub(super) async fn reconciliation(
     Get(call, fields): Get<MerchantFields>,
 ) -> Result<Response, ErrorResponse> {
     let app = call.api.app()?;
-    let merchant = authorize(app, call.token(), &fields.merchant).await?;
-    let file = reconciliation_file(Arc::clone(&app.shards), merchant, &fields.day).await?;
+    let (merchant, set) = authorize(app, call.token(), &fields.merchant).await?;
+    let file = reconciliation_file(Arc::clone(&set.shards), merchant, &fields.day).await?;
     let file = limit_download(&app.reconciliation_files, merchant, file)?;
     let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];
     Ok((content_type, Body::from_stream(file)).into_response())

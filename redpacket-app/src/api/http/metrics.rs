@@ -2,7 +2,9 @@
 //!
 //! A scrape reads no rows: all counts are in memory.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -11,6 +13,7 @@ use tercet_machine::ShardId;
 use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, shard_label};
 
 use crate::app::{App, AppCell};
+use crate::sets::SetShards;
 
 /// Serves `/metrics` in the Prometheus text format.
 pub(super) async fn show(
@@ -38,7 +41,7 @@ async fn render(app: &App) -> String {
     add_packets(&mut page, app);
     add_ledger(&mut page, app);
     add_audits(&mut page, app);
-    let dropped = app.webhooks.dropped.load(Ordering::Relaxed);
+    let dropped = app.dropped_webhooks.load(Ordering::Relaxed);
     page.counter("webhooks_dropped", "Webhooks dropped because the queue refused them", dropped);
     page.encode()
 }
@@ -56,20 +59,24 @@ fn add_admission(page: &mut MetricsPage, app: &App) {
     let classes = ["money", "open", "grab", "list"].map(|class| vec![("class", class.to_owned())]);
     let help = "Requests of phones rejected by admission control";
     page.counters("requests_shed", help, classes.into_iter().zip(app.admission.shed()));
-    let ledgers =
-        app.shards.ledger_shards().map(|shard| (shard.raft.id(), shard.downstream.shed()));
-    let packets =
-        app.shards.packet_shards().map(|shard| (shard.raft.id(), shard.downstream.shed()));
+    let shed = app.sets.all_local().into_iter().flat_map(|set| {
+        let SetShards { ledger, packets, .. } = &*set.shards;
+        [
+            (ledger.raft.id(), ledger.downstream.shed()),
+            (packets.raft.id(), packets.downstream.shed()),
+        ]
+    });
     page.counters(
         "downstream_requests_shed",
         "Requests rejected here because the leader of their shard is overloaded",
-        ledgers.chain(packets).map(|(shard_id, shed)| (shard_label(shard_id), u64::from(shed))),
+        shed.map(|(shard_id, shed)| (shard_label(shard_id), u64::from(shed))),
     );
     page.gauge("subscribers", "Open event streams of phones", app.subscribers.count() as u64);
 }
 
 fn add_packets(page: &mut MetricsPage, app: &App) {
-    let shards = app.shards.packet_shards().filter_map(|shard| {
+    let shards = app.sets.all_local().into_iter().filter_map(|set| {
+        let shard = &set.shards.packets;
         Some((shard.raft.id(), shard.read_machine(|state| *state.machine.counts()).ok()?))
     });
     let shards: Vec<_> = shards.collect();
@@ -87,7 +94,8 @@ fn add_packets(page: &mut MetricsPage, app: &App) {
 }
 
 fn add_ledger(page: &mut MetricsPage, app: &App) {
-    let shards = app.shards.ledger_shards().filter_map(|shard| {
+    let shards = app.sets.all_local().into_iter().filter_map(|set| {
+        let shard = &set.shards.ledger;
         let counts = shard.read_machine(|state| {
             let machine = state.machine;
             (machine.counts().suspense_items, machine.journal_end().0, machine.published())
@@ -104,29 +112,35 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
     page.gauges(
         "ledger_orphaned_payments",
         "Payments for packets that were never created and that cannot be refunded",
-        app.orphaned_payments
-            .stuck()
-            .into_iter()
-            .map(|(shard_id, count)| (shard_label(shard_id), count)),
+        app.sets.all_local().into_iter().filter_map(|set| {
+            Some((shard_label(set.shards.id.ledger_shard()), set.orphaned_payments.stuck()?))
+        }),
     );
 }
 
+/// The worst age and duration among this node's sets, and the sums of their rows and discrepancies.
 fn add_audits(page: &mut MetricsPage, app: &App) {
-    let audit = app.auditor.completed();
-    let age = audit.as_ref().map_or(app.replica.uptime(), |audit| audit.began.elapsed());
-    let help = "Time since the last completed audit began, or since the start of the node";
+    let (mut age, mut audits) = (Duration::ZERO, Vec::new());
+    for set in app.sets.all_local() {
+        let audit = set.auditor.completed();
+        age = age.max(audit.as_ref().map_or(set.auditor.started, |audit| audit.began).elapsed());
+        audits.extend(audit);
+    }
+    let help = "Time since the last completed audit of a set began, or since the node got the set";
     page.gauge("audit_age_seconds", help, age.as_secs());
-    let Some(audit) = audit else { return };
-    page.gauge(
-        "audit_duration_seconds",
-        "Duration of the last audit",
-        audit.duration.as_secs_f64(),
-    );
-    page.gauge("audit_rows_read", "Rows read by the last audit", audit.rows_read);
-    let items = audit.report.items.iter();
+    let Some(duration) = audits.iter().map(|audit| audit.duration).max() else { return };
+    page.gauge("audit_duration_seconds", "Duration of the last audit", duration.as_secs_f64());
+    let rows_read: u64 = audits.iter().map(|audit| audit.rows_read).sum();
+    page.gauge("audit_rows_read", "Rows read by the last audit", rows_read);
+    let mut violations: BTreeMap<u32, u64> = BTreeMap::new();
+    for item in audits.iter().flat_map(|audit| &audit.report.items) {
+        *violations.entry(item.number).or_default() += item.violations;
+    }
     page.gauges(
         "audit_discrepancies",
         "Discrepancies found by the last audit of this node's replicas",
-        items.map(|item| (vec![("invariant", item.number.to_string())], item.violations)),
+        violations
+            .into_iter()
+            .map(|(number, count)| (vec![("invariant", number.to_string())], count)),
     );
 }

@@ -14,6 +14,8 @@ mod wallet_api;
 
 use std::sync::Arc;
 
+pub(super) use self::json::ErrorResponse;
+use super::forwarding::{EntryNode, Protocol, forward};
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -38,10 +40,10 @@ pub(crate) async fn serve(
     app_cell: AppCell,
     metrics_access: MetricsAccess,
 ) -> Result<(), String> {
-    let calls = api_routes()
-        .into_iter()
-        .fold(Router::new(), |router, (_, path, call)| router.route(path, call));
     let api = ApiService::new(app_cell.clone());
+    let entry =
+        EntryNode { api: api.clone(), protocol: Protocol::Http, shutdown: shutdown.clone() };
+    let calls = calls().route_layer(from_fn_with_state(entry, forward));
     let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
     let calls = calls.route_layer(from_fn_with_state(authentication, request::authenticate));
     // Add tracing before the fallback, so that unknown paths do not become names of spans.
@@ -63,6 +65,11 @@ pub(crate) async fn serve(
     }
     server::serve((listener, acceptor), limiter, router, shutdown).await;
     Ok(())
+}
+
+/// The calls of phones and merchants.
+pub(super) fn calls() -> Router<ApiService> {
+    api_routes().into_iter().fold(Router::new(), |router, (_, path, call)| router.route(path, call))
 }
 
 async fn refuse_cross_site(request: Request, next: Next) -> Response {

@@ -17,10 +17,11 @@ use super::json::{self, ErrorResponse, from_hex, id, to_hex};
 use super::request::{Get, Post};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{convert, decode};
-use crate::app::App;
 use crate::failure::Failure;
+use crate::packet::chats::ListMembers;
 use crate::packet::lists;
 use crate::packet::timeline::read_timeline;
+use crate::sets::Set;
 
 pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 
@@ -206,7 +207,7 @@ pub(super) async fn received(Get(call, query): Get<PhoneQuery>) -> JsonReply {
 /// Parses the `chat` parameter of a timeline and checks membership. Returns `None` for the value
 /// "direct", which selects the user's direct packets. Refuses: `BadId`, `NotMember`.
 pub(super) async fn timeline_chat(
-    app: &App,
+    set: &Set,
     user: UserId,
     chat: &str,
 ) -> Result<Option<ChatId>, Failure> {
@@ -214,16 +215,15 @@ pub(super) async fn timeline_chat(
         return Ok(None);
     }
     let chat = decode::chat(&id(chat))?;
-    lists::check_member(&app.shards, chat, user).await?;
+    lists::check_member(&set.shards, chat, user).await?;
     Ok(Some(chat))
 }
 
 pub(super) async fn timeline(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
     let page = convert::page(&from_hex(&query.cursor), query.limit)?;
-    let chat = timeline_chat(app, user, &query.chat).await?;
-    Ok(Json(json::timeline(&read_timeline(&app.shards, user, chat, page)?, user)))
+    let chat = timeline_chat(&set, user, &query.chat).await?;
+    Ok(Json(json::timeline(&read_timeline(&set.shards, user, chat, page)?, user)))
 }
 
 pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
@@ -237,24 +237,23 @@ pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
 }
 
 pub(super) async fn qr_code(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let (_admitted, _) = call.admit(&query.user, RequestClass::List).await?;
+    let (_admitted, ..) = call.admit(&query.user, RequestClass::List).await?;
     Ok(Json(json!({ "svg": json::qr_svg(&query.text)? })))
 }
 
 pub(super) async fn chats(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
-    let chats = lists::chats(&app.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
+    let chats = lists::chats(&set.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
     let next = json::next_id_cursor(&chats, |(chat, _)| chat.0);
     Ok(Json(json!({ "chats": chats.iter().map(json::chat).collect::<Vec<_>>(), "next": next })))
 }
 
 pub(super) async fn members(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&query.user, RequestClass::List).await?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
     let (chat, after) = (decode::chat(&id(&query.chat))?, json::id_cursor(&query.cursor)?);
-    lists::check_member(&app.shards, chat, user).await?;
-    let members = lists::members(&app.shards, chat, after.map(UserId))?;
+    lists::check_member(&set.shards, chat, user).await?;
+    let list = ListMembers { chat, after: after.map(UserId) };
+    let members = set.shards.sets.call(chat.set(), list).await?.members;
     let next = json::next_id_cursor(&members, |(user, _)| user.0);
     let members: Vec<Value> = members
         .iter()

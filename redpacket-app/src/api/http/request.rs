@@ -29,6 +29,7 @@ use crate::api::grpc::{ApiService, decode};
 use crate::app::AppCell;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
+use crate::sets::Set;
 
 /// The credentials that a path requires. An unlisted one requires a session token.
 pub(super) fn access_of(path: &str) -> Access {
@@ -135,22 +136,24 @@ impl HttpCall {
         request
     }
 
-    /// Admits a phone's request for which there is no gRPC method to call, and returns its user.
+    /// Admits a phone's request for which there is no gRPC method to call, and returns its user
+    /// and the user's home.
     /// Refuses: `BadId`, `BadToken`. Errors: `Busy`.
     pub(super) async fn admit(
         &self,
         user: &str,
         class: RequestClass,
-    ) -> Result<(AdmittedRequest, UserId), ErrorResponse> {
+    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), ErrorResponse> {
         let app = self.api.app()?;
         let user = decode::user(&id(user))?;
-        Ok((convert::admit(app, &self.grpc_request(()), class, user).await?, user))
+        let (admitted, set) = convert::admit(app, &self.grpc_request(()), class, user).await?;
+        Ok((admitted, user, set))
     }
 
     /// The caller's session, or `None` if the caller has no session, like a trusted program.
     pub(super) fn session(&self, user: UserId) -> Result<Option<UserSession>, ErrorResponse> {
         let app = self.api.app()?;
-        Ok(app.sessions.check(self.token(), user, app.recent_time()?)?)
+        Ok(app.sessions.check(self.token(), user, app.now())?)
     }
 }
 

@@ -22,7 +22,7 @@ use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{decode, encode_packet};
 use crate::failure::RequestError;
 use crate::ids::wallet_of;
-use crate::tenpay::statement::{kind_name, subject_of};
+use crate::tenpay::statement::{kind_name, subjects_of};
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -68,8 +68,7 @@ fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
 }
 
 pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonReply {
-    let app = call.api.app()?;
-    let (_admitted, user) = call.admit(&filter.user, RequestClass::Money).await?;
+    let (_admitted, user, set) = call.admit(&filter.user, RequestClass::Money).await?;
     let query = StatementQuery {
         from: filter.from_ms.map(TimestampMs),
         before: filter.before_ms.map(TimestampMs),
@@ -78,10 +77,9 @@ pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonRe
         limit: decode::limit(filter.limit, MAX_PAGE_ITEMS)?,
         ..StatementQuery::default()
     };
-    let page = app.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;
+    let page = set.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;
     let mut lines = Vec::with_capacity(page.lines.len());
-    for line in &page.lines {
-        let subject = subject_of(&app.shards, line)?;
+    for (line, subject) in page.lines.iter().zip(subjects_of(&set.shards, &page.lines).await?) {
         lines.push(json!({
             "number": line.number.0, "kind": kind_name(line), "amount_fen": line.change.0,
             "balance_fen": line.balance.0, "booked_ms": line.entry.at.0,
@@ -126,9 +124,8 @@ pub(super) async fn set_password(Post(call, command): Post<WalletCommand>) -> Js
 /// correct.
 pub(super) async fn top_up(Post(call, command): Post<WalletCommand>) -> JsonReply {
     if !command.password.is_empty() {
-        let app = call.api.app()?;
-        let (_admitted, user) = call.admit(&command.user, RequestClass::Money).await?;
-        app.passwords.check(user, &command.password).await?;
+        let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
+        set.passwords.check(user, &command.password).await?;
     }
     let request = TopUpRequest {
         user: id(&command.user),

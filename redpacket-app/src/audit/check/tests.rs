@@ -5,6 +5,7 @@
 //! credited in the packet shard. Until it is booked, its money is in the packet's escrow.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use redpacket_ledger::{
@@ -12,7 +13,8 @@ use redpacket_ledger::{
     Operation, PayPacket, RefundPacket,
 };
 use redpacket_packets::{
-    ChatId, Command, Fen, OpenPacket, PacketTerms, PacketType, PacketsMachine, UserId,
+    AccountId, Audience, ChatId, Command, Fen, OpenPacket, PacketTerms, PacketType, PacketsMachine,
+    UserId,
 };
 use tercet_machine::{
     BodyRef, EntryWriter, LogIndex, Machine, MemoryStore, OutboxStream, RequestId, RowVisitor,
@@ -21,8 +23,9 @@ use tercet_machine::{
 
 use super::*;
 
-const LEDGERS: [ShardId; 2] = [ShardId(1), ShardId(2)];
-const PACKETS: ShardId = ShardId(101);
+/// The ledger shards of the audited set and of another one.
+const LEDGERS: [ShardId; 2] = [ShardId(1), ShardId(3)];
+const PACKETS: ShardId = ShardId(2);
 const CHAT: ChatId = ChatId(9);
 const LATE_AFTER_MS: u64 = 1000;
 
@@ -38,16 +41,9 @@ struct Cluster {
     catch_ups: Cell<u32>,
 }
 
-/// The first user with a wallet in a shard, after `skip` others.
-fn user_in(shard: ShardId, skip: usize) -> u128 {
-    let mut users =
-        (1..).filter(|id| shard_for(redpacket_ledger::AccountId(*id), &LEDGERS) == shard);
-    users.nth(skip).expect("there are many users")
-}
-
-/// The sender of all packets, another user of the same shard, and a user of the other shard.
+/// The sender of all packets, another user of the same set, and a user of the other set.
 fn users() -> [u128; 3] {
-    [user_in(LEDGERS[0], 0), user_in(LEDGERS[0], 1), user_in(LEDGERS[1], 0)]
+    [1, 2, SetId(1).id(3)]
 }
 
 fn id(packet: u128) -> PacketId {
@@ -63,10 +59,18 @@ impl Cluster {
             let (id, money) = (redpacket_ledger::TransferId(user), Money::cny(1_000_000));
             cluster.book(user, Operation::OpenAccount(open));
             cluster.book(user, Operation::Fund(ExternalTransfer { id, account, money, memo: 0 }));
-            let (user, account) = (UserId(user), AccountId(user));
-            cluster.run(&Command::RegisterUser { user, account, name: name.clone() });
-            cluster.run(&Command::CreateChat { chat: CHAT, owner: user, name });
-            cluster.run(&Command::JoinChat { chat: CHAT, user, invitation: 1 });
+            let user = UserId(user);
+            if user.set() == CHAT.set() {
+                cluster.run(&Command::RegisterUser { user, name: name.clone() });
+            }
+            let owner_name = name.clone();
+            cluster.run(&Command::CreateChat {
+                chat: CHAT,
+                owner: user,
+                name: name.clone(),
+                owner_name,
+            });
+            cluster.run(&Command::JoinChat { chat: CHAT, user, invitation: 1, name });
         }
         cluster
     }
@@ -83,7 +87,7 @@ impl Cluster {
     }
 
     fn book(&mut self, account: u128, operation: Operation) {
-        let shard = shard_for(redpacket_ledger::AccountId(account), &LEDGERS);
+        let shard = SetId::of(account).ledger_shard();
         let reply =
             self.apply::<LedgerMachine>(shard, &redpacket_ledger::Command::Single(operation));
         assert!(matches!(reply.body, redpacket_ledger::ReplyBody::Single(Ok(_))), "{reply:?}");
@@ -114,7 +118,7 @@ impl Cluster {
             packet: id(packet),
             terms: Box::new(terms),
             fence: u64::MAX,
-            last_membership: 0,
+            audience: Audience { last_membership: 0, sets: [SetId(1)].into() },
         });
     }
 
@@ -130,6 +134,7 @@ impl Cluster {
             user,
             membership: Some(0),
             passphrase: None,
+            name: "somebody".to_owned(),
         }));
     }
 
@@ -137,7 +142,7 @@ impl Cluster {
         let (payer, account) =
             (redpacket_ledger::AccountId(users()[0]), redpacket_ledger::AccountId(payee));
         let share = ShareId { packet: ledger_packet(id(packet)), share };
-        let (to_shard, money) = (shard_for(account, &LEDGERS), Money::cny(fen));
+        let (to_shard, money) = (SetId::of(payee).ledger_shard(), Money::cny(fen));
         let credit = CreditShare { share, payer, account, to_shard, money };
         self.book(payer.0, Operation::CreditShare(credit));
     }
@@ -186,7 +191,7 @@ impl Cluster {
         self.run(&Command::Tick { packets: vec![id(packet)] });
     }
 
-    /// Sends a packet, and pays its shares to users of both shards.
+    /// Sends a packet, and pays its shares to users of both sets.
     fn settle(&mut self, packet: u128) {
         self.send(packet);
         for (share, user) in (1..).zip(&users()[1..]) {
@@ -199,14 +204,10 @@ impl Cluster {
 
     /// Drops all packets that `checkpoint` covers.
     fn drop_audited(&mut self, checkpoint: &Checkpoint) {
-        let (settled, audited) = (checkpoint.settled[&PACKETS], checkpoint.journal_ends());
-        while let Some(command) = retention::drop_command(
-            &self.stores[&PACKETS],
-            TimestampMs(u64::MAX),
-            settled,
-            &audited,
-        )
-        .expect("the rows are read")
+        let (settled, audited) = (checkpoint.settled.unwrap_or(0), checkpoint.ledger.last.0);
+        while let Some(command) =
+            retention::drop_command(&self.stores[&PACKETS], TimestampMs(u64::MAX), settled, audited)
+                .expect("the rows are read")
         {
             self.run(&command);
         }
@@ -220,18 +221,12 @@ impl Cluster {
     }
 
     /// Returns the violated invariants and the next checkpoint.
-    fn audit_with(&self, scope: AuditScope, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
-        let (ledger_shards, packet_shards) = (LEDGERS.into(), vec![PACKETS]);
-        let scope =
-            AuditScope { ledger_shards, packet_shards, late_after_ms: LATE_AFTER_MS, ..scope };
+    fn audit(&self, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
+        let scope = AuditScope { set: CHAT.set(), late_after_ms: LATE_AFTER_MS };
         self.rows_read.set(0);
         let (report, next) = check(self, &scope, from.clone()).expect("the rows are read");
         let broken = report.items.iter().filter(|item| item.violations > 0);
         (broken.map(|item| item.number).collect(), next)
-    }
-
-    fn audit(&self, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
-        self.audit_with(AuditScope::default(), from)
     }
 
     /// Runs an audit that must pass, and returns its checkpoint.
@@ -299,12 +294,9 @@ type Step = fn(&mut Cluster);
 
 #[test]
 fn money_in_transit_is_not_reported() {
-    let steps: [Step; 17] = [
+    let steps: [Step; 15] = [
         |cluster| cluster.pay(1, users()[0], 100),
         |cluster| cluster.create(1),
-        // A payer in the other shard has used the same id.
-        |cluster| cluster.pay(1, users()[2], 70),
-        |cluster| cluster.refund(1, users()[2], 70),
         |cluster| cluster.claim(1, users()[2]),
         |cluster| cluster.credit(1, 1, users()[2], 50),
         |cluster| cluster.expire(1),
@@ -343,7 +335,7 @@ fn violation_is_reported_with_its_invariant_until_it_is_repaired() {
         ("booked, not claimed", |cluster| cluster.credit(1, 2, users()[1], 50), &[4]),
         ("another payee", |cluster| cluster.credit(1, 1, users()[0], 50), &[4]),
         (
-            "another payee in another shard",
+            "another payee in another set",
             |cluster| {
                 cluster.credit(1, 1, users()[2], 50);
                 cluster.deliver();
@@ -378,7 +370,7 @@ fn violation_is_reported_with_its_invariant_until_it_is_repaired() {
             &[],
         ),
         ("lost packet", |cluster| cluster.lose(PACKETS, |cluster| cluster.settle(2)), &[4]),
-        ("lost payment", |cluster| cluster.lose(LEDGERS[0], |it| it.settle(2)), &[1, 4, 8]),
+        ("lost payment", |cluster| cluster.lose(LEDGERS[0], |it| it.settle(2)), &[4, 8]),
         (
             "lost payment of a dropped packet",
             |cluster| {
@@ -388,7 +380,7 @@ fn violation_is_reported_with_its_invariant_until_it_is_repaired() {
                     cluster.drop_audited(&checkpoint);
                 });
             },
-            &[1, 4],
+            &[4],
         ),
     ];
     let mut start = Cluster::new();
@@ -414,7 +406,7 @@ fn damaged_rows_are_reported_with_their_invariant() {
     // Each case removes the rows with one tag.
     let table = [
         (LEDGERS[0], 0x10, &[1, 2, 10][..]),
-        (LEDGERS[1], 0x11, &[12]),
+        (LEDGERS[0], 0x11, &[12]),
         (PACKETS, 0x22, &[5, 10]),
         (PACKETS, 0x41, &[10]),
     ];
@@ -426,17 +418,6 @@ fn damaged_rows_are_reported_with_their_invariant() {
         let rows = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
         store.replace(rows, BTreeMap::new());
         assert_eq!(cluster.audit(&Checkpoint::default()).0, expected, "tag {tag:#x}");
-    }
-}
-
-#[test]
-fn payments_between_read_only_shards_are_counted_exactly() {
-    let mut cluster = Cluster::new();
-    cluster.lose(LEDGERS[1], |cluster| cluster.settle(1));
-    let outbox = |waiting| Some([((LEDGERS[0], LEDGERS[1]), waiting)].into());
-    for (in_outbox, expected) in [(None, &[][..]), (outbox(1), &[]), (outbox(0), &[1])] {
-        let scope = AuditScope { in_outbox, ..AuditScope::default() };
-        assert_eq!(cluster.audit_with(scope, &Checkpoint::default()).0, expected);
     }
 }
 

@@ -1,12 +1,12 @@
-//! The sweep while one ledger shard is down.
+//! The sweep while the ledger shard of its set is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use redpacket_packets::{
-    AccountId, Command, Fen, OpenPacket, OrderId, OrphanedPayment, PacketId, PacketTerms,
-    PacketType, UserId,
+    Audience, Command, Fen, OpenPacket, OrderId, OrphanedPayment, PacketId, PacketTerms,
+    PacketType, SetId, UserId,
 };
 use tempfile::TempDir;
 use tercet_machine::{FeatureLevel, ShardId};
@@ -15,12 +15,12 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
+use crate::queues;
+use crate::sets::{SetShards, Sets};
 use crate::shard::{AppMachine, Shard};
-use crate::shard_map::ShardMap;
-use crate::tenpay::ledger_writer::{LedgerWriter, ledger_account};
+use crate::tenpay::ledger_writer::LedgerWriter;
 
-const DOWN: ShardId = ShardId(1);
-const HEALTHY: ShardId = ShardId(2);
+const SET: SetId = SetId(0);
 /// If each of these refunds waited for its timeout, they would take four minutes.
 const HANGING_REFUNDS: u128 = 1_000;
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -30,8 +30,8 @@ async fn open<M: AppMachine>(node: &RaftNode, shard: ShardId) -> Arc<Shard<M>> {
     Arc::new(Shard::new(shard.expect("the shard opens"), node.recent_fsyncs()))
 }
 
-/// One node. The shard [`DOWN`] commits nothing, because it is read-only.
-async fn start(data: &TempDir) -> (RaftNode, Arc<ShardMap>) {
+/// One node. Its ledger shard commits nothing, because it is read-only.
+async fn start(data: &TempDir) -> Arc<SetShards> {
     let node = RaftNode::open(RaftNodeConfig {
         node: 1,
         data_dir: data.path().to_owned(),
@@ -45,31 +45,29 @@ async fn start(data: &TempDir) -> (RaftNode, Arc<ShardMap>) {
         shards_per_unit: 1,
         tls: None,
     });
-    let node = node.expect("the replica opens");
-    let marker = data.path().join(format!("READONLY-{}", DOWN.0));
+    let node = Arc::new(node.expect("the replica opens"));
+    let marker = data.path().join(format!("READONLY-{}", SET.ledger_shard().0));
     std::fs::write(marker, "").expect("the file is written");
-    let ledger = vec![open(&node, DOWN).await, open(&node, HEALTHY).await];
-    let packets = vec![open(&node, ShardId(101)).await];
-    (node, Arc::new(ShardMap::new(ledger, packets)))
+    let ledger = open(&node, SET.ledger_shard()).await;
+    let packets = open(&node, SET.packet_shard()).await;
+    let directory =
+        Arc::into_inner(open(&node, ShardId::DIRECTORY).await).expect("it is not shared");
+    Arc::new(SetShards { id: SET, ledger, packets, sets: Arc::new(Sets::new(node, directory)) })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards() {
+async fn refunds_that_hang_do_not_delay_credits() {
     let data = tempfile::tempdir().expect("a folder can be made");
-    let (_node, shards) = start(&data).await;
-    let shard = shards.directory();
+    let shards = start(&data).await;
+    let shard = &shards.packets;
     let run = async |command: Command| shard.propose(&command, DEADLINE).await;
-    let [unlucky, lucky] = [DOWN, HEALTHY].map(|shard_id| {
-        let is_in_shard =
-            |id: &u128| shards.ledger_shard(ledger_account(AccountId(*id))) == shard_id;
-        (1..1_000).find(is_in_shard).expect("each shard has accounts")
-    });
-    for id in [unlucky, lucky] {
-        let (user, account, name) = (UserId(id), AccountId(id), "somebody".to_owned());
-        run(Command::RegisterUser { user, account, name }).await.expect("the shard serves");
+    let (sender, user) = (UserId(1), UserId(2));
+    for user in [sender, user] {
+        let name = "somebody".to_owned();
+        run(Command::RegisterUser { user, name }).await.expect("the shard serves");
     }
-    let refund = |number: u128, id| {
-        let (order, sender, payer) = (OrderId(number << 8), UserId(id), AccountId(id));
+    let refund = |number: u128| {
+        let (order, payer) = (OrderId(number << 8), sender.account());
         run(Command::RefundOrphanedPayment(OrphanedPayment {
             order,
             sender,
@@ -78,22 +76,19 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards
             fence: 0,
         }))
     };
-    let hanging = (1..=HANGING_REFUNDS).map(|number| refund(number, unlucky));
+    let hanging = (1..=HANGING_REFUNDS).map(refund);
     try_join_all(hanging).await.expect("the shard serves");
-    refund(HANGING_REFUNDS + 1, lucky).await.expect("the shard serves");
     let first = shard.read_local(|state| sweep::pending_refunds(state.rows, None, SWEEP_BATCH));
     assert_eq!(first.expect("readable").len(), SWEEP_BATCH);
 
     let queue = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let queue_address = queue.local_addr().expect("a bound address").to_string();
-    let healthy = shards.ledger_by_shard(HEALTHY).expect("the shard exists");
-    let tick = redpacket_ledger::LedgerMachine::time_command();
-    let idle_index = healthy.propose(&tick, DEADLINE).await.expect("it serves").commit.index;
+    let client = queues::connect(&[queue_address], None, None).expect("a valid address");
     let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
     let sweep = ClaimSweep {
         shard: Arc::clone(shard),
-        queues: Queues::new(&[queue_address], None, None).expect("a valid address"),
-        credit_status: CreditStatusUpdater::start(Arc::clone(&shards)),
+        queues: Queues::new(client, SET),
+        credit_status: CreditStatusUpdater::start(Arc::clone(shard)),
         refunds: PacketRefunds { ledger_writer },
         resend_after_ms: 1,
     };
@@ -102,12 +97,12 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards
 
     // A claim that is made while the refunds hang.
     sleep(2 * SWEEP_EVERY).await;
-    let order = OrderId((HANGING_REFUNDS + 2) << 8);
-    let (packet, user) = (PacketId::of_order(order), UserId(unlucky));
+    let order = OrderId((HANGING_REFUNDS + 1) << 8);
+    let packet = PacketId::of_order(sender, order);
     let terms = Box::new(PacketTerms {
         order,
-        sender: UserId(lucky),
-        payer: AccountId(lucky),
+        sender,
+        payer: sender.account(),
         kind: PacketType::Direct { recipient: user },
         total: Fen(5),
         shares: 1,
@@ -116,16 +111,16 @@ async fn refunds_that_hang_delay_neither_credits_nor_the_refunds_of_other_shards
         passphrase: None,
         lifetime_ms: 3_600_000,
     });
-    run(Command::CreatePacket { packet, terms, fence: 0, last_membership: 0 })
+    run(Command::CreatePacket { packet, terms, fence: 0, audience: Audience::default() })
         .await
         .expect("the shard serves");
-    let open = OpenPacket { packet, user, membership: None, passphrase: None };
+    let open = OpenPacket {
+        packet,
+        user,
+        membership: None,
+        passphrase: None,
+        name: "somebody".to_owned(),
+    };
     run(Command::OpenPacket(open)).await.expect("the shard serves");
     timeout(DEADLINE, queue.accept()).await.expect("the credit is sent").expect("a connection");
-
-    // Each sweep sends the last refund again, because the ledger does not know its payment. Several
-    // are awaited, since the shard also writes a few entries of its own.
-    let mut applied = healthy.raft.applied_index();
-    let refunded = timeout(DEADLINE, applied.wait_for(|index| *index > idle_index + 2)).await;
-    assert!(refunded.is_ok(), "the last refund does not reach its ledger shard");
 }

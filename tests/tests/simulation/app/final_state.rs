@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redpacket_ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
-use redpacket_packets::PacketId;
 use redpacket_packets::read::PacketView;
-use tercet_machine::{LoadError, Machine, ShardId};
+use redpacket_packets::{PacketId, SetId};
+use tercet_machine::{LoadError, Machine, RowSource, ShardId};
 use tercet_replica::View;
 
-use super::environment::{Environment, LEDGERS};
+use super::environment::Environment;
+use super::notices::Home;
 use crate::harness::ClusterHarness;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +27,7 @@ pub(crate) struct ShardState {
 pub(crate) struct FinalState {
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     pub(crate) packets: BTreeMap<PacketId, PacketView>,
+    pub(crate) homes: BTreeMap<SetId, Home>,
     /// Findings of the app's own audits.
     pub(crate) audit_findings: Vec<String>,
 }
@@ -42,25 +44,37 @@ pub(crate) async fn read_from_leader<M: Machine, T>(
 /// Whether all work is done. No money is reserved by a hold, no record waits in a shard's outbox,
 /// no packet can still be opened, no credit or refund is pending, and the queues are empty.
 pub(crate) async fn is_idle(env: &Environment) -> bool {
-    for shard in LEDGERS {
-        let harness = env.ledger(shard);
-        let holds = read_from_leader(harness, |view| view.machine.shard().counts().holds).await;
-        let leader = harness.cluster.leader().and_then(|leader| harness.cluster.shard(leader));
-        if holds != Some(0) || leader.is_none_or(|leader| !leader.outbox_status().is_empty()) {
+    // Work moves from the ledgers through the queues to the packets, so it cannot pass these checks.
+    for set in &env.sets {
+        let holds = read_from_leader(&set.ledger, |view| view.machine.shard().counts().holds).await;
+        if holds != Some(0) || !is_outbox_empty(&set.ledger) {
             return false;
         }
     }
-    let counts = read_from_leader(&env.packets, |view| *view.machine.shard().counts()).await;
+    if !env.queues.are_empty().await {
+        return false;
+    }
     let has_no_work = |counts: redpacket_packets::PacketCounts| {
         counts.live == 0 && counts.uncredited == 0 && counts.fen.refunding.0 == 0
     };
-    counts.is_some_and(has_no_work) && env.queues.are_empty().await
+    for set in &env.sets {
+        let counts = read_from_leader(&set.packets, |view| *view.machine.shard().counts()).await;
+        if !counts.is_some_and(has_no_work) || !is_outbox_empty(&set.packets) {
+            return false;
+        }
+    }
+    true
+}
+
+fn is_outbox_empty<M: Machine>(harness: &ClusterHarness<M>) -> bool {
+    let leader = harness.cluster.leader().and_then(|leader| harness.cluster.shard(leader));
+    leader.is_some_and(|leader| leader.outbox_status().is_empty())
 }
 
 /// Reads all shards and packets. Call it once [`is_idle`] holds.
 pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
     let mut final_state = FinalState::default();
-    for shard_id in LEDGERS {
+    for shard_id in env.ledger_shards() {
         let result =
             read_from_leader(env.ledger(shard_id), |view| read_shard(&LedgerView::over(view.rows)))
                 .await;
@@ -71,25 +85,37 @@ pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
         );
         final_state.shards.insert(shard_id, shard);
     }
-    let result = read_from_leader(&env.packets, |view| {
-        let mut ids = Vec::new();
-        let report = redpacket_packets::audit(view.rows, &mut |packet| {
-            ids.push(packet.id);
-            Ok(())
-        })?;
-        let views = ids
-            .into_iter()
-            .map(|id| redpacket_packets::read::packet(view.rows, id))
-            .collect::<Result<Vec<_>, _>>()?;
-        Ok::<_, LoadError>((report, views))
-    });
-    let result = result.await.ok_or("progress: the packets cannot be read after healing")?;
-    let (report, views) = result.map_err(|error| error.to_string())?;
-    final_state
-        .audit_findings
-        .extend(report.violations.iter().map(|finding| format!("packets: {finding:?}")));
-    final_state.packets = views.into_iter().flatten().map(|view| (view.id, view)).collect();
+    for set in &env.sets {
+        let (report, views) = read_packets(env, set.id, |rows| {
+            let mut views = Vec::new();
+            let report = redpacket_packets::audit(rows, &mut |view| {
+                views.push((view.id, view.clone()));
+                Ok(())
+            })?;
+            Ok((report, views))
+        })
+        .await?;
+        let findings =
+            report.violations.iter().map(|it| format!("packets of set {}: {it:?}", set.id));
+        final_state.audit_findings.extend(findings);
+        final_state.packets.extend(views);
+    }
+    for set in &env.sets {
+        let home = read_packets(env, set.id, |rows| Home::read(rows, set.id, &final_state.packets))
+            .await?;
+        final_state.homes.insert(set.id, home);
+    }
     Ok(final_state)
+}
+
+async fn read_packets<T>(
+    env: &Environment,
+    set: SetId,
+    read: impl Fn(&dyn RowSource) -> Result<T, LoadError>,
+) -> Result<T, String> {
+    let result = read_from_leader(env.packets(set), |view| read(view.rows)).await;
+    let result = result.ok_or("progress: the packets cannot be read after healing")?;
+    result.map_err(|error| error.to_string())
 }
 
 /// Returns the state of a shard, and the discrepancies that the ledger's own audit finds in it.

@@ -51,6 +51,8 @@ pub(crate) struct AppHistory {
     /// The keys of each chain of linked transfers. A chain is booked completely or not at all.
     pub(crate) chains: Vec<(ShardId, Vec<IdempotencyKey>)>,
     pub(crate) purchases: BTreeMap<PacketId, PacketPurchase>,
+    /// The packets of `purchases`, oldest first.
+    pub(crate) purchased: Vec<PacketId>,
     /// The shares that each user received in the replies when opening a packet.
     pub(crate) opened: BTreeMap<(PacketId, UserId), Vec<Credit>>,
     /// Violations found during the run.

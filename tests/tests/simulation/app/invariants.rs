@@ -19,6 +19,7 @@ use super::environment::shard_of;
 use super::final_state::{FinalState, ShardState};
 use super::history::{AppHistory, Posting};
 use super::ledger_workload::is_booked;
+use super::notices;
 use super::run::AppStats;
 use crate::invariants::summarize;
 
@@ -45,6 +46,10 @@ pub(crate) fn check_invariants(
         opens_match_the_claims,
         shares_are_credited_once,
         remainders_are_refunded_once,
+        notices::packets_are_copied,
+        notices::shares_have_receipts,
+        notices::totals_match_the_packets,
+        notices::chat_is_copied,
     ] {
         violations.extend(summarize(invariant(history, final_state)));
     }
@@ -312,7 +317,7 @@ fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec
     for ((packet, user), credits) in &history.opened {
         let claim = |number: u16| {
             let position = usize::from(number).checked_sub(1)?;
-            final_state.packets.get(packet)?.shares.get(position).copied()
+            final_state.packets.get(packet)?.shares.get(position)
         };
         for credit in credits {
             if claim(credit.share)

@@ -14,7 +14,7 @@ use redpacket_ledger::{
 use tercet_machine::ShardId;
 
 use super::client::AppClient;
-use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, LEDGERS, account};
+use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, account};
 use crate::harness::NODES;
 
 /// An account that is never opened. Payments to it are reversed.
@@ -33,7 +33,7 @@ struct Payer {
 pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient) {
     let mut payer = Payer { env, client, client_id, id_count: 0, succeeded: Vec::new() };
     while !payer.env.is_healed() {
-        let shard = LEDGERS[payer.client.rng.random_range(0..LEDGERS.len())];
+        let shard = payer.env.random_ledger(&mut payer.client.rng);
         match payer.client.rng.random_range(0..13) {
             0..=4 => payer.transfer(shard).await,
             5..=6 => payer.hold(shard).await,
@@ -65,6 +65,12 @@ impl Payer {
         account(shard, self.client.rng.random_range(1..=ACCOUNTS))
     }
 
+    fn other_shard(&mut self, shard: ShardId) -> ShardId {
+        let others: Vec<ShardId> =
+            self.env.ledger_shards().filter(|other| *other != shard).collect();
+        others[self.client.rng.random_range(0..others.len())]
+    }
+
     fn random_transfer(&mut self, shard: ShardId) -> Transfer {
         let (id, debit, credit) =
             (self.next_id(), self.random_account(shard), self.random_account(shard));
@@ -83,7 +89,7 @@ impl Payer {
     }
 
     async fn cross_shard_transfer(&mut self, shard: ShardId) {
-        let other_shard = LEDGERS[usize::from(shard == LEDGERS[0])];
+        let other_shard = self.other_shard(shard);
         let mut transfer = self.random_transfer(shard);
         let is_missing = self.client.rng.random_range(0..4) == 0;
         transfer.credit = if is_missing {
@@ -127,7 +133,7 @@ impl Payer {
     async fn hold(&mut self, shard: ShardId) {
         let Transfer { id: hold, debit, mut credit, money, code, memo } =
             self.random_transfer(shard);
-        let to_shard = LEDGERS[self.client.rng.random_range(0..LEDGERS.len())];
+        let to_shard = if self.client.rng.random() { shard } else { self.other_shard(shard) };
         if to_shard != shard {
             credit = self.random_account(to_shard);
         }
@@ -216,7 +222,7 @@ impl Payer {
 /// Audits random replicas until the faults are healed. The audit must pass at every log index.
 pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_healed() {
-        let shard = LEDGERS[client.rng.random_range(0..LEDGERS.len())];
+        let shard = env.random_ledger(&mut client.rng);
         if let Some(replica) = env.ledger(shard).cluster.shard(client.rng.random_range(NODES))
             && let Ok(audit) = replica.read_stale(|view| LedgerView::over(view.rows).audit())
         {

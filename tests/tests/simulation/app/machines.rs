@@ -9,7 +9,7 @@ use redpacket_ledger::{
     Account, AccountId, Effect, JournalNumber, LedgerMachine, Operation, Refusal, Reply, ReplyBody,
     Transfer,
 };
-use redpacket_packets::{OpenPacket, PacketsMachine};
+use redpacket_packets::{Notice, OpenPacket, PacketsMachine};
 use tercet_machine::{
     Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure,
     TimestampMs, Writer,
@@ -40,6 +40,8 @@ pub(crate) enum AppBug {
     GivesSecondShares,
     /// Replies to an open with one fen more than the share.
     OverstatesShares,
+    /// Confirms the notices about packets of other sets without applying them.
+    DropsNotices,
     /// Writes a row that differs between replicas.
     Diverges,
 }
@@ -271,6 +273,25 @@ impl Machine for PacketsUnderTest {
 
     fn save(&mut self, rows: &mut Rows) {
         self.0.save(rows);
+    }
+
+    fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
+        self.0.record_keys(record, keys);
+    }
+
+    fn deliver(
+        &mut self,
+        context: &Context,
+        source: ShardId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        if is_planted(AppBug::DropsNotices)
+            && !matches!(Notice::from_bytes(record), Ok(Notice::Chat { .. }))
+        {
+            return Ok(());
+        }
+        self.0.deliver(context, source, record, rows)
     }
 
     fn due(

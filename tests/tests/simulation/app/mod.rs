@@ -1,5 +1,5 @@
-//! Simulation of the payment app. It has four shards, each in its own cluster (`environment`):
-//! two ledger shards with the accounts, one shard with the red packets, and the queue. The faults
+//! Simulation of the payment app. It has three to eight sets, each with a ledger shard, a packet
+//! shard and its own queues. Each shard is a cluster (`environment`), and so is the queue. The faults
 //! are those of the queue simulation.
 //!
 //! A red packet is money that a user splits into shares. Another user opens the packet and claims a
@@ -9,7 +9,7 @@
 //! Clients move money (`ledger_workload`) and send and open packets (`packet_workload`). Background
 //! `workers` create paid packets and book credits and refunds. After all faults are healed, the
 //! `invariants` compare the clients' `history` with the `final_state`. They recompute all sums from
-//! the journals.
+//! the journals. `notices` checks what each set has learnt from the others.
 
 mod client;
 mod environment;
@@ -18,6 +18,7 @@ mod history;
 mod invariants;
 mod ledger_workload;
 mod machines;
+mod notices;
 mod packet_workload;
 mod planted_bugs;
 mod queues;

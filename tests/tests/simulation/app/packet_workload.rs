@@ -1,9 +1,9 @@
 //! The packet workload of the app simulation: users send and open red packets.
 //!
-//! A sender pays for a packet in the ledger, and the packet is then created in its own shard.
+//! A sender pays for a packet in the ledger, and the packet is then created in the same set.
 //! A user that opens it claims a share, and a credit books that share to the user's account. The
 //! clients skip the second step half of the time, as if the server crashed, and the background
-//! `workers` must then complete it.
+//! `workers` must then complete it. Meanwhile users of all sets leave and join the chat.
 
 use std::sync::Arc;
 
@@ -14,12 +14,14 @@ use redpacket_ledger::{
     PayPacket, ReplyBody, ShareId,
 };
 use redpacket_packets::{
-    Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, UserId,
+    Audience, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, SetId,
+    UserId, read,
 };
 use tercet_machine::Layout as _;
 
 use super::client::AppClient;
-use super::environment::{CHAT, Environment, USERS, shard_of, wallet};
+use super::environment::{CHAT, Environment, OWNER, shard_of};
+use super::final_state::read_from_leader;
 use super::history::PacketPurchase;
 use super::queues::{WorkQueue, enqueue};
 
@@ -33,8 +35,8 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
         count += 1;
         let order =
             redpacket_packets::OrderId(u128::from(client_id) << 64 | u128::from(count) << 8);
-        let terms = random_terms(&mut client, order);
-        let packet = PacketId::of_order(order);
+        let terms = random_terms(&env, &mut client, order);
+        let packet = PacketId::of_order(terms.sender, order);
         let pay = PayPacket {
             order: OrderId(order.0),
             packet: redpacket_ledger::PacketId(packet.bits()),
@@ -50,6 +52,7 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
             is_cancelled: false,
         };
         env.history.lock().purchases.insert(packet, purchase);
+        env.history.lock().purchased.push(packet);
         let operation = Operation::PayPacket(pay);
         match client.execute(&env, shard, operation.clone()).await {
             Some(Ok(Effect::Booked(_))) if client.rng.random_range(0..2) == 0 => {
@@ -64,15 +67,23 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
     }
 }
 
-fn random_terms(client: &mut AppClient, order: redpacket_packets::OrderId) -> PacketTerms {
+fn random_terms(
+    env: &Environment,
+    client: &mut AppClient,
+    order: redpacket_packets::OrderId,
+) -> PacketTerms {
     let rng = &mut client.rng;
-    let sender = UserId(rng.random_range(1..=USERS));
-    let shares = rng.random_range(1..=4_u16);
+    let (sender, recipient) = (env.random_user(rng), env.random_user(rng));
+    let (kind, shares) = if recipient != sender && rng.random_range(0..5) == 0 {
+        (PacketType::Direct { recipient }, 1)
+    } else {
+        (PacketType::GroupLucky { chat: CHAT }, rng.random_range(1..=4_u16))
+    };
     PacketTerms {
         order,
         sender,
-        payer: redpacket_packets::AccountId(wallet(sender).0),
-        kind: PacketType::GroupLucky { chat: CHAT },
+        payer: sender.account(),
+        kind,
         total: Fen(i64::from(shares) * rng.random_range(1..60)),
         shares,
         greeting: String::new(),
@@ -89,14 +100,50 @@ pub(crate) async fn create_packet(
     packet: PacketId,
     terms: PacketTerms,
 ) -> bool {
-    let command =
-        Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, last_membership: 0 };
-    match client.call(env, &env.packets, &command).await.map(|response| response.reply) {
+    let Some(audience) = audience(env, packet.set()).await else { return false };
+    let command = Command::CreatePacket { packet, terms: Box::new(terms), fence: 0, audience };
+    match client.call(env, env.packets(packet.set()), &command).await.map(|response| response.reply)
+    {
         Some(Reply::Created { .. }) => true,
         None => false,
         Some(other) => {
             env.report(format!("packet: unexpected reply to a creation: {other:?}"));
             false
+        }
+    }
+}
+
+/// The members of the chat, as `home` knows them. Without a copy, the chat's set is asked.
+async fn audience(env: &Environment, home: SetId) -> Option<Audience> {
+    for set in [home, CHAT.set()] {
+        let chat = read_from_leader(env.packets(set), |view| read::chat_in(view.rows, set, CHAT));
+        if let Some(chat) = chat.await?.ok()? {
+            return Some(chat.audience());
+        }
+    }
+    None
+}
+
+pub(crate) fn name(user: UserId) -> String {
+    format!("user {:x}", user.0)
+}
+
+pub(crate) fn join(user: UserId) -> Command {
+    Command::JoinChat { chat: CHAT, user, invitation: 1, name: name(user) }
+}
+
+/// Lets users leave the chat, and mostly join it again, until the faults are healed.
+pub(crate) async fn change_members(env: Arc<Environment>, mut client: AppClient) {
+    while !env.is_healed() {
+        let user = env.random_user(&mut client.rng);
+        let leave = Command::LeaveChat { chat: CHAT, user, successor: None };
+        let commands = [(leave, user != OWNER), (join(user), client.rng.random_range(0..4) > 0)];
+        for (command, _) in commands.into_iter().filter(|(_, is_chosen)| *is_chosen) {
+            client.sleep_random_ms(100..600).await;
+            match client.call(&env, env.packets(CHAT.set()), &command).await.map(|it| it.reply) {
+                Some(Reply::Done) | None => {}
+                Some(other) => env.report(format!("unexpected reply to {command:?}: {other:?}")),
+            }
         }
     }
 }
@@ -134,15 +181,28 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
     while !env.is_healed() {
         client.sleep_random_ms(10..150).await;
         let newest: Vec<PacketId> =
-            env.history.lock().purchases.keys().rev().take(RECENT_PACKETS).copied().collect();
+            env.history.lock().purchased.iter().rev().take(RECENT_PACKETS).copied().collect();
         if newest.is_empty() {
             continue;
         }
         let packet = newest[client.rng.random_range(0..newest.len())];
-        let user = UserId(client.rng.random_range(1..=USERS));
-        let command =
-            Command::OpenPacket(OpenPacket { packet, user, membership: Some(0), passphrase: None });
-        match client.call(&env, &env.packets, &command).await.map(|response| response.reply) {
+        let user = env.random_user(&mut client.rng);
+        let membership = read_from_leader(env.packets(user.set()), |view| {
+            read::membership(view.rows, CHAT, user)
+        });
+        let Some(Ok(membership)) = membership.await else { continue };
+        let command = Command::OpenPacket(OpenPacket {
+            packet,
+            user,
+            membership,
+            passphrase: None,
+            name: name(user),
+        });
+        match client
+            .call(&env, env.packets(packet.set()), &command)
+            .await
+            .map(|response| response.reply)
+        {
             Some(Reply::Opened(credit)) => {
                 env.history.lock().opened.entry((packet, user)).or_default().push(credit);
                 // In half of the cases the server "crashes" here. The workers must then find the
@@ -150,8 +210,13 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
                 if client.rng.random_range(0..2) == 0
                     && !credit_share(&env, &mut client, &credit).await
                 {
-                    enqueue(&env, &mut client, WorkQueue::Credits, vec![encode_share(&credit)])
-                        .await;
+                    enqueue(
+                        &env,
+                        &mut client,
+                        WorkQueue::Credits(packet.set()),
+                        vec![encode_share(&credit)],
+                    )
+                    .await;
                 }
             }
             // The packet does not exist yet, is empty or has expired.
@@ -181,7 +246,7 @@ pub(crate) async fn credit_share(
     credit: &Credit,
 ) -> bool {
     let (payer, account) =
-        (redpacket_ledger::AccountId(credit.payer.0), redpacket_ledger::AccountId(credit.payee.0));
+        (redpacket_ledger::AccountId(credit.payer.0), redpacket_ledger::AccountId(credit.user.0));
     let share = share_id(credit);
     let (from, to) = (shard_of(payer), shard_of(account));
     let operation = Operation::CreditShare(CreditShare {
@@ -206,7 +271,11 @@ pub(crate) async fn credit_share(
         return false;
     }
     let mark = Command::MarkCredited { packet: credit.packet, share: credit.share };
-    match client.call(env, &env.packets, &mark).await.map(|response| response.reply) {
+    match client
+        .call(env, env.packets(credit.packet.set()), &mark)
+        .await
+        .map(|response| response.reply)
+    {
         Some(Reply::Done) => true,
         None => false,
         Some(other) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 
-use super::environment::{Environment, LEDGERS};
+use super::environment::{Environment, SET_COUNTS};
 use super::machines::{AppBug, plant};
 use super::run::{no_faults, run_seed};
 use crate::harness::MEMBERS;
@@ -15,8 +15,8 @@ use crate::run::in_simulated_time;
 /// A planted bug can keep work from finishing, so these runs give up early.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Several seeds are tried, because a single one may not trigger the bug.
-const SEEDS: std::ops::Range<u64> = 5..10;
+/// Several seeds are tried, because a single one may not trigger the bug. All have the fewest sets.
+const SEEDS: [u64; 5] = [0, SET_COUNTS, 2 * SET_COUNTS, 3 * SET_COUNTS, 4 * SET_COUNTS];
 
 fn assert_detected(name: &str, bug: AppBug, expected_labels: &[&str]) {
     let mut reports = Vec::new();
@@ -58,6 +58,7 @@ detects! {
     detects_dropped_credits: DropsCredits, ["credit", "refund"];
     detects_second_shares: GivesSecondShares, ["packet"];
     detects_overstated_shares: OverstatesShares, ["open"];
+    detects_dropped_notices: DropsNotices, ["copy", "receipt", "totals"];
     detects_diverging_replicas: Diverges, ["the replicas differ"];
 }
 
@@ -78,7 +79,7 @@ fn detects_lost_queue_messages() {
 fn detects_synced_writes_lost_on_all_disks() {
     let lose_entries = async |env: &Environment, _: &mut StdRng| {
         tokio::time::sleep(Duration::from_secs(4)).await;
-        for shard in LEDGERS {
+        for shard in env.ledger_shards() {
             let cluster = &env.ledger(shard).cluster;
             for node in 1..=MEMBERS {
                 cluster.kill(node).await;
@@ -86,7 +87,7 @@ fn detects_synced_writes_lost_on_all_disks() {
             (1..=MEMBERS).for_each(|node| cluster.lose_synced_entries(node, 40));
         }
     };
-    let violations = in_simulated_time(9, run_seed(9, SHORT_TIMEOUT, lose_entries))
+    let violations = in_simulated_time(SEEDS[0], run_seed(SEEDS[0], SHORT_TIMEOUT, lose_entries))
         .expect_err("the checker missed the lost writes");
     assert!(violations.lines().any(|line| line.starts_with("lost")), "{violations}");
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use redpacket_packets::SetId;
 use tercet_machine::ShardId;
 use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
@@ -29,16 +30,14 @@ const SHARD: ShardId = ShardId(201);
 const LEASE_MS: u64 = 1_000;
 const RECEIVE_BATCH: u32 = 8;
 
+/// A queue of one set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkQueue {
     /// Paid packets to create.
-    Paid,
+    Paid(SetId),
     /// Claimed shares to credit.
-    Credits,
+    Credits(SetId),
 }
-
-const QUEUE_NAMES: [(WorkQueue, &str); 2] =
-    [(WorkQueue::Paid, "packet-paid"), (WorkQueue::Credits, "credits")];
 
 pub(crate) struct QueueCluster {
     pub(crate) harness: ClusterHarness<QueueUnderTest>,
@@ -70,10 +69,12 @@ impl QueueCluster {
             .map_or(QueueId(0), |(_, id)| *id)
     }
 
-    pub(crate) async fn create_queues(env: &Environment, client: &mut AppClient) {
-        for (work_queue, name) in QUEUE_NAMES {
+    pub(crate) async fn create_queues(env: &Environment, client: &mut AppClient, set: SetId) {
+        for (work_queue, name) in
+            [(WorkQueue::Paid(set), "packet-paid"), (WorkQueue::Credits(set), "credits")]
+        {
             let command = Command::CreateQueue {
-                name: name.to_owned(),
+                name: format!("{name}-{set}"),
                 attributes: Attributes::default(),
                 token: 0,
             };

@@ -8,14 +8,15 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use redpacket_ledger::{Currency, CustomerKind, OpenAccount, Operation};
-use redpacket_packets::{Command, Reply, UserId};
+use redpacket_packets::{Command, Reply, SetId};
 use tokio::time::Instant;
 
 use super::client::AppClient;
-use super::environment::{ACCOUNTS, CHAT, Environment, LEDGERS, USERS, account, wallet};
+use super::environment::{ACCOUNTS, CHAT, Environment, OWNER, account, users_of};
 use super::queues::QueueCluster;
 use super::{final_state, invariants, ledger_workload, packet_workload, workers};
 use crate::harness::MEMBERS;
@@ -23,6 +24,7 @@ use crate::nemesis::{FAULT_PHASE, QUIET_PHASE, inject_fault};
 
 const PAYERS: u64 = 3;
 const OPENERS: u64 = 2;
+/// The number of workers in each set.
 const WORKERS: u64 = 2;
 /// The client id of the task that sends packets. It differs from the ids of the payers.
 const SENDER_CLIENT_ID: u64 = 100;
@@ -53,22 +55,25 @@ impl AddAssign for AppStats {
     }
 }
 
-/// Injects faults into all four clusters and loses outbox records between them.
+/// Injects faults into all clusters and loses outbox records between them.
 pub(crate) async fn random_faults(env: &Environment, rng: &mut StdRng) {
     let deadline = Instant::now() + FAULT_PHASE;
     let skewed_node = rng.random_range(1..=MEMBERS);
     env.outbox_network.set_loss(rng.random_range(0..200));
     while Instant::now() < deadline {
-        let pause_ms = if rng.random_range(0..8) == 0 { 1_500 } else { rng.random_range(20..300) };
+        // A cluster gets as many faults whatever the number of sets.
+        let clusters = 2 * env.sets.len() as u64 + 1;
+        let pause_ms = if rng.random_range(0..2 * clusters) == 0 {
+            1_500
+        } else {
+            rng.random_range(80..1_200) / clusters
+        };
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        let result = match rng.random_range(0..LEDGERS.len() + 2) {
-            position if position < LEDGERS.len() => {
-                inject_fault(env.ledger(LEDGERS[position]), rng, skewed_node).await
-            }
-            position if position == LEDGERS.len() => {
-                inject_fault(&env.packets, rng, skewed_node).await
-            }
-            _ => inject_fault(&env.queues.harness, rng, skewed_node).await,
+        let set = env.random_set(rng);
+        let result = match rng.random_range(0..clusters) {
+            0 => inject_fault(&env.queues.harness, rng, skewed_node).await,
+            odd if odd % 2 == 1 => inject_fault(&set.ledger, rng, skewed_node).await,
+            _ => inject_fault(&set.packets, rng, skewed_node).await,
         };
         env.report_if_err(result);
     }
@@ -93,8 +98,12 @@ pub(crate) async fn run_seed(
     };
     let unreliable_client =
         |number: u64| AppClient { may_give_up: true, ..persistent_client(number) };
-    prepare(&env, persistent_client(1)).await;
-    let mut clients = Vec::new();
+    let ids = || env.sets.iter().map(|set| set.id);
+    join_all(ids().map(|set| prepare_set(&env, persistent_client(200 + u64::from(set.0)), set)))
+        .await;
+    prepare_chat(&env, persistent_client(1)).await;
+    let mut clients =
+        vec![tokio::spawn(packet_workload::change_members(Arc::clone(&env), unreliable_client(4)))];
     for client_id in 1..=PAYERS {
         clients.push(tokio::spawn(ledger_workload::pay(
             Arc::clone(&env),
@@ -117,10 +126,11 @@ pub(crate) async fn run_seed(
             unreliable_client(20 + client_id),
         )));
     }
-    let spawn_worker = |client_id| {
-        tokio::spawn(workers::work(Arc::clone(&env), persistent_client(30 + client_id)))
+    let spawn_worker = |(client_id, set)| {
+        tokio::spawn(workers::work(Arc::clone(&env), persistent_client(client_id), set))
     };
-    let worker_tasks: Vec<_> = (1..=WORKERS).map(spawn_worker).collect();
+    let worker_sets = (0..WORKERS).flat_map(|_| ids());
+    let worker_tasks: Vec<_> = (30..).zip(worker_sets).map(spawn_worker).collect();
     nemesis(&env, &mut StdRng::seed_from_u64(seed)).await;
     env.heal(liveness_timeout).await;
     let on_panic = |error| format!("a task panicked: {error}");
@@ -137,12 +147,7 @@ pub(crate) async fn run_seed(
     for worker in worker_tasks {
         worker.await.map_err(on_panic)?;
     }
-    // The last entries may not have reached all replicas yet.
-    for shard in LEDGERS {
-        env.report_if_err(env.ledger(shard).wait_for_equal_replicas(env.deadline()).await);
-    }
-    env.report_if_err(env.packets.wait_for_equal_replicas(env.deadline()).await);
-    env.report_if_err(env.queues.harness.wait_for_equal_replicas(env.deadline()).await);
+    env.wait_for_equal_replicas().await;
     let final_state = final_state::read_all(&env).await;
     let (fingerprint, faults) = (env.fingerprint(), env.fault_count());
     env.shut_down().await;
@@ -159,35 +164,38 @@ pub(crate) async fn run_seed(
     result.map_err(|violations| format!("{violations}\n{}", env.fault_log()))
 }
 
-/// Creates the queues, the funded accounts, the users and their chat.
-async fn prepare(env: &Environment, mut client: AppClient) {
-    QueueCluster::create_queues(env, &mut client).await;
-    for shard in LEDGERS {
-        for account in (1..=ACCOUNTS).map(|number| account(shard, number)) {
-            let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
-            for operation in
-                [Operation::OpenAccount(open), ledger_workload::initial_funding(account)]
-            {
-                let result = client.execute(env, shard, operation.clone()).await;
-                if !matches!(result, Some(Ok(_))) {
-                    env.report(format!("unexpected reply to {operation:?}: {result:?}"));
-                }
+/// Creates the queues, the funded accounts and the users of a set.
+async fn prepare_set(env: &Environment, mut client: AppClient, set: SetId) {
+    QueueCluster::create_queues(env, &mut client, set).await;
+    let shard = set.ledger_shard();
+    for account in (1..=ACCOUNTS).map(|number| account(shard, number)) {
+        let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
+        for operation in [Operation::OpenAccount(open), ledger_workload::initial_funding(account)] {
+            let result = client.execute(env, shard, operation.clone()).await;
+            if !matches!(result, Some(Ok(_))) {
+                env.report(format!("unexpected reply to {operation:?}: {result:?}"));
             }
         }
     }
-    let users = (1..=USERS).map(UserId);
-    let register = |user| Command::RegisterUser {
-        user,
-        account: redpacket_packets::AccountId(wallet(user).0),
-        name: format!("user {}", user.0),
-    };
-    let mut commands: Vec<Command> = users.clone().map(register).collect();
-    commands.push(Command::CreateChat { chat: CHAT, owner: UserId(1), name: "all".to_owned() });
-    commands.extend(users.map(|user| Command::JoinChat { chat: CHAT, user, invitation: 1 }));
-    for command in commands {
-        let reply = client.call(env, &env.packets, &command).await.map(|response| response.reply);
-        if reply != Some(Reply::Done) {
-            env.report(format!("unexpected reply to {command:?}: {reply:?}"));
-        }
+    for user in users_of(set) {
+        let command = Command::RegisterUser { user, name: packet_workload::name(user) };
+        expect_done(env, &mut client, set, &command).await;
+    }
+}
+
+/// Creates the chat with the users of all sets.
+async fn prepare_chat(env: &Environment, mut client: AppClient) {
+    let (name, owner_name) = ("all".to_owned(), packet_workload::name(OWNER));
+    let create = Command::CreateChat { chat: CHAT, owner: OWNER, name, owner_name };
+    let joins = env.sets.iter().flat_map(|set| users_of(set.id)).map(packet_workload::join);
+    for command in [create].into_iter().chain(joins) {
+        expect_done(env, &mut client, CHAT.set(), &command).await;
+    }
+}
+
+async fn expect_done(env: &Environment, client: &mut AppClient, set: SetId, command: &Command) {
+    let reply = client.call(env, env.packets(set), command).await.map(|response| response.reply);
+    if reply != Some(Reply::Done) {
+        env.report(format!("unexpected reply to {command:?}: {reply:?}"));
     }
 }

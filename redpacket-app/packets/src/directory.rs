@@ -1,0 +1,88 @@
+//! The state machine of the directory shard: it keeps usernames unique, and maps each to its user.
+//! Every node has a replica, so a sign-in finds the user's set without a call.
+
+use std::collections::BTreeMap;
+
+use tercet_machine::{Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, Tagged};
+
+use crate::ids::{SetId, UserId};
+use crate::limits::MAX_NAME_BYTES;
+use crate::rows;
+
+/// The first byte of the key of a username's row. The username follows.
+const USERNAME: u8 = 0x10;
+/// The key of the [`DirectoryMachine`]'s own row.
+const COUNTS: [u8; 1] = [0x11];
+
+/// Gives a username to a user, unless it has an owner. It can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct ClaimUsername {
+    /// The username.
+    pub username: String,
+    /// The user.
+    pub user: UserId,
+}
+impl Tagged for ClaimUsername {}
+
+/// The row of a username, and the reply to a claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct UsernameOwner {
+    /// The owner. It never changes. It is `None` for a username that is empty or too long.
+    pub user: Option<UserId>,
+}
+impl Tagged for UsernameOwner {}
+
+/// The directory. Only the counts are in memory.
+#[derive(Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct DirectoryMachine {
+    usernames: BTreeMap<SetId, u64>,
+}
+impl Tagged for DirectoryMachine {}
+
+impl DirectoryMachine {
+    /// The number of users of a set who have a username.
+    #[must_use]
+    pub fn usernames(&self, set: SetId) -> u64 {
+        self.usernames.get(&set).copied().unwrap_or(0)
+    }
+}
+
+/// Returns `None` for a username that cannot be stored.
+fn key(username: &str) -> Option<Key> {
+    let is_valid = (1..=MAX_NAME_BYTES).contains(&username.len());
+    is_valid.then(|| [&[USERNAME], username.as_bytes()].concat().into())
+}
+
+/// The user with this username.
+pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserId>, LoadError> {
+    let Some(key) = key(username) else { return Ok(None) };
+    Ok(rows::read::<UsernameOwner>(source, &key)?.and_then(|owner| owner.user))
+}
+
+impl Machine for DirectoryMachine {
+    type Command = ClaimUsername;
+    type Reply = UsernameOwner;
+
+    fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
+        Ok(rows::read(rows, &COUNTS)?.unwrap_or_default())
+    }
+
+    fn keys(&self, claim: &ClaimUsername, keys: &mut Vec<Key>) {
+        keys.extend(key(&claim.username));
+    }
+
+    fn apply(&mut self, _: &Context, claim: ClaimUsername, rows: &mut Rows) -> UsernameOwner {
+        let Some(key) = key(&claim.username) else { return UsernameOwner::default() };
+        if let Some(owner) = rows::get(rows, &key) {
+            return owner;
+        }
+        let owner = UsernameOwner { user: Some(claim.user) };
+        rows.put(key, owner.to_bytes());
+        let count = self.usernames.entry(claim.user.set()).or_default();
+        *count = count.saturating_add(1);
+        rows.put(Key::from_static(&COUNTS), self.to_bytes());
+        owner
+    }
+
+    fn save(&mut self, _: &mut Rows) {}
+}

@@ -1,0 +1,192 @@
+//! Notices: what a packet shard tells the packet shards of other sets, through its outbox.
+//!
+//! ```text
+//!  set of a packet ── Sent, Dropped ──────> each other set with recipients: a copy of the packet
+//!                  └─ Claimed, Luckiest ──> the user's home: a receipt, and the yearly totals
+//!  set of a chat ──── Chat ───────────────> each other set with members: a copy of the chat
+//! ```
+//!
+//! So a user's home answers all lists from its own rows. A copy has a packet's terms, but not its
+//! progress: that would double the notices of each packet. No money depends on a notice.
+//!
+//! The notices from one set to another arrive in order. After a restore one may arrive twice.
+
+use bytes::Bytes;
+use tercet_machine::{Key, Layout as _, Tagged, TimestampMs};
+
+use crate::chat::{self, Chat};
+use crate::claim::Claim;
+use crate::ids::{ChatId, PacketId, SetId, UserId};
+use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
+use crate::machine::CommandContext;
+use crate::packet::Packet;
+use crate::rows;
+use crate::user::User;
+
+/// A record of the outbox.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum Notice {
+    /// A packet was sent to users of the target.
+    #[bilrost(tag(1), message)]
+    Sent {
+        /// Its id.
+        id: PacketId,
+        /// The packet, without the sets of its audience.
+        packet: Box<Packet>,
+    },
+    /// A user of the target has claimed a share.
+    #[bilrost(tag(2), message)]
+    Claimed {
+        /// The packet.
+        packet: PacketId,
+        /// The user.
+        user: UserId,
+        /// The share.
+        claim: Claim,
+    },
+    /// A packet is sold out, and a user of the target has its largest share.
+    #[bilrost(tag(3), message)]
+    Luckiest {
+        /// The packet.
+        packet: PacketId,
+        /// The user.
+        user: UserId,
+        /// The year in which it counts.
+        year: u16,
+    },
+    /// A packet was dropped.
+    #[bilrost(tag(4), message)]
+    Dropped {
+        /// The packet.
+        packet: PacketId,
+        /// The target's users with a share, and when they claimed it.
+        claims: Vec<(UserId, TimestampMs)>,
+    },
+    /// A chat has changed.
+    #[bilrost(tag(5), message)]
+    Chat {
+        /// Its id.
+        id: ChatId,
+        /// The chat, or `None` if the target has no more members.
+        chat: Option<Chat>,
+        /// The user of the target who has joined or left.
+        user: Option<UserId>,
+        /// That user's membership, or `None` if it has ended.
+        membership: Option<u64>,
+    },
+}
+tercet_machine::tagged_enum!(Notice::Dropped { packet, claims });
+impl Tagged for Notice {}
+
+/// A user's share of a packet of another set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Receipt {
+    /// The share.
+    pub claim: Claim,
+    /// Whether it is known to be the largest one.
+    pub is_luckiest: bool,
+}
+impl Tagged for Receipt {}
+
+impl Notice {
+    /// Decodes a record. Fails for a share that no packet can have, which could overflow a total.
+    pub(crate) fn parse(record: &Bytes) -> Result<Self, String> {
+        match Self::from_bytes(record).map_err(|error| error.to_string())? {
+            Self::Claimed { claim, .. }
+                if !(MIN_SHARE_FEN..=MAX_SHARE_FEN).contains(&claim.fen.0) =>
+            {
+                Err(format!("a share of {} is outside the limits", claim.fen))
+            }
+            notice => Ok(notice),
+        }
+    }
+
+    /// Posts the notice to another set.
+    pub(crate) fn post(&self, context: &mut CommandContext<'_>, target: SetId) {
+        context.rows.post(target.packet_shard(), self.to_bytes());
+    }
+
+    /// Adds the keys of all rows that [`Self::apply`] may read.
+    pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
+        match *self {
+            Self::Sent { id, .. } => keys.push(rows::dropped_copies(id.set())),
+            Self::Chat { .. } => {}
+            Self::Claimed { packet, user, .. } => {
+                keys.extend([rows::copy(packet), rows::receipt(packet, user), rows::user(user)]);
+            }
+            Self::Luckiest { packet, user, year } => {
+                keys.extend([rows::receipt(packet, user), rows::luckiest_in(user, year)]);
+            }
+            Self::Dropped { packet, .. } => {
+                keys.extend([rows::copy(packet), rows::dropped_copies(packet.set())]);
+            }
+        }
+    }
+
+    pub(crate) fn apply(self, context: &mut CommandContext<'_>) {
+        match self {
+            Self::Sent { id, packet } => add_copy(context, id, &packet),
+            Self::Claimed { packet, user, claim } => add_receipt(context, packet, user, claim),
+            Self::Luckiest { packet, user, year } => mark_luckiest(context, packet, user, year),
+            Self::Dropped { packet, claims } => drop_copy(context, packet, &claims),
+            Self::Chat { id, chat, user, membership } => {
+                match chat {
+                    Some(chat) => context.rows.put(rows::chat_copy(id), chat.to_bytes()),
+                    None => context.rows.delete(rows::chat_copy(id)),
+                }
+                if let Some(user) = user {
+                    chat::set_membership(context, id, user, membership);
+                }
+            }
+        }
+    }
+}
+
+fn newest_dropped(context: &CommandContext<'_>, source: SetId) -> TimestampMs {
+    rows::get(context.rows, &rows::dropped_copies(source)).unwrap_or_default()
+}
+
+fn add_copy(context: &mut CommandContext<'_>, id: PacketId, packet: &Packet) {
+    // An older packet has arrived before. If its dropped copy returned, its shares would count twice.
+    if packet.created > newest_dropped(context, id.set()) {
+        context.rows.put(rows::copy(id), packet.to_bytes());
+        context.rows.put(rows::recipient_list_entry(packet, id), Bytes::new());
+    }
+}
+
+fn add_receipt(context: &mut CommandContext<'_>, packet: PacketId, id: UserId, claim: Claim) {
+    let key = rows::receipt(packet, id);
+    // Without a copy nothing would list the receipt or delete it.
+    if context.rows.get(&key).is_some() || context.rows.get(&rows::copy(packet)).is_none() {
+        return;
+    }
+    let Some(mut user) = rows::get::<User>(context.rows, &rows::user(id)) else { return };
+    user.count_received(claim.fen, claim.claimed);
+    context.counts.imported.add(claim.fen);
+    context.rows.put(rows::user(id), user.to_bytes());
+    context.rows.put(key, Receipt { claim, is_luckiest: false }.to_bytes());
+    context.rows.put(rows::listed(rows::RECEIVED, id.0, claim.claimed, packet), Bytes::new());
+}
+
+fn mark_luckiest(context: &mut CommandContext<'_>, packet: PacketId, user: UserId, year: u16) {
+    let key = rows::receipt(packet, user);
+    if let Some(receipt) = rows::get::<Receipt>(context.rows, &key)
+        && !receipt.is_luckiest
+    {
+        context.rows.put(key, Receipt { is_luckiest: true, ..receipt }.to_bytes());
+        context.count_luckiest(user, year);
+        context.counts.imported_luckiest = context.counts.imported_luckiest.saturating_add(1);
+    }
+}
+
+fn drop_copy(context: &mut CommandContext<'_>, id: PacketId, claims: &[(UserId, TimestampMs)]) {
+    let Some(packet) = rows::get::<Packet>(context.rows, &rows::copy(id)) else { return };
+    let newest = newest_dropped(context, id.set()).max(packet.created);
+    context.rows.put(rows::dropped_copies(id.set()), newest.to_bytes());
+    context.rows.delete(rows::copy(id));
+    context.rows.delete(rows::recipient_list_entry(&packet, id));
+    for (user, claimed) in claims.iter().copied() {
+        context.rows.delete(rows::receipt(id, user));
+        context.rows.delete(rows::listed(rows::RECEIVED, user.0, claimed, id));
+    }
+}

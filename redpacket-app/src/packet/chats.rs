@@ -1,0 +1,307 @@
+//! Chats and their members.
+//!
+//! A chat's set decides its changes, and passes them on to the sets of the members (see
+//! [`redpacket_packets::Notice`]). The reply to a change waits until they have arrived, so a user
+//! who has joined gets the next packet, and one who was removed opens no more. A set that is down
+//! gets them later. Sending, opening and listing packets need only the user's home.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use redpacket_packets::limits::MAX_PAGE_ITEMS;
+use redpacket_packets::{
+    Audience, Chat, ChatId, Command, Refusal, Reply, SetId, UserId, lists, read,
+};
+use tercet_machine::{LoadError, RowSource, TimestampMs};
+
+use crate::access::keys::HmacKey;
+use crate::failure::{self, Failure, after_commit, unexpected};
+use crate::limits::{CHAT_NOTICE_TIMEOUT, COMMAND_TIMEOUT};
+use crate::sets::{PacketShard, Set, SetCall, SetShards};
+
+const CHAT_UNKNOWN: failure::Refusal = failure::Refusal::Packets(Refusal::ChatUnknown);
+
+/// The secret of an invitation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct InvitationCode(pub(crate) u128);
+tercet_machine::newtype!(InvitationCode(u128));
+
+/// A chat as a member or an invited user sees it.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct ChatView {
+    pub(crate) chat: Chat,
+    /// `None` if the invitation has expired.
+    pub(crate) invitation: Option<InvitationCode>,
+}
+
+/// What a user does with a chat.
+#[derive(Clone, Debug, bilrost::Oneof)]
+pub(crate) enum ChatAction {
+    /// Refuses: as [`Command::CreateChat`].
+    #[bilrost(tag(1), message)]
+    Create { name: String, owner_name: String },
+    /// For a member, or with the code of the invitation. Refuses: `ChatUnknown`, `NotMember`
+    /// (without a code), `InvitationInvalid`.
+    #[bilrost(tag(2), message)]
+    Read { code: Option<InvitationCode> },
+    /// Refuses: as [`Command::JoinChat`].
+    #[bilrost(tag(3), message)]
+    Join { code: InvitationCode, name: String },
+    /// Refuses: as [`Command::RemoveFromChat`].
+    #[bilrost(tag(4), message)]
+    Remove { member: UserId },
+    /// Refuses: as [`Command::ReplaceInvitation`].
+    #[bilrost(tag(5), message)]
+    ReplaceInvitation,
+}
+tercet_machine::tagged_enum!(ChatAction::ReplaceInvitation);
+
+/// Reads or changes a chat for a user, and returns the chat.
+#[derive(bilrost::Message)]
+pub(crate) struct UseChat {
+    chat: ChatId,
+    user: UserId,
+    action: ChatAction,
+}
+
+impl SetCall for UseChat {
+    type Reply = ChatView;
+    const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<ChatView, Failure> {
+        let (Self { chat, user, action }, chats) = (self, &set.chats);
+        let command = match action {
+            ChatAction::Read { code } => return chats.read(chat, user, code).await,
+            ChatAction::Create { name, owner_name } => {
+                Command::CreateChat { chat, owner: user, name, owner_name }
+            }
+            ChatAction::Join { code, name } => {
+                // The time is not refreshed: the command checks the expiry.
+                let read = set
+                    .shards
+                    .packets
+                    .read_linearizable(|state| read::chat_in(state.rows, chat.set(), chat));
+                let invitation = read.await?.ok_or(Refusal::ChatUnknown)?.invitation;
+                if code != chats.code(chat, invitation) {
+                    // This may be the repeat of a member.
+                    return chats.read(chat, user, Some(code)).await;
+                }
+                Command::JoinChat { chat, user, invitation, name }
+            }
+            ChatAction::Remove { member } => {
+                Command::RemoveFromChat { chat, owner: user, user: member }
+            }
+            ChatAction::ReplaceInvitation => Command::ReplaceInvitation { chat, owner: user },
+        };
+        // A user who was removed meanwhile must not see the next invitation.
+        match chats.change(chat, user, &command).await? {
+            Some((view, true)) => Ok(view),
+            _ => Err(Failure::Unknown("the user has left the chat meanwhile".to_owned())),
+        }
+    }
+}
+
+/// Ends a user's membership. The member who has been in the chat longest succeeds its owner.
+#[derive(bilrost::Message)]
+pub(crate) struct LeaveChat {
+    chat: ChatId,
+    user: UserId,
+}
+
+impl SetCall for LeaveChat {
+    type Reply = ();
+    const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<(), Failure> {
+        let Self { chat, user } = self;
+        let successor =
+            set.shards.packets.read_linearizable(|state| read::successor(state.rows, chat, user));
+        let command = Command::LeaveChat { chat, user, successor: successor.await? };
+        match set.chats.change(chat, user, &command).await {
+            Err(failure) if failure == Refusal::SuccessorNeeded.into() => {
+                Err(Failure::NotApplied("the members of the chat have changed: retry".to_owned()))
+            }
+            changed => changed.map(drop),
+        }
+    }
+}
+
+/// A page of a chat's members, ordered by id. It begins after the user `after`.
+#[derive(bilrost::Message)]
+pub(crate) struct ListMembers {
+    pub(crate) chat: ChatId,
+    pub(crate) after: Option<UserId>,
+}
+
+/// Users with their displayed names.
+#[derive(bilrost::Message)]
+pub(crate) struct Members {
+    pub(crate) members: Vec<(UserId, String)>,
+}
+
+impl SetCall for ListMembers {
+    type Reply = Members;
+    const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<Members, Failure> {
+        let read = set.shards.packets.read_linearizable(|state| {
+            lists::members(state.rows, self.chat, self.after, MAX_PAGE_ITEMS)
+        });
+        let members = read.await?.into_iter().map(|(user, member)| (user, member.name));
+        Ok(Members { members: members.collect() })
+    }
+}
+
+/// Checks that users are in a chat. Refuses: `NotMember`.
+#[derive(bilrost::Message)]
+pub(crate) struct CheckMembers {
+    pub(crate) chat: ChatId,
+    pub(crate) users: Vec<UserId>,
+}
+
+impl SetCall for CheckMembers {
+    type Reply = ();
+    const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<(), Failure> {
+        let check = set.shards.packets.read_linearizable(|state| {
+            for user in &self.users {
+                if !read::is_member(state.rows, self.chat, *user)? {
+                    return Err(Refusal::NotMember.into());
+                }
+            }
+            Ok::<_, Failure>(())
+        });
+        check.await
+    }
+}
+
+/// The members of a chat who had joined at a time.
+#[derive(bilrost::Message)]
+pub(crate) struct GetAudience {
+    pub(crate) chat: ChatId,
+    pub(crate) at: TimestampMs,
+}
+
+impl SetCall for GetAudience {
+    type Reply = Audience;
+    const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
+
+    async fn run(self, set: &Set) -> Result<Audience, Failure> {
+        set.shards
+            .packets
+            .read_linearizable(|state| read::audience_at(state.rows, self.chat, self.at))
+            .await
+    }
+}
+
+/// The chats of one set, and the way of its users to all chats.
+pub(crate) struct Chats {
+    pub(crate) shards: Arc<SetShards>,
+    /// Derives the codes of invitations, so that no row or log entry has one.
+    pub(crate) invitation_key: HmacKey,
+}
+
+impl Chats {
+    /// Runs the action of a user of this set on a chat of any set. Refuses: as the action.
+    pub(crate) async fn act(
+        &self,
+        chat: ChatId,
+        user: UserId,
+        action: ChatAction,
+    ) -> Result<ChatView, Failure> {
+        let is_change = !matches!(action, ChatAction::Read { .. });
+        let view = self.shards.sets.call(chat.set(), UseChat { chat, user, action }).await?;
+        if is_change {
+            self.show_change(chat).await?;
+        }
+        Ok(view)
+    }
+
+    /// Takes a user of this set out of a chat of any set.
+    pub(crate) async fn leave(&self, chat: ChatId, user: UserId) -> Result<(), Failure> {
+        self.shards.sets.call(chat.set(), LeaveChat { chat, user }).await?;
+        self.show_change(chat).await
+    }
+
+    /// Lets the user's next request to this node see the notice of a change.
+    async fn show_change(&self, chat: ChatId) -> Result<(), Failure> {
+        if chat.set() == self.shards.id {
+            return Ok(());
+        }
+        self.shards.packets.catch_up().await.map_err(after_commit)
+    }
+
+    async fn read(
+        &self,
+        chat: ChatId,
+        user: UserId,
+        code: Option<InvitationCode>,
+    ) -> Result<ChatView, Failure> {
+        let read = self
+            .shards
+            .packets
+            .read_linearizable_with_time(|state| self.view(state.rows, state.now, chat, user));
+        match read.await?.ok_or(Refusal::ChatUnknown)? {
+            (view, true) => Ok(view),
+            _ if code.is_none() => Err(Refusal::NotMember.into()),
+            (view, _) if view.invitation == code => Ok(view),
+            _ => Err(Refusal::InvitationInvalid.into()),
+        }
+    }
+
+    /// Commits a command of `user`, and waits for its notices. Returns as [`Self::view`].
+    async fn change(
+        &self,
+        chat: ChatId,
+        user: UserId,
+        command: &Command,
+    ) -> Result<Option<(ChatView, bool)>, Failure> {
+        let shard = &self.shards.packets;
+        let index = commit(shard, command).await?;
+        let view = shard
+            .read_after_commit(index, |state| self.view(state.rows, state.now, chat, user))
+            .await?;
+        let former_member = match *command {
+            Command::LeaveChat { user, .. } | Command::RemoveFromChat { user, .. } => {
+                Some(user.set())
+            }
+            _ => None,
+        };
+        let sets = view.iter().flat_map(|(view, _)| view.chat.sets.keys().copied());
+        let delivered =
+            |set: SetId| shard.wait_delivered(index, set.packet_shard(), CHAT_NOTICE_TIMEOUT);
+        let deliveries: Vec<_> = sets.chain(former_member).map(delivered).collect();
+        join_all(deliveries).await;
+        Ok(view)
+    }
+
+    /// A chat, and whether `user` is in it.
+    fn view(
+        &self,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+        id: ChatId,
+        user: UserId,
+    ) -> Result<Option<(ChatView, bool)>, LoadError> {
+        let Some(chat) = read::chat_in(rows, id.set(), id)? else { return Ok(None) };
+        let invitation = (now < chat.invitation_expires).then(|| self.code(id, chat.invitation));
+        Ok(Some((ChatView { chat, invitation }, read::is_member(rows, id, user)?)))
+    }
+
+    fn code(&self, chat: ChatId, invitation: u64) -> InvitationCode {
+        InvitationCode(
+            self.invitation_key.derive_id(&[&chat.0.to_be_bytes(), &invitation.to_be_bytes()]),
+        )
+    }
+}
+
+/// Commits a command whose reply is `Done`. Returns the index of its log entry.
+pub(super) async fn commit(shard: &PacketShard, command: &Command) -> Result<u64, Failure> {
+    let applied = shard.propose(command, COMMAND_TIMEOUT).await?;
+    match applied.reply {
+        Reply::Done => Ok(applied.commit.index),
+        Reply::Refused(refusal) => Err(refusal.into()),
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,49 @@
+//! The users of a set.
+
+use redpacket_packets::{Command, Refusal, UserId, read};
+
+use crate::failure::{self, Failure};
+use crate::packet::chats::commit;
+use crate::sets::{Set, SetCall, SetShards};
+
+impl Set {
+    /// Registers a user and opens a wallet with `fund_fen` in it. Refuses: as the packet command
+    /// `RegisterUser` and the ledger operation `OpenAccount`.
+    pub(crate) async fn register(
+        &self,
+        user: UserId,
+        name: &str,
+        fund_fen: i64,
+    ) -> Result<(), Failure> {
+        // Register the user first: the name may be refused, which would leave a funded wallet
+        // without an owner.
+        commit(&self.shards.packets, &Command::RegisterUser { user, name: name.to_owned() })
+            .await?;
+        self.accounts.open_wallet(user, fund_fen).await
+    }
+}
+
+/// The displayed name of a user of this set. Users are never removed or renamed, so a local row is
+/// enough. Refuses: `UserUnknown`.
+pub(crate) async fn name_of(shards: &SetShards, user: UserId) -> Result<String, Failure> {
+    let row = match shards.packets.read_local(|state| read::user(state.rows, user))? {
+        None => shards.packets.read_linearizable(|state| read::user(state.rows, user)).await?,
+        row => row,
+    };
+    Ok(row.ok_or(Refusal::UserUnknown)?.name)
+}
+
+/// Checks that a user exists. Refuses: `UserUnknown`.
+#[derive(bilrost::Message)]
+pub(crate) struct GetUser {
+    pub(crate) user: UserId,
+}
+
+impl SetCall for GetUser {
+    type Reply = ();
+    const UNKNOWN_SET: failure::Refusal = failure::Refusal::Packets(Refusal::UserUnknown);
+
+    async fn run(self, set: &Set) -> Result<(), Failure> {
+        name_of(&set.shards, self.user).await.map(drop)
+    }
+}

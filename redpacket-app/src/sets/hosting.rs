@@ -1,0 +1,170 @@
+//! Starts and stops the services of a set as its replicas come to this node and leave it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use redpacket_ledger::LedgerMachine;
+use redpacket_packets::{PacketsMachine, SetId};
+use tercet_machine::{Machine, ShardId};
+use tercet_replica::{RaftGroup, RaftNode, Replicas, StartError};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::{Set, SetShards, Sets};
+use crate::app::App;
+use crate::shard::Shard;
+use crate::tenpay::journal_publisher::JournalEncoder;
+use crate::workers;
+
+/// Time for the workers of a set to finish.
+const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
+/// How often the replicas of a set that is not served are looked at.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The replicas on this node.
+pub(crate) struct Host {
+    ledgers: Replicas<LedgerMachine>,
+    packets: Replicas<PacketsMachine>,
+}
+
+/// Whether a shard has the packets of its set, and not the ledger.
+pub(crate) fn is_packet_shard(shard: ShardId) -> bool {
+    SetId::of_shard(shard).is_some_and(|set| set.packet_shard() == shard)
+}
+
+fn is_ledger_shard(shard: ShardId) -> bool {
+    SetId::of_shard(shard).is_some_and(|set| set.ledger_shard() == shard)
+}
+
+impl Host {
+    /// Opens the stored replicas.
+    pub(crate) async fn open(replica: &Arc<RaftNode>) -> Result<Self, StartError> {
+        let (ledgers, packets) = tokio::try_join!(
+            replica.host_shards(is_ledger_shard),
+            replica.host_shards(is_packet_shard)
+        )?;
+        Ok(Self { ledgers, packets })
+    }
+
+    /// Serves each set in both of whose shards this node votes, until `stop`. A learner may be far
+    /// behind, and would answer with sessions and memberships that have ended.
+    pub(crate) async fn run(
+        mut self,
+        app: Arc<App>,
+        encode: JournalEncoder,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let (mut served, mut tasks) = (BTreeSet::new(), FuturesUnordered::new());
+        loop {
+            let mut is_incomplete = false;
+            for set in self.sets() {
+                if served.contains(&set) {
+                    continue;
+                }
+                if let Some(shards) = self.voting_shards(&app, set) {
+                    served.insert(set);
+                    tasks.push(serve(&app, shards, encode, stop.clone()));
+                } else {
+                    is_incomplete = true;
+                    self.give_up_leadership(&app.replica, set);
+                }
+            }
+            tokio::select! {
+                Some(set) = tasks.next() => drop(served.remove(&set)),
+                Ok(()) = self.ledgers.changed() => {}
+                Ok(()) = self.packets.changed() => {}
+                () = sleep(POLL_INTERVAL), if is_incomplete => {}
+                () = stopped(&mut stop) => break,
+            }
+        }
+        while tasks.next().await.is_some() {}
+    }
+
+    /// The sets with a replica on this node.
+    fn sets(&self) -> BTreeSet<SetId> {
+        let (ledgers, packets) = (self.ledgers.borrow(), self.packets.borrow());
+        ledgers.keys().chain(packets.keys()).copied().filter_map(SetId::of_shard).collect()
+    }
+
+    fn voting_shards(&self, app: &App, set: SetId) -> Option<SetShards> {
+        let ledger = voter(&self.ledgers, set.ledger_shard(), &app.replica)?;
+        let packets = voter(&self.packets, set.packet_shard(), &app.replica)?;
+        Some(SetShards {
+            id: set,
+            ledger: Arc::new(Shard::new(ledger, app.replica.recent_fsyncs())),
+            packets: Arc::new(Shard::new(packets, app.replica.recent_fsyncs())),
+            sets: Arc::clone(&app.sets),
+        })
+    }
+
+    /// Requests and workers follow the leaders, so a node with half a set must not lead. A move that
+    /// was interrupted leaves such a node.
+    fn give_up_leadership(&self, replica: &Arc<RaftNode>, set: SetId) {
+        let (ledger, packets) = (set.ledger_shard(), set.packet_shard());
+        let led = match (self.ledgers.borrow().get(&ledger), self.packets.borrow().get(&packets)) {
+            (Some(only), None) if only.is_leader() => ledger,
+            (None, Some(only)) if only.is_leader() => packets,
+            _ => return,
+        };
+        let replica = Arc::clone(replica);
+        tokio::spawn(async move { replica.transfer_leader(led, None).await });
+    }
+}
+
+fn voter<M: Machine>(
+    replicas: &Replicas<M>,
+    shard: ShardId,
+    node: &RaftNode,
+) -> Option<RaftGroup<M>> {
+    let replica = replicas.borrow().get(&shard).cloned();
+    replica.filter(|replica| replica.status().voters.contains(&node.node()))
+}
+
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // An error means that the node is gone, which also stops the work.
+    let _ = stop.wait_for(|stopped| *stopped).await;
+}
+
+/// Serves a set until one of its replicas is closed, or `stop`.
+async fn serve(
+    app: &App,
+    shards: SetShards,
+    encode: JournalEncoder,
+    mut stop: watch::Receiver<bool>,
+) -> SetId {
+    let (id, set) = (shards.id, Arc::new(Set::new(app, Arc::new(shards))));
+    let (stop_workers, workers_stop) = watch::channel(false);
+    let mut workers = workers::start(&app.config, &set, encode, &workers_stop);
+    app.sets.local.write().insert(id, Arc::clone(&set));
+    let served = Served { sets: &app.sets, id };
+    tracing::info!(set = id.0, "serving the set");
+    tokio::select! {
+        () = set.shards.closed() => tracing::info!(set = id.0, "the set has left this node"),
+        () = stopped(&mut stop) => {}
+    }
+    drop(served);
+    stop_workers.send_replace(true);
+    let finished = async { while workers.join_next().await.is_some() {} };
+    if timeout(WORKER_STOP_TIMEOUT, finished).await.is_err() {
+        tracing::info!("some workers did not finish in time; other nodes continue their work");
+    }
+    // A closed replica stays listed for a moment.
+    sleep(POLL_INTERVAL).await;
+    id
+}
+
+/// Removes a set from the local ones when it is dropped. The set refers to them, so it would
+/// otherwise never be freed.
+struct Served<'a> {
+    sets: &'a Sets,
+    id: SetId,
+}
+
+impl Drop for Served<'_> {
+    fn drop(&mut self) {
+        self.sets.local.write().remove(&self.id);
+    }
+}

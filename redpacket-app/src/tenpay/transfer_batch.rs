@@ -1,0 +1,276 @@
+//! Books many transfers at once.
+//!
+//! ```text
+//!  transfers ──> one batch for each payer's set ──> answers, in the order of the request
+//!                             └─ balance too low, but credits are pending: book them, then try once more
+//! ```
+//!
+//! *Pending credits* are shares that a payer has opened and that are not in the balance yet.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use redpacket_ledger::limits::MAX_BATCH_ITEMS;
+use redpacket_ledger::{
+    AccountId, BatchItem, CrossShardTransfer, Effect, Operation, OperationResult, Refusal, Transfer,
+};
+use redpacket_packets::SetId;
+use tercet_machine::TimestampMs;
+use tokio::time::{Instant, timeout};
+
+use crate::failure::{Failure, RequestError, after_commit};
+use crate::limits::{COMMAND_TIMEOUT, MAX_CONCURRENT_PAYERS, PENDING_CREDITS_TIMEOUT};
+use crate::sets::{Set, SetCall, SetShards, Sets};
+
+/// Whether the transfer is linked to the next one, and the transfer. Linked transfers form a
+/// *chain*, which is booked completely or not at all.
+pub(crate) type LinkedTransfer = (bool, Transfer);
+
+/// The result of an operation, with the booking time if this call has booked it.
+pub(crate) type TimedResult = (OperationResult, Option<TimestampMs>);
+
+/// Executes each transfer in the set of its debit account. Refuses: `SetUnknown`; `BadField` if the
+/// batch is empty or too large, or if a chain spans two sets.
+pub(crate) async fn book_transfers(
+    sets: &Sets,
+    transfers: Vec<LinkedTransfer>,
+) -> Result<Vec<TimedResult>, Failure> {
+    if transfers.is_empty() || transfers.len() > MAX_BATCH_ITEMS {
+        return Err(RequestError::BadField.into());
+    }
+    let mut batches: BTreeMap<SetId, Vec<LinkedTransfer>> = BTreeMap::new();
+    let (mut order, mut open_chain) = (Vec::with_capacity(transfers.len()), None);
+    for (is_linked, transfer) in transfers {
+        let set = SetId::of(transfer.debit.0);
+        if open_chain.is_some_and(|chain_set| chain_set != set) {
+            return Err(RequestError::BadField.into());
+        }
+        open_chain = is_linked.then_some(set);
+        order.push(set);
+        batches.entry(set).or_default().push((is_linked, transfer));
+    }
+    if let Some(last) = batches.keys().next_back()
+        && !sets.exists(*last).await?
+    {
+        return Err(RequestError::SetUnknown.into());
+    }
+    let is_split = batches.len() > 1;
+    let calls = batches.into_iter().map(|(set, transfers)| async move {
+        (set, sets.call(set, BookTransfers { transfers }).await)
+    });
+    let mut answers = BTreeMap::new();
+    for (set, reply) in futures::future::join_all(calls).await {
+        // Other sets may have booked their transfers, so the outcome of the batch is unknown.
+        let reply =
+            reply.map_err(
+                |failure| if is_split { Failure::Unknown(failure.to_string()) } else { failure },
+            );
+        answers.insert(set, reply?.results.into_iter());
+    }
+    let results = order.iter().map(|set| answers.get_mut(set)?.next()?.into_timed());
+    results.collect::<Option<_>>().ok_or_else(|| {
+        Failure::Unknown("the ledger's reply lacks the result of a transfer".to_owned())
+    })
+}
+
+/// Books the transfers whose debit accounts are in one set.
+#[derive(bilrost::Message)]
+pub(crate) struct BookTransfers {
+    transfers: Vec<LinkedTransfer>,
+}
+
+#[derive(bilrost::Message)]
+pub(crate) struct TransferResults {
+    results: Vec<TransferResult>,
+}
+
+/// A [`TimedResult`] in a message.
+#[derive(bilrost::Message)]
+struct TransferResult {
+    effect: Option<Effect>,
+    refusal: Option<Refusal>,
+    at: Option<TimestampMs>,
+}
+
+impl TransferResult {
+    fn into_timed(self) -> Option<TimedResult> {
+        Some((self.effect.map(Ok).or(self.refusal.map(Err))?, self.at))
+    }
+}
+
+impl SetCall for BookTransfers {
+    type Reply = TransferResults;
+
+    async fn run(self, set: &Set) -> Result<TransferResults, Failure> {
+        let mut answers = execute(set, &self.transfers, BatchAttempt::First).await?;
+        if answers.iter().any(is_underfunded) {
+            retry_underfunded(set, &self.transfers, &mut answers).await.map_err(after_commit)?;
+        }
+        let result = |(answer, at): TimedResult| TransferResult {
+            effect: answer.ok(),
+            refusal: answer.err(),
+            at,
+        };
+        Ok(TransferResults { results: answers.into_iter().map(result).collect() })
+    }
+}
+
+/// The operation for a transfer that is debited in this set.
+pub(crate) async fn transfer_operation(
+    shards: &SetShards,
+    transfer: Transfer,
+) -> Result<Operation, Failure> {
+    shards.sets.exists(SetId::of(transfer.credit.0)).await?;
+    Ok(operation_among(shards.id, shards.sets.count(), transfer))
+}
+
+/// A transfer to an id that names none of the `sets` stays here, where its account is unknown.
+fn operation_among(own: SetId, sets: u32, transfer: Transfer) -> Operation {
+    match SetId::of(transfer.credit.0) {
+        set if set == own || u32::from(set.0) >= sets => Operation::Transfer(transfer),
+        set => Operation::CrossShardTransfer(CrossShardTransfer {
+            transfer,
+            to_shard: set.ledger_shard(),
+        }),
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchAttempt {
+    /// A transfer that pending credits could cover is answered with `InsufficientUntilCredited`.
+    First,
+    /// The pending credits have been booked, and every answer is final.
+    Final,
+}
+
+async fn execute(
+    set: &Set,
+    transfers: &[LinkedTransfer],
+    attempt: BatchAttempt,
+) -> Result<Vec<TimedResult>, Failure> {
+    let SetShards { id, sets, .. } = &*set.shards;
+    // This brings the number of sets up to date if a credit account needs it.
+    sets.exists(
+        transfers.iter().map(|(_, transfer)| SetId::of(transfer.credit.0)).max().unwrap_or(*id),
+    )
+    .await?;
+    let (count, is_first_attempt) = (sets.count(), attempt == BatchAttempt::First);
+    let item = |&(is_linked, transfer): &LinkedTransfer| BatchItem {
+        is_linked,
+        is_first_attempt,
+        operation: operation_among(*id, count, transfer),
+    };
+    let reply = set
+        .ledger_writer
+        .execute_batch(transfers.iter().map(item).collect(), COMMAND_TIMEOUT)
+        .await?;
+    let timed = |answer: &OperationResult| {
+        (*answer, answer.ok().and_then(|effect| reply.booked_at(effect)))
+    };
+    Ok(reply.answers.iter().map(timed).collect())
+}
+
+fn is_underfunded((answer, _): &TimedResult) -> bool {
+    matches!(answer, Err(Refusal::InsufficientUntilCredited))
+}
+
+/// Books the pending credits of payers with insufficient funds, then executes their transfers, and
+/// the chains that contain them, once more. These answers are final.
+async fn retry_underfunded(
+    set: &Set,
+    transfers: &[LinkedTransfer],
+    answers: &mut [TimedResult],
+) -> Result<(), Failure> {
+    let indexes = underfunded_chains(transfers, answers);
+    let transfers: Vec<LinkedTransfer> =
+        indexes.iter().filter_map(|index| transfers.get(*index)).copied().collect();
+    let mut owed: BTreeMap<AccountId, i64> = BTreeMap::new();
+    for (_, Transfer { debit, money, .. }) in &transfers {
+        let owed = owed.entry(*debit).or_default();
+        *owed = owed.saturating_add(money.amount.0);
+    }
+    book_pending(set, owed).await?;
+    let new_answers = execute(set, &transfers, BatchAttempt::Final).await?;
+    for (index, answer) in indexes.into_iter().zip(new_answers) {
+        if let Some(slot) = answers.get_mut(index) {
+            *slot = answer;
+        }
+    }
+    Ok(())
+}
+
+/// The indexes of all chains in which a payer has insufficient funds. An unlinked transfer is a
+/// chain of one.
+fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> Vec<usize> {
+    let (mut indexes, mut chain_start, mut has_underfunded) = (Vec::new(), 0, false);
+    for (index, ((is_linked, _), answer)) in transfers.iter().zip(answers).enumerate() {
+        has_underfunded |= is_underfunded(answer);
+        if !is_linked {
+            if has_underfunded {
+                indexes.extend(chain_start..=index);
+            }
+            (chain_start, has_underfunded) = (index + 1, false);
+        }
+    }
+    indexes
+}
+
+/// Books pending credits until each payer's balance covers the amount in `owed`. Gives up without
+/// an error after `PENDING_CREDITS_TIMEOUT`.
+async fn book_pending(set: &Set, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
+    let (pending, since) = (&set.pending, Instant::now());
+    let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));
+    let booking =
+        futures::stream::iter(payers).buffer_unordered(MAX_CONCURRENT_PAYERS).try_collect::<()>();
+    timeout(PENDING_CREDITS_TIMEOUT, booking).await.unwrap_or(Ok(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use redpacket_ledger::{JournalNumber, Money, TransferId};
+
+    use super::*;
+
+    /// For each transfer, whether it is linked to the next one, and its result.
+    type AnsweredTransfers<'a> = &'a [(bool, OperationResult)];
+
+    #[test]
+    fn only_chains_with_a_balance_that_is_too_low_are_repeated() {
+        let transfer = Transfer {
+            id: TransferId(1),
+            debit: AccountId(2),
+            credit: AccountId(3),
+            money: Money::cny(4),
+            code: 0,
+            memo: 0,
+        };
+        let (booked, underfunded, failed) = (
+            Ok(Effect::Booked(JournalNumber(1))),
+            Err(Refusal::InsufficientUntilCredited),
+            Err(Refusal::LinkedFailed),
+        );
+        // Each row has the results of a batch, and the indexes of the transfers that are repeated.
+        let table: [(AnsweredTransfers<'_>, &[usize]); 4] = [
+            (&[(false, booked), (false, underfunded), (false, failed)], &[1]),
+            (
+                &[
+                    (false, underfunded),
+                    (true, failed),
+                    (true, underfunded),
+                    (false, failed),
+                    (false, booked),
+                ],
+                &[0, 1, 2, 3],
+            ),
+            (&[(true, failed), (false, Err(Refusal::SameAccount)), (false, underfunded)], &[2]),
+            (&[(false, booked)], &[]),
+        ];
+        for (items, indexes) in table {
+            let transfers: Vec<LinkedTransfer> =
+                items.iter().map(|(is_linked, _)| (*is_linked, transfer)).collect();
+            let answers: Vec<TimedResult> =
+                items.iter().map(|(_, answer)| (*answer, None)).collect();
+            assert_eq!(underfunded_chains(&transfers, &answers), indexes, "{items:?}");
+        }
+    }
+}
