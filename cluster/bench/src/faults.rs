@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
 use crate::packet_client::{Id, bytes};
+use crate::sets::id_in_set;
 
 /// A killed server is restarted after this.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
@@ -223,7 +224,7 @@ impl TestAccount {
     pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
         for _ in 0..MAX_PLACEMENT_ATTEMPTS {
-            let account: Id = rand::random();
+            let account = id_in_set(0, &mut rand::rng());
             let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
                 let kind = AccountKind::User.into();
                 let request = OpenAccountRequest { account: bytes(account), kind, currency: 0 };

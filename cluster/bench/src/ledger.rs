@@ -23,14 +23,13 @@ use tercet_proto::admin::v1::OutboxStatusRequest;
 use tokio::time::sleep;
 
 use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL};
+use crate::sets::Sets;
 use crate::settings::LoadSettings;
 
 /// The maximum number of accounts that are opened concurrently.
 const CONCURRENT_OPENS: usize = 1_024;
 /// An account's id determines its shard. At most this many random ids are tried per account.
 const IDS_PER_ACCOUNT: usize = 64;
-/// The shard of the payees if `--across` is given.
-const SECOND_SHARD: u32 = FIRST_SHARD + 1;
 /// Opening balance of an account that pays.
 const FUND_FEN: i64 = 1_000_000_000_000;
 /// `--transfers` is divided into this many phases, to show how the cost changes as the ledger
@@ -98,7 +97,7 @@ impl LedgerBenchmark {
                 .map(Arc::new)
         };
         let endpoints = (0..self.load.producers).map(connect).collect::<Result<Vec<_>, _>>()?;
-        let accounts = self.open_accounts(&endpoints[0]).await;
+        let accounts = self.open_accounts(&endpoints[0], Sets::of(&cluster).await?).await;
         let accounts = Arc::new(accounts.map_err(Error::call("open accounts"))?);
         let shares_calls = self.load.batch() == 1 && !self.own_calls;
         let client = |endpoints| match shares_calls {
@@ -175,7 +174,11 @@ impl LedgerBenchmark {
     }
 
     /// Opens accounts, and funds those that pay.
-    async fn open_accounts(&self, endpoints: &Endpoints) -> Result<BenchmarkAccounts, CallError> {
+    async fn open_accounts(
+        &self,
+        endpoints: &Endpoints,
+        sets: Sets,
+    ) -> Result<BenchmarkAccounts, CallError> {
         let count = usize::try_from(self.accounts).unwrap_or(usize::MAX);
         let open = |account: Id| async move {
             let shard = open_account(endpoints, account).await?;
@@ -184,16 +187,17 @@ impl LedgerBenchmark {
             }
             Ok::<_, CallError>((shard, account))
         };
-        let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(|_| rand::random::<Id>());
-        // With two shards, about half of the random ids fall into the wanted shard.
+        // Payers are in the first set. With `--across`, payees are in the second.
+        let used_sets = if self.across { 2 } else { 1 };
+        let id = |turn| sets.id(turn % used_sets, &mut rand::rng());
+        let ids = (0..IDS_PER_ACCOUNT.saturating_mul(count)).map(id);
         let concurrency = CONCURRENT_OPENS.min(count.saturating_mul(2));
         let mut opened = futures::stream::iter(ids.map(open)).buffer_unordered(concurrency);
         let (mut payers, mut payees) = (Vec::new(), Vec::new());
         while payers.len() < count || (self.across && payees.len() < count) {
             match opened.try_next().await? {
                 Some((FIRST_SHARD, account)) => payers.push(account),
-                Some((SECOND_SHARD, account)) => payees.push(account),
-                Some(_) => {}
+                Some((_, account)) => payees.push(account),
                 None => {
                     let reason = "too few accounts were placed in a shard".to_owned();
                     return Err(CallError::Unknown { reason });

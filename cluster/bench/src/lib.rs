@@ -6,11 +6,13 @@
 //!  queue ─> phases on a queue: send, drain, end to end ──> recorder ──> a JSON line per phase
 //!            └─> messages: which message was confirmed, delivered, acknowledged    ^
 //!  process ─> processor time, memory and written bytes of the servers ─────────────┘
+//!  http ──> keep-alive connections
 //!  sqs ───> a client of SQS and SNS ──> deliveries: delays, visibility timeouts, order
 //!  sqs_queue, tercet_queue ─> the two APIs of Tercet as clients of `queue`
 //! ```
 
 pub mod deliveries;
+pub mod http;
 pub mod load;
 pub mod messages;
 pub mod process;

@@ -21,6 +21,7 @@ mod payments;
 mod queue_benchmark;
 mod reference_model;
 mod scenario;
+mod sets;
 mod settings;
 mod simulate;
 mod soak;

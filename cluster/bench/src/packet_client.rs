@@ -27,7 +27,7 @@ const STATEMENT_PAGE_LINES: u32 = 100;
 /// The parameters with which a user sends a red packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PacketOffer {
-    /// The id of the order that pays for the packet. The packet's id is derived from it.
+    /// The id of the order that pays for the packet.
     pub(crate) order: Id,
     /// The user that pays.
     pub(crate) sender: Id,

@@ -325,7 +325,7 @@ struct PopularPacket {
 impl PopularPacket {
     async fn create_chat(users: &SimulatedUsers, rng: &mut StdRng) -> Result<Self, Error> {
         let members: Vec<Id> = users.ids().take(POPULAR_MEMBERS).collect();
-        let chat = SimulatedChat { id: rng.random(), members };
+        let chat = SimulatedChat::new(members, rng);
         let sender = chat.members.first().copied().unwrap_or_default();
         let created = create_chat(&users.control_client()?, "Everybody", &chat).await;
         created.map_err(Error::call("create a chat"))?;

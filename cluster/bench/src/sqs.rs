@@ -5,8 +5,6 @@
 //! `amz-sdk-invocation-id`, and each goes to the next node that is ready.
 
 use std::fmt::{self, Write as _};
-use std::io;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -18,9 +16,10 @@ use ring::{digest, hmac};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tercet_tls::{Connector, Protocol, Stream};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{sleep, timeout};
+use tercet_tls::Connector;
+use tokio::time::sleep;
+
+use crate::http::{self, ConnectionPool, HttpError, HttpResponse};
 
 /// The id and the secret of the key pair that a local cluster without keys accepts.
 pub const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
@@ -32,11 +31,6 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// Interval and timeout of the readiness checks, as in the load balancer of `docs/sqs.md`.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
-/// An idle connection is not used after this time, because a node closes it after 30 s.
-const MAX_IDLE: Duration = Duration::from_secs(20);
-const MAX_RESPONSE_HEADERS: usize = 32;
-/// Room for the first read of a response. One message of 1 KiB fits.
-const FIRST_READ_BYTES: usize = 4096;
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,13 +169,9 @@ struct Invocation<'a> {
     wait: Duration,
 }
 
-type Connection = Box<dyn Stream>;
-
 struct HttpNode {
-    address: String,
+    pool: ConnectionPool,
     is_ready: AtomicBool,
-    /// Connections with the time of their last use, the most recent one last.
-    idle: Mutex<Vec<(Connection, Instant)>>,
 }
 
 /// A client of all nodes of a cluster. All tasks of a load share it. Each call in flight has a
@@ -199,7 +189,7 @@ pub struct SqsClient {
 
 impl fmt::Debug for SqsClient {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<_> = self.nodes.iter().map(|node| &node.address).collect();
+        let addresses: Vec<_> = self.nodes.iter().map(|node| node.pool.address()).collect();
         formatter.debug_struct("SqsClient").field("nodes", &addresses).finish_non_exhaustive()
     }
 }
@@ -214,7 +204,7 @@ impl SqsClient {
         secret: &str,
         attempt_timeout: Duration,
     ) -> Self {
-        let node = |address| HttpNode { address, is_ready: true.into(), idle: Mutex::default() };
+        let node = |address| HttpNode { pool: ConnectionPool::new(address), is_ready: true.into() };
         Self {
             connector: Connector::default(),
             nodes: addresses.into_iter().map(node).collect(),
@@ -236,8 +226,9 @@ impl SqsClient {
     pub async fn watch_readiness(&self) {
         join_all(self.nodes.iter().map(|node| async move {
             loop {
-                node.is_ready.store(probe(&self.connector, &node.address).await, Ordering::Relaxed);
-                node.idle.lock().retain(|(_, used)| used.elapsed() < MAX_IDLE);
+                let is_ready = probe(&self.connector, node.pool.address()).await;
+                node.is_ready.store(is_ready, Ordering::Relaxed);
+                node.pool.close_idle();
                 sleep(READINESS_INTERVAL).await;
             }
         }))
@@ -413,17 +404,19 @@ impl SqsClient {
             let (node, began) = (self.choose_node(index), Instant::now());
             index = index.wrapping_add(1);
             match self.attempt(node, &call).await {
-                Ok((200, response)) => return Ok((response, began)),
-                Ok((status, response)) => {
-                    reason = format!("{status} {}", String::from_utf8_lossy(&response));
+                Ok(HttpResponse { status: 200, body }) => return Ok((body, began)),
+                Ok(HttpResponse { status, body }) => {
+                    reason = format!("{status} {}", String::from_utf8_lossy(&body));
                     // Status 503 means that the call was not applied.
                     may_have_happened |= status >= 500 && status != 503;
                     if status < 500 && !reason.contains("Throttl") {
                         break;
                     }
                 }
-                Err(SqsCallError::Refused(text)) => reason = text,
-                Err(SqsCallError::Unknown(text)) => (may_have_happened, reason) = (true, text),
+                Err(error) => {
+                    may_have_happened |= !matches!(error, HttpError::NotSent(_));
+                    reason = format!("{}: {error}", node.pool.address());
+                }
             }
         }
         let reason = format!("{action}: {reason}");
@@ -445,29 +438,9 @@ impl SqsClient {
         &self,
         node: &HttpNode,
         call: &Invocation<'_>,
-    ) -> Result<(u16, Bytes), SqsCallError> {
-        let describe = |error: io::Error| format!("{}: {error}", node.address);
-        let idle = node.idle.lock().pop().filter(|(_, used)| used.elapsed() < MAX_IDLE);
-        let mut stream = match idle {
-            Some((stream, _)) => stream,
-            None => within(self.attempt_timeout, connect(&self.connector, &node.address))
-                .await
-                .map_err(|error| SqsCallError::Refused(describe(error)))?,
-        };
-        let request = self.signed_request(&node.address, call, SystemTime::now());
-        match within(self.attempt_timeout + call.wait, exchange(&mut stream, &request)).await {
-            Ok(HttpResponse { status, body, is_closing }) => {
-                if !is_closing {
-                    node.idle.lock().push((stream, Instant::now()));
-                }
-                Ok((status, body))
-            }
-            Err(error) => {
-                // The node may have been restarted, which has closed its other connections too.
-                node.idle.lock().clear();
-                Err(SqsCallError::Unknown(describe(error)))
-            }
-        }
+    ) -> Result<HttpResponse, HttpError> {
+        let request = self.signed_request(node.pool.address(), call, SystemTime::now());
+        node.pool.call(&self.connector, &request, self.attempt_timeout, call.wait).await
     }
 
     fn signed_request(&self, host: &str, call: &Invocation<'_>, now: SystemTime) -> String {
@@ -541,80 +514,8 @@ pub async fn is_ready(address: &str) -> bool {
 }
 
 async fn probe(connector: &Connector, address: &str) -> bool {
-    let request = format!("GET /readyz HTTP/1.1\r\nhost: {address}\r\n\r\n");
-    let probe = async { exchange(&mut connect(connector, address).await?, &request).await };
-    within(READINESS_INTERVAL, probe).await.is_ok_and(|response| response.status == 200)
-}
-
-struct HttpResponse {
-    status: u16,
-    body: Bytes,
-    is_closing: bool,
-}
-
-/// What the headers of a response say.
-struct ResponseHead {
-    status: u16,
-    /// The place of the body in the response.
-    body: Range<usize>,
-    is_closing: bool,
-}
-
-async fn within<T>(limit: Duration, task: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(limit, task).await?
-}
-
-/// The future is boxed, because a TLS handshake is large and would be a part of every call's.
-fn connect<'a>(
-    connector: &'a Connector,
-    address: &'a str,
-) -> impl Future<Output = io::Result<Connection>> + 'a {
-    Box::pin(connector.stream(address, Protocol::Http))
-}
-
-/// Sends a request and reads the response, which must state its length.
-async fn exchange(stream: &mut Connection, request: &str) -> io::Result<HttpResponse> {
-    stream.write_all(request.as_bytes()).await?;
-    stream.flush().await?;
-    let mut bytes = Vec::with_capacity(FIRST_READ_BYTES);
-    let ResponseHead { status, body, is_closing } = loop {
-        read_more(stream, &mut bytes).await?;
-        if let Some(head) = parse_head(&bytes)? {
-            break head;
-        }
-    };
-    bytes.try_reserve(body.end.saturating_sub(bytes.len()))?;
-    while bytes.len() < body.end {
-        read_more(stream, &mut bytes).await?;
-    }
-    Ok(HttpResponse { status, body: Bytes::from(bytes).slice(body), is_closing })
-}
-
-async fn read_more(stream: &mut Connection, bytes: &mut Vec<u8>) -> io::Result<()> {
-    match stream.read_buf(bytes).await? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(()),
-    }
-}
-
-/// Returns `None` if the headers are incomplete.
-fn parse_head(bytes: &[u8]) -> io::Result<Option<ResponseHead>> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_RESPONSE_HEADERS];
-    let mut response = httparse::Response::new(&mut headers);
-    let httparse::Status::Complete(start) = response.parse(bytes).map_err(io::Error::other)? else {
-        return Ok(None);
-    };
-    let header = |name: &str| {
-        let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-        found.and_then(|header| str::from_utf8(header.value).ok())
-    };
-    let length = header("content-length").and_then(|length| length.parse::<usize>().ok());
-    let length = length.ok_or_else(|| io::Error::other("the response has no content-length"))?;
-    Ok(Some(ResponseHead {
-        status: response.code.unwrap_or(0),
-        body: start..start.saturating_add(length),
-        is_closing: header("connection") == Some("close"),
-    }))
+    let response = http::get(connector, address, "/readyz", READINESS_INTERVAL).await;
+    response.is_ok_and(|response| response.status == 200)
 }
 
 fn to_json(request: &impl Serialize) -> Result<String, SqsCallError> {
@@ -647,6 +548,7 @@ mod tests {
     use std::collections::VecDeque;
     use std::sync::Arc;
 
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 use redpacket_cli::app::CallError;
 use redpacket_cli::audit;
@@ -28,6 +28,7 @@ use crate::limits::{CALL_TIMEOUT, CONCURRENT_USER_CALLS, READY_TIMEOUT, SETTLE_T
 use crate::packet_client::{Id, PacketClient, PacketOffer, hex};
 use crate::payments::PaymentResults;
 use crate::reference_model::{ReferenceModel, StatementDifferences};
+use crate::sets::{Sets, choice_of, id_in_set, set_of};
 
 /// Opening balance: 10,000 yuan.
 const BALANCE_FEN: i64 = 1_000_000;
@@ -71,6 +72,13 @@ pub(crate) struct SimulatedChat {
     pub(crate) members: Vec<Id>,
 }
 
+impl SimulatedChat {
+    /// A chat in the set of its owner, which is the first member.
+    pub(crate) fn new(members: Vec<Id>, rng: &mut StdRng) -> Self {
+        Self { id: id_in_set(members.first().copied().map_or(0, set_of), rng), members }
+    }
+}
+
 /// How many users there are, and how they connect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UserSettings {
@@ -106,12 +114,7 @@ impl SimulatedUsers {
     ) -> Result<Arc<Self>, Error> {
         let UserSettings { chats, users_per_chat, connections, call_timeout } = settings;
         let client = PacketClient::new(cluster.addresses(NodeKind::App), CALL_TIMEOUT)?;
-        let chats: Vec<Arc<SimulatedChat>> = (0..chats)
-            .map(|_| {
-                let members = (0..users_per_chat).map(|_| rng.random()).collect();
-                Arc::new(SimulatedChat { id: rng.random(), members })
-            })
-            .collect();
+        let chats = spread_over_sets(Sets::of(cluster).await?, chats, users_per_chat, rng);
         let connect = |number| client.new_connection(number, call_timeout);
         let users = Self {
             clients: (0..connections).map(connect).collect::<Result<_, _>>()?,
@@ -223,8 +226,7 @@ impl SimulatedUsers {
 
     /// The connection of a user.
     pub(crate) fn client(&self, user: Id) -> &PacketClient {
-        let number = u16::from_be_bytes([user[0], user[1]]);
-        &self.clients[usize::from(number) % self.clients.len()]
+        &self.clients[choice_of(user, self.clients.len())]
     }
 
     async fn send(
@@ -347,6 +349,25 @@ impl SimulatedUsers {
         let audit = fetch_audit(cluster).await?;
         Ok(PaymentResults { totals: model.totals(), differences, audit })
     }
+}
+
+/// Chats with new users. All sets have equally many users and chats, and the members of each chat
+/// are spread over the sets at random.
+fn spread_over_sets(
+    sets: Sets,
+    chats: usize,
+    users_per_chat: usize,
+    rng: &mut StdRng,
+) -> Vec<Arc<SimulatedChat>> {
+    let mut users: Vec<Id> = (0..chats * users_per_chat).map(|turn| sets.id(turn, rng)).collect();
+    let (owners, others) = users.split_at_mut(chats);
+    others.shuffle(rng);
+    let mut others = others.iter().copied();
+    let chat = |owner: &Id| {
+        let members = [*owner].into_iter().chain(others.by_ref().take(users_per_chat - 1));
+        Arc::new(SimulatedChat::new(members.collect(), rng))
+    };
+    owners.iter().map(chat).collect()
 }
 
 fn chat_name(position: usize) -> String {

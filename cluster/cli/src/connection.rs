@@ -111,7 +111,8 @@ pub fn is_encrypted() -> bool {
     identity().certificates.is_some()
 }
 
-fn connector() -> Connector {
+/// Opens connections with the chosen certificate, if there is one.
+pub fn connector() -> Connector {
     Connector::new(identity().certificates.clone())
 }
 
