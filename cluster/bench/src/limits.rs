@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub(crate) use tercet_cli::limits::{
     CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
 };
@@ -14,5 +15,12 @@ pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
 pub(crate) const CONCURRENT_USER_CALLS: usize = 48;
 /// A summary lists at most this many errors, and only counts the rest.
 pub(crate) const ERRORS_SHOWN: usize = 10;
+
+/// Allows as many connections as possible, because each HTTP call in flight has one. If that fails,
+/// calls fail with the reason.
+pub(crate) fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}
 
 const _: () = assert!(CALL_TIMEOUT.as_millis() < SETTLE_TIMEOUT.as_millis());

@@ -2,7 +2,9 @@
 //!
 //! ```text
 //!  queue, ledger   throughput, latency and cost of messages and transfers
-//!  scenario        simulated users with a load profile, a fault and a very popular red packet
+//!  scenario        simulated phones with a load profile, a fault and a very popular red packet
+//!  overload        capped nodes get up to five times their capacity
+//!  growth          capacity and costs by the number of nodes
 //!  demo            payments on a local cluster while parts of it fail; every account is checked
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
@@ -18,9 +20,10 @@ mod ledger;
 mod limits;
 mod packet_client;
 mod payments;
+mod peak;
+mod plot;
 mod queue_benchmark;
 mod reference_model;
-mod scenario;
 mod sets;
 mod settings;
 mod simulate;
@@ -64,7 +67,11 @@ enum BenchCommand {
     /// Transfer money between accounts, then to a single account.
     Ledger(ledger::LedgerBenchmark),
     /// Let simulated users send and open red packets at a rate that rises beyond the capacity.
-    Scenario(scenario::Scenario),
+    Scenario(peak::Scenario),
+    /// Cap the processor time of three nodes, and offer them up to five times their capacity.
+    Overload(peak::Overload),
+    /// Measure the capacity of clusters of several sizes, and what an operation costs in them.
+    Growth(peak::Growth),
     /// Show that payments survive failures: send red packets on a local cluster, stop parts of it.
     Demo(demo::Demo),
     /// Check every message or payment while other programs break the cluster; see cluster/chaos.
@@ -89,6 +96,8 @@ impl BenchCommand {
             Self::Queue(benchmark) => Box::pin(benchmark.run()).await,
             Self::Ledger(benchmark) => Box::pin(benchmark.run()).await,
             Self::Scenario(scenario) => Box::pin(scenario.run()).await,
+            Self::Overload(overload) => Box::pin(overload.run()).await,
+            Self::Growth(growth) => Box::pin(growth.run()).await,
             Self::Demo(demo) => Box::pin(demo.run()).await,
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
@@ -125,6 +134,11 @@ mod tests {
             ),
             ("scenario --dir D --fault kill-queue --seed 1 -o json", true),
             ("scenario --fault all", false),
+            ("scenario --mix sends --without-passwords --streams 0 --results D", true),
+            ("overload app --cores 0.2 --capacity 1000 -o json", true),
+            ("overload queue --cores 0.05", false),
+            ("growth queue --nodes 6,12 --cost-nodes --cores 0", true),
+            ("growth", false),
             ("check messages --dir D --secs 20 --messages 1000000 --rate 5000", true),
             ("check messages --lease-secs 10", true),
             ("check messages --lease-secs 0", false),

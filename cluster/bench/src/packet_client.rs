@@ -17,12 +17,17 @@ use redpacket_proto::packet::v1::{
     ListReceivedRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
     StatementLine, StatementRequest,
 };
+use redpacket_proto::pay::v1::SetPayPasswordRequest;
+use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use tercet_cli::error::Error;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Lines of one page of an account statement; the API allows no more.
 const STATEMENT_PAGE_LINES: u32 = 100;
+
+/// The text on each packet.
+pub(crate) const GREETING: &str = "Good luck in the new year";
 
 /// The parameters with which a user sends a red packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +94,24 @@ impl PacketClient {
         Ok(())
     }
 
+    /// Sets a user's first payment password.
+    pub(crate) async fn set_pay_password(&self, user: Id, password: &str) -> Result<(), CallError> {
+        // A repeated call finds the password set, and needs it as the current one.
+        let (current_password, password) = (password.to_owned(), password.to_owned());
+        let request = SetPayPasswordRequest { user: bytes(user), current_password, password };
+        let set = self.endpoints.call(self.timeout, |channel| {
+            let request = self.with_session(user, request.clone());
+            async move { WalletClient::new(channel).set_pay_password(request).await }
+        });
+        set.await.map(drop)
+    }
+
+    /// The value of the header `authorization` in a user's requests.
+    pub(crate) fn authorization(&self, user: Id) -> String {
+        let tokens = self.tokens.lock();
+        tokens.get(&user).and_then(|token| token.to_str().ok()).unwrap_or_default().to_owned()
+    }
+
     /// Creates a chat. Returns the code of its invitation.
     pub(crate) async fn create_chat(
         &self,
@@ -122,8 +145,12 @@ impl PacketClient {
         joined.await.map(drop)
     }
 
-    /// Pays for a packet and sends it. Returns its id.
-    pub(crate) async fn send(&self, offer: &PacketOffer) -> Result<Id, CallError> {
+    /// Pays for a packet and sends it. Returns its id. `pay_password` is empty if the sender has none.
+    pub(crate) async fn send(
+        &self,
+        offer: &PacketOffer,
+        pay_password: &str,
+    ) -> Result<Id, CallError> {
         let request = SendPacketRequest {
             order: bytes(offer.order),
             sender: bytes(offer.sender),
@@ -131,7 +158,8 @@ impl PacketClient {
             chat: bytes(offer.chat),
             total_fen: offer.total_fen,
             shares: offer.shares,
-            greeting: "Good luck in the new year".to_owned(),
+            greeting: GREETING.to_owned(),
+            pay_password: pay_password.to_owned(),
             lifetime_ms: offer.lifetime_ms,
             ..SendPacketRequest::default()
         };

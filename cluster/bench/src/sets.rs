@@ -21,7 +21,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(crate) struct Sets {
     #[serde(rename = "sets", default = "one")]
-    count: NonZeroU16,
+    pub(crate) count: NonZeroU16,
 }
 
 const fn one() -> NonZeroU16 {

@@ -354,6 +354,13 @@ impl SqsClient {
         )
     }
 
+    /// Makes one attempt of an action that does not wait, at a random node. `body` is encoded JSON.
+    pub async fn call_once(&self, action: &str, body: &str) -> Result<HttpResponse, HttpError> {
+        let (service, id, wait) = (AwsService::Sqs, rand::random(), Duration::ZERO);
+        let node = self.choose_node(rand::random_range(0..self.nodes.len()));
+        self.attempt(node, &Invocation { service, action, body, id, wait }).await
+    }
+
     /// Returns the results in the order of the entries. If an entry fails, the outcome of the call
     /// is unknown, because the others may have succeeded.
     async fn call_batch<T: Serialize + Sync, R: DeserializeOwned>(

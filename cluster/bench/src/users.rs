@@ -98,7 +98,7 @@ pub(crate) struct SimulatedUsers {
     clients: Vec<PacketClient>,
     model: Mutex<ReferenceModel>,
     /// Opens that are still to be made, as `(user, packet)`.
-    unopened: Mutex<Vec<(Id, Id)>>,
+    unopened: Mutex<VecDeque<(Id, Id)>>,
     /// The newest packets, each with its chat.
     recent: Mutex<VecDeque<(Arc<SimulatedChat>, Id)>>,
     /// Opens with an unknown outcome, as `(user, packet)`. The final check repeats them.
@@ -149,6 +149,11 @@ impl SimulatedUsers {
         chat.and_then(|chat| chat.members.choose(rng)).copied().unwrap_or_default()
     }
 
+    /// The chats of all users.
+    pub(crate) fn chats(&self) -> &[Arc<SimulatedChat>] {
+        &self.chats
+    }
+
     /// The ids of all users.
     pub(crate) fn ids(&self) -> impl Iterator<Item = Id> {
         self.chats.iter().flat_map(|chat| chat.members.iter().copied())
@@ -181,7 +186,7 @@ impl SimulatedUsers {
     /// An action that opens the newest packet that a user has yet to open. Falls back to
     /// [`Self::read_action`].
     pub(crate) fn open_action(&self, rng: &mut StdRng) -> UserAction {
-        let next_open = self.unopened.lock().pop();
+        let next_open = self.unopened.lock().pop_back();
         match next_open {
             Some((user, packet)) => UserAction::Open { user, packet },
             None => self.read_action(rng),
@@ -209,7 +214,7 @@ impl SimulatedUsers {
     pub(crate) async fn perform(&self, action: UserAction) -> Result<(), String> {
         let result = match action {
             UserAction::Send { offer, chat, openers } => self.send(offer, chat, &openers).await,
-            UserAction::Open { user, packet } => self.open(user, packet).await.map(drop),
+            UserAction::Open { user, packet } => self.open(user, packet).await,
             UserAction::Grab { user, packet } => {
                 self.client(user).grab(user, packet).await.map(drop)
             }
@@ -235,36 +240,63 @@ impl SimulatedUsers {
         chat: Arc<SimulatedChat>,
         openers: &[Id],
     ) -> Result<(), CallError> {
-        let sent = self.client(offer.sender).send(&offer).await;
+        let sent = self.client(offer.sender).send(&offer, "").await;
         match &sent {
-            Ok(packet) => {
-                self.model.lock().add_packet(&offer, true);
-                self.model.lock().add_expiry(&offer, *packet);
-                self.unopened.lock().extend(openers.iter().map(|user| (*user, *packet)));
-                let mut recent = self.recent.lock();
-                recent.push_front((chat, *packet));
-                recent.truncate(RECENT_PACKETS);
-            }
+            Ok(packet) => self.add_sent_packet(&offer, *packet, chat, openers),
             Err(CallError::Refused { may_have_happened: false, .. }) => {}
-            Err(_) => self.model.lock().add_packet(&offer, false),
+            Err(_) => self.add_packet(&offer, false),
         }
         sent.map(drop)
     }
 
     /// Opens a packet as one user.
-    pub(crate) async fn open(&self, user: Id, packet: Id) -> Result<Claim, CallError> {
+    async fn open(&self, user: Id, packet: Id) -> Result<(), CallError> {
         let opened = self.client(user).open(user, packet).await;
         match &opened {
-            Ok(claim) => {
-                self.model.lock().add_share(user, packet, claim);
-                if claim.credit() == CreditState::Unknown {
-                    self.unanswered.lock().push((user, packet));
-                }
-            }
+            Ok(claim) => self.add_share(user, packet, claim),
             Err(CallError::Refused { may_have_happened: false, .. }) => {}
-            Err(_) => self.unanswered.lock().push((user, packet)),
+            Err(_) => self.add_unanswered_open(user, packet),
         }
-        opened
+        opened.map(drop)
+    }
+
+    /// Records the payment for a packet. `is_certain` is `false` if its outcome is unknown.
+    pub(crate) fn add_packet(&self, offer: &PacketOffer, is_certain: bool) {
+        self.model.lock().add_packet(offer, is_certain);
+    }
+
+    /// Records a packet that was sent. Later actions read it and open it.
+    pub(crate) fn add_sent_packet(
+        &self,
+        offer: &PacketOffer,
+        packet: Id,
+        chat: Arc<SimulatedChat>,
+        openers: &[Id],
+    ) {
+        self.add_packet(offer, true);
+        self.model.lock().add_expiry(offer, packet);
+        self.unopened.lock().extend(openers.iter().map(|user| (*user, packet)));
+        let mut recent = self.recent.lock();
+        recent.push_front((chat, packet));
+        recent.truncate(RECENT_PACKETS);
+    }
+
+    /// Records the reply to an open.
+    pub(crate) fn add_share(&self, user: Id, packet: Id, claim: &Claim) {
+        self.model.lock().add_share(user, packet, claim);
+        if claim.credit() == CreditState::Unknown {
+            self.add_unanswered_open(user, packet);
+        }
+    }
+
+    /// Records an open with an unknown outcome.
+    pub(crate) fn add_unanswered_open(&self, user: Id, packet: Id) {
+        self.unanswered.lock().push((user, packet));
+    }
+
+    /// Makes an open the last of those that are still to be made.
+    pub(crate) fn postpone_open(&self, user: Id, packet: Id) {
+        self.unopened.lock().push_front((user, packet));
     }
 
     /// Repeats the opens with an unknown outcome. Those that stay unknown are kept.
@@ -289,11 +321,6 @@ impl SimulatedUsers {
     /// have ended. Returns the number of refunds.
     pub(crate) fn expect_refunds(&self) -> usize {
         self.model.lock().expect_refunds()
-    }
-
-    /// Adds a payment that was made outside of [`Self::perform`].
-    pub(crate) fn add_packet(&self, offer: &PacketOffer) {
-        self.model.lock().add_packet(offer, true);
     }
 
     /// A client for set-up and checks. Unlike the users' clients, it has a timeout that is long

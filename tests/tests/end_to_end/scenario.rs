@@ -31,8 +31,12 @@ fn payments_stay_correct_despite_overload_a_paused_shard_and_a_popular_packet() 
     assert_eq!(summary["popular_packet_errors"], serde_json::json!([]), "{summary}");
     assert_eq!(summary["fault"], "pause-ledger", "{summary}");
     assert!(summary["outage_ms"].as_u64() >= Some(5000), "{summary}");
-    let mut peak = stages.iter().filter(|stage| stage["phase"] == "peak: open");
-    assert!(peak.all(|stage| stage["operations"].as_u64() > Some(0)), "{text}");
+    let is_peak = |row: &&Value| row["table"] == "phases" && row["phase"] == "peak";
+    let peak = stages.iter().find(is_peak).expect("the peak has a row");
+    for figure in ["sends_per_s", "opens_per_s", "reads_per_s", "events_per_s", "load_cpu_us"] {
+        assert!(peak[figure].as_f64() > Some(0.0), "{figure}: {peak}");
+    }
+    assert_eq!(peak["failed"], 0, "{peak}");
     // A slow machine may miss the scenario's targets, so only the matching exit code is checked.
     let is_ok = summary["ok"].as_bool().expect("the summary has a result");
     assert_eq!(output.status.code(), Some(i32::from(!is_ok)), "{summary}");

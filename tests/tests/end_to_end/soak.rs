@@ -1,5 +1,5 @@
-//! `tercet-bench soak` and `tercet-bench backlog` in very short runs. They account for everything,
-//! and leave no process and no mount behind.
+//! `tercet-bench soak`, `backlog`, `overload` and `growth` in very short runs. They account for
+//! everything, and leave no process and no mount behind.
 //!
 //! Goals about time are not asserted, because they depend on the machine.
 
@@ -117,4 +117,39 @@ fn backlog_comes_out_of_its_copy_after_a_restart() {
     let (summary, phases) = lines.split_last().expect("a summary");
     assert_eq!((summary["messages"].as_u64(), phases.len()), (Some(2048), 7), "{text}");
     assert!(phases.iter().all(|phase| phase["peak_memory_mib"].as_u64() > Some(0)), "{text}");
+}
+
+/// Runs `overload` or `growth` without caps. Returns the rows of its tables.
+fn measure(name: &str, arguments: &str) -> Vec<Value> {
+    let dir = temp_dir();
+    let line = format!("{} --cores 0 --secs 2 --results . {arguments}", name.replace('-', " "));
+    let output = bench(dir.path(), &line).output().expect("run it");
+    let text = output_text(&output);
+    assert_nothing_is_left(dir.path());
+    let lines = fs::read_to_string(dir.path().join(format!("{name}.jsonl"))).expect(&text);
+    let mut rows: Vec<Value> =
+        lines.lines().map(|line| serde_json::from_str(line).expect("parse JSON")).collect();
+    let summary = rows.pop().expect("a summary");
+    let mut goals = summary["goals"].as_array().expect("goals").iter();
+    let accounting = goals.find(|goal| goal["name"].to_string().contains("accounting"));
+    assert!(accounting.is_some_and(|goal| goal["is_met"] == true), "{text}");
+    assert_eq!(output.status.code(), Some(i32::from(summary["ok"] != true)), "{text}");
+    rows
+}
+
+#[test]
+fn overload_offers_five_times_the_capacity_through_sqs() {
+    let rows = measure("overload-queue", "--capacity 30");
+    let peak = rows.iter().find(|row| row["table"] == "phases" && row["phase"] == "5x");
+    let peak = peak.expect("the peak has a row");
+    assert!(peak["offered_per_s"] == 150.0 && peak["failed"] == 0, "{peak}");
+    assert!(peak["deletes_per_s"].as_f64() > Some(0.0), "{peak}");
+}
+
+#[test]
+fn growth_counts_the_calls_between_nodes_for_each_open() {
+    let rows = measure("growth-app", "--nodes --cost-nodes 3 --users-per-node 10 --rate 200");
+    for figure in ["cpu_with_idle_us", "bytes", "calls_with_idle", "idle_calls_per_s"] {
+        assert!(rows[0][figure].as_f64() > Some(0.0), "{figure}: {}", rows[0]);
+    }
 }

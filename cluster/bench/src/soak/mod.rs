@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use clap::{ValueEnum as _, value_parser};
 use futures::FutureExt as _;
-use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
+use rustix::process::geteuid;
 use serde::Serialize;
 use serde_json::Value;
 use tercet_bench::load::{LoadShape, open_loop};
@@ -38,6 +38,7 @@ pub(crate) use self::goals::Goal;
 use self::goals::{IDLE_CORES, IdleLoad, SoakHistory, SoakSample, StepSample, WorkloadTerms};
 use self::messages::MessageWorkload;
 use self::payments::PaymentWorkload;
+use crate::limits::raise_open_file_limit;
 use crate::temporary_cluster::{NodeUsage, TemporaryCluster};
 
 /// Samples of a run: one in ten seconds of an hour.
@@ -163,9 +164,7 @@ impl Soak {
             ));
         }
         fs::create_dir_all(&self.results).map_err(Error::on(&self.results))?;
-        // Each call in flight has a connection. If this fails, calls fail with the reason.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        raise_open_file_limit();
         let (app, flags) = (self.payments, self.flags.clone());
         let cluster = TemporaryCluster {
             parent: self.dir.clone(),

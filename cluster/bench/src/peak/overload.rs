@@ -1,0 +1,215 @@
+//! `tercet-bench overload`: shows whether servers shed what they cannot handle.
+//!
+//! ```text
+//!                                      ┌─ 5x ──┐
+//!                        ┌─ 2x ─┬─ 3x ─┘       │
+//!  find the    ┌── 1x ───┘                     │
+//!  capacity  before                            recovery (2 s), after (2 s), later
+//! ```
+
+use serde_json::json;
+use tercet_cli::error::Error;
+use tercet_cli::output;
+
+use super::report::Phase;
+use super::tally::{RequestKinds, Tally};
+use super::testbed::{Testbed, TestbedSettings, TestbedSize};
+use crate::plot::{self, Chart};
+use crate::soak::Goal;
+
+const NODES: u8 = 3;
+/// The search for the capacity begins at this rate. Units: requests per second.
+const FIRST_RATE: f64 = 400.0;
+/// The load before and after the peak, as a multiple of the capacity.
+const LOW_LOAD: f64 = 0.3;
+/// The steps up to the peak. The peak lasts twice as long as the others.
+const STEPS: [f64; 4] = [0.6, 1.0, 2.0, 3.0];
+const PEAK_LOAD: f64 = 5.0;
+/// The latency is as before this long after the peak. It is measured for as long again.
+const RECOVERY_SECS: u32 = 2;
+
+/// The goals at the peak.
+const MIN_GOODPUT_SHARE: f64 = 0.8;
+const MAX_ADMITTED_P99_MS: f64 = 1000.0;
+/// A refusal is immediate if it takes at most ten periods of the cap.
+const MAX_REFUSAL_P99_MS: f64 = 100.0;
+/// The share of the requests that may end without an answer or "not applied".
+const MAX_ERROR_SHARE: f64 = 0.001;
+/// With later starts, the run measures the load generator.
+const MAX_LATENESS_P99_MS: f64 = 50.0;
+/// The goals after the peak. The median may rise by a factor, and by a period of the cap.
+const MIN_ANSWERED_SHARE: f64 = 0.99;
+const MEDIAN_FACTOR: f64 = 1.5;
+const MEDIAN_SLACK_MS: f64 = 10.0;
+
+/// Cap the processor time of three nodes, and offer them up to five times their capacity.
+///
+/// Exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted requests take less
+/// than a second, and refusals are immediate and say "not applied"; and if the latency is as before
+/// two seconds later.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "Examples:
+  tercet-bench overload app --results .
+  tercet-bench overload queue --cores 0.2 -o wide")]
+pub(crate) struct Overload {
+    #[command(flatten)]
+    testbed: TestbedSettings,
+    /// Take this as the capacity instead of measuring it. Units: requests per second.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
+    capacity: Option<u32>,
+}
+
+impl Overload {
+    /// Prints the results. Returns whether all goals are met.
+    pub(crate) async fn run(self) -> Result<bool, Error> {
+        let mut report = self.testbed.report("overload")?;
+        let measure = async |testbed: &Testbed| {
+            let capacity = match self.capacity {
+                Some(capacity) => capacity.into(),
+                None => testbed.find_capacity(FIRST_RATE).await?.goodput().round(),
+            };
+            output::note(&format!("The capacity is {capacity} requests a second"));
+            let (phases, kinds) = (phases(capacity, self.testbed.secs), testbed.workload.kinds());
+            testbed.offer_steadily(LOW_LOAD * capacity, RECOVERY_SECS).await?;
+            let before = testbed.counters().await?;
+            let seconds = testbed.offer(Phase::rates(&phases)).await?;
+            let tallies = report.phases(&phases, &seconds, kinds);
+            // Nodes that have collapsed may not serve their metrics.
+            let elections = testbed.counters().await.map(|after| after.elections_since(&before));
+            Ok((capacity, tallies, kinds, elections.ok()))
+        };
+        let size = TestbedSize { nodes: NODES, nodes_for_users: NODES, is_capped: true };
+        let ((capacity, tallies, kinds, elections), accounting) =
+            self.testbed.run(size, measure).await?;
+        let summary = json!({"capacity_per_s": capacity, "elections": elections});
+        report.text(&format!("Capacity: {capacity} a second; elections: {}", summary["elections"]));
+        let (rising, falling) = tallies.split_at(STEPS.len() + 2);
+        let mut goals = goals(capacity, [&rising[0], &rising[STEPS.len() + 1], &falling[1]], kinds);
+        goals.push(accounting);
+        report.finish(&goals, summary, Some(self.plot(capacity, rising, kinds)))
+    }
+
+    fn plot(&self, capacity: f64, tallies: &[Tally], kinds: RequestKinds) -> String {
+        let line = |name: &str, value: &dyn Fn(&Tally) -> Option<f64>| {
+            (name.to_owned(), tallies.iter().map(value).collect())
+        };
+        let offered = |tally: &Tally| tally.per_s(tally.offered);
+        let goodput = vec![
+            line("answered", &|tally| Some(tally.goodput())),
+            line("ideal", &|tally| Some(offered(tally).min(capacity))),
+        ];
+        let latency = vec![
+            line(&format!("admitted {}", kinds.main_name), &|tally| {
+                tally.admitted[kinds.main].ms(99)
+            }),
+            line("refusal", &|tally| tally.refusals.ms(99)),
+        ];
+        let charts = [
+            Chart { title: "requests a second".to_owned(), is_logarithmic: false, lines: goodput },
+            Chart { title: "p99, ms".to_owned(), is_logarithmic: true, lines: latency },
+        ];
+        let (system, cap) = (self.testbed.system.name(), self.testbed.cap_text());
+        let title = format!("The {system} under overload: {NODES} nodes, {cap}");
+        let offered: Vec<f64> = tallies.iter().map(offered).collect();
+        plot::svg(&title, "requests offered a second", &offered, &charts)
+    }
+}
+
+fn phases(capacity: f64, secs: u32) -> Vec<Phase> {
+    let low = |name, secs| Phase::steady(name, LOW_LOAD * capacity, secs);
+    let step = |load: f64, secs| Phase::steady(&format!("{load}x"), load * capacity, secs);
+    let mut phases = vec![low("before", secs)];
+    phases.extend(STEPS.map(|load| step(load, secs)));
+    phases.push(step(PEAK_LOAD, 2 * secs));
+    phases.extend([
+        low("recovery", RECOVERY_SECS),
+        low("after", RECOVERY_SECS),
+        low("later", secs),
+    ]);
+    phases
+}
+
+fn goals(capacity: f64, [before, peak, after]: [&Tally; 3], kinds: RequestKinds) -> Vec<Goal> {
+    let at_most = |name: &str, ms: Option<f64>, limit: f64| match ms {
+        Some(ms) => Goal::new(name, ms <= limit, format!("{ms:.1} ms; at most {limit:.1}")),
+        None => Goal::new(name, false, "there was none".to_owned()),
+    };
+    let (name, share) = (kinds.main_name, peak.goodput() / capacity);
+    let median = |tally: &Tally| tally.admitted[kinds.main].ms(50);
+    let median_limit = median(before).unwrap_or(0.0) * MEDIAN_FACTOR + MEDIAN_SLACK_MS;
+    let Tally { unknown, timed_out, failed, offered, .. } = peak;
+    vec![
+        Goal::new(
+            "goodput at the peak",
+            share >= MIN_GOODPUT_SHARE,
+            format!(
+                "{:.0} % of the capacity; at least {:.0}",
+                100.0 * share,
+                100.0 * MIN_GOODPUT_SHARE
+            ),
+        ),
+        at_most(
+            &format!("p99 of an admitted {name}"),
+            peak.admitted[kinds.main].ms(99),
+            MAX_ADMITTED_P99_MS,
+        ),
+        at_most("p99 of a refusal", peak.refusals.ms(99).or(Some(0.0)), MAX_REFUSAL_P99_MS),
+        Goal::new(
+            "refusals say not applied",
+            peak.errors() as f64 <= MAX_ERROR_SHARE * *offered as f64,
+            format!(
+                "of {offered} requests {unknown} are unknown, {timed_out} timed out, {failed} failed"
+            ),
+        ),
+        at_most(&format!("median {name} after the peak"), median(after), median_limit),
+        Goal::new(
+            "answers after the peak",
+            after.answered_share() >= MIN_ANSWERED_SHARE,
+            format!(
+                "{:.2} %; at least {:.0}",
+                100.0 * after.answered_share(),
+                100.0 * MIN_ANSWERED_SHARE
+            ),
+        ),
+        at_most("p99 of the load generator's delay", peak.lateness.ms(99), MAX_LATENESS_P99_MS),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::peak::messages::Messages;
+    use crate::peak::tally::Outcome;
+
+    /// A second with `answers` answers that take `ms`, and 400 requests with another outcome.
+    fn tally(answers: u64, ms: u64, others: Option<(Outcome, u64)>) -> Tally {
+        let mut tally = Tally { secs: 1, answers: [answers, 0, 0], ..Tally::default() };
+        tally.lateness.add(Duration::ZERO);
+        (0..answers).for_each(|_| tally.count(0, Outcome::Answered, Duration::from_millis(ms)));
+        for (outcome, ms) in others.into_iter().cycle().take(400) {
+            tally.count(1, outcome, Duration::from_millis(ms));
+        }
+        tally
+    }
+
+    #[test]
+    fn each_kind_of_collapse_misses_its_goal() {
+        let refused = |ms| Some((Outcome::NotApplied, ms));
+        let calm = || tally(30, 10, None);
+        for (peak, after, missed) in [
+            (tally(90, 200, refused(5)), calm(), ""),
+            (tally(70, 200, refused(5)), calm(), "goodput at the peak"),
+            (tally(90, 2000, refused(5)), calm(), "p99 of an admitted send"),
+            (tally(90, 200, refused(500)), calm(), "p99 of a refusal"),
+            (tally(90, 200, Some((Outcome::TimedOut, 5))), calm(), "refusals say not applied"),
+            (tally(90, 200, refused(5)), tally(30, 50, None), "median send after the peak"),
+            (tally(90, 200, refused(5)), tally(30, 10, refused(5)), "answers after the peak"),
+        ] {
+            let goals = goals(100.0, [&calm(), &peak, &after], Messages::KINDS);
+            let names = goals.into_iter().filter(|goal| !goal.is_met).map(|goal| goal.name);
+            assert_eq!(names.collect::<String>(), missed);
+        }
+    }
+}
