@@ -29,8 +29,9 @@ use crate::sets::id_in_set;
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a ledger shard accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
-/// The last ledger shard is paused, so that this fault hits another shard than `KillLedger`.
-const PAUSED_SHARD: u32 = SHARDS;
+/// The last ledger shard is paused, so that this fault hits another shard than `KillLedger`. Each
+/// set has a ledger shard and then a packet shard.
+const PAUSED_SHARD: u32 = 2 * SHARDS - 1;
 /// Pause between two test writes.
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.

@@ -129,7 +129,8 @@ impl TestbedSettings {
                 LocalClusterOptions { nodes: Some(nodes.into()), queue_shards, flags, ..options }
             }
             System::App => {
-                LocalClusterOptions { nodes: Some(nodes.into()), app: true, flags, ..options }
+                let (app_nodes, sets) = (Some(nodes.into()), Some(nodes.into()));
+                LocalClusterOptions { app: true, app_nodes, sets, flags, ..options }
             }
         }
     }
