@@ -216,8 +216,8 @@ pub(crate) const MAX_PASSWORD_CHECKS: usize = 2;
 pub(crate) const MAX_PASSWORDS_WAITING: usize = 100;
 pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this time at most, a user who was removed from a chat may open its packets at another node
-/// of the user's set.
-pub(crate) const MAX_MEMBERSHIP_STALENESS: Duration = Duration::from_secs(1);
+/// of the user's set, and the details of a packet may lack the shares of others.
+pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 /// Timeout of the risk system.
 pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.

@@ -105,19 +105,6 @@ pub fn packet(source: &dyn RowSource, id: PacketId) -> Result<Option<PacketView>
     Ok(Some(PacketView { id, packet, progress, shares: shares(source, id)? }))
 }
 
-/// As [`packet`], if the packet is settled.
-pub fn settled_packet(
-    source: &dyn RowSource,
-    id: PacketId,
-) -> Result<Option<PacketView>, LoadError> {
-    let progress = rows::read::<PacketProgress>(source, &rows::progress(id))?;
-    if progress.is_some_and(|progress| progress.is_settled()) {
-        packet(source, id)
-    } else {
-        Ok(None)
-    }
-}
-
 /// A packet without its progress, as the set `home` stores it: its own, or a copy.
 pub fn packet_in(
     source: &dyn RowSource,

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{
-    CachedResult, ChatId, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash, Refusal,
-    UserId,
+    CachedResult, ChatId, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash,
+    PacketPhase, Refusal, UserId,
 };
 use tercet_machine::LoadError;
+use tercet_replica::View;
 
 use crate::failure::{self, Failure, unexpected};
-use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_MEMBERSHIP_STALENESS};
+use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
 use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::settle::CreditStatus;
 use crate::packet::users::name_of;
@@ -106,9 +107,9 @@ impl Set {
     ) -> Result<PacketView, Failure> {
         let mut view =
             self.visit(packet, user, |membership| GetPacket { packet, user, membership }).await?;
-        // Another set knows only that a credit was delivered, and knows it later than the home.
+        // The packet learns later than the wallet that a credit has arrived.
         let own = (1..).zip(&mut view.shares).find(|(_, share)| share.user == user);
-        if let Some((number, share)) = own.filter(|_| packet.set() != self.shards.id) {
+        if let Some((number, share)) = own {
             let has_arrived = has_arrived(&self.shards, packet, number)?;
             share.state = if has_arrived { CreditState::Credited } else { CreditState::Waiting };
         }
@@ -159,7 +160,7 @@ impl Set {
         let membership_in = |rows: &dyn tercet_machine::RowSource, chat: Option<ChatId>| {
             chat.map_or(Ok(None), |chat| read::membership(rows, chat, user))
         };
-        let read = shard.read_bounded_stale(MAX_MEMBERSHIP_STALENESS, |state| {
+        let read = shard.read_bounded_stale(MAX_STALENESS, |state| {
             let stored = read::packet_in(state.rows, self.shards.id, packet)?;
             let chat = stored.map(|stored| stored.terms.kind.chat());
             Ok::<_, LoadError>((chat, membership_in(state.rows, chat.flatten())?))
@@ -199,10 +200,14 @@ impl SetCall for GetPacket {
 
     async fn run(self, set: &Set) -> Result<PacketView, Failure> {
         let (Self { packet, user, membership }, shard) = (self, &set.shards.packets);
-        let view = match shard.read_local(|state| read::settled_packet(state.rows, packet))? {
-            None => shard.read_linearizable(|state| read::packet(state.rows, packet)).await?,
-            // A settled packet never changes.
-            settled => settled,
+        let read = |state: &View<'_, _>| read::packet(state.rows, packet);
+        // A user who has just opened the packet must see the share.
+        let is_enough = |view: &PacketView| {
+            view.progress.phase != PacketPhase::Live || view.holders().any(|holder| holder == user)
+        };
+        let view = match shard.read_bounded_stale(MAX_STALENESS, read).await?.filter(is_enough) {
+            None => shard.read_linearizable(read).await?,
+            recent => recent,
         };
         let view = view.ok_or(Refusal::PacketUnknown)?;
         let terms = &view.packet.terms;

@@ -1,6 +1,5 @@
 //! Accounts in the phone API: sign-up, sign-in, sessions, passkeys and recovery.
 
-use axum::Json;
 use axum::extract::State;
 use redpacket_packets::UserId;
 use serde::Deserialize;
@@ -8,8 +7,8 @@ use serde_json::{Value, json};
 use tercet_telemetry::AuditKind;
 use tonic::Status;
 
-use super::json::{id, id_to_hex, to_hex};
-use super::phone_api::{JsonReply, PhoneQuery};
+use super::json::{self, JsonReply, id, id_to_hex, object, to_hex};
+use super::phone_api::PhoneQuery;
 use super::request::{Get, HttpCall, Post};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
@@ -41,7 +40,7 @@ pub(super) struct AccountCommand {
 }
 
 fn empty_reply() -> JsonReply {
-    Ok(Json(json!({})))
+    json::reply(serde_json::Map::new())
 }
 
 async fn session_reply(app: &App, session: UserSession) -> JsonReply {
@@ -50,7 +49,7 @@ async fn session_reply(app: &App, session: UserSession) -> JsonReply {
     let set = set.ok_or_else(|| Failure::Unknown("the set has moved: retry".to_owned()))?;
     let name = name_of(&set.shards, session.user).await.map_err(after_commit)?;
     let (user, token) = (id_to_hex(session.user.0), app.sessions.issue(&session));
-    Ok(Json(json!({ "user": user, "name": name, "token": token })))
+    json::reply(object! { user: user, name: name, token: token })
 }
 
 /// Logs a call that begins a session. `kind` applies if it may have succeeded, and `named_user` is
@@ -89,9 +88,9 @@ fn change_reply(
 pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
     let app = api.app()?;
     let origin = app.origin.as_ref().map(|origin| &origin.url);
-    Ok(Json(
-        json!({ "origin": origin, "sets": app.sets.count(), "can_top_up": app.check_funding(1, None).is_ok() }),
-    ))
+    json::reply(
+        object! { origin: origin, sets: app.sets.count(), can_top_up: app.check_funding(1, None).is_ok() },
+    )
 }
 
 pub(super) async fn sign_up(Post(call, form): Post<SignInForm>) -> JsonReply {
@@ -119,7 +118,7 @@ pub(super) async fn recover(Post(call, form): Post<SignInForm>) -> JsonReply {
 }
 
 pub(super) async fn begin_passkey_sign_in(State(api): State<ApiService>) -> JsonReply {
-    Ok(Json(json!(api.app()?.passkeys.begin_sign_in()?)))
+    json::reply(json!(api.app()?.passkeys.begin_sign_in()?))
 }
 
 pub(super) async fn sign_in_with_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
@@ -139,23 +138,23 @@ pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let current_session_id = call.session(user)?.map(|session| session.id);
     let now = app.now();
     let sessions = login.sessions.iter().filter(|session| now < session.ends).map(|session| {
-        json!({
-            "session": id_to_hex(session.id), "device": session.device,
-            "began_ms": session.began.0, "ends_ms": session.ends.0,
-            "is_current": Some(session.id) == current_session_id,
-        })
+        object! {
+            session: id_to_hex(session.id), device: &session.device,
+            began_ms: session.began.0, ends_ms: session.ends.0,
+            is_current: Some(session.id) == current_session_id,
+        }
     });
     let passkeys = login.passkeys.iter().map(|passkey| {
-        json!({
-            "passkey": to_hex(&passkey.id), "device": passkey.device,
-            "created_ms": passkey.created.0,
-        })
+        object! {
+            passkey: to_hex(&passkey.id), device: &passkey.device,
+            created_ms: passkey.created.0,
+        }
     });
-    Ok(Json(json!({
-        "username": login.username, "has_pay_password": has_pay_password,
-        "recovered_ms": login.recovered.0,
-        "sessions": sessions.collect::<Vec<_>>(), "passkeys": passkeys.collect::<Vec<_>>(),
-    })))
+    json::reply(object! {
+        username: login.username, has_pay_password: has_pay_password,
+        recovered_ms: login.recovered.0,
+        sessions: sessions.collect::<Vec<_>>(), passkeys: passkeys.collect::<Vec<_>>(),
+    })
 }
 
 /// Ends sessions. The field `session` selects them: empty for the caller's own, an id for that
@@ -206,7 +205,7 @@ pub(super) async fn begin_adding_passkey(Post(call, command): Post<AccountComman
     let app = call.api.app()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let login = sign_in::confirm(&set, user, &command.password).await?;
-    Ok(Json(json!(app.passkeys.begin_registration(user, &login)?)))
+    json::reply(json!(app.passkeys.begin_registration(user, &login)?))
 }
 
 pub(super) async fn add_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {

@@ -19,14 +19,14 @@ use axum::Extension;
 use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
 use futures::{Stream, StreamExt as _};
-use redpacket_packets::lists::PacketItem;
+use redpacket_packets::lists::{ListPage, PacketItem};
 use redpacket_packets::{ChatId, UserId};
-use serde_json::{Value, json};
+use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_net::Shutdown;
 use tokio::time::{Instant, sleep_until};
 
-use super::json::{self, ErrorResponse, to_hex};
+use super::json::{self, ErrorResponse, id_to_hex, list, object, to_hex};
 use super::phone_api::{PhoneQuery, timeline_chat};
 use super::request::Get;
 use crate::access::load_shedding::RequestClass;
@@ -37,7 +37,7 @@ use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
 use crate::packet::lists::PageRequest;
-use crate::packet::timeline::read_timeline;
+use crate::packet::timeline::{TimelineItem, read_timeline};
 use crate::packet::user_state::{ListedItem, UserState, read_state};
 use crate::sets::Set;
 
@@ -125,7 +125,7 @@ impl EventStream {
                 // A failed read ends the stream, and the phone reconnects. If a shard has halted on
                 // this node, another node can serve the phone. If the session has ended, the new
                 // request is refused.
-                let state = self.read().ok()?.to_string();
+                let state = serde_json::to_string(&self.read().ok()?).ok()?;
                 let digest = digest(&state);
                 if digest != self.digest {
                     self.digest.clone_from(&digest);
@@ -138,7 +138,7 @@ impl EventStream {
 
     /// Reads the state as JSON, and records which ids to watch for changes. Refuses: `BadToken` if
     /// the session has ended.
-    fn read(&mut self) -> Result<Value, Failure> {
+    fn read(&mut self) -> Result<impl Serialize + use<>, Failure> {
         let changes = self.app.changes.sum(&self.ids);
         if let Some(session) = &self.session
             && !self.set.logins.is_active_locally(session)?
@@ -146,19 +146,19 @@ impl EventStream {
             return Err(RequestError::BadToken.into());
         }
         let state = read_state(&self.set.shards, &self.set.accounts, self.user)?;
-        let (mut ids, mut encoded) = (state.ids(self.user), encode(&state, self.user));
+        let (mut ids, mut timeline) = (state.ids(self.user), None);
         if let Some(chat) = self.timeline {
             let page = PageRequest { after: None, limit: STATE_ITEMS };
             let page = read_timeline(&self.set.shards, self.user, chat, page)?;
             ids.extend(page.items.iter().map(|(cursor, _)| cursor.packet.bits()));
             ids.extend(chat.map(|chat| chat.0));
-            encoded["timeline"] = json::timeline(&page, self.user);
+            timeline = Some(page);
         }
         // `changes` was summed over the previous ids. If the state has other ids now, a change to
         // one of them during the read would be missed, so the state is read once more.
         self.changes = (ids == self.ids).then_some(changes);
         self.ids = ids;
-        Ok(encoded)
+        Ok(encode(state, timeline, self.user))
     }
 }
 
@@ -167,35 +167,37 @@ fn digest(state: &str) -> String {
     to_hex(hash.get(..DIGEST_BYTES).unwrap_or_default())
 }
 
-fn encode(state: &UserState, user: UserId) -> Value {
-    let packet = |(cursor, item): &ListedItem<PacketItem>| {
-        json::packet(&encode_packet::item(cursor.packet, item))
+fn encode(
+    state: UserState,
+    timeline: Option<ListPage<TimelineItem>>,
+    user: UserId,
+) -> impl Serialize {
+    let packet = |(cursor, item): ListedItem<PacketItem>| {
+        json::packet(encode_packet::item(cursor.packet, &item))
     };
-    let received = state
-        .received
-        .iter()
-        .map(|(cursor, item)| json::received(&encode_packet::received(cursor.packet, user, item)));
-    let chats = state.chats.iter().map(|(id, chat, newest)| {
-        json!({
-            "chat": to_hex(&id.0.to_be_bytes()), "name": chat.name, "members": chat.members,
-            "newest": newest.as_ref().map(packet),
-        })
-    });
-    json!({
-        "balance": state.balance.map(|balance| json!({
-            "balance_fen": balance.booked, "held_fen": balance.held, "pending_fen": balance.pending,
-            "pending_credits": balance.pending_credits,
-        })),
-        "received": received.collect::<Vec<_>>(),
-        "sent": state.sent.iter().map(packet).collect::<Vec<_>>(),
-        "direct": state.direct.iter().map(packet).collect::<Vec<_>>(),
-        "chats": chats.collect::<Vec<_>>(),
-        "chats_next": json::next_id_cursor(&state.chats, |(id, ..)| id.0),
-    })
+    object! {
+        balance: state.balance.map(|balance| object! {
+            balance_fen: balance.booked, held_fen: balance.held, pending_fen: balance.pending,
+            pending_credits: balance.pending_credits,
+        }),
+        received: list(state.received, |(cursor, item)| {
+            json::received(encode_packet::received(cursor.packet, user, &item))
+        }),
+        sent: list(state.sent, packet),
+        direct: list(state.direct, packet),
+        chats_next: json::next_id_cursor(&state.chats, |(id, ..)| id.0),
+        chats: list(state.chats, |(id, chat, newest)| object! {
+            chat: id_to_hex(id.0), name: chat.name, members: chat.members,
+            newest: newest.map(packet),
+        }),
+        timeline: timeline.map(|page| json::timeline(page, user)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -217,7 +219,8 @@ mod tests {
         };
         let empty = json!({
             "balance": null, "received": [], "sent": [], "direct": [], "chats": [], "chats_next": "",
+            "timeline": null,
         });
-        assert_eq!(encode(&state, UserId(1)), empty);
+        assert_eq!(json!(encode(state, None, UserId(1))), empty);
     }
 }

@@ -15,7 +15,7 @@ use redpacket_proto::packet::v1::{
     PacketState, Received, YearTotals,
 };
 use redpacket_proto::pay::v1::{Order, OrderState};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tercet_proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
 use tonic::{Code, Status};
 
@@ -25,6 +25,34 @@ use crate::api::grpc::{decode, encode_packet};
 use crate::failure::{Failure, RequestError};
 use crate::limits::MAX_QR_TEXT_BYTES;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
+
+/// A JSON object with these members. Unlike `json!` it builds no tree, which would cost more than
+/// the rest of a read.
+macro_rules! object {
+    ($($name:ident: $value:expr),* $(,)?) => {{
+        #[expect(non_camel_case_types, reason = "each member has a type parameter of its name")]
+        let object = {
+            #[derive(serde::Serialize)]
+            struct Object<$($name),*> { $($name: $name),* }
+            Object { $($name: $value),* }
+        };
+        object
+    }};
+}
+pub(super) use object;
+
+pub(super) type JsonReply = Result<Response, ErrorResponse>;
+
+/// The response of a call that has succeeded.
+#[expect(clippy::unnecessary_wraps, reason = "it is the last expression of each handler")]
+pub(super) fn reply(body: impl Serialize) -> JsonReply {
+    Ok(Json(body).into_response())
+}
+
+/// Converts each item of a list.
+pub(super) fn list<T, U>(items: impl IntoIterator<Item = T>, convert: impl Fn(T) -> U) -> Vec<U> {
+    items.into_iter().map(convert).collect()
+}
 
 /// The response of a failed call. Its field `outcome` states whether the call was refused, was not
 /// applied, or may have been applied.
@@ -66,9 +94,9 @@ impl IntoResponse for ErrorResponse {
         };
         let after_ms =
             retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
-        let body = json!({
-            "outcome": outcome.name(), "refusal": refusal, "text": self.0.message(), "retry_after_ms": after_ms,
-        });
+        let body = object! {
+            outcome: outcome.name(), refusal: refusal, text: self.0.message(), retry_after_ms: after_ms,
+        };
         let mut response = (status, Json(body)).into_response();
         // `Retry-After` is in whole seconds, so round up.
         let seconds = after_ms.map(|ms| HeaderValue::from(ms.div_ceil(1000)));
@@ -120,19 +148,12 @@ pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
 
 /// Formats bytes as hexadecimal digits.
 pub(super) fn to_hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    const_hex::encode(bytes)
 }
 
-/// Parses the hexadecimal digits of a cursor. The service refuses an invalid cursor.
-pub(super) fn from_hex(digits: &str) -> Bytes {
-    let pairs =
-        digits.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap_or_default());
-    pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_default()).collect()
+/// Parses the hexadecimal digits of a cursor. Refuses: `BadField`.
+pub(super) fn cursor(digits: &str) -> Result<Bytes, RequestError> {
+    const_hex::decode(digits).map(Bytes::from).map_err(|_| RequestError::BadField)
 }
 
 pub(super) fn packet_kind(name: &str) -> PacketKind {
@@ -155,20 +176,20 @@ const fn kind_name(kind: PacketKind) -> &'static str {
     }
 }
 
-pub(super) fn claim(claim: &Claim) -> Value {
+pub(super) fn claim(claim: Claim) -> impl Serialize {
     let credit = match claim.credit() {
         CreditState::Arrived => "arrived",
         CreditState::Waiting => "waiting",
         CreditState::Unknown => "unknown",
         CreditState::Unspecified => "",
     };
-    json!({
-        "user": to_hex(&claim.user), "name": claim.name, "share": claim.share, "fen": claim.fen,
-        "claimed_ms": claim.claimed_ms, "credit": credit, "credit_id": to_hex(&claim.credit_id),
-    })
+    object! {
+        user: to_hex(&claim.user), name: claim.name, share: claim.share, fen: claim.fen,
+        claimed_ms: claim.claimed_ms, credit: credit, credit_id: to_hex(&claim.credit_id),
+    }
 }
 
-pub(super) fn packet(packet: &Packet) -> Value {
+pub(super) fn packet(packet: Packet) -> impl Serialize {
     let state = match packet.state() {
         PacketState::Live => "live",
         PacketState::SoldOut => "sold-out",
@@ -177,83 +198,83 @@ pub(super) fn packet(packet: &Packet) -> Value {
         PacketState::Unknown => "unknown",
         PacketState::Unspecified => "",
     };
-    json!({
-        "packet": to_hex(&packet.packet), "order": to_hex(&packet.order),
-        "sender": to_hex(&packet.sender),
-        "sender_name": packet.sender_name, "kind": kind_name(packet.kind()),
-        "chat": to_hex(&packet.chat),
-        "total_fen": packet.total_fen, "left_fen": packet.left_fen, "shares": packet.shares,
-        "shares_left": packet.shares_left, "greeting": packet.greeting, "cover": packet.cover,
-        "has_passphrase": packet.has_passphrase, "state": state, "created_ms": packet.created_ms,
-        "expires_ms": packet.expires_ms,
-    })
+    object! {
+        packet: to_hex(&packet.packet), order: to_hex(&packet.order),
+        sender: to_hex(&packet.sender),
+        kind: kind_name(packet.kind()), sender_name: packet.sender_name,
+        chat: to_hex(&packet.chat),
+        total_fen: packet.total_fen, left_fen: packet.left_fen, shares: packet.shares,
+        shares_left: packet.shares_left, greeting: packet.greeting, cover: packet.cover,
+        has_passphrase: packet.has_passphrase, state: state, created_ms: packet.created_ms,
+        expires_ms: packet.expires_ms,
+    }
 }
 
-pub(super) fn details(reply: &GetPacketReply) -> Value {
-    json!({
-        "packet": reply.packet.as_ref().map(packet),
-        "claims": reply.claims.iter().map(claim).collect::<Vec<_>>(),
-        "luckiest_share": reply.luckiest_share,
-    })
+pub(super) fn details(reply: GetPacketReply) -> impl Serialize {
+    object! {
+        packet: reply.packet.map(packet),
+        claims: list(reply.claims, claim),
+        luckiest_share: reply.luckiest_share,
+    }
 }
 
-pub(super) fn order(order: &OrderReply) -> Value {
+pub(super) fn order(order: &OrderReply) -> impl Serialize {
     let state = order.state().as_str_name().trim_start_matches("ORDER_STATE_").to_ascii_lowercase();
-    json!({
-        "state": state, "packet": to_hex(&order.packet), "total_fen": order.total_fen,
-        "refunded_fen": order.refunded_fen, "paid_ms": order.paid_ms,
-    })
+    object! {
+        state: state, packet: to_hex(&order.packet), total_fen: order.total_fen,
+        refunded_fen: order.refunded_fen, paid_ms: order.paid_ms,
+    }
 }
 
-pub(super) fn grab(reply: &GrabReply) -> Value {
-    let claim = reply.claim.as_ref().map(claim);
-    json!({ "shares_left": reply.shares_left, "claim": claim, "has_passphrase": reply.has_passphrase })
+pub(super) fn grab(reply: GrabReply) -> impl Serialize {
+    let claim = reply.claim.map(claim);
+    object! { shares_left: reply.shares_left, claim: claim, has_passphrase: reply.has_passphrase }
 }
 
-pub(super) fn received(received: &Received) -> Value {
-    json!({
-        "packet": to_hex(&received.packet), "sender": to_hex(&received.sender),
-        "sender_name": received.sender_name,
-        "kind": kind_name(received.kind()), "claim": received.claim.as_ref().map(claim),
-        "is_luckiest": received.is_luckiest,
-    })
+pub(super) fn received(received: Received) -> impl Serialize {
+    object! {
+        packet: to_hex(&received.packet), sender: to_hex(&received.sender),
+        kind: kind_name(received.kind()), sender_name: received.sender_name,
+        claim: received.claim.map(claim),
+        is_luckiest: received.is_luckiest,
+    }
 }
 
-pub(super) fn year(year: &YearTotals) -> Value {
-    json!({ "year": year.year, "count": year.count, "fen": year.fen, "luckiest": year.luckiest })
+pub(super) fn year(year: YearTotals) -> impl Serialize {
+    object! { year: year.year, count: year.count, fen: year.fen, luckiest: year.luckiest }
 }
 
-pub(super) fn timeline(page: &ListPage<TimelineItem>, user: UserId) -> Value {
-    let claim = |claim: &TimelineClaim| json!({ "user": id_to_hex(claim.user.0), "name": claim.name, "at_ms": claim.at.0 });
-    let item = |(cursor, entry): &(ListCursor, TimelineItem)| {
-        let TimelineItem { item, claims, luckiest } = entry;
-        json!({
-            "packet": packet(&encode_packet::item(cursor.packet, item)),
-            "is_for_user": item.packet.terms.kind.is_recipient(user, true),
-            "claims": claims.iter().map(claim).collect::<Vec<_>>(),
-            "luckiest": luckiest.as_ref().map(claim),
-            "refund_fen": item.progress.map_or(0, |progress| progress.refund.0),
-            "ended_ms": item.progress.map_or(0, |progress| progress.ended.0),
-        })
+pub(super) fn timeline(page: ListPage<TimelineItem>, user: UserId) -> impl Serialize {
+    let claim = |TimelineClaim { user, name, at }| {
+        object! { user: id_to_hex(user.0), name: name, at_ms: at.0 }
     };
-    let items: Vec<Value> = page.items.iter().map(item).collect();
-    json!({ "items": items, "next": to_hex(&wire_cursor(page.next)) })
+    let item = |(cursor, TimelineItem { item, claims, luckiest }): (ListCursor, _)| {
+        object! {
+            packet: packet(encode_packet::item(cursor.packet, &item)),
+            is_for_user: item.packet.terms.kind.is_recipient(user, true),
+            claims: list(claims, claim),
+            luckiest: luckiest.map(claim),
+            refund_fen: item.progress.map_or(0, |progress| progress.refund.0),
+            ended_ms: item.progress.map_or(0, |progress| progress.ended.0),
+        }
+    };
+    object! { items: list(page.items, item), next: to_hex(&wire_cursor(page.next)) }
 }
 
-pub(super) fn merchant_order(order: &Order) -> Value {
+pub(super) fn merchant_order(order: Order) -> impl Serialize {
     let state = match order.state() {
         OrderState::Open => "open",
         OrderState::Closed => "closed",
         OrderState::Paid => "paid",
         OrderState::Unspecified => "",
     };
-    json!({
-        "order": to_hex(&order.order), "merchant": to_hex(&order.merchant), "number": order.number,
-        "amount_fen": order.amount_fen, "subject": order.subject, "state": state,
-        "placed_ms": order.placed_ms, "ends_ms": order.ends_ms, "paid_ms": order.paid_ms,
-        "refunded_fen": order.refunded_fen, "merchant_name": order.merchant_name,
-        "return_url": order.return_url,
-    })
+    object! {
+        order: to_hex(&order.order), merchant: to_hex(&order.merchant), number: order.number,
+        amount_fen: order.amount_fen, subject: order.subject, state: state,
+        placed_ms: order.placed_ms, ends_ms: order.ends_ms, paid_ms: order.paid_ms,
+        refunded_fen: order.refunded_fen, merchant_name: order.merchant_name,
+        return_url: order.return_url,
+    }
 }
 
 /// A QR code as an SVG document. Refuses: `BadField`.
@@ -265,17 +286,17 @@ pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
     Ok(code.render::<svg::Color<'_>>().build())
 }
 
-pub(super) fn chat((id, chat): &(ChatId, redpacket_packets::Chat)) -> Value {
-    json!({ "chat": format!("{:032x}", id.0), "name": chat.name, "members": chat.members })
+pub(super) fn chat((id, chat): (ChatId, redpacket_packets::Chat)) -> impl Serialize {
+    object! { chat: id_to_hex(id.0), name: chat.name, members: chat.members }
 }
 
-pub(super) fn chat_details(chat: Option<Chat>) -> Value {
+pub(super) fn chat_details(chat: Option<Chat>) -> impl Serialize {
     let chat = chat.unwrap_or_default();
-    json!({
-        "chat": to_hex(&chat.chat), "name": chat.name, "members": chat.members,
-        "owner": to_hex(&chat.owner), "invitation": to_hex(&chat.invitation),
-        "invitation_expires_ms": chat.invitation_expires_ms,
-    })
+    object! {
+        chat: to_hex(&chat.chat), name: chat.name, members: chat.members,
+        owner: to_hex(&chat.owner), invitation: to_hex(&chat.invitation),
+        invitation_expires_ms: chat.invitation_expires_ms,
+    }
 }
 
 #[cfg(test)]
@@ -291,6 +312,7 @@ mod tests {
         {
             assert!(id(invalid).is_empty(), "{invalid}");
         }
-        assert_eq!(from_hex("00ff10"), Bytes::from_static(&[0, 255, 16]));
+        assert_eq!(cursor("00ff10"), Ok(Bytes::from_static(&[0, 255, 16])));
+        assert_eq!(cursor("00fg10"), Err(RequestError::BadField));
     }
 }

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
@@ -17,11 +16,9 @@ use redpacket_proto::pay::v1::{
     Refund, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tercet_net::SharedBudget;
 
-use super::json::{self, ErrorResponse, id, id_to_hex, to_hex};
-use super::phone_api::JsonReply;
+use super::json::{self, ErrorResponse, JsonReply, id, id_to_hex, object, to_hex};
 use super::request::{Get, Post};
 use crate::api::grpc::convert::home_of;
 use crate::api::grpc::{decode, encode_pay};
@@ -64,7 +61,9 @@ fn order_with_link(app: &App, order: &Order) -> JsonReply {
     let url =
         app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, to_hex(&order.order)));
     let qr_svg = url.as_deref().map(json::qr_svg).transpose()?;
-    Ok(Json(json!({ "order": json::merchant_order(order), "pay_url": url, "qr_svg": qr_svg })))
+    json::reply(
+        object! { order: json::merchant_order(order.clone()), pay_url: url, qr_svg: qr_svg },
+    )
 }
 
 fn refund_json(refund: &Refund) -> JsonReply {
@@ -74,10 +73,10 @@ fn refund_json(refund: &Refund) -> JsonReply {
         MoneyState::Suspended => "suspended",
         MoneyState::Unspecified => "",
     };
-    Ok(Json(json!({
-        "order": to_hex(&refund.order), "refund": refund.refund, "amount_fen": refund.amount_fen,
-        "state": state, "at_ms": refund.at_ms,
-    })))
+    json::reply(object! {
+        order: to_hex(&refund.order), refund: &refund.refund, amount_fen: refund.amount_fen,
+        state: state, at_ms: refund.at_ms,
+    })
 }
 
 /// Checks the merchant's key. Refuses: `BadId`, `BadToken`.
@@ -97,7 +96,7 @@ pub(super) async fn register(Post(call, fields): Post<Registration>) -> JsonRepl
     let merchant = id(&merchant);
     let request = RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url };
     let reply = call.api.register_merchant(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({ "key": reply.key, "webhook_secret": reply.webhook_secret })))
+    json::reply(object! { key: reply.key, webhook_secret: reply.webhook_secret })
 }
 
 pub(super) async fn place_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
@@ -143,9 +142,9 @@ pub(super) async fn orders(Get(call, fields): Get<MerchantFields>) -> JsonReply 
     let orders = set.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);
     let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
-    let orders: Vec<Value> =
-        orders.iter().map(|order| json::merchant_order(&encode_pay::order(order))).collect();
-    Ok(Json(json!({ "orders": orders, "next": next })))
+    let orders: Vec<_> =
+        orders.iter().map(|order| json::merchant_order(encode_pay::order(order))).collect();
+    json::reply(object! { orders: orders, next: next })
 }
 
 pub(super) async fn reconciliation(

@@ -1,7 +1,6 @@
 //! The API of the phone page: packets and chats. Where a gRPC method exists, the HTTP handler calls
 //! it, so both protocols share rules, sessions and admission control.
 
-use axum::Json;
 use redpacket_packets::{ChatId, UserId};
 use redpacket_proto::packet::v1::red_packet_server::RedPacket as _;
 use redpacket_proto::packet::v1::{
@@ -11,9 +10,8 @@ use redpacket_proto::packet::v1::{
     SendPacketRequest,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use super::json::{self, ErrorResponse, from_hex, id, to_hex};
+use super::json::{self, JsonReply, id, list, object, to_hex};
 use super::request::{Get, Post};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{convert, decode};
@@ -22,8 +20,6 @@ use crate::packet::chats::ListMembers;
 use crate::packet::lists;
 use crate::packet::timeline::read_timeline;
 use crate::sets::Set;
-
-pub(super) type JsonReply = Result<Json<Value>, ErrorResponse>;
 
 /// The query of a `GET`. Each call uses some of the fields.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -78,24 +74,24 @@ pub(super) async fn register(Post(call, command): Post<PhoneCommand>) -> JsonRep
         fund_fen: command.fund_fen,
     };
     let reply = call.api.register_user(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({ "account": to_hex(&reply.account), "token": reply.token })))
+    json::reply(object! { account: to_hex(&reply.account), token: reply.token })
 }
 
 pub(super) async fn balance(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = BalanceRequest { user: id(&query.user) };
     let reply = call.api.balance(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({
-        "balance_fen": reply.balance_fen, "held_fen": reply.held_fen,
-        "pending_fen": reply.pending_fen,
-        "pending_credits": reply.pending_credits,
-    })))
+    json::reply(object! {
+        balance_fen: reply.balance_fen, held_fen: reply.held_fen,
+        pending_fen: reply.pending_fen,
+        pending_credits: reply.pending_credits,
+    })
 }
 
 pub(super) async fn create_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request =
         CreateChatRequest { chat: id(&command.chat), name: command.name, owner: id(&command.user) };
     let reply = call.api.create_chat(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::chat_details(reply.chat)))
+    json::reply(json::chat_details(reply.chat))
 }
 
 pub(super) async fn join_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
@@ -105,13 +101,13 @@ pub(super) async fn join_chat(Post(call, command): Post<PhoneCommand>) -> JsonRe
         invitation: id(&command.invitation),
     };
     let reply = call.api.join_chat(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::chat_details(reply.chat)))
+    json::reply(json::chat_details(reply.chat))
 }
 
 pub(super) async fn leave_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = LeaveChatRequest { chat: id(&command.chat), user: id(&command.user) };
     call.api.leave_chat(call.grpc_request(request)).await?;
-    Ok(Json(json!({})))
+    json::reply(serde_json::Map::new())
 }
 
 pub(super) async fn remove_from_chat(Post(call, command): Post<PhoneCommand>) -> JsonReply {
@@ -121,13 +117,13 @@ pub(super) async fn remove_from_chat(Post(call, command): Post<PhoneCommand>) ->
         member: id(&command.member),
     };
     let reply = call.api.remove_from_chat(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::chat_details(reply.chat)))
+    json::reply(json::chat_details(reply.chat))
 }
 
 pub(super) async fn replace_invitation(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = ReplaceInvitationRequest { chat: id(&command.chat), owner: id(&command.user) };
     let reply = call.api.replace_invitation(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::chat_details(reply.chat)))
+    json::reply(json::chat_details(reply.chat))
 }
 
 pub(super) async fn send(Post(call, packet): Post<NewPacket>) -> JsonReply {
@@ -147,21 +143,21 @@ pub(super) async fn send(Post(call, packet): Post<NewPacket>) -> JsonReply {
     };
     let reply = call.api.send_packet(call.grpc_request(request)).await?.into_inner();
     let is_sent = reply.state() == OrderState::Sent;
-    Ok(Json(json!({
-        "packet": to_hex(&reply.packet), "is_sent": is_sent, "expires_ms": reply.expires_ms,
-    })))
+    json::reply(object! {
+        packet: to_hex(&reply.packet), is_sent: is_sent, expires_ms: reply.expires_ms,
+    })
 }
 
 pub(super) async fn order(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = OrderRequest { order: id(&query.order), sender: id(&query.user) };
     let reply = call.api.order(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::order(&reply)))
+    json::reply(json::order(&reply))
 }
 
 pub(super) async fn grab(Post(call, command): Post<PhoneCommand>) -> JsonReply {
     let request = GrabRequest { user: id(&command.user), packet: id(&command.packet) };
     let reply = call.api.grab(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::grab(&reply)))
+    json::reply(json::grab(reply))
 }
 
 pub(super) async fn open(Post(call, command): Post<PhoneCommand>) -> JsonReply {
@@ -171,37 +167,37 @@ pub(super) async fn open(Post(call, command): Post<PhoneCommand>) -> JsonReply {
         passphrase: command.passphrase,
     };
     let reply = call.api.open(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({ "claim": reply.claim.as_ref().map(json::claim) })))
+    json::reply(object! { claim: reply.claim.map(json::claim) })
 }
 
 pub(super) async fn packet(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = GetPacketRequest { user: id(&query.user), packet: id(&query.packet) };
     let reply = call.api.get_packet(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::details(&reply)))
+    json::reply(json::details(reply))
 }
 
 pub(super) async fn sent(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = ListSentRequest {
         user: id(&query.user),
-        cursor: from_hex(&query.cursor),
+        cursor: json::cursor(&query.cursor)?,
         limit: query.limit,
     };
     let reply = call.api.list_sent(call.grpc_request(request)).await?.into_inner();
-    let packets: Vec<Value> = reply.packets.iter().map(json::packet).collect();
-    let years: Vec<Value> = reply.years.iter().map(json::year).collect();
-    Ok(Json(json!({ "packets": packets, "next": to_hex(&reply.next), "years": years })))
+    let packets = list(reply.packets, json::packet);
+    let years = list(reply.years, json::year);
+    json::reply(object! { packets: packets, next: to_hex(&reply.next), years: years })
 }
 
 pub(super) async fn received(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let request = ListReceivedRequest {
         user: id(&query.user),
-        cursor: from_hex(&query.cursor),
+        cursor: json::cursor(&query.cursor)?,
         limit: query.limit,
     };
     let reply = call.api.list_received(call.grpc_request(request)).await?.into_inner();
-    let received: Vec<Value> = reply.received.iter().map(json::received).collect();
-    let years: Vec<Value> = reply.years.iter().map(json::year).collect();
-    Ok(Json(json!({ "received": received, "next": to_hex(&reply.next), "years": years })))
+    let received = list(reply.received, json::received);
+    let years = list(reply.years, json::year);
+    json::reply(object! { received: received, next: to_hex(&reply.next), years: years })
 }
 
 /// Parses the `chat` parameter of a timeline and checks membership. Returns `None` for the value
@@ -221,9 +217,9 @@ pub(super) async fn timeline_chat(
 
 pub(super) async fn timeline(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
-    let page = convert::page(&from_hex(&query.cursor), query.limit)?;
+    let page = convert::page(&json::cursor(&query.cursor)?, query.limit)?;
     let chat = timeline_chat(&set, user, &query.chat).await?;
-    Ok(Json(json::timeline(&read_timeline(&set.shards, user, chat, page)?, user)))
+    json::reply(json::timeline(read_timeline(&set.shards, user, chat, page)?, user))
 }
 
 pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
@@ -233,31 +229,31 @@ pub(super) async fn chat(Get(call, query): Get<PhoneQuery>) -> JsonReply {
         invitation: id(&query.invitation),
     };
     let reply = call.api.get_chat(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json::chat_details(reply.chat)))
+    json::reply(json::chat_details(reply.chat))
 }
 
 pub(super) async fn qr_code(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let (_admitted, ..) = call.admit(&query.user, RequestClass::List).await?;
-    Ok(Json(json!({ "svg": json::qr_svg(&query.text)? })))
+    json::reply(object! { svg: json::qr_svg(&query.text)? })
 }
 
 pub(super) async fn chats(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
     let chats = lists::chats(&set.shards, user, json::id_cursor(&query.cursor)?.map(ChatId))?;
     let next = json::next_id_cursor(&chats, |(chat, _)| chat.0);
-    Ok(Json(json!({ "chats": chats.iter().map(json::chat).collect::<Vec<_>>(), "next": next })))
+    json::reply(object! { chats: list(chats, json::chat), next: next })
 }
 
 pub(super) async fn members(Get(call, query): Get<PhoneQuery>) -> JsonReply {
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::List).await?;
     let (chat, after) = (decode::chat(&id(&query.chat))?, json::id_cursor(&query.cursor)?);
     lists::check_member(&set.shards, chat, user).await?;
-    let list = ListMembers { chat, after: after.map(UserId) };
-    let members = set.shards.sets.call(chat.set(), list).await?.members;
+    let page = ListMembers { chat, after: after.map(UserId) };
+    let members = set.shards.sets.call(chat.set(), page).await?.members;
     let next = json::next_id_cursor(&members, |(user, _)| user.0);
-    let members: Vec<Value> = members
+    let members: Vec<_> = members
         .iter()
-        .map(|(user, name)| json!({ "user": json::id_to_hex(user.0), "name": name }))
+        .map(|(user, name)| object! { user: json::id_to_hex(user.0), name: name })
         .collect();
-    Ok(Json(json!({ "members": members, "next": next })))
+    json::reply(object! { members: members, next: next })
 }

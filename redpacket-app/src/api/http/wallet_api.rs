@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use redpacket_ledger::{EntryKind, JournalNumber, StatementQuery};
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
 use redpacket_proto::pay::v1::wallet_server::Wallet as _;
@@ -12,11 +11,9 @@ use redpacket_proto::pay::v1::{
     WithdrawRequest,
 };
 use serde::Deserialize;
-use serde_json::json;
 use tercet_machine::TimestampMs;
 
-use super::json::{id, id_to_hex, merchant_order, to_hex};
-use super::phone_api::JsonReply;
+use super::json::{self, JsonReply, id, id_to_hex, merchant_order, object, to_hex};
 use super::request::{Get, Post};
 use crate::access::load_shedding::RequestClass;
 use crate::api::grpc::{decode, encode_packet};
@@ -80,24 +77,24 @@ pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonRe
     let page = set.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;
     let mut lines = Vec::with_capacity(page.lines.len());
     for (line, subject) in page.lines.iter().zip(subjects_of(&set.shards, &page.lines).await?) {
-        lines.push(json!({
-            "number": line.number.0, "kind": kind_name(line), "amount_fen": line.change.0,
-            "balance_fen": line.balance.0, "booked_ms": line.entry.at.0,
-            "transfer": to_hex(&encode_packet::transfer_id(line.entry.key)),
-            "packet": subject.packet.map(|packet| id_to_hex(packet.bits())).unwrap_or_default(),
-            "order": subject.order.map(|order| id_to_hex(order.0)).unwrap_or_default(),
-            "order_number": subject.order_number, "title": subject.title,
-            "sender_name": subject.sender_name, "merchant_name": subject.merchant_name,
-        }));
+        lines.push(object! {
+            number: line.number.0, kind: kind_name(line), amount_fen: line.change.0,
+            balance_fen: line.balance.0, booked_ms: line.entry.at.0,
+            transfer: to_hex(&encode_packet::transfer_id(line.entry.key)),
+            packet: subject.packet.map(|packet| id_to_hex(packet.bits())).unwrap_or_default(),
+            order: subject.order.map(|order| id_to_hex(order.0)).unwrap_or_default(),
+            order_number: subject.order_number, title: subject.title,
+            sender_name: subject.sender_name, merchant_name: subject.merchant_name,
+        });
     }
-    Ok(Json(json!({ "lines": lines, "next": page.next.map_or(0, |number| number.0) })))
+    json::reply(object! { lines: lines, next: page.next.map_or(0, |number| number.0) })
 }
 
 pub(super) async fn order(Get(call, query): Get<OrderQuery>) -> JsonReply {
     let request = ShowOrderRequest { user: id(&query.user), order: id(&query.order) };
     let reply = call.api.show_order(call.grpc_request(request)).await?.into_inner();
-    let order = reply.order.as_ref().map(merchant_order);
-    Ok(Json(json!({ "order": order, "has_password": reply.has_password })))
+    let order = reply.order.map(merchant_order);
+    json::reply(object! { order: order, has_password: reply.has_password })
 }
 
 pub(super) async fn pay(Post(call, command): Post<WalletCommand>) -> JsonReply {
@@ -107,7 +104,7 @@ pub(super) async fn pay(Post(call, command): Post<WalletCommand>) -> JsonReply {
         password: command.password,
     };
     let reply = call.api.pay_order(call.grpc_request(request)).await?.into_inner();
-    Ok(Json(json!({ "is_arrived": reply.state() == MoneyState::Arrived })))
+    json::reply(object! { is_arrived: reply.state() == MoneyState::Arrived })
 }
 
 pub(super) async fn set_password(Post(call, command): Post<WalletCommand>) -> JsonReply {
@@ -117,7 +114,7 @@ pub(super) async fn set_password(Post(call, command): Post<WalletCommand>) -> Js
         password: command.password,
     };
     call.api.set_pay_password(call.grpc_request(request)).await?;
-    Ok(Json(json!({})))
+    json::reply(serde_json::Map::new())
 }
 
 /// Tops up a wallet. The payment password is optional here, but if one is given, it must be
@@ -133,7 +130,7 @@ pub(super) async fn top_up(Post(call, command): Post<WalletCommand>) -> JsonRepl
         amount_fen: command.amount_fen,
     };
     call.api.top_up(call.grpc_request(request)).await?;
-    Ok(Json(json!({})))
+    json::reply(serde_json::Map::new())
 }
 
 pub(super) async fn withdraw(Post(call, command): Post<WalletCommand>) -> JsonReply {
@@ -144,5 +141,5 @@ pub(super) async fn withdraw(Post(call, command): Post<WalletCommand>) -> JsonRe
         password: command.password,
     };
     call.api.withdraw(call.grpc_request(request)).await?;
-    Ok(Json(json!({})))
+    json::reply(serde_json::Map::new())
 }
