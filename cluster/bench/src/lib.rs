@@ -15,6 +15,7 @@ pub mod deliveries;
 pub mod http;
 pub mod load;
 pub mod messages;
+pub mod plot;
 pub mod process;
 pub mod queue;
 pub mod recorder;

@@ -21,7 +21,6 @@ mod limits;
 mod packet_client;
 mod payments;
 mod peak;
-mod plot;
 mod queue_benchmark;
 mod reference_model;
 mod sets;

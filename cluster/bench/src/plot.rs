@@ -2,9 +2,12 @@
 
 /// The layout. Units: pixels.
 const WIDTH: f64 = 840.0;
-pub(crate) const LEFT: f64 = 56.0;
-pub(crate) const RIGHT: f64 = WIDTH - 16.0;
-pub(crate) const TITLE_HEIGHT: f64 = 28.0;
+/// Where the charts begin.
+pub const LEFT: f64 = 56.0;
+/// Where the charts end.
+pub const RIGHT: f64 = WIDTH - 24.0;
+/// The room for a chart's title.
+pub const TITLE_HEIGHT: f64 = 28.0;
 const HEADER_HEIGHT: f64 = 28.0;
 const CHART_HEIGHT: f64 = 220.0;
 const FOOTER_HEIGHT: f64 = 44.0;
@@ -12,27 +15,36 @@ const FOOTER_HEIGHT: f64 = 44.0;
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
 /// Lines with a common vertical axis.
-pub(crate) struct Chart {
-    pub(crate) title: String,
-    pub(crate) is_logarithmic: bool,
+#[derive(Debug)]
+pub struct Chart {
+    /// What the lines show, with the unit.
+    pub title: String,
+    /// Whether the vertical axis is logarithmic.
+    pub is_logarithmic: bool,
     /// Each line has a name, and a value for each point. It has gaps where values are absent.
-    pub(crate) lines: Vec<(String, Vec<Option<f64>>)>,
+    pub lines: Vec<(String, Vec<Option<f64>>)>,
 }
 
 /// The horizontal axis that the charts of an image share. Units: pixels.
-pub(crate) struct XAxis {
-    pub(crate) points: Vec<f64>,
+#[derive(Debug)]
+pub struct XAxis {
+    /// The position of each value of a line.
+    pub points: Vec<f64>,
     /// The start and the end of each grey band.
-    pub(crate) bands: Vec<(f64, f64)>,
+    pub bands: Vec<(f64, f64)>,
     /// Whether each value is marked.
-    pub(crate) has_dots: bool,
+    pub has_dots: bool,
 }
 
-/// An image of a few measurements. `points` are their values on the horizontal axis.
-pub(crate) fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]) -> String {
+/// An image of a few measurements. `points` are their values on the horizontal axis, in ascending
+/// order. That axis is logarithmic if the last is more than 20 times the first.
+#[must_use]
+pub fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]) -> String {
     let top = |index: usize| HEADER_HEIGHT + index as f64 * (TITLE_HEIGHT + CHART_HEIGHT);
     let (bottom, max) = (top(charts.len()), points.iter().copied().fold(1.0, f64::max));
-    let x = |value: f64| LEFT + (RIGHT - LEFT) * value / max;
+    let log_from = points.first().copied().filter(|min| *min > 0.0 && max > 20.0 * min);
+    let share = |value: f64| log_from.map_or(value / max, |min| (value / min).log(max / min));
+    let x = |value: f64| LEFT + (RIGHT - LEFT) * share(value);
     let axis = XAxis {
         points: points.iter().copied().map(x).collect(),
         bands: Vec::new(),
@@ -43,7 +55,8 @@ pub(crate) fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]
         chart.draw(&axis, top(index) + TITLE_HEIGHT, CHART_HEIGHT, &mut parts);
     }
     let (step, centred) = (round_up(max / 12.0).max(1.0), r#"text-anchor="middle""#);
-    for value in (0..).map(|tick| f64::from(tick) * step).take_while(|value| *value <= max) {
+    let even = (0..).map(|tick| f64::from(tick) * step).take_while(|value| *value <= max);
+    for value in if log_from.is_some() { points.to_vec() } else { even.collect() } {
         parts.push(text(x(value), bottom + 18.0, centred, &value.to_string()));
     }
     parts.push(text(LEFT.midpoint(RIGHT), bottom + 36.0, centred, axis_name));
@@ -52,7 +65,8 @@ pub(crate) fn svg(title: &str, axis_name: &str, points: &[f64], charts: &[Chart]
 }
 
 /// The first parts of an image.
-pub(crate) fn begin(height: f64, title: &str) -> Vec<String> {
+#[must_use]
+pub fn begin(height: f64, title: &str) -> Vec<String> {
     vec![
         format!(
             r##"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif" font-size="12" fill="#222">"##
@@ -77,7 +91,7 @@ impl Chart {
     }
 
     /// Appends the chart to the `parts` of an image. Its title is above `top`.
-    pub(crate) fn draw(&self, axis: &XAxis, top: f64, height: f64, parts: &mut Vec<String>) {
+    pub fn draw(&self, axis: &XAxis, top: f64, height: f64, parts: &mut Vec<String>) {
         let scale = |value: f64| if self.is_logarithmic { value.log10() } else { value };
         let grid = self.grid();
         let (low, high) = (scale(grid[0]), scale(grid[grid.len() - 1]));
@@ -118,12 +132,14 @@ impl Chart {
 }
 
 /// A text element.
-pub(crate) fn text(x: f64, y: f64, attributes: &str, content: &str) -> String {
+#[must_use]
+pub fn text(x: f64, y: f64, attributes: &str, content: &str) -> String {
     format!(r#"<text x="{x:.1}" y="{y:.1}" {attributes}>{content}</text>"#)
 }
 
 /// The next of 1, 2, 5, 10, 20 and so on.
-pub(crate) fn round_up(value: f64) -> f64 {
+#[must_use]
+pub fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0].into_iter().find(|digit| digit * power >= value).unwrap_or(10.0) * power
 }

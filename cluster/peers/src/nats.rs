@@ -15,8 +15,8 @@ use async_nats::{Client, HeaderMap, Request};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use serde_json::Value;
-use tercet_cli::error::Error;
 use tercet_bench::queue::DeliveryRecorder;
+use tercet_cli::error::Error;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 

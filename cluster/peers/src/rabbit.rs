@@ -14,8 +14,8 @@ use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
-use tercet_cli::error::Error;
 use tercet_bench::queue::DeliveryRecorder;
+use tercet_cli::error::Error;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{PeerConnection, STOP_CHECK_INTERVAL};

@@ -15,8 +15,8 @@ use tercet_cli::output::{self, Record};
 use super::report::Report;
 use super::tally::{Figure as _, Tally};
 use super::testbed::{Testbed, TestbedSettings, TestbedSize};
-use crate::plot::{self, Chart};
 use crate::soak::Goal;
+use tercet_bench::plot::{self, Chart};
 
 /// The first search for the capacity begins at this rate. Units: requests per second.
 const FIRST_RATE: f64 = 400.0;

@@ -14,8 +14,8 @@ use tercet_cli::output;
 use super::report::Phase;
 use super::tally::{RequestKinds, Tally};
 use super::testbed::{Testbed, TestbedSettings, TestbedSize};
-use crate::plot::{self, Chart};
 use crate::soak::Goal;
+use tercet_bench::plot::{self, Chart};
 
 const NODES: u8 = 3;
 /// The search for the capacity begins at this rate. Units: requests per second.

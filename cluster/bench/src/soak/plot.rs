@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::NodeFault;
 use super::goals::{SoakHistory, SoakSample};
-use crate::plot::{Chart, LEFT, RIGHT, TITLE_HEIGHT, XAxis, begin, round_up, text};
+use tercet_bench::plot::{Chart, LEFT, RIGHT, TITLE_HEIGHT, XAxis, begin, round_up, text};
 
 /// The layout. Units: pixels.
 const HEADER_HEIGHT: f64 = 62.0;
