@@ -45,6 +45,7 @@ mod queue_migrations;
 mod recovery;
 mod restart;
 mod scenario;
+mod sets;
 mod sick_nodes;
 mod signed_calls;
 mod small_volume;
