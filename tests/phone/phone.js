@@ -198,15 +198,19 @@ export class Phone {
   async holdResponses(pattern) {
     let release = () => {};
     const released = new Promise((resolve) => (release = () => resolve(null)));
-    await this.page.route(pattern, async (route) => {
+    const hold = async (route) => {
       const response = await route.fetch();
       await released;
       // The page may have given up the request.
       await route.fulfill({ response }).catch(() => {});
-    });
+    };
+    const held = [];
+    await this.page.route(pattern, (route) => (held[held.length] = hold(route)));
     return async () => {
       release();
-      await this.page.unrouteAll({ behavior: "wait" });
+      // Playwright's own waiting never ends for a request that it has failed to fulfil.
+      await Promise.all(held);
+      await this.page.unrouteAll({ behavior: "ignoreErrors" });
     };
   }
 
