@@ -81,7 +81,7 @@ pub(crate) enum ServiceRefusal {
     KeyWrong = 27,
     #[error("the key pair lacks a permission that the call needs")]
     PermissionDenied = 31,
-    /// The change would leave too few replicas or no majority, or the node id is in use.
+    /// The change would leave too few replicas, or the node id is in use.
     #[error("the membership change was refused")]
     MembershipChangeRefused = 32,
     #[error(

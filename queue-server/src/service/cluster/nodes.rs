@@ -283,6 +283,7 @@ impl QueueService {
             }
             MemberError::InProgress
             | MemberError::Behind { .. }
+            | MemberError::NoMajority { .. }
             | MemberError::StaleReplica { .. } => {
                 ServiceError::NotApplied { text: error.to_string(), hint }
             }

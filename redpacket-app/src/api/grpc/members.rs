@@ -38,9 +38,10 @@ fn to_status(replica: &RaftNode, shard: ShardId, error: &MemberError) -> Status 
             let leader = replica.leader_address(shard);
             not_applied(&error.to_string(), Hint { leader, ..Hint::default() })
         }
-        MemberError::InProgress | MemberError::Behind { .. } | MemberError::StaleReplica { .. } => {
-            not_applied(&error.to_string(), Hint::default())
-        }
+        MemberError::InProgress
+        | MemberError::Behind { .. }
+        | MemberError::NoMajority { .. }
+        | MemberError::StaleReplica { .. } => not_applied(&error.to_string(), Hint::default()),
         MemberError::Unknown(_) => unknown(&error.to_string(), Hint::default()),
         _ => refusal(&error.to_string()),
     }
