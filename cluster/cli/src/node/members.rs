@@ -85,6 +85,12 @@ impl<'a> Members<'a> {
                 Some(leader) => match self.try_change(&leader, shard, change).await {
                     Ok(()) => return Ok(()),
                     Err(status) => match outcome_of(&status) {
+                        // The leadership can return to the node after it was transferred.
+                        Outcome::Refused { .. } if matches!(change, ShardChange::Remove { node, .. } if node == leader) =>
+                        {
+                            self.transfer_leader(shard, None).await?;
+                            status.message().to_owned()
+                        }
                         Outcome::Refused { .. } => {
                             let reason = status.message();
                             return Err(Error::Other(format!("shard {shard}: {reason}")));
