@@ -7,8 +7,6 @@ pub(crate) use request_error::RequestError;
 use tercet_machine::{LoadError, StoreFailure};
 use tercet_replica::{ProposeError, ReadError, ShardError};
 
-use crate::limits::BUSY_RETRY_AFTER_MS;
-
 /// A final rejection: nothing was changed, and a retry would get the same answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
@@ -75,7 +73,6 @@ impl From<ProposeError> for Failure {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Unknown(reason) => Self::Unknown(reason),
-            ProposeError::Overloaded { .. } => Self::Busy { after_ms: BUSY_RETRY_AFTER_MS },
             other => Self::NotApplied(other.to_string()),
         }
     }

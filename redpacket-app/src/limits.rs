@@ -235,11 +235,6 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 /// Retry-after time of a request that is rejected because a resource is exhausted.
 pub(crate) const BUSY_RETRY_AFTER_MS: u64 = 1000;
-/// A request that has waited this long for admission is rejected.
-pub(crate) const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(1);
-/// A shard's leader reports which priority levels it admits. A report is valid for this long, which
-/// is two measurement windows of the leader's load shedder.
-pub(crate) const ADVERTISED_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 /// Burst size of the rate limits, as a duration at the permitted rate.
 pub(crate) const RATE_BURST: Duration = Duration::from_secs(2);
 /// Capacity of each cache of recent requests, password guesses or sessions.

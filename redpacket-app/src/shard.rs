@@ -18,7 +18,6 @@
 //! the last applied log entry.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -29,12 +28,11 @@ use redpacket_packets::directory::{ClaimUsername, DirectoryMachine};
 use redpacket_packets::limits::MAX_NAME_BYTES;
 use tercet_machine::ShardId;
 use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
-use tercet_replica::{Applied, Fsyncs, ProposeError, RaftGroup, View};
+use tercet_replica::{Applied, Fsyncs, RaftGroup, Urgency, View};
 use tercet_telemetry::Proposal;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::access::downstream::{Downstream, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, after_commit};
 use crate::limits::{
     ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, STALLED_AFTER,
@@ -87,8 +85,6 @@ impl AppMachine for DirectoryMachine {
 /// This node's replica of one shard.
 pub(crate) struct Shard<M: Machine> {
     pub raft: RaftGroup<M>,
-    /// Load shedding for this shard.
-    pub downstream: Arc<Downstream>,
     /// Fsyncs of this node's log, for traces.
     fsyncs: Fsyncs,
     retry_budget: RetryBudget,
@@ -112,11 +108,8 @@ pub(crate) struct Shard<M: Machine> {
 
 impl<M: AppMachine> Shard<M> {
     pub(crate) fn new(raft: RaftGroup<M>, fsyncs: Fsyncs) -> Self {
-        let downstream = Arc::new(Downstream::new(Instant::now()));
-        raft.set_admission_controller(downstream.clone());
         Self {
             raft,
-            downstream,
             fsyncs,
             retry_budget: RetryBudget::new(Instant::now()),
             reads_begun: AtomicU64::new(0),
@@ -164,20 +157,19 @@ impl<M: AppMachine> Shard<M> {
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
-        self.propose_with_level(NEVER_SHED_LEVEL, command, timeout).await
+        self.propose_with(Urgency::Awaited, command, timeout).await
     }
 
-    /// As [`Self::propose`], with a priority level for load shedding. A higher level is shed
-    /// earlier, and level 0 is never shed. Errors: also `Busy` if the leader sheds this level.
-    pub(crate) async fn propose_with_level(
+    /// As [`Self::propose`], for a command that may be background work.
+    pub(crate) async fn propose_with(
         &self,
-        level: u32,
+        urgency: Urgency,
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
         M::check_sizes(command)?;
         let began = std::time::Instant::now();
-        let applied = self.propose_with_retries(level, command, timeout).await;
+        let applied = self.propose_with_retries(urgency, command, timeout).await;
         let index = applied.as_ref().ok().map(|applied| applied.commit.index);
         Proposal { shard: self.raft.id(), index, began, fsyncs: &self.fsyncs }.record();
         applied
@@ -185,7 +177,7 @@ impl<M: AppMachine> Shard<M> {
 
     async fn propose_with_retries(
         &self,
-        level: u32,
+        urgency: Urgency,
         command: &M::Command,
         timeout: Duration,
     ) -> Result<Applied<M::Reply>, Failure> {
@@ -193,25 +185,13 @@ impl<M: AppMachine> Shard<M> {
         let mut may_have_happened = false;
         loop {
             let time_left = deadline.saturating_duration_since(Instant::now());
-            let metadata = self.downstream.request_metadata(level);
             let attempt_timeout = time_left.min(ATTEMPT_TIMEOUT);
-            let proposed = self.raft.propose_with_priority(
-                metadata,
-                RequestId::NONE,
-                command,
-                attempt_timeout,
-            );
+            let proposed =
+                self.raft.propose_with_urgency(urgency, RequestId::NONE, command, attempt_timeout);
             let failure = match proposed.await {
                 Ok(applied) => {
                     self.retry_budget.deposit();
-                    self.downstream.record_report(applied.load_hint, Instant::now());
                     return Ok(applied);
-                }
-                Err(ProposeError::Overloaded { load_hint }) if !may_have_happened => {
-                    self.downstream.record_report(load_hint, Instant::now());
-                    return Err(Failure::Busy {
-                        after_ms: Downstream::retry_after_ms(load_hint, level),
-                    });
                 }
                 Err(error) => Failure::from(error),
             };

@@ -47,7 +47,7 @@ fn valid_messages() -> Vec<Bytes> {
         },
         Request::Propose {
             request: RequestId::NONE,
-            priority: 7,
+            urgency: crate::Urgency::Background,
             is_system: true,
             command: Bytes::from_static(&[0]),
         },
@@ -77,7 +77,6 @@ fn valid_messages() -> Vec<Bytes> {
     messages.push(hello.to_bytes());
     messages.push(ProposeResponse::NotLeader.to_bytes());
     messages.push(ProposeResponse::Unknown("no".to_owned()).to_bytes());
-    messages.push(ProposeResponse::Overloaded { load_hint: 7 }.to_bytes());
     messages.push(Position::default().to_bytes());
     messages.push(MembershipInfo::default().to_bytes());
     messages

@@ -60,9 +60,9 @@ pub use recover_command::{RecoverCommand, RecoverShard};
 pub use restore::{AppendToFile, PutFiles, RestoreHooks, ShardBackup};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
-    AdmissionController, Applied, Commit, ExportPart, ExportStream, Leader, MemberChange,
-    MemberError, OutboxStreamStatus, PendingReply, ProposeError, RaftGroup, ReadError,
-    ReplicaHealth, Role, ShardError, ShardStatus, View,
+    Applied, Commit, ExportPart, ExportStream, Leader, MemberChange, MemberError,
+    OutboxStreamStatus, PendingReply, ProposeError, RaftGroup, ReadError, ReplicaHealth, Role,
+    ShardError, ShardStatus, Urgency, View,
 };
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;

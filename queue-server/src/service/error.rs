@@ -277,7 +277,6 @@ impl From<ProposeError> for ServiceError {
         match error {
             ProposeError::Refused(refusal) => refusal.into(),
             ProposeError::NotLeader { leader } => leader.into(),
-            ProposeError::Overloaded { .. } => Self::not_applied("the node is overloaded"),
             ProposeError::NotApplied(reason) => Self::not_applied(reason),
             ProposeError::Unknown(text) => {
                 let hint = Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() };
@@ -445,7 +444,6 @@ mod tests {
         for (error, is_unknown) in [
             (ProposeError::Refused(SessionRefusal::TooManySessions), false),
             (ProposeError::NotLeader { leader: None }, false),
-            (ProposeError::Overloaded { load_hint: 0 }, false),
             (ProposeError::NotApplied("stopping".to_owned()), false),
             (ProposeError::Unknown("no reply".to_owned()), true),
         ] {

@@ -1,43 +1,27 @@
 //! Admission control: every request of a phone passes it before it is processed.
 //!
-//! ```text
-//!  rate limits, degradation ─> load shedder ─> end of the run queue ─> permit ─> processed
-//!                                 └─ rejected with a retry-after time  └── queueing delay ──┘
-//! ```
-//!
-//! A semaphore limits the requests in flight, and the wait for a permit is the queueing delay. But
-//! on a CPU-bound node requests do not wait for permits: they wait in the run queue of the async
-//! runtime. So each request yields once before it takes a permit. That puts it at the end of the
-//! run queue, and the measured delay includes the wait there.
-//!
-//! The load shedder rejects requests by their priority *level*; [`super::load_shedding`] explains
-//! levels and limits.
+//! It has the rate limits of users and addresses, the operator's degradation, and the
+//! [load shedder](super::load_shedding). No request waits in it.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use redpacket_packets::UserId;
 use tercet_proto::child_span;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::degradation::Degradation;
-use crate::access::load_shedding::queue_delay::QueueDelay;
-use crate::access::load_shedding::{CLASSES, LEVELS, LoadShedder, RequestClass, level};
+use crate::access::load_shedding::{LoadShedder, RequestClass, RunningRequest};
 use crate::access::rate_limits::KeyedRateLimiter;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::limits::{MAX_ADMISSION_DELAY, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
+use crate::limits::{MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
 
 /// A request that is being processed. Dropping it frees its permit.
 pub(crate) struct AdmittedRequest {
-    _permit: OwnedSemaphorePermit,
+    _running: RunningRequest,
     /// See [`crate::sets::Sets::permit_to_wait`].
     _waiting: Option<OwnedSemaphorePermit>,
-    /// The request's priority level, for load shedding in the shards that it calls.
-    pub(crate) level: u32,
 }
 
 impl AdmittedRequest {
@@ -63,10 +47,7 @@ fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
 
 /// Admission control of a node.
 pub(crate) struct AdmissionControl {
-    shedder: Mutex<LoadShedder>,
-    queue_delay: Mutex<QueueDelay>,
-    permits: Arc<Semaphore>,
-    started: Instant,
+    pub(crate) shedder: LoadShedder,
     users: KeyedRateLimiter<UserId>,
     addresses: KeyedRateLimiter<IpAddr>,
     new_users_by_address: KeyedRateLimiter<IpAddr>,
@@ -78,10 +59,7 @@ pub(crate) struct AdmissionControl {
 impl AdmissionControl {
     pub(crate) fn new(config: &Config, degradation: Arc<Degradation>) -> Self {
         Self {
-            shedder: Mutex::default(),
-            queue_delay: Mutex::default(),
-            permits: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
-            started: Instant::now(),
+            shedder: LoadShedder::default(),
             users: KeyedRateLimiter::per_second(config.user_rate(), RATE_BURST),
             addresses: KeyedRateLimiter::per_second(config.address_rate, RATE_BURST),
             new_users_by_address: KeyedRateLimiter::per_minute(config.address_new_users_per_minute),
@@ -112,65 +90,18 @@ impl AdmissionControl {
         address.and_then(rate_limit_key).map_or(Ok(()), |key| self.sign_ins_by_address.check(&key))
     }
 
-    /// Admits a request, after waiting for a permit. Errors: `Busy`.
-    pub(crate) async fn admit(
+    /// Admits a request. Errors: `Busy`.
+    pub(crate) fn admit(
         &self,
         class: RequestClass,
         user: UserId,
     ) -> Result<AdmittedRequest, Failure> {
         let _span = child_span!("access.enter");
-        let arrived = Instant::now();
         self.users.check(&user)?;
         self.degradation.check(class)?;
-        let now_ms = self.now_ms();
-        let (level, max_limit) = (level(class, user.0, now_ms), self.queue_limit(now_ms));
-        // Sends share their levels with opens, so a single limit cannot shed only the sends.
-        let is_send_rejected = class == RequestClass::Send
-            && level >= self.queue_delay.lock().limit_for_sends(self.in_flight(), now_ms);
-        {
-            let mut shedder = self.shedder.lock();
-            if is_send_rejected {
-                shedder.reject(level, now_ms);
-            }
-            if is_send_rejected || !shedder.admit_below(max_limit, level, now_ms) {
-                return Err(Failure::Busy { after_ms: shedder.retry_after_ms(level) });
-            }
-        }
-        yield_now().await;
-        let permit = timeout(MAX_ADMISSION_DELAY, Arc::clone(&self.permits).acquire_owned()).await;
-        let delay_us = u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let now_ms = self.now_ms();
-        self.queue_delay.lock().record(delay_us, now_ms);
-        self.shedder.lock().record_delay(delay_us, now_ms);
-        match permit {
-            Ok(Ok(permit)) => Ok(AdmittedRequest { _permit: permit, _waiting: None, level }),
-            _ => Err(Failure::Busy { after_ms: self.shedder.lock().retry_after_ms(level) }),
-        }
-    }
-
-    /// For metrics: the fraction of the priority levels that is accepted, in thousandths, and the
-    /// number of requests in flight.
-    pub(crate) fn load(&self) -> (u32, usize) {
-        let queue_limit = self.queue_limit(self.now_ms()) * 1000 / LEVELS;
-        (self.shedder.lock().per_mille().min(queue_limit), self.in_flight())
-    }
-
-    /// The level limit for the current queueing delay. Lower levels are admitted.
-    fn queue_limit(&self, now_ms: u64) -> u32 {
-        self.queue_delay.lock().limit(self.in_flight(), now_ms)
-    }
-
-    fn in_flight(&self) -> usize {
-        MAX_REQUESTS_IN_FLIGHT - self.permits.available_permits()
-    }
-
-    /// Rejected requests since the start, by class.
-    pub(crate) fn shed(&self) -> [u64; CLASSES] {
-        self.shedder.lock().shed()
-    }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        self.shedder.check(class, user)?;
+        let running = self.shedder.begin(class, MAX_REQUESTS_IN_FLIGHT)?;
+        Ok(AdmittedRequest { _running: running, _waiting: None })
     }
 }
 

@@ -5,7 +5,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod degradation;
-pub(crate) mod downstream;
 pub(crate) mod keys;
 pub(crate) mod load_shedding;
 pub(crate) mod logins;

@@ -31,6 +31,14 @@ pub(crate) struct UserSession {
     pub(crate) id: u128,
 }
 
+/// The user whom a session token names. Nothing is verified.
+pub(crate) fn claimed_user(token: &str) -> Option<UserId> {
+    // Four digits are three bytes.
+    let mut start = [0; 18];
+    URL_SAFE_NO_PAD.decode_slice(token.get(..24)?, &mut start).ok()?;
+    Some(UserId(u128::from_be_bytes(*start.first_chunk()?)))
+}
+
 /// Creates and verifies tokens.
 #[derive(Clone)]
 pub(crate) struct SessionTokens {

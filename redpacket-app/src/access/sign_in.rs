@@ -67,17 +67,16 @@ pub(crate) async fn sign_up(
     check_new_password(&form.password, &username)?;
     let recovery_hash = recovery_hash(&form.recovery_code)?;
     app.check_funding(form.fund_fen, None)?;
-    // A username is never freed, so everything that could refuse the user is checked first.
+    // The row of a username stays, so everything that could refuse the user is checked first.
     Command::RegisterUser { user: UserId(0), name: form.name.clone() }.check_sizes()?;
     app.admission.check_new_user(address)?;
-    // A repeat derives the same bits, so it completes an interrupted sign-up.
-    let bits = derive_id(&[&recovery_hash[..], username.as_bytes(), b" ", form.name.as_bytes()]);
-    let user = app.sets.claim_username(&username, bits).await?;
-    if user.0 != user.set().id(bits) {
+    let user = app.sets.claim_username(&username).await?;
+    let set = app.sets.home(user.set()).await?;
+    // The username is taken only once its user has a login. Until then, any sign-up completes it.
+    let login = set.logins.get(user).await?;
+    if login.revision > 0 && login.recovery_hash != recovery_hash {
         return Err(Refusal::UsernameTaken.into());
     }
-    let set = app.sets.home(user.set()).await?;
-    let login = set.logins.get(user).await?;
     // A repeat has the same password. Otherwise the recovery code would be a second password.
     let counter = username_attempt_counter(&username);
     if login.revision > 0
@@ -87,7 +86,12 @@ pub(crate) async fn sign_up(
     }
     let password_hash = set.account_passwords.hash(&form.password).await?;
     // The login is written last, so an account with a login is always complete.
-    set.register(user, &form.name, form.fund_fen).await?;
+    match set.register(user, &form.name, form.fund_fen).await {
+        Err(failure) if failure == Refusal::AlreadyExists.into() => {
+            Err(Refusal::UsernameTaken.into())
+        }
+        registered => registered,
+    }?;
     let session = set.logins.begin_session(user, &form.device, |login| {
         // Revision 0 means that no login is stored yet.
         if login.revision == 0 {

@@ -40,7 +40,7 @@ use super::grpc::{self, ApiService};
 use super::http::{self, ErrorResponse};
 use crate::failure::{Failure, RequestError};
 use crate::limits::{FORWARDED_PART_BYTES, STREAM_IDLE_TIMEOUT, STREAM_READ_WAIT};
-use crate::sets::{PeerCall, Repetition, Sets};
+use crate::sets::{Forwarded, PeerCall, Repetition, Sets};
 
 /// The headers that handlers read.
 const FORWARDED_HEADERS: [HeaderName; 3] =
@@ -127,7 +127,7 @@ pub(super) async fn forward(
     let (Some(set), Ok(app)) = (set.map(SetId), entry.api.app()) else { return response };
     let message = PeerCall::Request.encode(&head.into_request(set, entry.protocol, body));
     let forwarded = Box::pin(app.sets.forward(set, message, Repetition::Unsafe)).await;
-    let first = forwarded.and_then(|(node, reply)| {
+    let first = forwarded.and_then(|Forwarded { node, reply, .. }| {
         let part = ResponsePart::decode(reply).map_err(|error| Failure::Unknown(error.to_string()));
         Ok((node, part?))
     });

@@ -272,7 +272,10 @@ impl Chats {
         let delivered =
             |set: SetId| shard.wait_delivered(index, set.packet_shard(), CHAT_NOTICE_TIMEOUT);
         let deliveries: Vec<_> = sets.chain(former_member).map(delivered).collect();
-        join_all(deliveries).await;
+        let is_last_delivered = join_all(deliveries).await.pop();
+        if matches!(command, Command::RemoveFromChat { .. }) && is_last_delivered == Some(false) {
+            return Err(Failure::Unknown("the member's set does not know it yet".to_owned()));
+        }
         Ok(view)
     }
 

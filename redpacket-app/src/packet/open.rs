@@ -13,9 +13,9 @@ use redpacket_packets::read::{self, GrabResult};
 use redpacket_packets::{
     Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
 };
-use tokio::time::Instant;
 
 use crate::access::degradation::Degradation;
+use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::packet::settle::{CreditStatus, book_or_enqueue};
@@ -50,19 +50,20 @@ pub(crate) struct Grab {
     pub(super) packet: PacketId,
     pub(super) user: UserId,
     pub(super) membership: Option<u64>,
-    /// The request's priority level for load shedding.
-    pub(super) level: u32,
 }
 
 impl SetCall for Grab {
     type Reply = OpenOutcome;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
+    fn priority(&self) -> Option<(RequestClass, UserId)> {
+        Some((RequestClass::Grab, self.user))
+    }
+
     /// A possibly stale local read is enough for "claimed" and "sold out", which never change, and
     /// for "available", which the open checks again.
     async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
-        let (Self { packet, user, membership, level }, shard) = (self, &set.shards.packets);
-        shard.downstream.check(level, Instant::now())?;
+        let (Self { packet, user, membership }, shard) = (self, &set.shards.packets);
         let read = || {
             shard.read_local(|state| read::grab(state.rows, packet, user, membership, state.now))
         };
@@ -88,17 +89,20 @@ impl SetCall for Grab {
 #[derive(bilrost::Message)]
 pub(crate) struct Open {
     pub(super) open: OpenPacket,
-    pub(super) level: u32,
 }
 
 impl SetCall for Open {
     type Reply = OpenOutcome;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
+    fn priority(&self) -> Option<(RequestClass, UserId)> {
+        Some((RequestClass::Open, self.open.user))
+    }
+
     async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
-        let (Self { open, level }, opener) = (self, &set.packet_opener);
+        let (Self { open }, opener) = (self, &set.packet_opener);
         let OpenPacket { packet, user, membership, .. } = open;
-        let grab = Grab { packet, user, membership, level };
+        let grab = Grab { packet, user, membership };
         match grab.run(set).await? {
             OpenOutcome::Available { .. } => {}
             OpenOutcome::Claimed { credit, .. } => {
@@ -110,7 +114,7 @@ impl SetCall for Open {
             sold_out @ OpenOutcome::SoldOut { .. } => return Ok(sold_out),
         }
         let command = Command::OpenPacket(open);
-        match opener.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await?.reply {
+        match opener.shard.propose(&command, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
                 Ok(OpenOutcome::Claimed { credit, status: opener.settle(&credit).await })
             }

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use redpacket_packets::{Reply, retention};
+use tercet_replica::Urgency;
 use tokio::sync::watch;
 
-use crate::access::downstream::BACKGROUND_LEVEL;
 use crate::audit::Checkpoint;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
@@ -50,7 +50,7 @@ async fn drop_due(
         let Some(command) = command.filter(|command| previous.as_ref() != Some(command)) else {
             break;
         };
-        match shard.propose_with_level(BACKGROUND_LEVEL, &command, COMMAND_TIMEOUT).await?.reply {
+        match shard.propose_with(Urgency::Background, &command, COMMAND_TIMEOUT).await?.reply {
             Reply::Done => previous = Some(command),
             other => return Err(unexpected(&other)),
         }

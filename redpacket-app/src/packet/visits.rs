@@ -18,6 +18,7 @@ use redpacket_packets::{
 use tercet_machine::LoadError;
 use tercet_replica::View;
 
+use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
 use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
@@ -42,8 +43,6 @@ pub(crate) enum Grabbed {
 pub(crate) struct Tap {
     pub(crate) packet: PacketId,
     pub(crate) user: UserId,
-    /// The request's priority level for load shedding.
-    pub(crate) level: u32,
 }
 
 /// A user's share with the status of its credit.
@@ -55,15 +54,12 @@ pub(crate) struct OpenedShare {
 
 impl Set {
     /// Whether a share is left for the user. Reserves nothing. Refuses: as [`read::grab`]. Errors:
-    /// `Busy` if the packet's shard is shedding requests of this priority level.
-    pub(crate) async fn grab(&self, Tap { packet, user, level }: Tap) -> Result<Grabbed, Failure> {
+    /// `Busy` if the packet's set is overloaded.
+    pub(crate) async fn grab(&self, Tap { packet, user }: Tap) -> Result<Grabbed, Failure> {
         if let Some(credit) = self.cached_credit(packet, user)? {
             return Ok(Grabbed::Claimed(credit));
         }
-        match self
-            .visit(packet, user, |membership| Grab { packet, user, membership, level })
-            .await?
-        {
+        match self.visit(packet, user, |membership| Grab { packet, user, membership }).await? {
             OpenOutcome::Available { shares, needs_passphrase } => {
                 Ok(Grabbed::Available { shares, needs_passphrase })
             }
@@ -76,7 +72,7 @@ impl Set {
     /// [`redpacket_packets::Command::OpenPacket`]. Errors: also `Busy`.
     pub(crate) async fn open(
         &self,
-        Tap { packet, user, level }: Tap,
+        Tap { packet, user }: Tap,
         passphrase: Option<PacketPassphraseHash>,
     ) -> Result<OpenedShare, Failure> {
         if let Some(credit) = self.cached_credit(packet, user)?
@@ -87,7 +83,6 @@ impl Set {
         let name = name_of(&self.shards, user).await?;
         let open = |membership| Open {
             open: OpenPacket { packet, user, membership, passphrase, name: name.clone() },
-            level,
         };
         match self.visit(packet, user, open).await? {
             OpenOutcome::Claimed { credit, status } => {
@@ -197,6 +192,10 @@ pub(crate) struct GetPacket {
 impl SetCall for GetPacket {
     type Reply = PacketView;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
+
+    fn priority(&self) -> Option<(RequestClass, UserId)> {
+        Some((RequestClass::Grab, self.user))
+    }
 
     async fn run(self, set: &Set) -> Result<PacketView, Failure> {
         let (Self { packet, user, membership }, shard) = (self, &set.shards.packets);

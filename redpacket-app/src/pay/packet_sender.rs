@@ -16,7 +16,6 @@ use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
 use redpacket_packets::Audience;
 use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
 use tercet_machine::{Layout as _, LoadError, TimestampMs};
-use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::PACKET_CREATION_TIMEOUT;
@@ -67,18 +66,17 @@ impl PacketLimits {
 }
 
 impl Set {
-    /// Sends a packet, and checks the sender's payment password. `level` is the request's priority
-    /// level for load shedding.
+    /// Sends a packet, and checks the sender's payment password.
     ///
-    /// Refuses: as [`PacketSender::check`]; `PasswordNeeded`; as [`PacketSender::send`];
+    /// Refuses: as [`check_terms`] and [`PacketLimits::check`]; `PasswordNeeded`; as [`PacketSender::send`];
     /// `LockedOut`, `PasswordWrong`.
     pub(crate) async fn send_packet(
         &self,
         terms: PacketTerms,
         password: &str,
-        level: u32,
     ) -> Result<SentPacket, Failure> {
-        self.packet_sender.check(&terms, level)?;
+        check_terms(&terms)?;
+        self.packet_sender.limits.check(&terms)?;
         let send = |attempt| self.packet_sender.send(terms.clone(), attempt);
         self.passwords.authorize(terms.sender, password, send).await
     }
@@ -126,17 +124,6 @@ impl PacketSender {
                 Ok(SentPacket { packet, expires: None })
             }
         }
-    }
-
-    /// Checks the terms, and that neither the payer's shard nor the packet's shard is shedding
-    /// requests of this priority level. Refuses: as [`check_terms`] and [`PacketLimits::check`].
-    /// Errors: `Busy`.
-    pub(crate) fn check(&self, terms: &PacketTerms, level: u32) -> Result<(), Failure> {
-        check_terms(terms)?;
-        self.limits.check(terms)?;
-        let now = Instant::now();
-        self.shards.ledger.downstream.check(level, now)?;
-        self.shards.packets.downstream.check(level, now)
     }
 
     /// Checks that the sender and the named recipients exist and are in the chat, and that no other

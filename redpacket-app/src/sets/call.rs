@@ -3,13 +3,14 @@
 
 use bilrost::{Message, OwnedMessage};
 use bytes::Bytes;
-use redpacket_packets::SetId;
+use redpacket_packets::{SetId, UserId};
 use tercet_proto::traces;
 use tracing::Instrument as _;
 
 use super::call_table::{self, Numbered};
 use super::{Repetition, Set, Sets};
-use crate::failure::{Failure, Refusal, RequestError};
+use crate::access::load_shedding::RequestClass;
+use crate::failure::{Failure, Refusal, RequestError, after_commit};
 
 /// What a message from another node is for. This is its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +49,11 @@ pub(crate) trait SetCall: OwnedMessage + Numbered + Send + Sized {
 
     /// The refusal if the set does not exist.
     const UNKNOWN_SET: Refusal = Refusal::Request(RequestError::SetUnknown);
+
+    /// How a call from another node is shed under overload. By default it is not.
+    fn priority(&self) -> Option<(RequestClass, UserId)> {
+        None
+    }
 
     fn run(self, set: &Set) -> impl Future<Output = Result<Self::Reply, Failure>> + Send;
 }
@@ -124,9 +130,10 @@ impl Sets {
 
     async fn call_remote(&self, set: SetId, number: u16, body: Bytes) -> Result<Bytes, Failure> {
         let envelope = CallEnvelope { set, number, body, traceparent: traces::traceparent() };
-        let (_, reply) =
+        let forwarded =
             self.forward(set, PeerCall::Set.encode(&envelope), Repetition::Safe).await?;
-        CallResult::decode(reply).map_err(undecodable_reply)?.into_reply()
+        let result = CallResult::decode(forwarded.reply).map_err(undecodable_reply)?.into_reply();
+        if forwarded.is_repeat { result.map_err(after_commit) } else { result }
     }
 
     /// Answers the body of a [`PeerCall::Set`].
@@ -145,7 +152,11 @@ impl Sets {
 
 /// Decodes a call, runs it and encodes its reply.
 pub(super) async fn run_encoded<C: SetCall>(set: &Set, body: Bytes) -> Result<Bytes, Failure> {
-    Ok(C::decode(body).map_err(undecodable_call)?.run(set).await?.encode_to_bytes())
+    let call = C::decode(body).map_err(undecodable_call)?;
+    if let Some((class, user)) = call.priority() {
+        set.shedder.check(class, user)?;
+    }
+    Ok(call.run(set).await?.encode_to_bytes())
 }
 
 fn undecodable_call(error: impl std::fmt::Display) -> Failure {

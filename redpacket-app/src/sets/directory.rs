@@ -1,5 +1,6 @@
 //! Usernames, which the directory shard maps to users, and the choice of a new user's set.
 
+use futures::future::try_join_all;
 use redpacket_packets::directory::{ClaimUsername, user_named};
 use redpacket_packets::{SetId, UserId};
 
@@ -24,18 +25,14 @@ impl Sets {
         }
     }
 
-    /// Gives a free username to a new user, whose id ends in `bits`. That user's home is the set
+    /// Gives a free username to a new user. That user's home is the set
     /// with the fewest usernames among those that are up. Returns the owner, who may be another user.
-    pub(crate) async fn claim_username(
-        &self,
-        username: &str,
-        bits: u128,
-    ) -> Result<UserId, Failure> {
+    pub(crate) async fn claim_username(&self, username: &str) -> Result<UserId, Failure> {
         if let Some(owner) = self.find_username(username).await? {
             return Ok(owner);
         }
         self.directory.raft.check_disk_space()?;
-        let user = UserId(self.emptiest_set().await?.id(bits));
+        let user = UserId(self.emptiest_set().await?.id(rand::random()));
         let claim = ClaimUsername { username: username.to_owned(), user };
         let owner = self.directory.propose(&claim, COMMAND_TIMEOUT).await?.reply;
         owner.user.ok_or_else(|| unexpected(&owner))
@@ -47,7 +44,10 @@ impl Sets {
             .raft
             .with_machine(|directory| sets.sort_by_key(|set| directory.usernames(*set)))?;
         for set in sets {
-            if self.replica.find_leader(set.packet_shard()).await.is_ok() {
+            let shards = [set.ledger_shard(), set.packet_shard()];
+            if shards.iter().all(|shard| self.replica.may_have_leader(*shard))
+                && try_join_all(shards.map(|shard| self.replica.find_leader(shard))).await.is_ok()
+            {
                 return Ok(set);
             }
         }

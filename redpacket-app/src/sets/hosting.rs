@@ -104,13 +104,14 @@ impl Host {
     /// was interrupted leaves such a node.
     fn give_up_leadership(&self, replica: &Arc<RaftNode>, set: SetId) {
         let (ledger, packets) = (set.ledger_shard(), set.packet_shard());
-        let led = match (self.ledgers.borrow().get(&ledger), self.packets.borrow().get(&packets)) {
-            (Some(only), None) if only.is_leader() => ledger,
-            (None, Some(only)) if only.is_leader() => packets,
-            _ => return,
-        };
-        let replica = Arc::clone(replica);
-        tokio::spawn(async move { replica.transfer_leader(led, None).await });
+        let leads_ledger = self.ledgers.borrow().get(&ledger).is_some_and(RaftGroup::is_leader);
+        let leads_packets = self.packets.borrow().get(&packets).is_some_and(RaftGroup::is_leader);
+        for shard in
+            leads_ledger.then_some(ledger).into_iter().chain(leads_packets.then_some(packets))
+        {
+            let replica = Arc::clone(replica);
+            tokio::spawn(async move { replica.transfer_leader(shard, None).await });
+        }
     }
 }
 

@@ -30,8 +30,8 @@ pub(crate) use self::call::{PeerCall, SetCall};
 pub(crate) use self::set::{LedgerShard, PacketShard, Set, SetShards};
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{
-    FORMER_LEADER_GRACE, FORWARD_RETRY_DELAY, FORWARD_TIMEOUT, MAX_WAITING_FOR_SETS,
-    SET_LEADER_TIMEOUT,
+    BUSY_RETRY_AFTER_MS, FORMER_LEADER_GRACE, FORWARD_RETRY_DELAY, FORWARD_TIMEOUT,
+    MAX_WAITING_FOR_SETS, SET_LEADER_TIMEOUT,
 };
 use crate::shard::Shard;
 
@@ -55,6 +55,14 @@ pub(crate) enum Repetition {
     Safe,
     /// The client decides.
     Unsafe,
+}
+
+/// The reply to a forwarded message.
+pub(crate) struct Forwarded {
+    pub(crate) node: Leader,
+    pub(crate) reply: Bytes,
+    /// Whether an earlier attempt may have had an effect.
+    pub(crate) is_repeat: bool,
 }
 
 impl Sets {
@@ -82,6 +90,9 @@ impl Sets {
     /// Whether a set exists. Errors: `NotApplied`.
     pub(crate) async fn exists(&self, set: SetId) -> Result<bool, Failure> {
         if u32::from(set.0) >= self.count() {
+            // Anybody can invent an id, and the directory may have no leader.
+            let permit = self.waiting.try_acquire();
+            let _permit = permit.map_err(|_| Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS })?;
             self.directory.catch_up().await?;
             if self.count() == 0 {
                 return Err(Failure::NotApplied("the cluster has no sets yet".to_owned()));
@@ -123,23 +134,25 @@ impl Sets {
         permit.map(Some).map_err(|_| Failure::NotApplied(format!("set {set} has no leader")))
     }
 
-    /// Sends a message to a node that serves `set`, and waits through a change of leader. Returns
-    /// that node and its reply. A node that does not serve the set replies with no bytes.
+    /// Sends a message to a node that serves `set`, and waits through a change of leader. A node
+    /// that does not serve the set replies with no bytes.
     pub(crate) async fn forward(
         &self,
         set: SetId,
         message: Bytes,
         repetition: Repetition,
-    ) -> Result<(Leader, Bytes), Failure> {
+    ) -> Result<Forwarded, Failure> {
         let deadline = Instant::now() + SET_LEADER_TIMEOUT;
-        let (mut may_have_happened, mut permit) = (false, None);
+        let (mut may_have_happened, mut permit) = (false, self.permit_to_wait(set)?);
         loop {
             let failure = match self.forward_once(set, message.clone()).await {
-                Ok(reply) => return Ok(reply),
+                Ok((node, reply)) => {
+                    return Ok(Forwarded { node, reply, is_repeat: may_have_happened });
+                }
                 Err(failure) => failure,
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            permit = permit.or_else(|| self.waiting.try_acquire().ok());
+            permit = permit.or_else(|| Arc::clone(&self.waiting).try_acquire_owned().ok());
             let may_repeat = !may_have_happened || repetition == Repetition::Safe;
             if !may_repeat || permit.is_none() || Instant::now() >= deadline {
                 return Err(if may_have_happened { after_commit(failure) } else { failure });

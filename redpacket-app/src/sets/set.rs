@@ -8,6 +8,7 @@ use redpacket_packets::{PacketsMachine, ResultCache, SetId};
 use tercet_machine::ShardId;
 
 use super::Sets;
+use crate::access::load_shedding::LoadShedder;
 use crate::access::logins::Logins;
 use crate::access::password_verifier::PasswordVerifier;
 use crate::app::App;
@@ -59,6 +60,8 @@ impl SetShards {
 /// The services of a set.
 pub(crate) struct Set {
     pub(crate) shards: Arc<SetShards>,
+    /// That of the node.
+    pub(crate) shedder: LoadShedder,
     pub(crate) queues: Queues,
     pub(crate) logins: Logins,
     pub(crate) account_passwords: PasswordVerifier,
@@ -136,6 +139,7 @@ impl Set {
             },
             auditor: Arc::new(Auditor::new(config, shared())),
             orphaned_payments: OrphanedPayments::new(config.orphaned_after_ms),
+            shedder: app.admission.shedder.clone(),
             shards,
             queues,
             ledger_writer,

@@ -1,8 +1,4 @@
-//! Tests of shards on three nodes that replicate over loopback.
-//!
-//! A follower must read everything that was acknowledged. A calling node must learn from the
-//! leader's replies which priority levels the leader rejects under overload, and then reject
-//! ("shed") such requests itself.
+//! A follower among three nodes on loopback must read everything that was acknowledged.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -10,23 +6,17 @@ use std::net::TcpListener;
 use redpacket_ledger::Command;
 use tempfile::TempDir;
 use tercet_machine::{FeatureLevel, ShardId, StoreFailure};
-use tercet_replica::{
-    AdmissionController as _, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule,
-    system_wall_clock,
-};
+use tercet_replica::{RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, system_wall_clock};
 
 use super::*;
-use crate::access::load_shedding::{RequestClass, level};
 
-/// The shard that a test overloads, and a shard that stays idle.
-const HOT: ShardId = ShardId(1);
-const COLD: ShardId = ShardId(2);
+const SHARD: ShardId = ShardId(1);
 const DEADLINE: Duration = Duration::from_secs(30);
 
 struct Node {
     _replica: RaftNode,
     _data: TempDir,
-    shards: BTreeMap<ShardId, Arc<Shard<LedgerMachine>>>,
+    shard: Shard<LedgerMachine>,
 }
 
 async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>) -> Node {
@@ -53,17 +43,8 @@ async fn start(node: u64, listener: TcpListener, members: BTreeMap<u64, String>)
     });
     let server = tonic::transport::Server::builder().add_service(replica.service());
     tokio::spawn(server.serve_with_incoming(connections));
-    let mut shards = BTreeMap::new();
-    for shard in [HOT, COLD] {
-        shards.insert(
-            shard,
-            Arc::new(Shard::new(
-                replica.add_shard(shard).await.expect("the shard opens"),
-                replica.recent_fsyncs(),
-            )),
-        );
-    }
-    Node { _replica: replica, _data: data, shards }
+    let raft = replica.add_shard(SHARD).await.expect("the shard opens");
+    Node { shard: Shard::new(raft, replica.recent_fsyncs()), _replica: replica, _data: data }
 }
 
 async fn start_cluster() -> Vec<Node> {
@@ -87,15 +68,15 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     const READS: u64 = 40;
     let nodes = start_cluster().await;
     for node in &nodes {
-        node.shards[&HOT].propose(&tick(), DEADLINE).await.expect("the shard serves");
+        node.shard.propose(&tick(), DEADLINE).await.expect("the shard serves");
     }
-    let follower =
-        nodes.iter().map(|node| &node.shards[&HOT]).find(|shard| !shard.raft.is_leader());
+    let follower = nodes.iter().map(|node| &node.shard).find(|shard| !shard.raft.is_leader());
     let follower = follower.expect("two of three nodes are followers");
     let applied = || *follower.raft.applied_index().borrow();
     let before = applied();
     for _ in 0..READS {
-        let acknowledged = nodes[0].shards[&HOT]
+        let acknowledged = nodes[0]
+            .shard
             .propose(&tick(), DEADLINE)
             .await
             .expect("the leader replies")
@@ -128,64 +109,4 @@ async fn follower_reads_acknowledged_state_and_the_current_time_without_log_entr
     let failure = LoadError::Store(StoreFailure("the disk fails".to_owned()));
     let read = follower.read_after_commit::<()>(applied(), |_| Err(failure.clone())).await;
     assert!(matches!(read, Err(Failure::Unknown(_))), "{read:?}");
-}
-
-/// Simulates many opens with a long queueing delay at the leader.
-fn overload(leader: &Shard<LedgerMachine>) {
-    for user in 0..2000 {
-        leader.downstream.admit(u64::from(level(RequestClass::Open, user, 0)));
-    }
-    for _ in 0..2000 {
-        leader.downstream.record_wait(Duration::from_millis(500));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn caller_sheds_requests_that_an_overloaded_leader_would_reject() {
-    let nodes = start_cluster().await;
-    for node in &nodes {
-        for shard in node.shards.values() {
-            shard.propose(&tick(), DEADLINE).await.expect("the shard serves");
-        }
-    }
-    let is_leader = |node: &&Node| node.shards[&HOT].raft.is_leader();
-    let (leader, caller) =
-        (nodes.iter().find(is_leader), nodes.iter().find(|node| !is_leader(node)));
-    let (leader, caller) = (leader.expect("a leader"), caller.expect("a follower"));
-    let (hot, cold) = (&caller.shards[&HOT], &caller.shards[&COLD]);
-    // The last of the 128 levels of opens, which are the class just before grabs.
-    let low_priority = 128 * RequestClass::Grab as u32 - 1;
-    assert_eq!(hot.downstream.check(low_priority, Instant::now()), Ok(()), "nothing is shed");
-
-    overload(&leader.shards[&HOT]);
-    let rejected = hot.propose_with_level(low_priority, &tick(), DEADLINE).await;
-    assert!(matches!(rejected, Err(Failure::Busy { .. })), "the leader rejects it: {rejected:?}");
-    assert!(
-        hot.downstream.check(low_priority, Instant::now()).is_err(),
-        "the caller rejects further requests itself"
-    );
-    overload(&leader.shards[&HOT]);
-    hot.propose(&tick(), DEADLINE).await.expect("level 0 is never shed");
-    assert!(
-        hot.downstream.check(low_priority, Instant::now()).is_err(),
-        "replies report the limit too"
-    );
-    cold.propose_with_level(low_priority, &tick(), DEADLINE)
-        .await
-        .expect("another shard is not affected");
-    assert_eq!(
-        (cold.downstream.check(low_priority, Instant::now()), hot.downstream.shed()),
-        (Ok(()), 2)
-    );
-
-    // After windows without a delay, a reply reports that everything is accepted again.
-    let deadline = Instant::now() + DEADLINE;
-    while hot.downstream.check(low_priority, Instant::now()).is_err() {
-        assert!(Instant::now() < deadline, "the leader recovers");
-        for _ in 0..2000 {
-            leader.shards[&HOT].downstream.record_wait(Duration::ZERO);
-        }
-        hot.propose(&tick(), DEADLINE).await.expect("level 0 is never shed");
-    }
-    hot.propose_with_level(low_priority, &tick(), DEADLINE).await.expect("it is accepted");
 }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use redpacket_ledger::ShareId;
 use redpacket_packets::{Command, Credit, CreditState, PacketId, Reply, read};
+use tercet_replica::Urgency;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, MAX_STATUS_UPDATES_IN_FLIGHT, MAX_STATUS_UPDATES_WAITING};
 use crate::sets::PacketShard;
@@ -61,13 +61,13 @@ impl CreditStatusUpdater {
     /// Marks a credit as booked.
     pub(crate) async fn mark_credited(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shard, NEVER_SHED_LEVEL, Command::MarkCredited { packet, share }).await
+        update(&self.shard, Urgency::Awaited, Command::MarkCredited { packet, share }).await
     }
 
     /// Marks a credit as queued.
     pub(crate) async fn mark_queued(&self, credit: &Credit) -> Result<(), Failure> {
         let Credit { packet, share, .. } = *credit;
-        update(&self.shard, NEVER_SHED_LEVEL, Command::MarkQueued { packet, share }).await
+        update(&self.shard, Urgency::Awaited, Command::MarkQueued { packet, share }).await
     }
 }
 
@@ -78,7 +78,7 @@ async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<(PacketId, u16
         let shard = Arc::clone(&shard);
         tokio::spawn(async move {
             let command = Command::MarkCredited { packet, share };
-            if let Err(failure) = update(&shard, BACKGROUND_LEVEL, command).await {
+            if let Err(failure) = update(&shard, Urgency::Background, command).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");
             }
             drop(permit);
@@ -86,8 +86,8 @@ async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<(PacketId, u16
     }
 }
 
-async fn update(shard: &PacketShard, level: u32, command: Command) -> Result<(), Failure> {
-    let proposal = shard.propose_with_level(level, &command, COMMAND_TIMEOUT);
+async fn update(shard: &PacketShard, urgency: Urgency, command: Command) -> Result<(), Failure> {
+    let proposal = shard.propose_with(urgency, &command, COMMAND_TIMEOUT);
     match shard.unless_stalled(proposal).await?.reply {
         Reply::Done => Ok(()),
         Reply::Refused(refusal) => Err(refusal.into()),

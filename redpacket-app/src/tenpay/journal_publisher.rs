@@ -15,9 +15,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redpacket_ledger::{Command, JournalNumber, JournalPage, LedgerView};
 use tercet_machine::LoadError;
+use tercet_replica::Urgency;
 use tokio::sync::watch;
 
-use crate::access::downstream::{BACKGROUND_LEVEL, NEVER_SHED_LEVEL};
 use crate::failure::Failure;
 use crate::limits::{
     COMMAND_TIMEOUT, JOURNAL_MESSAGE_POSTINGS, JOURNAL_RETRY_AFTER, MAX_JOURNAL_MESSAGES,
@@ -86,9 +86,9 @@ impl JournalPublisher {
         self.queues.publish(&self.topic, &key, bodies).await?;
         // Once the publisher has caught up, storing the position is not urgent, so it can share a
         // log entry with a later command.
-        let level = if *page_end == journal_end { BACKGROUND_LEVEL } else { NEVER_SHED_LEVEL };
+        let urgency = if *page_end == journal_end { Urgency::Background } else { Urgency::Awaited };
         let command = Command::Published(*page_end);
-        let stored = self.shard.propose_with_level(level, &command, COMMAND_TIMEOUT).await;
+        let stored = self.shard.propose_with(urgency, &command, COMMAND_TIMEOUT).await;
         stored.map(|_| true)
     }
 }

@@ -108,6 +108,14 @@ impl LedgerWriter {
         credit: &Credit,
         timeout: Duration,
     ) -> Result<Booking, Failure> {
+        // While the user's set is down, workers see each of its credits again and again.
+        if self.is_background && credit.user.set() != self.shards.id {
+            let (shard, key) = (&self.shards.ledger, IdempotencyKey::Credit(ledger_share(credit)));
+            let stored = shard.read_local(|state| LedgerView::over(state.rows).transfer(key))?;
+            if stored.is_some_and(|stored| matches!(stored.effect, Effect::Sent(_))) {
+                return Ok(Booking::Sent { index: *shard.raft.applied_index().borrow() });
+            }
+        }
         let operation = CreditShare {
             share: ledger_share(credit),
             payer: ledger_account(credit.payer),

@@ -15,11 +15,16 @@ use std::sync::Arc;
 use redpacket_ledger::LedgerRecord;
 use tercet_machine::{Layout as _, OutboxStream};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::failure::Failure;
+use crate::limits::OUTBOX_POLL;
 use crate::pay::WebhookPublisher;
 use crate::queues::Queues;
 use crate::sets::LedgerShard;
+
+/// A round with this many records is followed by the next one at once.
+const MIN_BACKLOG_RECORDS: usize = 32;
 
 /// Relays one stream while this node leads the shard, until `stop`.
 pub(crate) async fn relay(
@@ -29,11 +34,10 @@ pub(crate) async fn relay(
     webhooks: WebhookPublisher,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut applied = shard.raft.applied_index();
     loop {
         tokio::select! {
-            // This wait ends after `OUTBOX_POLL` at the latest, so failed records are retried.
-            () = shard.wait_for_outbox(&mut applied) => {}
+            // No request waits for these records, and each round costs four log entries.
+            () = sleep(OUTBOX_POLL) => {}
             _ = stop.wait_for(|stopped| *stopped) => return,
         }
         while shard.raft.is_active_leader() && !*stop.borrow() {
@@ -50,7 +54,7 @@ pub(crate) async fn relay(
     }
 }
 
-/// Relays the next records. Returns false if there are none.
+/// Relays the next records. Returns whether they were so many that more may be waiting.
 async fn relay_next(
     shard: &LedgerShard,
     stream: OutboxStream,
@@ -61,6 +65,7 @@ async fn relay_next(
     let Some(last_sequence) = records.last().map(|record| record.sequence) else {
         return Ok(false);
     };
+    let is_backlog = records.len() >= MIN_BACKLOG_RECORDS;
     let (mut order_events, mut paid_packets) = (Vec::new(), Vec::new());
     for record in records {
         match LedgerRecord::from_bytes(&record.bytes) {
@@ -79,5 +84,5 @@ async fn relay_next(
     queues.send_paid_packets(paid_packets).await?;
     webhooks.publish(order_events).await?;
     shard.raft.acknowledge_outside(stream, last_sequence).await?;
-    Ok(true)
+    Ok(is_backlog)
 }

@@ -59,6 +59,17 @@ fn sign_in(node: &Node, username: &str, password: &str) -> HttpResponse {
 }
 
 #[test]
+fn a_failed_sign_up_leaves_its_username_free() {
+    let mut node = Node::start(&[]);
+    node.restart_read_only(&[2, 4], &[]);
+    let mut form = sign_up_form("ann");
+    assert_eq!(node.post("/api/sign-up", &form, None).status, 503);
+    node.restart_read_only(&[], &[]);
+    (form["recovery_code"], form["name"]) = (json!(NEW_RECOVERY_CODE), json!("Anna"));
+    assert_eq!(Device::new(&node, &node.post("/api/sign-up", &form, None)).account().status, 200);
+}
+
+#[test]
 fn sign_up_is_checked_and_can_be_repeated() {
     let node = Node::start(&[]);
     let [first, repeat] = [(); 2]

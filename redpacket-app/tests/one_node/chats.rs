@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use crate::codes;
+use crate::grpc_helpers::OTHER_SET;
 use crate::http_api::{HttpResponse, hex_id};
 use crate::node::{Node, WAIT_TIMEOUT};
 
@@ -143,6 +144,23 @@ fn a_removed_member_loses_the_chat_and_keeps_the_own_packets() {
     assert_eq!(send(&node, 2, 4), NOT_MEMBER);
     assert_eq!(send(&node, 2, 3), OK, "a paid order is not refused");
     assert_eq!([take(&node, 2, 1), take(&node, 3, 3)], [[OK; 3]; 2]);
+}
+
+#[test]
+fn the_removal_of_a_member_of_another_set_succeeds_only_once_that_set_knows_it() {
+    let (mut node, member) = (start(), OTHER_SET + 4);
+    node.register(member, 0);
+    create_chat(&node, &[member]);
+    assert_eq!([send(&node, 1, 1), send(&node, 1, 2)], [OK; 2]);
+    assert_eq!(take(&node, member, 1), [OK; 3]);
+    let remove = |node: &Node| {
+        post(node, "/api/members/remove", 1, json!({ "member": hex_id(member) })).status
+    };
+    node.restart_read_only(&[4], &["--open-registration"]);
+    assert_eq!(remove(&node), 504);
+    node.restart_read_only(&[], &["--open-registration"]);
+    node.wait_until("the removal succeeds", || remove(&node) == 200);
+    assert_eq!(take(&node, member, 2), [NOT_RECIPIENT; 3]);
 }
 
 #[test]

@@ -62,6 +62,21 @@ impl Node {
         1024 * kib.and_then(|kib| kib.trim().parse::<usize>().ok()).expect("Linux reports it")
     }
 
+    /// Restarts the node, and waits until it is ready. Only these shards then accept no commands, as
+    /// after a recovery.
+    pub(crate) fn restart_read_only(&mut self, shards: &[u32], flags: &[&str]) {
+        for shard in 1..=4 {
+            let marker = self.data.path().join(format!("READONLY-{shard}"));
+            if shards.contains(&shard) {
+                std::fs::write(marker, "").expect("the file is written");
+            } else if marker.exists() {
+                std::fs::remove_file(marker).expect("the file is removed");
+            }
+        }
+        self.restart(flags);
+        self.wait_until_ready();
+    }
+
     /// Kills the node and starts it again with its data.
     pub(crate) fn restart(&mut self, flags: &[&str]) {
         self.process.kill().expect("the node is running");

@@ -25,13 +25,8 @@ async fn payment_without_a_packet_is_refunded_once() {
     let mut node = Node::start(&FLAGS);
     node.register(1, 1_000);
     node.register(2, 0);
-    // Make the creation of the packet fail: marker files make the packet shards read-only, as after
-    // a recovery, and there is no queue that could deliver the record later.
-    let marker_files =
-        PACKET_SHARDS.map(|shard| node.data.path().join(format!("READONLY-{shard}")));
-    marker_files.iter().for_each(|file| std::fs::write(file, "").expect("the file is written"));
-    node.restart(&FLAGS);
-    node.wait_until_ready();
+    // The creation of the packet fails, and there is no queue that could deliver the record later.
+    node.restart_read_only(&PACKET_SHARDS, &FLAGS);
     let packet = json!({
         "user": hex_id(1), "order": hex_id(ORDER), "kind": "direct", "recipients": [hex_id(2)],
         "total_fen": 300, "shares": 1,
@@ -46,9 +41,7 @@ async fn payment_without_a_packet_is_refunded_once() {
         })
     });
 
-    marker_files.iter().for_each(|file| std::fs::remove_file(file).expect("the file is removed"));
-    node.restart(&FLAGS);
-    node.wait_until_ready();
+    node.restart_read_only(&[], &FLAGS);
     node.wait_until("the money is back", || balance(&node) == Some(1_000));
     let order = node.get(&format!("/api/order?user={}&order={}", hex_id(1), hex_id(ORDER)), None);
     assert_eq!(

@@ -85,11 +85,7 @@ impl SessionClient {
                         return None;
                     }
                     Err(ProposeError::Unknown(_)) => is_only_attempt = false,
-                    Err(
-                        ProposeError::NotLeader { .. }
-                        | ProposeError::Overloaded { .. }
-                        | ProposeError::NotApplied(_),
-                    ) => {}
+                    Err(ProposeError::NotLeader { .. } | ProposeError::NotApplied(_)) => {}
                 }
             }
             let pause_ms = self.rng.random_range(5..80);

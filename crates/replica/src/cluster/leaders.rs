@@ -23,8 +23,8 @@ use super::Shards;
 use crate::net::MembershipInfo;
 use crate::node::RaftNode;
 use crate::shard::{
-    DEPOSED_LEADER_GRACE, Leader, MAX_RETRY_PAUSE, NO_PRIORITY, OutboxSink as _, ProposeError,
-    RETRY_PAUSE, ShardError, check_feature_level, decode_reply, membership_of, send_proposal,
+    DEPOSED_LEADER_GRACE, Leader, MAX_RETRY_PAUSE, OutboxSink as _, ProposeError, RETRY_PAUSE,
+    ShardError, Urgency, check_feature_level, decode_reply, membership_of, send_proposal,
 };
 
 /// The pause between two lookups of a shard, and that after a lookup without a result.
@@ -236,7 +236,7 @@ impl Shards {
             if let Ok(Some(leader)) = timeout_at(until, self.find_leader(id, None)).await {
                 let (transport, to) = (&*self.transport, (id, &leader));
                 let sent =
-                    send_proposal(transport, to, NO_PRIORITY, request, &command, remaining());
+                    send_proposal(transport, to, Urgency::Awaited, request, &command, remaining());
                 let answer =
                     self.while_led_by(id, &leader, Duration::ZERO, DEPOSED_LEADER_GRACE, sent);
                 let lost =
@@ -247,7 +247,7 @@ impl Shards {
                     self.forget_leader(id, &leader);
                 }
                 if !matches!(answer, Err(ProposeError::NotLeader { .. })) {
-                    return answer.map(|(answer, _, _)| answer);
+                    return answer.map(|(answer, _)| answer);
                 }
             }
             sleep(pause.min(remaining())).await;

@@ -17,6 +17,7 @@ use tercet_machine::{
 };
 
 use super::vectored::{VectoredMessage, VectoredWriter};
+use crate::Urgency;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
 use crate::disk_health::DiskHealth;
@@ -78,8 +79,7 @@ pub(crate) enum Request {
     /// A command that is forwarded to the leader.
     Propose {
         request: RequestId,
-        /// For the leader's admission controller.
-        priority: u64,
+        urgency: Urgency,
         /// Whether `command` is a `tercet_machine::SystemCommand`, and not one of the state machine.
         is_system: bool,
         command: Bytes,
@@ -169,8 +169,6 @@ pub(crate) enum ProposeResponse {
     Applied {
         answer: Answer,
         log_id: LogId,
-        /// How loaded the leader is, in the encoding of its admission controller.
-        load_hint: u64,
     },
     /// Not applied: the node is not the leader, or is stopping. The sender tries the next leader.
     NotLeader,
@@ -178,16 +176,13 @@ pub(crate) enum ProposeResponse {
     NotApplied(String),
     /// It may have been applied, or may be later.
     Unknown(String),
-    /// Not applied: the leader's admission controller rejected it.
-    Overloaded { load_hint: u64 },
 }
 
 tercet_machine::layout!(enum ProposeResponse {
-    0 => Applied { answer, log_id with log_id_layout, load_hint },
+    0 => Applied { answer, log_id with log_id_layout },
     1 => NotLeader,
     2 => NotApplied(text),
     3 => Unknown(text),
-    4 => Overloaded { load_hint },
 });
 
 /// `LogId` is a type of openraft, so this crate cannot implement `Layout` for it.
@@ -243,10 +238,10 @@ impl Request {
                 codec::write_vote(out, vote);
                 codec::write_snapshot_meta(out, meta);
             }
-            Self::Propose { request, priority, is_system, command } => {
+            Self::Propose { request, urgency, is_system, command } => {
                 out.u8(kind::PROPOSE);
                 request.encode(out);
-                out.u64(*priority);
+                urgency.encode(out);
                 out.bool(*is_system);
                 out.bytes(command);
             }
@@ -340,8 +335,8 @@ impl Request {
             },
             kind::PROPOSE => {
                 let request = RequestId::decode(&mut input)?;
-                let (priority, is_system) = (input.u64()?, input.bool()?);
-                Self::Propose { request, priority, is_system, command: input.bytes()? }
+                let (urgency, is_system) = (Urgency::decode(&mut input)?, input.bool()?);
+                Self::Propose { request, urgency, is_system, command: input.bytes()? }
             }
             kind::HELLO => Self::Hello { node: input.u64()? },
             kind::READ_INDEX => Self::ReadIndex,
@@ -605,17 +600,17 @@ mod tests {
     fn other_requests() -> Vec<Row> {
         let propose = |request, is_system| Request::Propose {
             request,
-            priority: 9,
+            urgency: Urgency::Background,
             is_system,
             command: hi(),
         };
         let id = RequestId { session: 1, sequence: 2, owner: 3, digest: 4 };
         let id_bytes = "0000000000000001 0000000000000002 0000000000000003 0000000000000004";
         vec![
-            request_row(&propose(id, false), &format!("08 {id_bytes} {NINE} 00 {HI}")),
+            request_row(&propose(id, false), &format!("08 {id_bytes} 01 00 {HI}")),
             request_row(
                 &propose(RequestId::NONE, true),
-                &format!("08 0000000000000000 {NINE} 01 {HI}"),
+                &format!("08 0000000000000000 01 01 {HI}"),
             ),
             request_row(&Request::Hello { node: 8 }, &format!("09 {EIGHT}")),
             request_row(&Request::ReadIndex, "0a"),
@@ -665,9 +660,9 @@ mod tests {
             let encoded = write_response(response);
             (encoded.clone(), write_response(read_response(encoded)), golden.to_owned())
         };
-        let applied = |answer| ProposeResponse::Applied { answer, log_id: log_id(), load_hint: 9 };
+        let applied = |answer| ProposeResponse::Applied { answer, log_id: log_id() };
         let refused_row = |refusal: SessionRefusal, tag: &str| {
-            layout_row(&applied(Answer::Refused(refusal)), &format!("00 01 {tag} {LOG_ID} {NINE}"))
+            layout_row(&applied(Answer::Refused(refusal)), &format!("00 01 {tag} {LOG_ID}"))
         };
         let hello = Hello {
             is_initialized: true,
@@ -700,14 +695,13 @@ mod tests {
             status_row(Err("hi".to_owned()), "01 6869"),
             layout_row(&hello, "0401 1008 0402 0409"),
             layout_row(&recovered, "0401 0401 0809 0408 0402 0409 04effc81fffefe3e"),
-            layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID} {NINE}")),
+            layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID}")),
             refused_row(SessionRefusal::RequestTooOld, "01"),
             refused_row(SessionRefusal::TooManySessions, "02"),
             refused_row(SessionRefusal::RequestIdReused, "03"),
             layout_row(&ProposeResponse::NotLeader, "01"),
             layout_row(&ProposeResponse::NotApplied("hi".to_owned()), &format!("02 {HI}")),
             layout_row(&ProposeResponse::Unknown("hi".to_owned()), &format!("03 {HI}")),
-            layout_row(&ProposeResponse::Overloaded { load_hint: 9 }, &format!("04 {NINE}")),
             // The response to `ReadIndex`.
             layout_row(&8_u64, EIGHT),
             // The responses to `Body` and `Entry`.

@@ -370,7 +370,12 @@ mod tests {
         let from = |node| Sender { peer: PeerIdentity::Node(node), ..Sender::ANONYMOUS };
         let (request, command) = (tercet_machine::RequestId::NONE, Bytes::new());
         for request in [
-            Request::Propose { request, priority: 0, is_system: false, command },
+            Request::Propose {
+                request,
+                urgency: crate::Urgency::Awaited,
+                is_system: false,
+                command,
+            },
             Request::ForwardedCall { payload: Bytes::new() },
             Request::ReadIndex,
             Request::Entry { index: 1 },

@@ -34,12 +34,6 @@ pub enum ProposeError {
         /// The leader, if one is known.
         leader: Option<Leader>,
     },
-    /// Not applied: the leader's admission controller rejected it.
-    #[error("the leader is overloaded")]
-    Overloaded {
-        /// The admission controller's load hint.
-        load_hint: u64,
-    },
     /// Not applied for another reason, such as too many waiting commands or a stopping replica.
     #[error("not applied: {0}")]
     NotApplied(String),

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{Answer, Command, Layout as _, Machine, RequestId, ShardId};
 use tokio::time::Instant;
 
-use super::admission::NO_PRIORITY;
+use super::Urgency;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, RaftGroup, View, unknown};
 use crate::net::{ConnectionClass, ProposeResponse, Request, Transport, TransportError, call};
@@ -39,33 +39,32 @@ impl<M: Machine> RaftGroup<M> {
         command: &M::Command,
         deadline: Duration,
     ) -> Result<Applied<M::Reply>, ProposeError> {
-        self.propose_with_priority(NO_PRIORITY, request, command, deadline).await
+        self.propose_with_urgency(Urgency::Awaited, request, command, deadline).await
     }
 
-    /// As [`Self::propose_via_leader`], with a priority for the leader's admission controller.
-    pub async fn propose_with_priority(
+    /// As [`Self::propose_via_leader`], for a command that may be background work.
+    pub async fn propose_with_urgency(
         &self,
-        priority: u64,
+        urgency: Urgency,
         request: RequestId,
         command: &M::Command,
         deadline: Duration,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_feature_level(command)?;
         let command = Command::Machine(command.to_bytes());
-        let (answer, log_id, load_hint) =
-            self.submit_via_leader(priority, request, command, deadline).await?;
-        self.decode_answer(answer, log_id, load_hint)
+        let (answer, log_id) = self.submit_via_leader(urgency, request, command, deadline).await?;
+        self.decode_answer(answer, log_id)
     }
 
     /// Submits an encoded command to the leader, and retries while the error is `NotLeader`.
-    /// Returns the answer, the id of its log entry, and the leader's load hint.
+    /// Returns the answer and the id of its log entry.
     pub(crate) async fn submit_via_leader(
         &self,
-        priority: u64,
+        urgency: Urgency,
         request: RequestId,
         command: Command,
         deadline: Duration,
-    ) -> Result<(Answer, LogId, u64), ProposeError> {
+    ) -> Result<(Answer, LogId), ProposeError> {
         let until = Instant::now() + deadline;
         let mut pause = RETRY_PAUSE;
         loop {
@@ -73,16 +72,15 @@ impl<M: Machine> RaftGroup<M> {
             let result = match self.leader() {
                 // Boxed, so that proposals on the leader do not pay for the size of this future.
                 Some(leader) if leader.node != self.0.node => {
-                    Box::pin(self.forward(&leader, priority, request, &command, remaining)).await
+                    Box::pin(self.forward(&leader, urgency, request, &command, remaining)).await
                 }
                 _ => match tokio::time::timeout(
                     remaining,
-                    self.submit_with_priority(priority, request, command.clone()),
+                    self.submit_with_urgency(urgency, request, command.clone()),
                 )
                 .await
                 {
-                    Ok(result) => result
-                        .map(|(answer, log_id)| (answer, log_id, self.0.admission.load_hint())),
+                    Ok(result) => result,
                     Err(_) => unknown("no reply in time"),
                 },
             };
@@ -153,13 +151,13 @@ impl<M: Machine> RaftGroup<M> {
     async fn forward(
         &self,
         leader: &Leader,
-        priority: u64,
+        urgency: Urgency,
         request: RequestId,
         command: &Command,
         remaining: Duration,
-    ) -> Result<(Answer, LogId, u64), ProposeError> {
+    ) -> Result<(Answer, LogId), ProposeError> {
         let (transport, id) = (&*self.0.transport, self.0.id);
-        let sent = send_proposal(transport, (id, leader), priority, request, command, remaining);
+        let sent = send_proposal(transport, (id, leader), urgency, request, command, remaining);
         let answer = self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, sent).await;
         answer.unwrap_or_else(|| unknown("the leader changed before it replied"))
     }
@@ -209,21 +207,20 @@ impl<M: Machine> RaftGroup<M> {
     }
 }
 
-/// Sends a command once to the leader of a shard. Returns the answer, the id of its log entry, and
-/// the leader's load hint.
+/// Sends a command once to the leader of a shard. Returns the answer and the id of its log entry.
 pub(crate) async fn send_proposal(
     transport: &dyn Transport,
     (shard, leader): (ShardId, &Leader),
-    priority: u64,
+    urgency: Urgency,
     request: RequestId,
     command: &Command,
     time_limit: Duration,
-) -> Result<(Answer, LogId, u64), ProposeError> {
+) -> Result<(Answer, LogId), ProposeError> {
     let (is_system, bytes) = match command {
         Command::System(system) => (true, system.to_bytes()),
         Command::Machine(bytes) => (false, bytes.clone()),
     };
-    let message = Request::Propose { request, priority, is_system, command: bytes }.encode(shard);
+    let message = Request::Propose { request, urgency, is_system, command: bytes }.encode(shard);
     let sent = call(transport, ConnectionClass::Forward, &leader.address, message, time_limit);
     let body = match sent.await {
         Ok(body) => body,
@@ -233,12 +230,7 @@ pub(crate) async fn send_proposal(
         Err(error @ TransportError::Broken { .. }) => return unknown(&error.to_string()),
     };
     match ProposeResponse::from_bytes(&body) {
-        Ok(ProposeResponse::Applied { answer, log_id, load_hint }) => {
-            Ok((answer, log_id, load_hint))
-        }
-        Ok(ProposeResponse::Overloaded { load_hint }) => {
-            Err(ProposeError::Overloaded { load_hint })
-        }
+        Ok(ProposeResponse::Applied { answer, log_id }) => Ok((answer, log_id)),
         Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
         Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
         Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),

@@ -20,7 +20,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::admission::{AdmissionController, NO_PRIORITY, ShardAdmission};
 use super::errors::{Leader, ProposeError, ReadError};
 use super::health::HealthState;
 use super::leadership::Leadership;
@@ -51,9 +50,17 @@ pub struct Applied<R> {
     pub reply: R,
     /// The command's position in the log.
     pub commit: Commit,
-    /// The load hint of the leader's admission controller; 0 without one.
-    pub load_hint: u64,
 }
+
+/// How long a command may wait to share a log entry with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// A caller waits for it. It waits only if the node is configured to linger.
+    Awaited,
+    /// No caller waits for it. It waits for up to [`BACKGROUND_LINGER`].
+    Background,
+}
+tercet_machine::layout!(enum Urgency { 0 => Awaited, 1 => Background });
 
 /// The reply to a command from [`RaftGroup::start_proposal`]. If it is dropped before the command is in
 /// a log entry, the command is not applied.
@@ -97,7 +104,6 @@ pub(super) struct ShardInner<M: Machine> {
     pub ticker: Ticker,
     pub transport: Arc<dyn Transport>,
     pub proposals: mpsc::Sender<Proposal>,
-    pub admission: ShardAdmission,
     /// How long a command waits for others before an entry is made for it.
     pub linger: Duration,
     pub in_flight: InFlightSlots,
@@ -145,13 +151,7 @@ impl<M: Machine> RaftGroup<M> {
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, ProposeError> {
         self.check_feature_level(command)?;
-        self.enqueue(
-            NO_PRIORITY,
-            self.0.linger,
-            request,
-            Command::Machine(command.to_bytes()),
-            permit,
-        )
+        self.enqueue(Urgency::Awaited, request, Command::Machine(command.to_bytes()), permit)
     }
 
     /// The second half of [`Self::propose`]: waits until the command is applied.
@@ -160,17 +160,12 @@ impl<M: Machine> RaftGroup<M> {
         pending: PendingReply,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         let (answer, log_id) = self.wait_for_encoded_reply(pending).await?;
-        self.decode_answer(answer, log_id, self.0.admission.load_hint())
+        self.decode_answer(answer, log_id)
     }
 
     /// Sets the listener for changed rows. Only the first call has an effect.
     pub fn set_change_listener(&self, change_listener: Arc<dyn ChangeListener>) {
         let _ = self.0.state.change_listener.set(change_listener);
-    }
-
-    /// Sets the admission controller of this shard. Only the first call has an effect.
-    pub fn set_admission_controller(&self, controller: Arc<dyn AdmissionController>) {
-        self.0.admission.set(controller);
     }
 
     /// The feature level that all members of the shard support. It is the version of the formats
@@ -198,11 +193,10 @@ impl<M: Machine> RaftGroup<M> {
         &self,
         answer: Answer,
         log_id: LogId,
-        load_hint: u64,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         let (shard, term) = (self.0.id, log_id.leader_id.term);
         let commit = Commit { shard, term, index: log_id.index, replicas: self.majority() };
-        Ok(Applied { reply: decode_reply(answer)?, commit, load_hint })
+        Ok(Applied { reply: decode_reply(answer)?, commit })
     }
 
     /// Refuses commands that a halted or read-only shard does not accept.
@@ -239,50 +233,28 @@ impl<M: Machine> RaftGroup<M> {
         u32::try_from(voters / 2 + 1).unwrap_or(u32::MAX)
     }
 
-    /// Proposes a command without a priority.
+    /// Proposes an encoded command.
     pub(crate) async fn submit(
         &self,
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        self.wait_for_encoded_reply(self.enqueue(
-            NO_PRIORITY,
-            self.0.linger,
-            request,
-            command,
-            None,
-        )?)
-        .await
+        self.submit_with_urgency(Urgency::Awaited, request, command).await
     }
 
-    pub(crate) async fn submit_with_priority(
+    pub(crate) async fn submit_with_urgency(
         &self,
-        priority: u64,
+        urgency: Urgency,
         request: RequestId,
         command: Command,
     ) -> Result<(Answer, LogId), ProposeError> {
-        let is_background = self.0.admission.is_background(priority);
-        let linger = if is_background { BACKGROUND_LINGER } else { self.0.linger };
-        self.wait_for_encoded_reply(self.enqueue(priority, linger, request, command, None)?).await
+        self.wait_for_encoded_reply(self.enqueue(urgency, request, command, None)?).await
     }
 
-    /// Proposes a command that no caller waits for. It is delayed briefly, so that it can share the
-    /// next log entry.
-    pub(super) async fn submit_in_background(
-        &self,
-        command: Command,
-    ) -> Result<(Answer, LogId), ProposeError> {
-        let pending =
-            self.enqueue(NO_PRIORITY, BACKGROUND_LINGER, RequestId::NONE, command, None)?;
-        self.wait_for_encoded_reply(pending).await
-    }
-
-    /// Checks a command and queues it for the proposer. The command may wait for up to `linger` to
-    /// share a log entry with others.
+    /// Checks a command and queues it for the proposer.
     fn enqueue(
         &self,
-        priority: u64,
-        linger: Duration,
+        urgency: Urgency,
         request: RequestId,
         command: Command,
         caller_permit: Option<OwnedSemaphorePermit>,
@@ -297,18 +269,16 @@ impl<M: Machine> RaftGroup<M> {
         if self.0.leadership.is_cut_off() || self.is_non_member() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        if let (Command::Machine(_), Some(controller)) = (&command, self.0.admission.controller())
-            && self.is_leader()
-            && !controller.admit(priority)
-        {
-            return Err(ProposeError::Overloaded { load_hint: controller.load_hint() });
-        }
         let bytes = u32::try_from(bytes_of(&command)).unwrap_or(u32::MAX);
         let waiting_bytes = Arc::clone(&self.0.waiting_bytes)
             .try_acquire_many_owned(bytes)
             .map_err(|_| not_applied("too many bytes of commands are waiting"))?;
         let (reply, reply_receiver) = oneshot::channel();
-        let due = Instant::now() + linger;
+        let due = Instant::now()
+            + match urgency {
+                Urgency::Awaited => self.0.linger,
+                Urgency::Background => BACKGROUND_LINGER,
+            };
         let proposal = Proposal { request, command, reply, waiting_bytes, caller_permit, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => not_applied("too many commands are waiting"),

@@ -6,7 +6,6 @@
 //! ```
 //! A node that is not a member has no replica, and reaches the leader through `cluster`.
 
-mod admission;
 mod errors;
 mod export;
 mod fast_failover;
@@ -32,13 +31,11 @@ mod rpc_handler;
 mod status;
 mod write_pause;
 
-pub use admission::AdmissionController;
-pub(crate) use admission::NO_PRIORITY;
 pub use errors::{Leader, ProposeError, ReadError, ShardError};
 pub(crate) use export::hash_rows;
 pub use export::{ExportPart, ExportStream};
 pub(crate) use forward::{DEPOSED_LEADER_GRACE, MAX_RETRY_PAUSE, RETRY_PAUSE, send_proposal};
-pub use handle::{Applied, Commit, PendingReply, RaftGroup, View};
+pub use handle::{Applied, Commit, PendingReply, RaftGroup, Urgency, View};
 pub(crate) use handle::{check_feature_level, decode_reply};
 pub use health::ReplicaHealth;
 pub(crate) use leader_balance::nth_voter;

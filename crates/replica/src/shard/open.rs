@@ -16,7 +16,6 @@ use tercet_machine::placement::{Candidate, directory_voters};
 use tercet_machine::{Machine, ShardId};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::admission::ShardAdmission;
 use super::handle::{RaftGroup, ShardInner};
 use super::health::{self, HealthState};
 use super::leadership::Leadership;
@@ -101,14 +100,13 @@ impl ShardSetup {
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
         let (proposals, proposal_receiver) = mpsc::channel(MAX_PROPOSALS_WAITING);
-        let (admission, in_flight) = (ShardAdmission::default(), InFlightSlots::default());
+        let in_flight = InFlightSlots::default();
         let proposer = Proposer {
             raft: raft.clone(),
             clock: Arc::clone(&clock),
             leadership: Arc::clone(&leadership),
             proposals: proposal_receiver,
             pending: VecDeque::new(),
-            admission: admission.clone(),
             in_flight: in_flight.clone(),
         };
         let shard = RaftGroup(Arc::new(ShardInner {
@@ -123,7 +121,6 @@ impl ShardSetup {
             ticker: Ticker::new(self.metadata.started, self.timers),
             transport: Arc::clone(&self.transport),
             proposals,
-            admission,
             linger: self.linger,
             in_flight,
             waiting_bytes: Arc::new(Semaphore::new(MAX_PROPOSALS_WAITING_BYTES)),

@@ -25,7 +25,7 @@ use tercet_machine::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::admission::NO_PRIORITY;
+use super::Urgency;
 use super::errors::{ProposeError, ShardError};
 use super::handle::{RaftGroup, decode_reply};
 use super::leader_balance::nth_voter;
@@ -211,7 +211,12 @@ pub(super) async fn deliver_to<M: Machine>(
     deliver: SystemCommand,
 ) -> Result<DeliveryReply, ShardError> {
     let answer = shard
-        .submit_via_leader(NO_PRIORITY, RequestId::NONE, Command::System(deliver), DELIVER_TIMEOUT)
+        .submit_via_leader(
+            Urgency::Awaited,
+            RequestId::NONE,
+            Command::System(deliver),
+            DELIVER_TIMEOUT,
+        )
         .await;
     Ok(decode_reply(answer?.0)?)
 }
@@ -249,7 +254,7 @@ impl<M: Machine> RaftGroup<M> {
         {
             self.submit(RequestId::NONE, acknowledge).await
         } else {
-            self.submit_in_background(acknowledge).await
+            self.submit_with_urgency(Urgency::Background, RequestId::NONE, acknowledge).await
         };
         acknowledged.map(|_| ())
     }

@@ -19,7 +19,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::admission::ShardAdmission;
 use super::errors::{Leader, ProposeError};
 use super::leadership::Leadership;
 use super::write_pause::InFlightSlots;
@@ -72,7 +71,6 @@ pub(super) struct Proposer {
     pub proposals: mpsc::Receiver<Proposal>,
     /// Received from `proposals`, and not in an entry yet.
     pub pending: VecDeque<Proposal>,
-    pub admission: ShardAdmission,
     pub in_flight: InFlightSlots,
 }
 
@@ -115,9 +113,6 @@ impl Proposer {
                 if !entry.has_room(command_bytes) {
                     self.pending.push_front(proposal);
                     break;
-                }
-                if let Some(controller) = self.admission.controller() {
-                    controller.record_wait(self.in_flight.waited(proposal.due));
                 }
                 bytes += command_bytes;
                 entry.push(proposal.request, &proposal.command);

@@ -84,13 +84,13 @@ impl<M: Machine> RpcHandler<M> {
             Request::SnapshotInstall { id, vote, meta } => {
                 self.install_snapshot((peer, id), vote, meta).await
             }
-            Request::Propose { request, priority, is_system, command } => {
+            Request::Propose { request, urgency, is_system, command } => {
                 let command = if is_system {
                     Command::System(SystemCommand::from_bytes(&command)?)
                 } else {
                     Command::Machine(command)
                 };
-                let answer = self.shard.submit_with_priority(priority, request, command).await;
+                let answer = self.shard.submit_with_urgency(urgency, request, command).await;
                 Ok(propose_response(&self.shard, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
@@ -369,11 +369,9 @@ fn propose_response<M: Machine>(
     shard: &RaftGroup<M>,
     result: Result<(tercet_machine::Answer, crate::raft_types::LogId), ProposeError>,
 ) -> ProposeResponse {
-    let load_hint = shard.0.admission.load_hint();
     let is_stopping = shard.0.proposals.is_closed();
     match result {
-        Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id, load_hint },
-        Err(ProposeError::Overloaded { load_hint }) => ProposeResponse::Overloaded { load_hint },
+        Ok((answer, log_id)) => ProposeResponse::Applied { answer, log_id },
         Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
         Err(ProposeError::NotLeader { .. }) => ProposeResponse::NotLeader,
         Err(ProposeError::NotApplied(_)) if is_stopping => ProposeResponse::NotLeader,

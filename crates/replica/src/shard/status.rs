@@ -15,7 +15,7 @@ use tercet_machine::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::admission::NO_PRIORITY;
+use super::Urgency;
 use super::errors::{Leader, ProposeError, ReadError, ShardError};
 use super::export::ExportStream;
 use super::handle::RaftGroup;
@@ -322,7 +322,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Answer, ProposeError>> {
         Box::pin(async move {
-            Ok(self.submit_via_leader(NO_PRIORITY, request, command, deadline).await?.0)
+            Ok(self.submit_via_leader(Urgency::Awaited, request, command, deadline).await?.0)
         })
     }
 

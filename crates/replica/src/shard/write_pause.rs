@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::errors::ShardError;
 use crate::limits::MAX_ENTRIES_IN_FLIGHT;
@@ -32,13 +32,11 @@ struct WritePause {
     number: u64,
     /// All slots, while writes are paused.
     permits: Option<OwnedSemaphorePermit>,
-    /// When the last pause ended.
-    ended: Instant,
 }
 
 impl Default for InFlightSlots {
     fn default() -> Self {
-        let state = WritePause { number: 0, permits: None, ended: Instant::now() };
+        let state = WritePause { number: 0, permits: None };
         Self {
             free: Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT)),
             state: Arc::new(Mutex::new(state)),
@@ -50,12 +48,6 @@ impl InFlightSlots {
     /// Waits for a free slot. `None`: the shard is closed.
     pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.free).acquire_owned().await.ok()
-    }
-
-    /// The time since `since`, or since the end of the last pause if that is later. Time in a pause
-    /// is not counted as waiting, because it is no sign of load.
-    pub(super) fn waited(&self, since: Instant) -> Duration {
-        since.max(self.state.lock().ended).elapsed()
     }
 
     /// Waits until no entry is in flight, and pauses writes. `at_most` limits both the wait and the
@@ -83,15 +75,14 @@ impl InFlightSlots {
 
     /// Ends the pause, if there is one.
     pub(super) fn resume(&self) {
-        let mut state = self.state.lock();
-        if state.permits.take().is_some() {
-            state.ended = Instant::now();
-        }
+        self.state.lock().permits = None;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -104,7 +95,6 @@ mod tests {
         let started = Instant::now();
         let next = slots.acquire().await.expect("writes resume");
         assert_eq!(started.elapsed(), Duration::from_secs(1), "at the deadline");
-        assert_eq!(slots.waited(started), Duration::ZERO, "a pause is not counted as waiting");
         drop(next);
     }
 

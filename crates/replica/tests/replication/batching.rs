@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::limits::ENTRY_SOFT_LIMIT_BYTES;
 use tercet_machine::{RequestId, ShardId};
-use tercet_replica::AdmissionController;
+use tercet_replica::Urgency;
 use tercet_replica::limits::BACKGROUND_LINGER;
 use tercet_replica::simulation::{ClusterSpec, OutboxNetwork, SimulatedCluster};
 use tokio::time::{Instant, sleep};
@@ -20,18 +20,15 @@ use tokio::time::{Instant, sleep};
 use crate::loopback::{DEADLINE, write};
 use crate::register::{Command, Register};
 
-/// A priority that [`AdmitAll`] treats as background work.
-const BACKGROUND: u64 = 1;
-
 #[tokio::test(start_paused = true)]
 async fn proposer_survives_a_leader_change_while_a_background_command_lingers() {
     let cluster = SimulatedCluster::<Register>::start(1, 2).await.expect("the cluster starts");
     let leader = cluster.leader().expect("a leader is elected");
     let shard = cluster.shard(leader).expect("the node is running");
-    shard.set_admission_controller(Arc::new(AdmitAll));
     // Leadership moves while the command lingers.
     let command = write(1, 1);
-    let background = shard.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
+    let background =
+        shard.propose_with_urgency(Urgency::Background, RequestId::NONE, &command, DEADLINE);
     let (_, transferred) = tokio::join!(background, cluster.transfer_leader(leader));
     transferred.expect("leadership is transferred");
     sleep(BACKGROUND_LINGER * 2).await;
@@ -132,33 +129,11 @@ async fn outbox_acknowledgement_shares_the_next_entry_or_gets_its_own() {
     }
 }
 
-/// Admits everything. Commands with a priority above 0 are background commands.
-struct AdmitAll;
-
-impl AdmissionController for AdmitAll {
-    fn admit(&self, _: u64) -> bool {
-        true
-    }
-
-    fn is_background(&self, priority: u64) -> bool {
-        priority > 0
-    }
-
-    fn record_wait(&self, _: Duration) {}
-
-    fn load_hint(&self) -> u64 {
-        0
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own() {
     let cluster = SimulatedCluster::<Register>::start(1, 3).await.expect("the cluster starts");
     let shards: Vec<_> =
         cluster.running().into_iter().filter_map(|node| cluster.shard(node)).collect();
-    for shard in &shards {
-        shard.set_admission_controller(Arc::new(AdmitAll));
-    }
     let command = write(1, 1);
     // Every node must have found the leader, or a retry would delay its background command.
     for shard in &shards {
@@ -169,7 +144,7 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
     }
     for (shard, other) in shards.iter().zip(shards.iter().cycle().skip(1)) {
         let background =
-            shard.propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE);
+            shard.propose_with_urgency(Urgency::Background, RequestId::NONE, &command, DEADLINE);
         let urgent = async {
             sleep(BACKGROUND_LINGER / 2).await;
             other.propose_via_leader(RequestId::NONE, &command, DEADLINE).await
@@ -182,7 +157,7 @@ async fn background_command_from_any_node_shares_the_next_entry_or_gets_its_own(
         assert_eq!(background.index, urgent.index, "both commands share an entry");
         let started = Instant::now();
         shard
-            .propose_with_priority(BACKGROUND, RequestId::NONE, &command, DEADLINE)
+            .propose_with_urgency(Urgency::Background, RequestId::NONE, &command, DEADLINE)
             .await
             .expect("the proposal is applied");
         assert!(started.elapsed() >= BACKGROUND_LINGER, "a single background command lingers");

@@ -143,7 +143,6 @@ impl RegisterClient {
             }
             Err(
                 ProposeError::NotLeader { .. }
-                | ProposeError::Overloaded { .. }
                 | ProposeError::NotApplied(_)
                 | ProposeError::Unknown(_),
             ) => {}

@@ -2,7 +2,10 @@
 //! error. The tests in `tests/sqs` cover the actions with AWS's own clients.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Weak, mpsc};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -14,8 +17,8 @@ use tercet_net::{PeerInfo, TrustedProxies};
 use tercet_proto::admin::v1::{
     CreateKeyReply, CreateKeyRequest, KeyGrant, RevokeKeyRequest, RotateKeyRequest,
 };
+use tercet_queue_core::QueueMachine;
 use tercet_queue_core::{Grant, Permission, Refusal};
-use tercet_replica::AdmissionController;
 use tracing::field::Field;
 use tracing::{Event, Metadata, Subscriber, span};
 
@@ -26,7 +29,6 @@ use super::{MAX_HTTP_LONG_POLL_BYTES, MAX_REQUEST_BYTES, Sqs};
 use crate::api::http::HttpConnection;
 use crate::api::{Guard, HttpApi};
 use crate::config::Config;
-use crate::node::Node;
 use crate::service::test_node::TestNode;
 use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, pair};
 
@@ -481,29 +483,6 @@ async fn long_polls_are_no_overload() {
     assert_eq!(api.node.service.load_shedder().shed_calls(), 0);
 }
 
-/// Rejects all commands of the node's only queue shard once the topic `t` has no subscription.
-struct RejectAfterUnsubscribe(Weak<Node>);
-
-impl AdmissionController for RejectAfterUnsubscribe {
-    fn admit(&self, _: u64) -> bool {
-        let Some(node) = self.0.upgrade() else { return false };
-        let has_subscription = node.shards()[0].with_machine(|machine| {
-            machine.topic_id("t").is_some_and(|id| machine.subscription_names(id).count() > 0)
-        });
-        has_subscription.unwrap_or(false)
-    }
-
-    fn is_background(&self, _: u64) -> bool {
-        false
-    }
-
-    fn record_wait(&self, _: Duration) {}
-
-    fn load_hint(&self) -> u64 {
-        0
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
     let api = SqsTestApi::start(keys().with_any_key(true)).await;
@@ -516,13 +495,21 @@ async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
         assert_eq!(response.status, 200, "{response:?}");
     }
     let node = api.node.service.node();
-    let controller = RejectAfterUnsubscribe(Arc::downgrade(node));
-    node.shards()[0].set_admission_controller(Arc::new(controller));
-    // The first attempt removes the subscription. The second one changes nothing.
-    for status in [500, 503] {
-        let response = api.send(sns(&format!("DeleteTopic&{topic}"))).await;
-        assert_eq!(response.status, status, "{response:?}");
-    }
+    let has_subscription = |machine: &QueueMachine| {
+        machine.topic_id("t").is_some_and(|id| machine.subscription_names(id).count() > 0)
+    };
+    let delete = || api.send(sns(&format!("DeleteTopic&{topic}")));
+    let mut first = pin!(delete());
+    // The call stands still from the moment at which it has removed the subscription.
+    poll_fn(|context| match node.shards()[0].with_machine(has_subscription) {
+        Ok(true) => first.as_mut().poll(context).map(|early| panic!("{early:?}")),
+        _ => Poll::Ready(()),
+    })
+    .await;
+    node.replica().stop().await;
+    // The second attempt changes nothing.
+    let (first, second) = tokio::join!(first, delete());
+    assert_eq!([first.status, second.status], [500, 503], "{first:?} {second:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -203,7 +203,7 @@ pub(super) async fn set_of_ledger(app: &App, shard: u32) -> Result<Arc<Set>, Fai
     }
 }
 
-/// Admits a phone's request: checks its address and session, then waits for admission control.
+/// Admits a phone's request: checks its address and session, then passes admission control.
 /// Returns also the user's home. Refuses: `BadToken`, `SetUnknown`. Errors: `Busy`, `Elsewhere`.
 pub(in crate::api) async fn admit<T>(
     app: &App,
@@ -220,7 +220,7 @@ pub(in crate::api) async fn admit<T>(
         return Err(RequestError::BadToken.into());
     }
     let waiting = app.sets.permit_to_wait(user.set())?;
-    let admitted = app.admission.admit(class, user).await?.holding(waiting);
+    let admitted = app.admission.admit(class, user)?.holding(waiting);
     // The full session check follows admission: it may read a row, and rejecting a request must be
     // cheap.
     if let Some(session) = session {

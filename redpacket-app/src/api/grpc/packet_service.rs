@@ -49,8 +49,7 @@ impl RedPacket for ApiService {
         let RegisterUserRequest { user, name, fund_fen } = request.into_inner();
         let user = decode::user(&user).map_err(packet_status)?;
         let set = app.sets.home(user.set()).await.map_err(packet_status)?;
-        let _admitted =
-            app.admission.admit(RequestClass::List, user).await.map_err(packet_status)?;
+        let _admitted = app.admission.admit(RequestClass::List, user).map_err(packet_status)?;
         app.check_funding(fund_fen, token.as_deref()).map_err(packet_status)?;
         set.register(user, &name, fund_fen).await.map_err(packet_status)?;
         let session = set.logins.begin_session(user, "", |_| Ok(())).await;
@@ -124,13 +123,13 @@ impl RedPacket for ApiService {
     }
 
     async fn send_packet(&self, request: Request<SendPacketRequest>) -> Reply<SendPacketReply> {
-        let (admitted, _, set) =
+        let (_admitted, _, set) =
             self.admit(&request, |request| &request.sender, RequestClass::Send).await?;
         let mut request = request.into_inner();
         let password = std::mem::take(&mut request.pay_password);
         let terms = decode::terms(request).map_err(packet_status)?;
         let span = tercet_proto::child_span!("pay.send");
-        let sent = traces::run(span, set.send_packet(terms, &password, admitted.level)).await;
+        let sent = traces::run(span, set.send_packet(terms, &password)).await;
         reply(sent.map(|sent| SendPacketReply {
             packet: wire_id(sent.packet.bits()),
             state: encode::paid_state(sent.expires.is_some()).into(),
@@ -139,11 +138,11 @@ impl RedPacket for ApiService {
     }
 
     async fn grab(&self, request: Request<GrabRequest>) -> Reply<GrabReply> {
-        let (admitted, user, set) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Grab).await?;
         let packet = decode::packet(&request.get_ref().packet).map_err(packet_status)?;
         let span = tercet_proto::child_span!("packet.grab");
-        let result = traces::run(span, set.grab(Tap { packet, user, level: admitted.level })).await;
+        let result = traces::run(span, set.grab(Tap { packet, user })).await;
         reply(result.map(|result| match result {
             Grabbed::Available { shares, needs_passphrase } => GrabReply {
                 shares_left: u32::from(shares),
@@ -158,7 +157,7 @@ impl RedPacket for ApiService {
 
     async fn open(&self, request: Request<OpenRequest>) -> Reply<OpenReply> {
         let app = self.app()?;
-        let (admitted, user, set) =
+        let (_admitted, user, set) =
             self.admit(&request, |request| &request.user, RequestClass::Open).await?;
         let OpenRequest { packet, passphrase, .. } = request.into_inner();
         let packet = decode::packet(&packet).map_err(packet_status)?;
@@ -170,7 +169,7 @@ impl RedPacket for ApiService {
             // requests allow no additional guesses.
             app.guesses.count(user, Instant::now());
         }
-        let tap = Tap { packet, user, level: admitted.level };
+        let tap = Tap { packet, user };
         let span = tercet_proto::child_span!("packet.open");
         let opened = traces::run(span, set.open(tap, decode::passphrase(&passphrase))).await;
         let wrong_passphrase = redpacket_packets::Refusal::WrongPassphrase.into();

@@ -118,7 +118,9 @@ impl EventStream {
         while Instant::now() < self.ends && !self.subscriber.is_replaced() {
             sleep_until(self.next_check).await;
             self.next_check = Instant::now() + self.subscriber.check_pause();
-            if self.changes != Some(self.app.changes.sum(&self.ids)) {
+            if self.changes != Some(self.app.changes.sum(&self.ids))
+                && self.app.admission.shedder.has_room_for(self.user)
+            {
                 self.subscriber.wait_for_read().await;
                 let pause = self.subscriber.check_pause().max(STATE_READ_EVERY);
                 self.next_check = Instant::now() + pause;

@@ -12,8 +12,8 @@ use axum::response::{IntoResponse as _, Response};
 use tercet_machine::ShardId;
 use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, shard_label};
 
+use crate::access::load_shedding::RequestClass;
 use crate::app::{App, AppCell};
-use crate::sets::SetShards;
 
 /// Serves `/metrics` in the Prometheus text format.
 pub(super) async fn show(
@@ -52,25 +52,13 @@ fn by_shard<S, V>(shards: &[(ShardId, S)], value: impl Fn(&S) -> V) -> Vec<(Labe
 }
 
 fn add_admission(page: &mut MetricsPage, app: &App) {
-    let (per_mille, in_flight) = app.admission.load();
-    let help = "Share of the priority levels that admission control accepts";
-    page.gauge("admission_ratio", help, f64::from(per_mille) / 1000.0);
-    page.gauge("requests_in_flight", "Requests of phones in progress", in_flight as u64);
-    let classes = ["money", "open", "grab", "list"].map(|class| vec![("class", class.to_owned())]);
+    let (running, shed) = app.admission.shedder.counts();
+    let help = "Time that a task waits for a processor, while many requests do";
+    page.gauge("run_queue_delay_seconds", help, app.admission.shedder.delay().as_secs_f64());
+    page.gauge("requests_in_flight", "Requests of phones in progress", running as u64);
+    let classes = RequestClass::NAMES.map(|class| vec![("class", class.to_owned())]);
     let help = "Requests of phones rejected by admission control";
-    page.counters("requests_shed", help, classes.into_iter().zip(app.admission.shed()));
-    let shed = app.sets.all_local().into_iter().flat_map(|set| {
-        let SetShards { ledger, packets, .. } = &*set.shards;
-        [
-            (ledger.raft.id(), ledger.downstream.shed()),
-            (packets.raft.id(), packets.downstream.shed()),
-        ]
-    });
-    page.counters(
-        "downstream_requests_shed",
-        "Requests rejected here because the leader of their shard is overloaded",
-        shed.map(|(shard_id, shed)| (shard_label(shard_id), u64::from(shed))),
-    );
+    page.counters("requests_shed", help, classes.into_iter().zip(shed));
     page.gauge("subscribers", "Open event streams of phones", app.subscribers.count() as u64);
 }
 

@@ -57,13 +57,13 @@ pub(crate) async fn serve(
         .route("/healthz", get(async || "alive\n"))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics::show).with_state((app_cell.clone(), metrics_access)))
-        .with_state(app_cell)
+        .with_state(app_cell.clone())
         .merge(assets::router())
         .merge(api_router);
     if is_local {
         router = router.layer(from_fn(refuse_cross_site));
     }
-    server::serve((listener, acceptor), limiter, router, shutdown).await;
+    server::serve((listener, acceptor), limiter, (router, app_cell), shutdown).await;
     Ok(())
 }
 

@@ -22,11 +22,11 @@ use tonic::metadata::MetadataValue;
 use super::json::{ErrorResponse, id};
 use crate::access::admission::AdmittedRequest;
 use crate::access::load_shedding::RequestClass;
-use crate::access::session::UserSession;
+use crate::access::session::{UserSession, claimed_user};
 use crate::api::grpc::authentication::{Access, Authentication, head_bytes};
 use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::{ApiService, decode};
-use crate::app::AppCell;
+use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
 use crate::sets::Set;
@@ -44,6 +44,21 @@ pub(super) fn access_of(path: &str) -> Access {
         _ if path.starts_with("/api/merchant/") => Access::Merchant,
         _ => Access::User,
     }
+}
+
+/// Sheds the frequent calls of phones before anything is parsed or verified, because under overload
+/// most of a node's time goes into refusals. Errors: `Busy`.
+pub(super) fn shed(app: &App, request: &Request) -> Result<(), Failure> {
+    let class = match request.uri().path() {
+        "/api/open" => RequestClass::Open,
+        "/api/grab" | "/api/packet" => RequestClass::Grab,
+        "/api/send" => RequestClass::Send,
+        "/api/received" | "/api/sent" | "/api/timeline" => RequestClass::List,
+        _ => return Ok(()),
+    };
+    let header = request.headers().get(header::AUTHORIZATION);
+    let user = header.and_then(|value| claimed_user(convert::bearer(value.to_str().ok()?)?));
+    user.map_or(Ok(()), |user| app.admission.shedder.check(class, user))
 }
 
 /// Authenticates a request, and only then reads its body, which is charged until the call is

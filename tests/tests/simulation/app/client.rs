@@ -59,11 +59,7 @@ impl AppClient {
                     env.report(format!("a request was refused: {refusal}"));
                     return None;
                 }
-                Err(
-                    ProposeError::NotLeader { .. }
-                    | ProposeError::Overloaded { .. }
-                    | ProposeError::NotApplied(_),
-                ) => {}
+                Err(ProposeError::NotLeader { .. } | ProposeError::NotApplied(_)) => {}
             }
             self.sleep_random_ms(5..80).await;
         }
