@@ -5,8 +5,9 @@
 //!  it is a first member, and has never voted ─┼─> open ─> removed ─> close, delete the files
 //!  a leader sends it entries ─────────────────┘
 //! ```
-//! Invariant: the vote of a deleted replica stays in the log. So a node does not vote twice in a
-//! term, and never initializes a shard again.
+//! Invariant: the vote of a deleted replica and the id of its last entry stay in the log. So a node
+//! votes neither twice in a term nor for a candidate that lacks what it has acknowledged, and never
+//! initializes a shard again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

@@ -55,11 +55,6 @@ impl Shards {
     pub(crate) fn topology(&self) -> Arc<Topology> {
         self.find(ShardId::DIRECTORY).map(|directory| directory.topology()).unwrap_or_default()
     }
-
-    /// Whether the topology decides where a shard is. Otherwise all nodes are its members.
-    fn is_placed(&self, shard: ShardId) -> bool {
-        shard != ShardId::DIRECTORY && self.open.read().contains_key(&ShardId::DIRECTORY)
-    }
 }
 
 impl OutboxSink for Shards {
@@ -81,6 +76,10 @@ impl OutboxSink for Shards {
             .map(|directory| directory.status().members)
             .unwrap_or_default();
         members.into_iter().map(|(node, address, _)| (node, address)).collect()
+    }
+
+    fn is_placed(&self, shard: ShardId) -> bool {
+        shard != ShardId::DIRECTORY && self.open.read().contains_key(&ShardId::DIRECTORY)
     }
 
     fn first_members(&self, shard: ShardId, configured: Vec<u64>) -> Option<Vec<u64>> {

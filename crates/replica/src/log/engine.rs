@@ -31,6 +31,8 @@ pub(crate) enum LogOp {
     /// Stores the id of the last committed entry. It is only a hint for the next start of the
     /// process.
     Committed(Option<LogId>),
+    /// Stores [`ShardLogState::cleared`].
+    Cleared(LogId),
 }
 
 /// A special log id for clearing the log of a shard. After all entries are truncated, a purge up to
@@ -70,6 +72,8 @@ pub(crate) struct ShardLogState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
+    /// The last entry that the log had before its replica was deleted.
+    pub cleared: Option<LogId>,
     /// The last entry, or the last purged one if there are no entries.
     pub last: Option<LogId>,
 }

@@ -26,6 +26,7 @@ struct ShardImage {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
+    cleared: Option<LogId>,
     frames: BTreeMap<u64, Bytes>,
     /// The flushed rows, encoded. Empty if nothing was flushed.
     rows: Bytes,
@@ -285,12 +286,12 @@ impl LogEngine for MemoryLog {
     fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {
         let image = self.disk.synced.lock();
         let Some(shard) = image.get(&shard) else { return Ok(ShardLogState::default()) };
-        let ShardImage { vote, committed, purged, .. } = *shard;
+        let ShardImage { vote, committed, purged, cleared, .. } = *shard;
         let last = match shard.frames.last_key_value() {
             Some((_, frame)) => Some(codec::read_entry(frame).map_err(io::Error::other)?.log_id),
             None => purged,
         };
-        Ok(ShardLogState { vote, committed, purged, last })
+        Ok(ShardLogState { vote, committed, purged, cleared, last })
     }
 
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
@@ -328,6 +329,7 @@ fn apply_ops(image: &mut ShardImage, ops: &[LogOp]) {
             }
             LogOp::Vote(vote) => image.vote = Some(*vote),
             LogOp::Committed(id) => image.committed = *id,
+            LogOp::Cleared(id) => image.cleared = Some(*id),
         }
         image.write_pending_rows();
     }

@@ -282,22 +282,30 @@ impl ShardLog {
         entries.into_iter().next().filter(|entry| entry.log_id.index == index)
     }
 
-    /// Removes everything but the vote, because a node must not vote twice in a term. Nothing else
-    /// may use the log meanwhile.
+    /// Whether a candidate with this last entry lacks entries that this node had before its
+    /// replica was deleted. They may be committed, so it must not get this node's vote.
+    pub(crate) fn is_behind_cleared(&self, last: Option<LogId>) -> bool {
+        last < self.shared.lock().state.cleared
+    }
+
+    /// Removes everything but the vote and the id of the last entry, on which later votes depend.
+    /// Nothing else may use the log meanwhile.
     pub(crate) async fn clear(&self) -> io::Result<()> {
-        {
+        let cleared = {
             let mut shared = self.shared.lock();
             shared.tail.truncate_after(None);
-            shared.state = ShardLogState { vote: shared.state.vote, ..ShardLogState::default() };
+            let (vote, cleared) = (shared.state.vote, shared.state.last.max(shared.state.cleared));
+            shared.state = ShardLogState { vote, cleared, ..ShardLogState::default() };
             shared.last_damaged = None;
             shared.conflict = None;
-        }
-        let ops = vec![
+            cleared
+        };
+        let ops = [
             LogOp::TruncateFrom { index: 0 },
             LogOp::Purge { upto: reset_id() },
             LogOp::Committed(None),
         ];
-        self.submit_and_wait(ops).await?;
+        self.submit_and_wait(cleared.map(LogOp::Cleared).into_iter().chain(ops).collect()).await?;
         // Callbacks of earlier appends may have marked the removed entries as synced meanwhile.
         self.shared.lock().tail.truncate_after(None);
         self.sync.send_modify(|sync| sync.synced = None);

@@ -200,6 +200,23 @@ fn first_segment(dir: &Path) -> (PathBuf, u64) {
     (dir.join("log").join("segment-00000000000000000001"), u64::from(end))
 }
 
+#[tokio::test]
+async fn cleared_log_remembers_its_last_entry_for_votes() {
+    let dir = closed_log(3);
+    let shard_log = || {
+        let engine = open(dir.path()).expect("the log opens");
+        ShardLog::open(SHARD, Arc::new(engine)).expect("the shard opens")
+    };
+    let last = shard_log().state().last.expect("it has entries");
+    for _ in 0..2 {
+        shard_log().clear().await.expect("cleared");
+        let log = shard_log();
+        assert_eq!(log.state().last, None);
+        let candidates = [None, Some(LogId::new(last.leader_id, last.index - 1)), Some(last)];
+        assert_eq!(candidates.map(|id| log.is_behind_cleared(id)), [true, true, false]);
+    }
+}
+
 #[test]
 fn closed_log_opens_with_all_entries() {
     let dir = closed_log(20);

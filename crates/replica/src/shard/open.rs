@@ -42,6 +42,8 @@ use crate::timers::RaftTimers;
 
 /// The pause before each attempt to initialize a new shard.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a placed shard waits for all its first members.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Everything that is needed to open a shard.
 pub(crate) struct ShardSetup {
@@ -84,7 +86,9 @@ impl ShardSetup {
         let state = Arc::new(state);
         let last_index = log_state.last.as_ref().map(|id| id.index);
         let is_blank = log_state.last.is_none() && log_state.vote.is_none();
-        self.check_rejoin(last_index, is_blank).await?;
+        // A node that was down while a shard was added is a blank voter. The directory shows that
+        // it has lost nothing.
+        self.check_rejoin(last_index, is_blank && !self.outbox_sink.is_placed(self.id)).await?;
 
         log.set_remote_log(Arc::new(PeerLogReader {
             id: self.id,
@@ -213,8 +217,12 @@ impl ShardSetup {
 
     /// Initializes a new shard, if this node is its preferred leader (see `leader_balance`). All its
     /// first members must answer, and no node may know the shard as initialized.
+    ///
+    /// After [`BOOTSTRAP_TIMEOUT`], any majority of the first members initializes a placed shard.
+    /// Their directories show that they have lost no data, so the shard has committed nothing.
     async fn bootstrap<M: Machine>(self, shard: RaftGroup<M>) {
         let mut pause = if self.nodes.len() == 1 { Duration::ZERO } else { BOOTSTRAP_INTERVAL };
+        let opened = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(std::mem::replace(&mut pause, BOOTSTRAP_INTERVAL)).await;
             if !shard.status().members.is_empty() || shard.0.proposals.is_closed() {
@@ -225,14 +233,24 @@ impl ShardSetup {
                 continue;
             };
             first.sort_unstable();
-            if self.outbox_sink.preferred_leader(self.id, &first) != Some(self.node) {
+            let is_placed = self.outbox_sink.is_placed(self.id);
+            let is_overdue = is_placed && opened.elapsed() > BOOTSTRAP_TIMEOUT;
+            if !is_overdue && self.outbox_sink.preferred_leader(self.id, &first) != Some(self.node)
+            {
+                if is_placed {
+                    continue;
+                }
+                return;
+            }
+            if !first.contains(&self.node) {
                 return;
             }
             let (mut nodes, others): (BTreeMap<_, _>, _) =
                 self.known_nodes().into_iter().partition(|(node, _)| first.contains(node));
             let mut answers = self.hello(nodes.clone()).await;
-            let is_complete =
-                nodes.len() == first.len() && answers.iter().all(|peer| peer.hello.is_some());
+            let present = 1 + answers.iter().flat_map(|peer| &peer.hello).count();
+            let required = if is_overdue { first.len() / 2 + 1 } else { first.len() };
+            let is_complete = nodes.len() == first.len() && present >= required;
             if is_complete {
                 answers.extend(self.hello(others).await);
             }

@@ -70,6 +70,11 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// Whether the topology decides where a shard is. Otherwise all nodes are its members.
+    fn is_placed(&self, _shard: ShardId) -> bool {
+        false
+    }
+
     /// The nodes that initialize a shard, given those of the configuration. Returns `None` while
     /// they are not known.
     fn first_members(&self, _shard: ShardId, configured: Vec<u64>) -> Option<Vec<u64>> {

@@ -60,6 +60,11 @@ impl<M: Machine> RpcHandler<M> {
             Request::TransferLeader(transfer) if !self.accepts_transfer(&transfer) => {
                 Err(ShardError::MayNotLead)
             }
+            Request::Vote(vote) | Request::PreVote(vote)
+                if self.shard.0.log.is_behind_cleared(vote.last_log_id) =>
+            {
+                Err(ShardError::Protocol("the candidate lacks entries of a deleted replica"))
+            }
             Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
                 call_raft(raft, request).await
             }
@@ -250,7 +255,9 @@ impl<M: Machine> RpcHandler<M> {
         let membership = metrics.membership_config.membership();
         let matched = metrics.replication.as_ref().and_then(|replication| replication.get(&node));
         Hello {
-            is_initialized: membership.nodes().next().is_some() || self.shard.is_non_member(),
+            is_initialized: membership.nodes().next().is_some()
+                || self.shard.is_non_member()
+                || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
             is_drained: self.shard.0.leadership.is_drained(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),

@@ -103,6 +103,21 @@ async fn units_are_placed_in_zones_and_reach_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_shard_starts_without_its_first_leader_which_joins_later() {
+    let (mut cluster, added) = (LoopbackCluster::start_with_directory(4, 1).await, ShardId(3));
+    cluster.stop(4).await;
+    let deadline = Instant::now() + DEADLINE;
+    while let Err(error) = cluster.nodes[&1].replica.add_shards(added, &[4, 1, 2]).await {
+        assert!(Instant::now() < deadline, "{error}");
+    }
+    assert_eq!(propose(&cluster, leader(&cluster, added).await, added, &write(1, 1)).await, 1);
+    cluster.restart_when_free(4).await;
+    let total = || replica(&cluster, 4, added)?.with_machine(Register::total).ok();
+    wait_for("the replica has caught up", || (total() == Some(1)).then_some(())).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_moves_away_from_all_its_first_members_and_back() {
     let mut cluster = LoopbackCluster::start_with_directory(6, 1).await;
     let first = holders(&cluster, SHARD);

@@ -119,7 +119,7 @@ impl NextIndexes {
                 *next = purged_id(*upto)
                     .map(|upto| next.unwrap_or(0).max(upto.index.saturating_add(1)));
             }
-            LogOp::Vote(_) | LogOp::Committed(_) => {}
+            LogOp::Vote(_) | LogOp::Committed(_) | LogOp::Cleared(_) => {}
         }
         Ok(())
     }

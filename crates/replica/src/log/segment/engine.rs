@@ -248,8 +248,8 @@ impl LogEngine for SegmentLog {
             }
             _ => metadata.purged,
         };
-        let ShardMetadata { vote, committed, purged } = metadata;
-        Ok(ShardLogState { vote, committed, purged, last })
+        let ShardMetadata { vote, committed, purged, cleared } = metadata;
+        Ok(ShardLogState { vote, committed, purged, cleared, last })
     }
 
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {

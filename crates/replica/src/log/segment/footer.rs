@@ -20,12 +20,13 @@ pub(super) const TAIL_BYTES: usize = 16;
 /// The value of [`ShardFooter::truncated_from`] if the shard's log was not truncated.
 pub(super) const NOT_TRUNCATED: u64 = u64::MAX;
 
-/// The vote of a shard, and its last committed and last purged entry.
+/// The vote of a shard, and its last committed, purged and cleared entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ShardMetadata {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
+    pub cleared: Option<LogId>,
 }
 
 /// Written by hand, because the fields have types of openraft.
@@ -37,6 +38,7 @@ impl Layout for ShardMetadata {
         }
         codec::write_optional_log_id(out, self.committed.as_ref());
         codec::write_optional_log_id(out, self.purged.as_ref());
+        codec::write_optional_log_id(out, self.cleared.as_ref());
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
@@ -44,6 +46,7 @@ impl Layout for ShardMetadata {
             vote: if input.bool()? { Some(codec::read_vote(input)?) } else { None },
             committed: codec::read_optional_log_id(input)?,
             purged: codec::read_optional_log_id(input)?,
+            cleared: codec::read_optional_log_id(input)?,
         })
     }
 }
@@ -127,6 +130,7 @@ mod tests {
             vote: Some(Vote { leader_id, committed: true }),
             committed: Some(LogId::new(leader_id, 8)),
             purged: None,
+            cleared: None,
         };
         let idle = ShardFooter {
             shard: ShardId(0),
@@ -151,10 +155,10 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let golden = concat!(
             "00000002",
-            "00000000ffffffffffffffff000000000000000000000000000000",
+            "00000000ffffffffffffffff00000000000000000000000000000000",
             "0000000700000000000000050000000000000005000000020000002000000068",
-            "0100000000000000020000000000000001010100000000000000020000000000000001000000000000000800",
-            "000000b00000006b5345414cf39e837b"
+            "010000000000000002000000000000000101010000000000000002000000000000000100000000000000080000",
+            "000000b00000006d5345414c3b7a6bf2"
         );
         assert_eq!(hex, golden);
         let tail = bytes.slice(bytes.len() - TAIL_BYTES..);

@@ -170,6 +170,7 @@ impl SegmentIndex {
                 }
             }
             LogChange::Vote(vote) => entries.metadata.vote = Some(vote),
+            LogChange::Cleared(id) => entries.metadata.cleared = Some(id),
             LogChange::Committed(id) => entries.metadata.committed = id,
             LogChange::Truncate { from } => {
                 entries.truncate(from);

@@ -80,11 +80,12 @@ pub(super) enum RecordKind {
     Committed = 3,
     Truncate = 4,
     Purge = 5,
+    Cleared = 6,
 }
 
 impl RecordKind {
     fn from_tag(tag: u8) -> Option<Self> {
-        [Self::Entry, Self::Vote, Self::Committed, Self::Truncate, Self::Purge]
+        [Self::Entry, Self::Vote, Self::Committed, Self::Truncate, Self::Purge, Self::Cleared]
             .into_iter()
             .find(|kind| *kind as u8 == tag)
     }
@@ -162,6 +163,7 @@ pub(super) enum LogChange {
     Committed(Option<LogId>),
     Truncate { from: u64 },
     Purge { upto: LogId },
+    Cleared(LogId),
 }
 
 impl LogChange {
@@ -188,6 +190,10 @@ impl LogChange {
                 codec::write_log_id(&mut body, upto);
                 (Self::Purge { upto: *upto }, RecordKind::Purge)
             }
+            LogOp::Cleared(id) => {
+                codec::write_log_id(&mut body, id);
+                (Self::Cleared(*id), RecordKind::Cleared)
+            }
         };
         (change, kind, Frame::small(&body.finish()))
     }
@@ -203,6 +209,7 @@ impl LogChange {
             RecordKind::Committed => Self::Committed(codec::read_optional_log_id(&mut input)?),
             RecordKind::Truncate => Self::Truncate { from: input.u64()? },
             RecordKind::Purge => Self::Purge { upto: codec::read_log_id(&mut input)? },
+            RecordKind::Cleared => Self::Cleared(codec::read_log_id(&mut input)?),
         };
         input.end()?;
         Ok(change)

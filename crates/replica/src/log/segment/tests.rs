@@ -76,7 +76,7 @@ fn apply_op(expected_logs: &mut ExpectedLogs, shard: ShardId, op: &LogOp) {
             expected.entries = expected.entries.split_off(&(upto.index + 1));
         }
         LogOp::Vote(vote) => expected.vote = Some(*vote),
-        LogOp::Committed(_) => {}
+        LogOp::Committed(_) | LogOp::Cleared(_) => {}
     }
     // `read_all` leaves out shards with an empty log, so the expectation must do that too.
     if *expected == ExpectedLog::default() {

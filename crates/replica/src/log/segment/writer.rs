@@ -317,7 +317,8 @@ fn create_segment(
         let vote = entries.metadata.vote.map(LogOp::Vote);
         let purge = entries.metadata.purged.map(|upto| LogOp::Purge { upto });
         let committed = Some(LogOp::Committed(entries.metadata.committed));
-        for op in [vote, purge, committed].iter().flatten() {
+        let cleared = entries.metadata.cleared.map(LogOp::Cleared);
+        for op in [vote, purge, committed, cleared].iter().flatten() {
             batch.add(*shard, op)?;
         }
     }
