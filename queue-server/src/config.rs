@@ -128,7 +128,7 @@ pub struct Config {
     pub telemetry: TelemetryArgs,
     /// Number of shards for queues in a new cluster. The same on every node; `tercet shard add`
     /// adds more later.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(tercet_machine::limits::MAX_SHARDS)))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(tercet_queue_core::limits::MAX_QUEUE_SHARDS)))]
     pub shards: u32,
     /// Zone of this node, such as a rack or a data center. With three zones or more, no zone gets a
     /// majority of a shard's replicas.

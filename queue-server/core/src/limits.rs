@@ -42,6 +42,8 @@ pub const ID_BLOCK_BITS: u32 = 26;
 pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
 /// Bits of the shard in a message id.
 pub const SHARD_BITS: u32 = 8;
+/// Shards of queues in a cluster. Shard 0 is the directory.
+pub const MAX_QUEUE_SHARDS: u32 = (1 << SHARD_BITS) - 1;
 /// Bits of the per-queue counter in a message id.
 pub const MESSAGE_BITS: u32 = 36;
 /// Bits of the per-queue counter in a delivery number.

@@ -1,7 +1,7 @@
 //! The table of limits in docs/promises.md has the values of the constants in the code.
 
 use regex_lite::Regex;
-use tercet_machine::limits::{MAX_SESSIONS, SESSION_IDLE_MS};
+use tercet_machine::limits::{MAX_SESSIONS, MAX_SHARDS, SESSION_IDLE_MS};
 use tercet_proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
 use tercet_queue_core::limits::*;
 
@@ -42,6 +42,8 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("lanes", MAX_LANES, MAX_LANES / 2),
         row!("messages in the life", MAX_MESSAGES_PER_QUEUE_LIFE),
         row!("partitions", MAX_PARTITIONS),
+        row!("names of queues", MAX_NAMES),
+        row!("shards", MAX_QUEUE_SHARDS, MAX_SHARDS / 2),
         row!("per shard", MAX_QUEUES, MAX_TOPICS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC),
         row!("sessions", MAX_SESSIONS, SESSION_IDLE_MS / 1_000),
     ]

@@ -14,6 +14,7 @@ use tercet_admin::placement::Placement;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
+use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
 use tercet_queue_core::{DirectoryMachine, QueueMachine};
 use tercet_replica::{Leader, MemberChange, MemberError, RaftGroup, ShardError};
 use tokio::time::timeout;
@@ -265,6 +266,10 @@ impl QueueService {
     ) -> ServiceResult<AddShardReply> {
         let members = call.nodes.iter().map(|node| parse_node_id(node));
         let (shard, members) = (ShardId(call.shard), members.collect::<Result<Vec<_>, _>>()?);
+        if shard.0 > MAX_QUEUE_SHARDS {
+            let text = format!("a cluster has at most {MAX_QUEUE_SHARDS} shards");
+            return Err(ServiceRefusal::MembershipChangeRefused.because(text));
+        }
         let added = self.node().replica().add_shards(shard, &members).await;
         added.map_err(|error| self.member_error(shard, &error))?;
         Ok(AddShardReply {})
