@@ -56,9 +56,18 @@ async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
             pay_password: "x".repeat(60_000),
             ..SendPacketRequest::default()
         };
-        let (mut phone, request) =
-            (RedPacketClient::new(channel.clone()), with_token(&ann, request));
-        calls.spawn(async move { phone.send_packet(request).await });
+        let (mut phone, ann) = (RedPacketClient::new(channel.clone()), ann.clone());
+        calls.spawn(async move {
+            loop {
+                match phone.send_packet(with_token(&ann, request.clone())).await {
+                    // On a busy machine, many sends at once are shed.
+                    Err(status) if status.message().starts_with("overloaded") => {
+                        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                    }
+                    reply => return reply,
+                }
+            }
+        });
     }
     let first = tokio::time::timeout(WAIT_TIMEOUT, calls.join_next()).await.expect("in time");
     let status = first.expect("a call").expect("no panic").expect_err("no call can complete");

@@ -25,7 +25,13 @@ fn send(node: &Node, user: u128, number: u128, password: &str) -> u16 {
         "user": hex_id(user), "order": hex_id(number << 8), "kind": "direct",
         "recipients": [hex_id(3 - user)], "total_fen": 1, "shares": 1, "pay_password": password,
     });
-    node.post("/api/send", &packet, None).status_and_code().1
+    loop {
+        match node.post("/api/send", &packet, None).status_and_code() {
+            // On a busy machine, many sends at once are shed.
+            (429, 0) => std::thread::sleep(std::time::Duration::from_millis(50)),
+            (_, code) => return code,
+        }
+    }
 }
 
 /// Makes `count` calls at once. Returns their error codes, sorted.

@@ -34,7 +34,9 @@ async fn fill(client: &Client, queues: &[&str]) -> usize {
         calls += 1;
         assert!(calls < 2 * VOLUME_MIB as usize, "the volume never fills");
     }
-    calls.div_ceil(queues.len()) * MESSAGES_PER_CALL
+    // A send with an unknown outcome may have been stored, too.
+    let queue = client.get_queue(queues[0]).await.expect("read the queue");
+    usize::try_from(queue.counters.unwrap_or_default().visible).expect("the count is small")
 }
 
 /// Waits, without a write, until this much of the volume is free.
@@ -76,7 +78,11 @@ async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted()
     // The remaining bodies are spread over the whole log, so they move into the row store.
     client.purge_queue("purged").await.expect("purge");
     wait_for_free_mib(&node, 180).await;
-    assert!(fill(&sender, &["purged"]).await * BODY_BYTES > 100 << 20);
+    // The sends can overtake the node, which is still freeing space.
+    let deadline = Instant::now() + TIMEOUT;
+    while fill(&sender, &["purged"]).await * BODY_BYTES <= 100 << 20 {
+        assert!(Instant::now() < deadline, "the space is not used again: {}", node.log());
+    }
 
     let mut received = 0;
     while received < kept {

@@ -207,7 +207,7 @@ async fn only_members_replicate_and_forward(operator: &Operator) {
     const NO_BYTES: &[u8] = &[0; 4];
     // The kind of a request to the directory, and its body.
     let requests: [(&str, &str, &[&[u8]]); 5] = [
-        ("a proposal", "Call", &[&[8], &[0; 17], NO_BYTES]),
+        ("a proposal", "Call", &[&[8], &[0; 10], NO_BYTES]),
         ("a read index", "Call", &[&[10]]),
         ("a forwarded call", "Call", &[&[13], NO_BYTES]),
         ("a log entry", "Call", &[&[14], &1_u64.to_be_bytes()]),

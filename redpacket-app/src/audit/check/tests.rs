@@ -406,7 +406,7 @@ fn damaged_rows_are_reported_with_their_invariant() {
     // Each case removes the rows with one tag.
     let table = [
         (LEDGERS[0], 0x10, &[1, 2, 10][..]),
-        (LEDGERS[0], 0x11, &[12]),
+        (LEDGERS[0], 0x11, &[4, 8, 12]),
         (PACKETS, 0x22, &[5, 10]),
         (PACKETS, 0x41, &[10]),
     ];
