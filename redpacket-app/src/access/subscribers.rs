@@ -26,10 +26,14 @@ use crate::limits::{
 
 /// Retry-after time if the limit of streams is reached.
 const RETRY_AFTER_MS: u64 = 2000;
+/// So many streams are checked together. Waking the process costs far more than a check.
+const CHECKS_PER_WAKEUP: usize = 64;
 
 #[derive(Debug, Default)]
 struct OpenStreams {
     count: usize,
+    /// From this time on, the wakeups are evenly spaced.
+    first_check: Option<Instant>,
     /// Streams of each user, oldest first, each represented by its [`Subscriber::is_replaced`]
     /// flag.
     by_user: BTreeMap<UserId, Vec<Arc<AtomicBool>>>,
@@ -86,6 +90,15 @@ impl Subscribers {
         CHANGE_CHECK_EVERY.max(pause)
     }
 
+    /// The last common wakeup before a pause from now has ended.
+    fn next_check(&self) -> Instant {
+        let (now, pause, mut streams) = (Instant::now(), self.check_pause(), self.streams.lock());
+        let wakeups = u32::try_from(streams.count.div_ceil(CHECKS_PER_WAKEUP)).unwrap_or(u32::MAX);
+        let since_first = now + pause - *streams.first_check.get_or_insert(now);
+        let excess = since_first.as_nanos() % (pause / wakeups.max(1)).as_nanos();
+        now + pause - Duration::from_nanos(excess.try_into().unwrap_or(0))
+    }
+
     /// Waits until another read may begin. A cancelled wait does not delay other streams.
     async fn wait_for_read(&self) {
         let mut next = self.next_read.lock().await;
@@ -108,6 +121,11 @@ impl Subscriber {
     /// Pause before the next check for changes.
     pub(crate) fn check_pause(&self) -> Duration {
         self.subscribers.check_pause()
+    }
+
+    /// When this stream checks for changes again.
+    pub(crate) fn next_check(&self) -> Instant {
+        self.subscribers.next_check()
     }
 
     /// Waits until this stream may read the user's state.
@@ -175,6 +193,15 @@ mod tests {
             Duration::ZERO,
             "the first read after an idle time does not wait"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_that_began_at_different_times_are_checked_together() {
+        let (subscribers, start) = (Subscribers::default(), Instant::now());
+        for _ in 0..3 {
+            assert_eq!(subscribers.next_check(), start + CHANGE_CHECK_EVERY);
+            tokio::time::advance(CHANGE_CHECK_EVERY / 4).await;
+        }
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl EventStream {
     async fn next(&mut self) -> Option<Event> {
         while Instant::now() < self.ends && !self.subscriber.is_replaced() {
             sleep_until(self.next_check).await;
-            self.next_check = Instant::now() + self.subscriber.check_pause();
+            self.next_check = self.subscriber.next_check();
             if self.changes != Some(self.app.changes.sum(&self.ids))
                 && self.app.admission.shedder.has_room_for(self.user)
             {
