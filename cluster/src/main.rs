@@ -63,7 +63,14 @@ fn run() -> Result<ExitCode, clap::Error> {
             }
             let mut options = DevOptions::from_arg_matches(dev)?;
             options.json = dev.get_one("output") == Some(&Output::Json);
-            Ok(tercet_queue_server::run_dev(options))
+            let file = options.init.clone();
+            let init = async move |address| match file {
+                Some(file) => tercet_cli::init_dev_server(&file, address)
+                    .await
+                    .map_err(|error| error.to_string()),
+                None => Ok(()),
+            };
+            Ok(tercet_queue_server::run_dev(options, Box::new(|address| Box::pin(init(address)))))
         }
         Some((name, _)) if HelpCommand::has_subcommand(name) => {
             Ok(write_help(HelpCommand::from_arg_matches(&matches)?))

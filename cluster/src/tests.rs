@@ -40,6 +40,9 @@ const SCRIPT_COMMAND_LINES: &str = "
     subscription update t s --filter a
     subscription delete t s --yes
     subscription rotate-secret t s
+    subscription create t s --queue q --format sns-raw --filter-policy {} --filter-scope body
+    apply -f F --dry-run --prune --yes
+    export
     message trace orders 7
     cluster status --watch --context prod
     cluster health

@@ -302,7 +302,7 @@ pub(crate) fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest 
         max_messages: u32::try_from(receive.max_messages).unwrap_or(u32::MAX),
         wait_ms: Some(millis(receive.wait).try_into().unwrap_or(MAX_WAIT_MS)),
         lease_ms: receive.lease.map(millis),
-        idempotency_key: String::new(),
+        ..ReceiveRequest::default()
     }
 }
 

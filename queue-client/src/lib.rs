@@ -45,10 +45,11 @@ pub use topics::SubscriptionChange;
 
 pub use tercet_proto::queue::v1::{
     ContentFormat, DeadLetterCount, DeadLetterPolicy, Durability, ExplainReply, FilterKind,
-    GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply, GetTopicReply,
-    HalfResult, ListEventsReply, ListEventsRequest, ListQueuesReply, ListSubscriptionsReply,
-    ListTopicsReply, Message, MessageEvent, MessageFilter, MessageState, MigrationPhase,
-    NewMessage, NewPublication, PeekReply, PublishReply, QueueAttributes, ReceiptResult, RequestId,
-    RetryStrategy, SearchReply, SearchRequest, SendReply, StartRedriveRequest, Subscription,
-    TopicAttributes, TransactionPolicy, subscription::Endpoint,
+    FilterScope, GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply,
+    GetTopicReply, HalfResult, ListEventsReply, ListEventsRequest, ListQueuesReply,
+    ListSubscriptionsReply, ListTopicsReply, Message, MessageEvent, MessageFilter, MessageState,
+    MigrationPhase, NewMessage, NewPublication, PeekReply, PublishReply, QueueAttributes,
+    ReceiptResult, RequestId, RetryStrategy, SearchReply, SearchRequest, SendReply,
+    SignatureVersion, StartRedriveRequest, Subscription, SubscriptionState, TopicAttributes,
+    TransactionPolicy, subscription::Endpoint,
 };

@@ -67,9 +67,20 @@ impl Client {
         queue: &str,
         attributes: QueueAttributes,
     ) -> Result<QueueAttributes, Error> {
+        self.update_queue(queue, attributes, Vec::new()).await
+    }
+
+    /// As [`Self::set_queue_attributes`], and removes these keys from the metadata.
+    pub async fn update_queue(
+        &self,
+        queue: &str,
+        attributes: QueueAttributes,
+        remove_metadata: Vec<String>,
+    ) -> Result<QueueAttributes, Error> {
         let call = SetQueueAttributesRequest {
             queue: queue.to_owned(),
             attributes: Some(attributes),
+            remove_metadata,
             ..SetQueueAttributesRequest::default()
         };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.attributes.unwrap_or_default())
@@ -99,7 +110,7 @@ impl Client {
         self.run(GetMigrationRequest { queue: queue.to_owned() }, CallTarget::Anywhere).await
     }
 
-    /// Deletes all messages that are not leased. Returns their number.
+    /// Deletes all messages, including the leased ones. Returns their number.
     pub async fn purge_queue(&self, queue: &str) -> Result<u64, Error> {
         let call = PurgeQueueRequest { request: None, queue: queue.to_owned() };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.purged)

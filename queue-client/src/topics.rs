@@ -18,13 +18,15 @@ use crate::retry_loop::CallTarget;
 /// `subscription`.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionChange {
-    /// The new endpoint, retry strategy, format and secret. The filters and the dead-letter queue in
-    /// this value are ignored, because the two fields below set them.
+    /// The new settings. The filters and the dead-letter queue in this value are ignored, because the
+    /// two fields below set them.
     pub subscription: Subscription,
     /// New filters; an empty list matches all messages.
     pub filters: Option<Vec<String>>,
     /// The new queue for undeliverable messages. If the name is empty, such messages are dropped.
     pub dead_letter_queue: Option<String>,
+    /// Keys to remove from the metadata.
+    pub remove_metadata: Vec<String>,
 }
 
 impl Client {
@@ -67,10 +69,21 @@ impl Client {
         topic: &str,
         attributes: TopicAttributes,
     ) -> Result<(), Error> {
+        self.update_topic(topic, attributes, Vec::new()).await
+    }
+
+    /// As [`Self::set_topic_attributes`], and removes these keys from the metadata.
+    pub async fn update_topic(
+        &self,
+        topic: &str,
+        attributes: TopicAttributes,
+        remove_metadata: Vec<String>,
+    ) -> Result<(), Error> {
         let call = SetTopicAttributesRequest {
-            request: None,
             topic: topic.to_owned(),
             attributes: Some(attributes),
+            remove_metadata,
+            ..SetTopicAttributesRequest::default()
         };
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
@@ -127,7 +140,8 @@ impl Client {
         name: &str,
         change: SubscriptionChange,
     ) -> Result<(), Error> {
-        let SubscriptionChange { mut subscription, filters, dead_letter_queue } = change;
+        let SubscriptionChange { mut subscription, filters, dead_letter_queue, remove_metadata } =
+            change;
         let (set_filters, set_dead_letter_queue) = (filters.is_some(), dead_letter_queue.is_some());
         subscription.filters = filters.unwrap_or_default();
         subscription.dead_letter_queue = dead_letter_queue.unwrap_or_default();
@@ -139,6 +153,7 @@ impl Client {
             set_filters,
             set_dead_letter_queue,
             renew_secret: false,
+            remove_metadata,
         };
         self.run(call, CallTarget::Topic(topic)).await.map(drop)
     }
@@ -155,7 +170,7 @@ impl Client {
         Ok(self.run(call, CallTarget::Topic(topic)).await?.secret)
     }
 
-    /// Deletes a subscription with all undelivered messages.
+    /// Deletes a subscription. It still delivers its waiting messages, unless that fails for a minute.
     pub async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), Error> {
         let call =
             UnsubscribeRequest { request: None, topic: topic.to_owned(), name: name.to_owned() };

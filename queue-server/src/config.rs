@@ -53,6 +53,14 @@ pub struct Config {
     /// system's. May be given more than once.
     #[arg(long)]
     pub push_ca: Vec<PathBuf>,
+    /// URL by which subscribers reach the cluster's HTTP address, for the links in notifications of
+    /// SNS. Default: the URL by which the subscription was made, or the message is received.
+    #[arg(long, value_name = "URL", value_parser = parse_base_url)]
+    pub public_url: Option<String>,
+    /// URL that notifications of SNS name as the folder of their certificate, for libraries that
+    /// demand a certain host. Default: /sns under the public URL.
+    #[arg(long, value_name = "URL", value_parser = parse_base_url)]
+    pub certificate_url: Option<String>,
     /// Accept the key pair AKIDlocal / local, with all permissions. For local clusters.
     #[arg(long)]
     pub local_key: bool,
@@ -251,6 +259,14 @@ impl Config {
     pub fn name(&self) -> String {
         self.node.to_string()
     }
+}
+
+fn parse_base_url(text: &str) -> Result<String, &'static str> {
+    let uri = text.parse::<http::Uri>().unwrap_or_default();
+    let is_valid = matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
+    is_valid
+        .then(|| text.trim_end_matches('/').to_owned())
+        .ok_or("expected http[s]://HOST[:PORT][/PATH]")
 }
 
 fn parse_replicas(text: &str) -> Result<usize, String> {

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::api::sqs_queue_request;
 use crate::config::Config;
 use crate::serve::{Listeners, RunError, io, serve};
 use crate::service::{Caller, LOCAL_KEY, Origin, QueueService};
@@ -33,6 +34,9 @@ const DEV_HTTP_PORT: u16 = 9324;
 const DEV_GRPC_PORT: u16 = 7101;
 const DEV_TCP_PORT: u16 = 7301;
 
+/// Prepares a test server that is ready. It gets the gRPC address, and may fail with a reason.
+pub type DevInit = Box<dyn FnOnce(String) -> LocalBoxFuture<'static, Result<(), String>>>;
+
 // A doc comment would replace the description of `tercet dev`.
 #[expect(missing_docs, reason = "see above")]
 #[derive(Clone, Debug, clap::Args)]
@@ -40,6 +44,9 @@ pub struct DevOptions {
     /// Create this queue at the start. A name that ends in .fifo makes a FIFO queue. Repeatable.
     #[arg(long = "queue", env = "TERCET_DEV_QUEUES", value_name = "NAME", value_delimiter = ',')]
     queues: Vec<String>,
+    /// Create the queues, topics and subscriptions of this file at the start, as `tercet apply` does.
+    #[arg(long, env = "TERCET_DEV_INIT", value_name = "FILE")]
+    pub init: Option<PathBuf>,
     /// Keep the data in this directory. By default it is held in memory and deleted at the end.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -114,7 +121,7 @@ impl DevOptions {
 }
 
 /// Runs the test server until SIGINT or SIGTERM.
-pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
+pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunError> {
     // Registered before the temporary directory exists, so that an early signal removes it too.
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("signal handler"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(io("signal handler"))?;
@@ -159,11 +166,13 @@ pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
     let config = Config::try_parse_from(flags);
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;
     let banner = banner(&options, &addresses, data);
-    let queues = options.queues.clone();
+    let (queues, (open_http, http_opened)) = (options.queues.clone(), oneshot::channel());
     let until_signal = move |service: QueueService| {
         async move {
             let start = async {
                 create_queues(&service, &queues).await?;
+                init(addresses.grpc).await.map_err(RunError::Config)?;
+                let _ = open_http.send(());
                 // The server keeps running if stdout is closed.
                 let _ = writeln!(std::io::stdout(), "{banner}");
                 std::future::pending().await
@@ -178,7 +187,12 @@ pub(crate) async fn run(options: DevOptions) -> Result<(), RunError> {
     };
     let config =
         Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config };
-    serve(config, Listeners { grpc, http, tcp: Some(tcp) }, Box::new(until_signal)).await
+    serve(
+        config,
+        Listeners { grpc, http, tcp: Some(tcp), http_opened: Some(http_opened) },
+        Box::new(until_signal),
+    )
+    .await
 }
 
 /// The addresses for clients.
@@ -229,13 +243,12 @@ async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), R
         if service.check_queue_exists(name).await.is_ok() {
             continue;
         }
-        service
-            .call(&Caller::keyless("dev", Origin::LOCAL), sqs_queue_request(name))
-            .await
-            .map_err(|error| {
+        service.create_default_queue(&Caller::keyless("dev", Origin::LOCAL), name).await.map_err(
+            |error| {
                 let reason = tonic::Status::from(error);
                 RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
-            })?;
+            },
+        )?;
     }
     Ok(())
 }

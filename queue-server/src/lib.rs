@@ -22,8 +22,9 @@ mod recover;
 mod restore;
 mod serve;
 mod service;
+mod sns;
 mod tls_listeners;
 
 pub use config::Config;
-pub use dev::DevOptions;
+pub use dev::{DevInit, DevOptions};
 pub use program::{run_dev, run_server};

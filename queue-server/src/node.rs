@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use crate::config::{Config, Protection};
 use crate::service::metrics::request_counters::RequestCounters;
 use crate::service::{ClusterKeys, Quotas};
+use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
 
 /// How often the request counters of deleted queues and topics are removed.
@@ -28,6 +29,8 @@ pub(crate) struct Node {
     /// See [`Config::ignore`].
     pub(crate) ignored_protections: Vec<Protection>,
     pub(crate) cluster_keys: ClusterKeys,
+    pub(crate) notifier: Arc<Notifier>,
+    cluster_id: OnceLock<u64>,
     pub(crate) quotas: Quotas,
     request_counters: Arc<RequestCounters>,
     tls_listeners: Arc<TlsListeners>,
@@ -49,6 +52,8 @@ impl Node {
             name: config.name(),
             replica,
             ignored_protections: config.ignore.clone(),
+            notifier: Arc::new(Notifier::new(config, cluster_keys.signing_seeds())),
+            cluster_id: OnceLock::new(),
             cluster_keys,
             quotas: Quotas::default(),
             request_counters: Arc::default(),
@@ -137,6 +142,14 @@ impl Node {
 
     pub(crate) fn directory(&self) -> Option<&RaftGroup<DirectoryMachine>> {
         self.directory.get()
+    }
+
+    /// See [`DirectoryMachine::cluster_id`]. It is known once this node's directory has any name.
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        self.cluster_id.get().copied().or_else(|| {
+            let id = self.directory()?.with_machine(DirectoryMachine::cluster_id).ok()??;
+            Some(*self.cluster_id.get_or_init(|| id))
+        })
     }
 
     /// Why this node is not ready; see [`RaftNode::not_ready_reasons`].

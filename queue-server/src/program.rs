@@ -8,7 +8,7 @@ use clap::Parser as _;
 use tercet_telemetry::LogFormat;
 
 use crate::config::Config;
-use crate::dev::{self, DevOptions};
+use crate::dev::{self, DevInit, DevOptions};
 use crate::recover::{Recover, recover};
 use crate::serve;
 
@@ -34,11 +34,11 @@ pub async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     std::process::exit(error.exit_code().into())
 }
 
-/// Runs `tercet dev`.
+/// Runs `tercet dev`. Its HTTP address serves once `init` has succeeded.
 #[tokio::main]
-pub async fn run_dev(options: DevOptions) -> ExitCode {
+pub async fn run_dev(options: DevOptions, init: DevInit) -> ExitCode {
     tercet_telemetry::start_quiet_log();
-    let Err(error) = Box::pin(dev::run(options)).await else { std::process::exit(0) };
+    let Err(error) = Box::pin(dev::run(options, init)).await else { std::process::exit(0) };
     let _ = writeln!(std::io::stderr(), "error: {error}");
     std::process::exit(DEV_FAILURE_EXIT_CODE)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, OptionFuture};
 use tercet_net::ConnectionLimiter;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -14,7 +14,7 @@ use tercet_replica::{
 use tercet_telemetry::MetricsAccess;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::api::{
     CallAuthentication, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs, http_router,
@@ -96,7 +96,8 @@ pub(crate) fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError
         let bind =
             |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
         let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
-        let listeners = Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()? };
+        let listeners =
+            Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()?, http_opened: None };
         let until_signal =
             |_| async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local();
         serve(config, listeners, Box::new(until_signal)).await
@@ -108,6 +109,8 @@ pub(crate) struct Listeners {
     pub(crate) grpc: TcpListener,
     pub(crate) http: TcpListener,
     pub(crate) tcp: Option<TcpListener>,
+    /// If there is one, HTTP connections wait until it completes.
+    pub(crate) http_opened: Option<oneshot::Receiver<()>>,
 }
 
 /// Called when the shards are open. The node stops when the returned future ends.
@@ -125,7 +128,7 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    let Listeners { grpc, http, tcp } = listeners;
+    let Listeners { grpc, http, tcp, http_opened } = listeners;
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
@@ -165,11 +168,9 @@ pub(crate) async fn serve(
     }
     let others = http_router(service.clone(), metrics_access).merge(cmq_http).merge(console);
     let http_api = HttpApi { guard: Guard::new(&config), sqs, others };
-    tokio::spawn(http_api.serve(
-        (http, tls_listeners.http.clone()),
-        limiter,
-        node.shutdown().clone(),
-    ));
+    let http_served =
+        http_api.serve((http, tls_listeners.http.clone()), limiter, node.shutdown().clone());
+    tokio::spawn(OptionFuture::from(http_opened).then(|_| http_served));
 
     let serve = async {
         node.open_shards(&config).await?;

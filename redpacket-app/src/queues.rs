@@ -177,6 +177,7 @@ impl Queues {
             format: ContentFormat::Simplified.into(),
             dead_letter_queue: self.name(DEAD_WEBHOOKS),
             secret: secret.to_owned(),
+            ..Subscription::default()
         };
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.

@@ -167,6 +167,8 @@ struct Invocation<'a> {
     id: u128,
     /// How long the server may wait before it responds.
     wait: Duration,
+    /// Counts from 0.
+    attempt: u32,
 }
 
 struct HttpNode {
@@ -321,12 +323,19 @@ impl SqsClient {
 
     /// Creates a topic, and returns its ARN.
     pub async fn create_topic(&self, name: &str) -> Result<String, SqsCallError> {
-        let xml = self.call_sns("CreateTopic", &[("Name", name)]).await?;
+        let is_fifo = name.ends_with(".fifo").to_string();
+        let parameters = [
+            ("Name", name),
+            ("Attributes.entry.1.key", "FifoTopic"),
+            ("Attributes.entry.1.value", &is_fifo),
+        ];
+        let xml = self.call_sns("CreateTopic", &parameters).await?;
         let arn = xml.split_once("<TopicArn>").and_then(|(_, rest)| rest.split_once('<'));
         arn.map(|(arn, _)| arn.to_owned()).ok_or_else(|| missing("TopicArn"))
     }
 
-    /// Subscribes the queue of this name to a topic, with raw message delivery.
+    /// Subscribes the queue of this name to a topic, with raw message delivery. Its filter rejects the
+    /// decoys of [`Self::publish`].
     pub async fn subscribe(&self, topic_arn: &str, queue: &str) -> Result<(), SqsCallError> {
         let parameters = [
             ("TopicArn", topic_arn),
@@ -334,13 +343,41 @@ impl SqsClient {
             ("Endpoint", &queue_arn(queue)),
             ("Attributes.entry.1.key", "RawMessageDelivery"),
             ("Attributes.entry.1.value", "true"),
+            ("Attributes.entry.2.key", "FilterPolicy"),
+            ("Attributes.entry.2.value", r#"{"kind": [{"anything-but": "decoy"}]}"#),
         ];
         self.call_sns("Subscribe", &parameters).await.map(drop)
     }
 
-    /// Publishes a message.
-    pub async fn publish(&self, topic_arn: &str, body: &str) -> Result<(), SqsCallError> {
-        self.call_sns("Publish", &[("TopicArn", topic_arn), ("Message", body)]).await.map(drop)
+    /// Publishes a message in a batch with a decoy, which no subscriber may get.
+    pub async fn publish(
+        &self,
+        topic_arn: &str,
+        message: &OutgoingMessage<'_>,
+    ) -> Result<(), SqsCallError> {
+        let mut parameters = vec![("TopicArn".to_owned(), topic_arn.to_owned())];
+        for (number, kind, body) in [(1, "decoy", "decoy"), (2, "real", message.message_body)] {
+            let dedup_id = message.message_deduplication_id.map(|id| format!("{kind}-{id}"));
+            let entry = [
+                ("Id", Some(kind)),
+                ("Message", Some(body)),
+                ("MessageGroupId", message.message_group_id),
+                ("MessageDeduplicationId", dedup_id.as_deref()),
+                ("MessageAttributes.entry.1.Name", Some("kind")),
+                ("MessageAttributes.entry.1.Value.DataType", Some("String")),
+                ("MessageAttributes.entry.1.Value.StringValue", Some(kind)),
+            ];
+            let flatten = |(name, value): (&str, Option<&str>)| {
+                Some((
+                    format!("PublishBatchRequestEntries.member.{number}.{name}"),
+                    value?.to_owned(),
+                ))
+            };
+            parameters.extend(entry.into_iter().filter_map(flatten));
+        }
+        let parameters: Vec<_> =
+            parameters.iter().map(|(name, value)| (&**name, &**value)).collect();
+        self.call_sns("PublishBatch", &parameters).await.map(drop)
     }
 
     /// Calls any action of SQS that does not wait.
@@ -358,7 +395,7 @@ impl SqsClient {
     pub async fn call_once(&self, action: &str, body: &str) -> Result<HttpResponse, HttpError> {
         let (service, id, wait) = (AwsService::Sqs, rand::random(), Duration::ZERO);
         let node = self.choose_node(rand::random_range(0..self.nodes.len()));
-        self.attempt(node, &Invocation { service, action, body, id, wait }).await
+        self.attempt(node, &Invocation { service, action, body, id, wait, attempt: 0 }).await
     }
 
     /// Returns the results in the order of the entries. If an entry fails, the outcome of the call
@@ -400,7 +437,7 @@ impl SqsClient {
         body: &str,
         wait: Duration,
     ) -> Result<(Bytes, Instant), SqsCallError> {
-        let call = Invocation { service, action, body, id: rand::random(), wait };
+        let id = rand::random();
         let mut index = self.next_node.fetch_add(1, Ordering::Relaxed);
         let (mut may_have_happened, mut reason) = (false, String::new());
         for attempt in 0..MAX_ATTEMPTS {
@@ -410,7 +447,8 @@ impl SqsClient {
             }
             let (node, began) = (self.choose_node(index), Instant::now());
             index = index.wrapping_add(1);
-            match self.attempt(node, &call).await {
+            match self.attempt(node, &Invocation { service, action, body, id, wait, attempt }).await
+            {
                 Ok(HttpResponse { status: 200, body }) => return Ok((body, began)),
                 Ok(HttpResponse { status, body }) => {
                     reason = format!("{status} {}", String::from_utf8_lossy(&body));
@@ -475,10 +513,11 @@ impl SqsClient {
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical}");
         let signature = hex(hmac::sign(&self.signing_key(service, day), text.as_bytes()).as_ref());
         format!(
-            "POST / HTTP/1.1\r\n{}amz-sdk-invocation-id: {id:032x}\r\n\
+            "POST / HTTP/1.1\r\n{}amz-sdk-invocation-id: {id:032x}\r\namz-sdk-request: attempt={}\r\n\
              authorization: AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={signed}, \
              Signature={signature}\r\ncontent-length: {}\r\n\r\n{body}",
             headers.replace('\n', "\r\n"),
+            call.attempt + 1,
             self.key_id,
             body.len()
         )

@@ -9,6 +9,7 @@ use crate::backup::{self, BackupCommand};
 use crate::cert::{self, CertCommand};
 use crate::check::{self, CheckCommand};
 use crate::context::{self, ContextCommand};
+use crate::definitions::{self, ApplyOptions};
 use crate::dev::{self, DevCommand};
 use crate::error::Error;
 use crate::key::{self, KeyCommand};
@@ -60,6 +61,14 @@ pub(crate) enum TercetCommand {
     /// Subscriptions of topics.
     #[command(subcommand)]
     Subscription(SubscriptionCommand),
+    /// Create and change queues, topics and subscriptions until they are as a file defines them.
+    #[command(after_help = "Examples:
+  tercet apply -f queues.toml --dry-run
+  tercet apply -f queues.toml --prune")]
+    Apply(ApplyOptions),
+    /// Print the definitions of all queues, topics and subscriptions, as `apply` reads them.
+    #[command(after_help = "Example: tercet export")]
+    Export,
     /// Single messages.
     #[command(subcommand)]
     Message(MessageCommand),
@@ -99,6 +108,7 @@ pub(crate) enum TercetCommand {
         subcommand,
         after_help = "Examples:
   tercet dev --queue orders --queue jobs.fifo
+  tercet dev --init queues.toml
   tercet dev --host 0.0.0.0 --data /var/tmp/queues
   tercet dev --port 0 -o json"
     )]
@@ -160,6 +170,8 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Queue(command) => Box::pin(queue::run(options, command)).await,
         TercetCommand::Topic(command) => Box::pin(topic::run(options, command)).await,
         TercetCommand::Subscription(command) => topic::run_subscription(options, command).await,
+        TercetCommand::Apply(apply) => Box::pin(definitions::apply(options, apply)).await,
+        TercetCommand::Export => Box::pin(definitions::export(options)).await,
         TercetCommand::Message(MessageCommand::Trace { queue, id }) => {
             queue::trace(&options.cluster.queue_client().await?, options.output, &queue, id).await
         }

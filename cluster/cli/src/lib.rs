@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  args ──> queue, topic                     queues, topics, subscriptions, messages
+//!      ├──> definitions                      apply, export
 //!      ├──> status, top, node                health, nodes, shards
 //!      ├──> backup, recover, check           operation
 //!      ├──> key, cert, quota                 access
@@ -19,6 +20,7 @@ mod check;
 pub mod cluster_dir;
 pub mod connection;
 mod context;
+mod definitions;
 mod dev;
 pub mod error;
 mod help;
@@ -46,6 +48,7 @@ use rustix::fs::Mode;
 
 use crate::args::Args;
 use crate::connection::CredentialFiles;
+pub use crate::definitions::init_dev_server;
 use crate::error::Error;
 pub use crate::help::faults_of_help;
 

@@ -2,16 +2,18 @@
 //! the queue or URL of each subscription that matches it.
 
 use clap::Subcommand;
+use serde_json::json;
 use tercet_client::{
     Client, Endpoint, FilterKind, GetSubscriptionReply, GetTopicReply, NewPublication,
     Subscription, SubscriptionChange, TopicAttributes,
 };
-use tercet_proto::queue::v1::TopicName;
+use tercet_proto::queue::v1::{MessageAttribute, TopicName};
 
+use crate::definitions::{Format, Scope, Signature};
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
-use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent};
+use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent, resolve_flag_pair};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
 
@@ -76,18 +78,36 @@ pub(crate) enum TopicCommand {
         /// Header of the messages. Repeatable.
         #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
         headers: Vec<(String, String)>,
+        /// Attribute of the messages, of the type String. Repeatable.
+        #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+        attributes: Vec<(String, String)>,
+        /// Message group. A FIFO topic needs it.
+        #[arg(long, default_value = "", hide_default_value = true)]
+        group: String,
+        /// Deduplication id. A FIFO topic needs it, unless it was created with --content-dedup.
+        #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+        dedup_id: String,
     },
 }
 
 /// Attributes of a topic.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct TopicOptions {
-    /// Maximum size of a body.
+    /// Maximum size of a message: its body and its attributes.
     #[arg(long, value_name = "BYTES")]
     max_message_bytes: Option<u32>,
     /// Messages that a subscription could not deliver within this time are deleted.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     retention: Option<u32>,
+    /// How notifications of SNS are signed.
+    #[arg(long, value_enum)]
+    signature: Option<Signature>,
+    /// Derive a missing deduplication id from the body. Only for a FIFO topic.
+    #[arg(long)]
+    content_dedup: bool,
+    /// Demand a deduplication id.
+    #[arg(long, conflicts_with = "content_dedup")]
+    no_content_dedup: bool,
     #[command(flatten)]
     trace: TraceOption,
 }
@@ -98,6 +118,9 @@ impl From<TopicOptions> for TopicAttributes {
             max_message_bytes: options.max_message_bytes,
             retention_s: options.retention,
             trace: options.trace.into(),
+            signature: options.signature.map(|signature| signature.wire().into()),
+            content_dedup: resolve_flag_pair(options.content_dedup, options.no_content_dedup),
+            ..Self::default()
         }
     }
 }
@@ -137,7 +160,16 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
             let text = format!("topic {topic} deleted");
             output.result(&text, &Record::default().with("topic", topic));
         }
-        TopicCommand::Publish { topic, bodies, tags, routing_key, headers } => {
+        TopicCommand::Publish {
+            topic,
+            bodies,
+            tags,
+            routing_key,
+            headers,
+            attributes,
+            group,
+            dedup_id,
+        } => {
             if !routing_key.is_empty()
                 && client.get_topic(&topic).await.map_err(Error::topic(&topic))?.filter()
                     != FilterKind::Routing
@@ -146,8 +178,21 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
                 return Err(Error::InvalidArgument(reason));
             }
             let headers = headers.into_iter().collect();
-            let template =
-                NewPublication { headers, tags, routing_key, ..NewPublication::default() };
+            let attribute = |(name, value): (String, String)| MessageAttribute {
+                name,
+                data_type: "String".to_owned(),
+                value: value.into(),
+            };
+            let attributes = attributes.into_iter().map(attribute).collect();
+            let template = NewPublication {
+                headers,
+                tags,
+                routing_key,
+                attributes,
+                group,
+                dedup_id,
+                ..NewPublication::default()
+            };
             let ids = bodies.send(|batch| {
                 let message = |body| NewPublication { body, ..template.clone() };
                 let messages = batch.into_iter().map(message).collect();
@@ -166,7 +211,7 @@ async fn describe(client: &Client, topic: &str) -> Result<Record, Error> {
 }
 
 fn topic_record(topic: &GetTopicReply) -> Record {
-    let attributes = topic.attributes.unwrap_or_default();
+    let attributes = topic.attributes.clone().unwrap_or_default();
     let filter = if topic.filter() == FilterKind::Routing { "routing keys" } else { "tags" };
     Record::default()
         .with("topic", topic.topic.as_str())
@@ -179,6 +224,8 @@ fn topic_record(topic: &GetTopicReply) -> Record {
         .with("max_message_bytes", attributes.max_message_bytes)
         .with_seconds("retention_s", attributes.retention_s)
         .with("trace", attributes.trace)
+        .with("content_dedup", attributes.content_dedup)
+        .with("signature", json!(Signature::of(attributes.signature())))
 }
 
 /// Commands of `tercet subscription`.
@@ -213,7 +260,7 @@ pub(crate) enum SubscriptionCommand {
         /// Name of the subscription.
         name: String,
     },
-    /// Change the filters or the dead-letter queue of a subscription.
+    /// Change the filters, the format or the dead-letter queue of a subscription.
     #[command(after_help = "Example: tercet subscription update news sport --filter tennis")]
     Update {
         /// Name of the topic.
@@ -225,10 +272,12 @@ pub(crate) enum SubscriptionCommand {
         filters: Option<Vec<String>>,
         /// New queue for messages that cannot be delivered. It must exist already; an empty name
         /// removes it.
-        #[arg(long, value_name = "QUEUE", required_unless_present = "filters")]
+        #[arg(long, value_name = "QUEUE", required_unless_present_any = ["filters", "format", "filter_policy", "filter_scope"])]
         dead_letter_queue: Option<String>,
+        #[command(flatten)]
+        sns: SnsOptions,
     },
-    /// Delete a subscription with all messages that it has not delivered.
+    /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute.
     #[command(after_help = "Example: tercet subscription delete news sport")]
     Delete {
         /// Name of the topic.
@@ -264,6 +313,33 @@ pub(crate) struct DeliveryOptions {
     /// deleted and counted.
     #[arg(long, value_name = "QUEUE", default_value = "", hide_default_value = true)]
     dead_letter_queue: String,
+    #[command(flatten)]
+    sns: SnsOptions,
+}
+
+/// The options of a subscription that SNS has, too.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct SnsOptions {
+    /// What the subscriber gets. By default a queue gets the body, and a URL gets CMQ's JSON.
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Filter policy of SNS that messages must match; an empty one removes it.
+    #[arg(long, value_name = "JSON")]
+    filter_policy: Option<String>,
+    /// What the filter policy looks at. By default the attributes.
+    #[arg(long, value_enum)]
+    filter_scope: Option<Scope>,
+}
+
+impl From<SnsOptions> for Subscription {
+    fn from(options: SnsOptions) -> Self {
+        Self {
+            format: options.format.map_or(0, |format| format.wire().into()),
+            filter_policy: options.filter_policy,
+            filter_scope: options.filter_scope.map_or(0, |scope| scope.wire().into()),
+            ..Self::default()
+        }
+    }
 }
 
 impl From<DeliveryOptions> for Subscription {
@@ -272,7 +348,8 @@ impl From<DeliveryOptions> for Subscription {
             endpoint: options.queue.map(Endpoint::Queue).or(options.url.map(Endpoint::Url)),
             filters: options.filters,
             dead_letter_queue: options.dead_letter_queue,
-            ..Self::default()
+            strategy: options.sns.format.map_or(0, |format| format.default_retries().wire().into()),
+            ..options.sns.into()
         }
     }
 }
@@ -288,7 +365,8 @@ pub(crate) async fn run_subscription(
     };
     match command {
         SubscriptionCommand::Create { topic, name, delivery } => {
-            let is_webhook = delivery.url.is_some();
+            let is_webhook =
+                delivery.url.is_some() && !delivery.sns.format.is_some_and(Format::is_of_sns);
             let created = client.subscribe(&topic, &name, delivery.into()).await;
             let secret = is_webhook.then_some(created.map_err(Error::topic(&topic))?.secret);
             let mut text = format!("subscription {name} of topic {topic} created");
@@ -309,17 +387,19 @@ pub(crate) async fn run_subscription(
             let reply = reply.map_err(Error::topic(&topic))?;
             output.details(&subscription_record(&name, &reply));
         }
-        SubscriptionCommand::Update { topic, name, filters, dead_letter_queue } => {
-            let subscription = Subscription::default();
-            let change = SubscriptionChange { subscription, filters, dead_letter_queue };
+        SubscriptionCommand::Update { topic, name, filters, dead_letter_queue, sns } => {
+            let change = SubscriptionChange {
+                subscription: sns.into(),
+                filters,
+                dead_letter_queue,
+                remove_metadata: Vec::new(),
+            };
             let updated = client.set_subscription(&topic, &name, change).await;
             updated.map_err(Error::topic(&topic))?;
             print_result(format!("subscription {name} of topic {topic} updated"), name);
         }
         SubscriptionCommand::Delete { topic, name, confirmation } => {
-            let what = "with all messages that it has not delivered";
-            confirmation
-                .confirm(&format!("Delete subscription {name} of topic {topic} {what}?"))?;
+            confirmation.confirm(&format!("Delete subscription {name} of topic {topic}?"))?;
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
             print_result(format!("subscription {name} of topic {topic} deleted"), name);
         }
@@ -354,6 +434,9 @@ async fn subscription_records(
 
 fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
     let subscription = reply.subscription.clone().unwrap_or_default();
+    let format = json!(Format::of(subscription.format()));
+    let state =
+        subscription.state().as_str_name().trim_start_matches("SUBSCRIPTION_STATE_").to_lowercase();
     let endpoint = match subscription.endpoint {
         Some(Endpoint::Queue(queue)) => format!("queue {queue}"),
         Some(Endpoint::Url(url)) => url,
@@ -368,14 +451,18 @@ fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
         .with("blocked", reply.blocked.as_str())
         .with("dead_letter_queue", subscription.dead_letter_queue)
         .wide()
+        .with("format", format)
+        .wide()
+        .with("filter_policy", subscription.filter_policy)
+        .wide()
+        .with("state", state)
+        .wide()
         .with_time("created_ms", reply.created_ms)
         .wide()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -42,7 +42,7 @@ mod transfer;
 
 pub use commands::command::{Command, NewMessage, SettleAction, Settlement};
 pub use commands::reply::{LeasedMessage, Reply, TransactionCheck};
-pub use commands::topic_command::{Publication, TopicCommand};
+pub use commands::topic_command::{Publication, PublishOptions, TopicCommand};
 pub use directory::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     QueueLocation,
@@ -64,28 +64,29 @@ pub use model::attributes::{
     AttributeChanges, Attributes, DeadLetterCount, DeadLetterPolicy, TransactionPolicy,
 };
 pub use model::event::{EventKind, QueueEvent};
-pub use model::filter::FilterKind;
+pub use model::filter::keys::FilterKind;
+pub use model::filter::policy::FilterScope;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin};
 pub use model::message_attributes::{MessageAttribute, append_attributes};
 pub use model::metadata::Metadata;
-pub use model::names::{is_fifo, is_queue_name, matches_search, stored_name};
+pub use model::names::{is_fifo, is_queue_name, is_topic_name, matches_search, stored_name};
 pub use model::partition::{partition_address, partition_name, split_partition_name};
 pub use model::pattern::{Teams, matches_pattern, pattern_prefix};
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;
-pub use model::retry::{RetryStrategy, next_retry};
+pub use model::retry::RetryStrategy;
 pub use model::secret::EncryptedSecret;
 pub use model::subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,
-    SubscriptionEndpoint,
+    SubscriptionEndpoint, SubscriptionState,
 };
-pub use model::topic::{TopicAttributes, TopicChanges};
+pub use model::topic::{SignatureVersion, TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
 pub use queue::blocked::BlockedMessages;
 pub use queue::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
 pub use queue::usage::{Measurement, MessageVolume, StoredMessages};
 pub use queue_machine::QueueMachine;
 pub use storage::keys::queue_of_key;
-pub use timers::due_work::{DueWork, RedriveBatch, RedriveCandidate};
-pub use topic::read::{PushBacklog, SubscriptionStatus, TopicStatus};
+pub use timers::due_work::{DedupLookup, DueWork, RedriveBatch, RedriveCandidate};
+pub use topic::read::{EndpointQueue, PushBacklog, SubscriptionStatus, TopicStatus};

@@ -20,12 +20,16 @@ pub const MAX_TOPICS: usize = 1_000;
 pub const MAX_SUBSCRIPTIONS_PER_TOPIC: usize = 500;
 /// Subscriptions of one shard: each has a queue.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
-/// Live queues, queues of subscriptions, and deleted queues that are not erased yet.
-pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_SUBSCRIPTIONS);
+/// Live queues, those of topics and subscriptions, and deleted queues that are not erased yet.
+pub const MAX_QUEUE_SLOTS: usize = 2 * (MAX_QUEUES + MAX_TOPICS + MAX_SUBSCRIPTIONS);
 /// Characters of a queue's name.
 pub const MAX_NAME_CHARS: usize = 80;
+/// Characters of a topic's name.
+pub const MAX_TOPIC_NAME_CHARS: usize = 256;
+/// Bytes of a topic's ARN.
+pub const MAX_ARN_BYTES: usize = MAX_TOPIC_NAME_CHARS + 128;
 /// Bytes of the origin in the filter of a redrive. The longest origin is `topic/subscription`.
-pub const MAX_ORIGIN_BYTES: usize = 2 * MAX_NAME_CHARS + 1;
+pub const MAX_ORIGIN_BYTES: usize = MAX_TOPIC_NAME_CHARS + 1 + MAX_NAME_CHARS;
 /// Partitions of one queue.
 pub const MAX_PARTITIONS: u32 = 64;
 /// Bits of a queue id in a message id and in a delivery number.
@@ -102,8 +106,10 @@ pub const VISIBILITY_TIMEOUT_S_DEFAULT: u32 = 30;
 pub const MAX_MESSAGE_BYTES_LOWER_BOUND: u32 = 1_024;
 /// Maximum of `max_message_bytes`.
 pub const MAX_MESSAGE_BYTES_UPPER_BOUND: u32 = 1_048_576;
-/// Default of `max_message_bytes`.
-pub const MAX_MESSAGE_BYTES_DEFAULT: u32 = 65_536;
+/// Default of a queue's `max_message_bytes`, as in SQS.
+pub const MAX_MESSAGE_BYTES_DEFAULT: u32 = 1_048_576;
+/// Default of a topic's `max_message_bytes`, as in SNS.
+pub const MAX_PUBLICATION_BYTES_DEFAULT: u32 = 262_144;
 /// Minimum of `retention_s`.
 pub const MIN_RETENTION_S: u32 = 60;
 /// Maximum of `retention_s`.
@@ -118,7 +124,9 @@ pub const MAX_METADATA_KEYS: usize = 256;
 pub const MAX_METADATA_KEY_BYTES: usize = 1_024;
 /// Bytes of the keys and values in the metadata of one queue.
 pub const MAX_METADATA_BYTES_PER_QUEUE: usize = 128 * 1024;
-/// Bytes of the metadata of all queues of a shard, which is held in memory. A queue
+/// Bytes of the keys and values in the metadata of one subscription.
+pub const MAX_METADATA_BYTES_PER_SUBSCRIPTION: usize = 16 * 1024;
+/// Bytes of the metadata and filter policies of a shard, which are held in memory. A queue
 /// that is migrated here is accepted even if it exceeds this limit.
 pub const MAX_METADATA_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum and default of a topic's `retention_s` (CMQ: one day).
@@ -144,20 +152,46 @@ pub const MAX_TAG_CHARS: usize = 16;
 pub const MAX_ROUTING_KEY_BYTES: usize = 64;
 /// Dots of a routing or binding key.
 pub const MAX_ROUTING_KEY_DOTS: usize = 15;
+/// Bytes of a filter policy (SNS: the same).
+pub const MAX_FILTER_POLICY_BYTES: usize = 256 * 1024;
+/// How often a filter policy counts as metadata: its compiled form is larger than its text.
+pub const FILTER_POLICY_WEIGHT: usize = 8;
+/// Bytes that each value of a filter policy counts in addition: a compiled rule has a fixed size.
+pub const FILTER_VALUE_BYTES: usize = 128;
+/// Filter policies of one topic (SNS: the same).
+pub const MAX_FILTER_POLICIES_PER_TOPIC: usize = 200;
+/// Keys with rules in a filter policy (SNS: the same).
+pub const MAX_FILTER_KEYS: usize = 5;
+/// Bytes of a key in a filter policy, with the keys that lead to it.
+pub const MAX_FILTER_PATH_BYTES: usize = 1_024;
+/// Combinations of values in a filter policy (SNS: the same).
+pub const MAX_FILTER_COMPLEXITY: usize = 150;
+/// Stars in one `wildcard` rule.
+pub const MAX_WILDCARDS: usize = 3;
+/// Nesting of a filter policy, and of a body that it can match.
+pub const MAX_JSON_DEPTH: u32 = 64;
+/// Values that the filters of one publish visit or compare: about a tenth of a second.
+pub const MAX_FILTER_STEPS: usize = 1 << 23;
+/// Bytes of a text that count as one more such step.
+pub const FILTER_BYTES_PER_STEP: usize = 16;
 /// Bytes of the URL of a subscription.
 pub const MAX_URL_BYTES: usize = 2_048;
 /// Bytes that one publish writes: each message once for each matching subscription.
 pub const MAX_PUBLISH_BYTES: usize = 64 * 1024 * 1024;
 /// Copies that one publish makes.
 pub const MAX_PUBLISH_COPIES: usize = 16_384;
+/// Deduplication ids that one publish looks up in the queues that it forwards to.
+pub const MAX_PREFETCHED_COPIES: usize = 8_192;
+/// Retries of a delivery policy (SNS: the same).
+pub const MAX_POLICY_RETRIES: u32 = 100;
+/// How long a subscription waits for its confirmation (SNS: two days).
+pub const CONFIRMATION_MS: u64 = 2 * 86_400_000;
+/// A removed subscription delivers its waiting messages, unless it has failed for this long.
+pub const REMOVED_SUBSCRIPTION_FAILURE_MS: u64 = 60_000;
 /// Retries of the strategy `Backoff` (CMQ 406/4552: three).
 pub const BACKOFF_RETRIES: u32 = 3;
-/// Shortest and longest delay before a retry of the strategy `Backoff`.
-pub const BACKOFF_MS: (u64, u64) = (10_000, 20_000);
 /// Retries of the strategy `ExponentialDecay` (CMQ 406/4552: 176, about a day).
 pub const DECAY_RETRIES: u32 = 176;
-/// Longest delay before a retry of the strategy `ExponentialDecay`.
-pub const MAX_DECAY_DELAY_MS: u64 = 512_000;
 /// If the target queue of a subscription is missing or full, forwarding is retried after 1 s, 2 s,
 /// 4 s and so on, up to this.
 pub const MAX_FORWARD_RETRY_MS: u64 = 60_000;
@@ -197,8 +231,8 @@ pub const MAX_HEADERS: usize = 16;
 pub const MAX_HEADER_NAME_BYTES: usize = 128;
 /// Bytes of a header's value.
 pub const MAX_HEADER_VALUE_BYTES: usize = 2_048;
-/// Attributes of one message (SQS: 10).
-pub const MAX_MESSAGE_ATTRIBUTES: usize = 16;
+/// Attributes of one message (SQS: 10; SNS names no limit).
+pub const MAX_MESSAGE_ATTRIBUTES: usize = 64;
 /// Bytes of the name, and of the type, of a message attribute (SQS: 256 characters).
 pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 1_024;
 /// Longest delay of a message: 400 days.
@@ -304,11 +338,14 @@ pub const DELAY_SPAN_BITS: u32 = 10;
 
 /// Bytes of a message in a command besides its body and headers, with room for the rest of the
 /// command.
-const MESSAGE_FRAME_BYTES: usize = 2_048;
+const MESSAGE_FRAME_BYTES: usize = 4_096;
 /// Rows that a command reads for each message.
 const ROWS_PER_MESSAGE: usize = 2;
+/// Rows that a command reads to look up one deduplication id.
+const ROWS_PER_DEDUP_ID: usize = 6;
 /// Rows that one tick reads, without migrations.
 const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_IDS) as u64
+    + (ROWS_PER_DEDUP_ID * MAX_TICK_FORWARDS) as u64
     + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
 // Ids.
@@ -317,8 +354,7 @@ const _: () = assert!(QUEUE_ID_BITS + DELIVERY_BITS == u64::BITS);
 const _: () = assert!(LANE_BITS + LANE_NUMBER_BITS == u64::BITS && MAX_LANES < 1 << LANE_BITS);
 const _: () = assert!(MESSAGE_BITS < LANE_NUMBER_BITS);
 const _: () = assert!(MAX_QUEUE_SLOTS < MAX_QUEUE_ID as usize);
-const _: () =
-    assert!(MAX_TOPICS + MAX_QUEUE_SLOTS + MAX_MIGRATIONS < MAX_ASSIGNED_QUEUE_ID as usize);
+const _: () = assert!(MAX_QUEUE_SLOTS + MAX_MIGRATIONS < MAX_ASSIGNED_QUEUE_ID as usize);
 
 // Rows. Offsets within a page are u16, including the one after its last number.
 const _: () = assert!(PAGE.is_power_of_two() && PAGE < 1 << LANE_NUMBER_BITS);
@@ -351,6 +387,10 @@ const _: () = assert!(MAX_TICK_ROWS <= tercet_machine::limits::MAX_ROWS_PER_COMM
 const _: () = assert!(
     ROWS_PER_MESSAGE * MAX_REWIND_POSITIONS <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
 );
+const _: () = assert!(
+    ROWS_PER_DEDUP_ID * (MAX_PREFETCHED_COPIES + MAX_BATCH + 1)
+        <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
+);
 const _: () = assert!(MAX_TICK_ERASES <= MAX_TICK_ITEMS);
 const _: () = assert!(MAX_TICK_FORWARDS < MAX_TICK_ITEMS && MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
 const _: () = assert!(
@@ -374,7 +414,7 @@ const _: () = assert!(
 
 // Bytes of one outbox record: a batch of deduplication ids, or a message with all its headers.
 const _: () = assert!(
-    MAX_RECORD_DEDUP_IDS * (MAX_BATCH * 32 + MESSAGE_FRAME_BYTES)
+    MAX_RECORD_DEDUP_IDS * (MAX_BATCH * 32 + MESSAGE_FRAME_BYTES / 2)
         <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES
 );
 const _: () = assert!(

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_machine::{ShardId, TimestampMs};
 
 use crate::migration::state::{IncomingMigration, OutgoingMigration};
+use crate::model::filter::Filter;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::names::stored_name;
 use crate::model::redrive::RedriveJob;
@@ -56,6 +57,8 @@ pub(crate) struct Topics {
     pub(crate) names: BTreeMap<String, TopicId>,
     /// All subscriptions, by the queue that holds their copies.
     pub(crate) subscriptions: BTreeMap<QueueId, Subscription>,
+    /// The filters of those that were not removed from their topics.
+    pub(crate) filters: BTreeMap<QueueId, Filter>,
 }
 
 impl QueueMachine {

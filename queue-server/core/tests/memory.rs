@@ -170,7 +170,7 @@ impl RunningQueue {
         let mut receipts = Vec::new();
         while receipts.len() < count {
             let receive = Command::Receive { queue: QUEUE, count: 128, lease_ms: Some(43_200_000) };
-            let Reply::Received { deliveries } = self.run(receive) else { return };
+            let Reply::Received { deliveries, .. } = self.run(receive) else { return };
             receipts.extend(deliveries.iter().map(|delivery| delivery.receipt));
         }
         receipts.sort_by_cached_key(|_| random(&mut self.seed));

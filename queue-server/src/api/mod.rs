@@ -20,4 +20,4 @@ pub(crate) use dispatch::HttpApi;
 pub(crate) use grpc::{CallAuthentication, serve_grpc};
 pub(crate) use http::{Guard, http_router};
 pub(crate) use limits::MAX_CONNECTIONS;
-pub(crate) use sqs::{Sqs, sqs_queue_request};
+pub(crate) use sqs::Sqs;

@@ -24,3 +24,10 @@ pub(super) enum PostError {
     #[error("the endpoint did not answer in time")]
     TimedOut,
 }
+
+impl PostError {
+    /// Whether SNS would not repeat the push.
+    pub(super) const fn is_permanent(&self) -> bool {
+        matches!(self, Self::Status(status) if *status < 500 && *status != 429)
+    }
+}

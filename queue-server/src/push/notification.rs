@@ -1,7 +1,6 @@
-//! The headers and the body of the POST to a subscriber, in CMQ's format.
+//! The headers and the body of the POST to a subscriber, in the formats of CMQ and of SNS.
 //!
-//! CMQ defines two formats for HTTP endpoints: the bare message body (SIMPLIFIED), and a JSON
-//! envelope around it.
+//! Each has two formats: the bare message body, and a JSON envelope around it.
 //!
 //! Values from the publisher are validated before they become headers.
 
@@ -10,10 +9,43 @@ use http::HeaderValue;
 use serde::Serialize;
 use tercet_queue_core::Header;
 
+use super::signature::signatures;
+use crate::sns::SnsNotification;
+
 /// CMQ's account id. A cluster has no accounts.
 const TOPIC_OWNER: u64 = 0;
 
-/// One message for one subscriber.
+/// The user agents, which subscribers may check.
+const CMQ_USER_AGENT: &str = "Qcloud Notification Service Agent";
+const SNS_USER_AGENT: &str = "Amazon Simple Notification Service Agent";
+
+/// What is posted.
+#[derive(Debug, Default)]
+pub(super) struct Post {
+    pub(super) headers: Vec<(&'static str, Vec<u8>)>,
+    pub(super) body: Bytes,
+}
+
+/// The headers of a push in a format of SNS.
+pub(super) fn sns_headers(
+    notification: &SnsNotification,
+    is_raw: bool,
+    content_type: String,
+) -> Vec<(&'static str, Vec<u8>)> {
+    let is_request = notification.kind() == "SubscriptionConfirmation";
+    let headers = [
+        ("content-type", Some(content_type)),
+        ("user-agent", Some(SNS_USER_AGENT.to_owned())),
+        ("x-amz-sns-message-type", Some(notification.kind().to_owned())),
+        ("x-amz-sns-message-id", Some(notification.message_id.clone())),
+        ("x-amz-sns-topic-arn", Some(notification.topic_arn.clone())),
+        ("x-amz-sns-subscription-arn", (!is_request).then(|| notification.subscription_arn())),
+        ("x-amz-sns-rawdelivery", is_raw.then(|| true.to_string())),
+    ];
+    headers.into_iter().filter_map(|(name, value)| Some((name, value?.into()))).collect()
+}
+
+/// One message for one subscriber, in a format of CMQ.
 #[derive(Clone, Debug)]
 pub(super) struct Notification {
     pub(super) topic: String,
@@ -47,8 +79,26 @@ struct Envelope<'a> {
 }
 
 impl Notification {
+    /// The POST at this time, signed with `secrets`.
+    pub(super) fn to_post(&self, secrets: &[String], now_s: u64) -> Post {
+        let (id, webhook_id, body) =
+            (self.message_id.to_string(), self.webhook_id(), self.content());
+        let mut headers = vec![
+            ("content-type", self.content_type().as_bytes().to_vec()),
+            ("user-agent", CMQ_USER_AGENT.into()),
+            ("x-cmq-request-id", id.clone().into()),
+            ("x-cmq-message-id", id.into()),
+            ("webhook-signature", signatures(secrets, &webhook_id, now_s, &body).into()),
+            ("webhook-id", webhook_id.into()),
+            ("webhook-timestamp", now_s.to_string().into()),
+        ];
+        headers
+            .extend(self.tag_header().map(|tags| ("x-cmq-message-tag", tags.as_bytes().to_vec())));
+        Post { headers, body }
+    }
+
     /// The content that is posted. In JSON, invalid UTF-8 is replaced; SIMPLIFIED keeps all bytes.
-    pub(super) fn content(&self) -> Bytes {
+    fn content(&self) -> Bytes {
         if self.is_simplified {
             return self.body.clone();
         }
@@ -71,7 +121,7 @@ impl Notification {
 
     /// The id by which a subscriber recognizes a repeat. A publisher that may publish an event twice
     /// sets its own. That id must not contain the dot, which separates the parts that are signed.
-    pub(super) fn webhook_id(&self) -> String {
+    fn webhook_id(&self) -> String {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         let id =
             self.header("webhook-id").filter(|id| !id.is_empty() && id.bytes().all(is_allowed));
@@ -79,7 +129,7 @@ impl Notification {
     }
 
     /// The publisher's type for a bare body, and otherwise the one that CMQ sends.
-    pub(super) fn content_type(&self) -> HeaderValue {
+    fn content_type(&self) -> HeaderValue {
         let published = self.header("content-type").filter(|_| self.is_simplified);
         let published = published.and_then(|text| HeaderValue::from_str(text).ok());
         published.unwrap_or(HeaderValue::from_static("text/plain"))
@@ -87,7 +137,7 @@ impl Notification {
 
     /// The tags as one header value. Returns `None` if there are no tags, or if a tag is not valid
     /// in a header.
-    pub(super) fn tag_header(&self) -> Option<HeaderValue> {
+    fn tag_header(&self) -> Option<HeaderValue> {
         if self.tags.is_empty() {
             return None;
         }
@@ -116,6 +166,19 @@ mod tests {
     fn a_json_notification_has_the_fields_that_cmq_defines() {
         let expected = r#"{"TopicOwner":0,"topicName":"MyTopic","subscriptionName":"mysubscription","msgId":"6942316962","msgBody":"test \"message\"","publishTime":11203432}"#;
         assert_eq!(notification(b"test \"message\"").content(), expected);
+    }
+
+    #[test]
+    fn a_push_is_signed_over_its_id_time_and_content() {
+        let secrets = [crate::push::generate_secret()];
+        let Post { headers, body } = notification(b"hello").to_post(&secrets, 77);
+        for (name, value) in [
+            ("webhook-id", "6942316962".to_owned()),
+            ("webhook-timestamp", "77".to_owned()),
+            ("webhook-signature", signatures(&secrets, "6942316962", 77, &body)),
+        ] {
+            assert!(headers.contains(&(name, value.into())), "{name}");
+        }
     }
 
     #[test]

@@ -6,45 +6,45 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{AUTHORIZATION, HOST};
 use http::{Request, Uri};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 
 use super::address_filter::AddressFilter;
 use super::error::PostError;
-use super::notification::Notification;
-use super::signature::signatures;
+use super::notification::Post;
 use super::tls_client::TlsClient;
 
 /// The timeout of a push from name resolution to the response. CMQ uses about 15 s.
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(15);
-/// CMQ's user agent, which subscribers may check.
-const CMQ_USER_AGENT: &str = "Qcloud Notification Service Agent";
 
-/// Posts a notification, signed with `secrets`. Succeeds if the subscriber responds with 2xx.
+/// Succeeds if the subscriber responds with 2xx.
 pub(super) async fn post(
     endpoint: &str,
-    signed: (&Notification, &[String]),
+    content: Post,
     filter: &AddressFilter,
     tls: &TlsClient,
 ) -> Result<(), PostError> {
-    let posting = connect_and_send(endpoint, signed, filter, tls);
+    let posting = connect_and_send(endpoint, content, filter, tls);
     tokio::time::timeout(POST_TIMEOUT, posting).await.unwrap_or(Err(PostError::TimedOut))
 }
 
 async fn connect_and_send(
     endpoint: &str,
-    signed: (&Notification, &[String]),
+    content: Post,
     filter: &AddressFilter,
     tls: &TlsClient,
 ) -> Result<(), PostError> {
     let uri: Uri = endpoint.parse().map_err(|_| PostError::InvalidUrl)?;
-    let request = build_request(&uri, signed)?;
+    let request = build_request(&uri, content)?;
     let host =
         uri.host().ok_or(PostError::InvalidUrl)?.trim_start_matches('[').trim_end_matches(']');
     let is_secure = match uri.scheme_str() {
@@ -101,76 +101,40 @@ async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStr
 
 fn build_request(
     uri: &Uri,
-    (notification, secrets): (&Notification, &[String]),
+    Post { headers, body }: Post,
 ) -> Result<Request<Full<Bytes>>, PostError> {
-    let authority = uri.authority().ok_or(PostError::InvalidUrl)?;
-    // The part before an @ is user information and does not belong in `Host`.
-    let host = authority.as_str().rsplit('@').next().unwrap_or_default();
+    let authority = uri.authority().ok_or(PostError::InvalidUrl)?.as_str();
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
     let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-    let (id, content) = (notification.message_id.to_string(), notification.content());
-    let webhook_id = notification.webhook_id();
-    let sent_s = tercet_replica::system_wall_nanos() / 1_000_000_000;
-    let mut request = Request::post(path)
-        .header(HOST, host)
-        .header(CONTENT_TYPE, notification.content_type())
-        .header(USER_AGENT, CMQ_USER_AGENT)
-        .header("x-cmq-request-id", &id)
-        .header("x-cmq-message-id", &id)
-        .header("webhook-id", &webhook_id)
-        .header("webhook-timestamp", sent_s)
-        .header("webhook-signature", signatures(secrets, &webhook_id, sent_s, &content));
-    if let Some(tags) = notification.tag_header() {
-        request = request.header("x-cmq-message-tag", tags);
+    let mut request = Request::post(path).header(HOST, host);
+    if !user.is_empty() {
+        let credentials: Vec<u8> =
+            percent_decode_str(user).chain((!user.contains(':')).then_some(b':')).collect();
+        request =
+            request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(credentials)));
     }
-    request.body(Full::new(content)).map_err(|_| PostError::InvalidUrl)
+    let request =
+        headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+    request.body(Full::new(body)).map_err(|_| PostError::InvalidUrl)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::push::signature::generate_secret;
 
     #[test]
-    fn the_request_target_begins_with_a_slash() {
-        let notification = Notification {
-            topic: "t".to_owned(),
-            subscription: "s".to_owned(),
-            message_id: 7,
-            tags: Vec::new(),
-            headers: Vec::new(),
-            published_ms: 1,
-            body: Bytes::new(),
-            is_simplified: true,
-        };
-        for (url, target) in
-            [("http://h", "/"), ("http://h/p?a=1", "/p?a=1"), ("http://h?a=1", "/?a=1")]
-        {
+    fn a_url_becomes_the_target_the_host_and_the_credentials() {
+        for (url, target, authorization) in [
+            ("http://h", "/", None),
+            ("http://h?a=1", "/?a=1", None),
+            ("http://u:p%40@h/p?a=1", "/p?a=1", Some("Basic dTpwQA==")),
+        ] {
             let uri: Uri = url.parse().expect("the URL is valid");
-            let request = build_request(&uri, (&notification, &[])).expect("the request is valid");
+            let request = build_request(&uri, Post::default()).expect("the request is valid");
+            let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
             assert_eq!(request.uri().to_string(), target, "{url}");
+            assert_eq!((header(HOST), header(AUTHORIZATION)), (Some("h"), authorization), "{url}");
         }
-    }
-
-    #[test]
-    fn a_push_is_signed_over_its_id_time_and_content() {
-        let notification = Notification {
-            topic: "t".to_owned(),
-            subscription: "s".to_owned(),
-            message_id: 7,
-            tags: Vec::new(),
-            headers: Vec::new(),
-            published_ms: 1,
-            body: Bytes::from_static(b"hello"),
-            is_simplified: false,
-        };
-        let (uri, secrets) = (Uri::from_static("http://example.org/"), [generate_secret()]);
-        let request = build_request(&uri, (&notification, &secrets[..])).expect("the URL is valid");
-        let header = |name: &str| request.headers()[name].to_str().expect("the value is text");
-        let sent_s: u64 = header("webhook-timestamp").parse().expect("the time is a number");
-        assert!(sent_s.abs_diff(tercet_replica::system_wall_nanos() / 1_000_000_000) < 60);
-        assert_eq!(header("webhook-id"), "7");
-        let expected = signatures(&secrets, "7", sent_s, &notification.content());
-        assert_eq!(header("webhook-signature"), expected);
     }
 }

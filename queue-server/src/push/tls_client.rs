@@ -72,7 +72,7 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use crate::config::PushAllow;
     use crate::push::address_filter::AddressFilter;
-    use crate::push::notification::Notification;
+    use crate::push::notification::Post;
     use crate::push::post::post;
 
     fn file(name: &str) -> PathBuf {
@@ -117,19 +117,6 @@ mod tests {
         port
     }
 
-    fn notification() -> Notification {
-        Notification {
-            topic: "t".to_owned(),
-            subscription: "s".to_owned(),
-            message_id: 7,
-            tags: Vec::new(),
-            headers: Vec::new(),
-            published_ms: 1,
-            body: Bytes::from_static(b"hello"),
-            is_simplified: true,
-        }
-    }
-
     #[tokio::test]
     async fn a_push_needs_a_trusted_certificate_for_the_host() {
         let port = start_subscriber().await;
@@ -145,8 +132,7 @@ mod tests {
         ];
         for (host, tls, filter, expected) in table {
             let posted =
-                post(&format!("https://{host}:{port}/p"), (&notification(), &[]), filter, tls)
-                    .await;
+                post(&format!("https://{host}:{port}/p"), Post::default(), filter, tls).await;
             let outcome =
                 posted.map_or_else(|error| error.to_string(), |()| "delivered".to_owned());
             assert!(outcome.contains(expected), "{host}: {outcome}");
@@ -156,8 +142,7 @@ mod tests {
         let secured = trusting.handshake("example.com", stream).await;
         assert!(matches!(secured, Err(PostError::Untrusted(_))), "{:?}", secured.err());
         let not_http =
-            post(&format!("ftp://127.0.0.1:{port}/"), (&notification(), &[]), &loopback, &trusting)
-                .await;
+            post(&format!("ftp://127.0.0.1:{port}/"), Post::default(), &loopback, &trusting).await;
         assert!(matches!(not_http, Err(PostError::InvalidUrl)), "{not_http:?}");
     }
 

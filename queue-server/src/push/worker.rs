@@ -11,38 +11,45 @@
 //! sends one request at a time until one succeeds, so that a dead endpoint costs a single
 //! connection.
 //!
-//! Invariant: a message is posted only under a lease, and acknowledged only after a 2xx response.
+//! Invariant: a message is posted only under a lease, and a published one is acknowledged only after
+//! a 2xx response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tercet_machine::{RequestId, StoreFailure};
+use tercet_machine::RequestId;
 use tercet_net::{BudgetPermit, SharedBudget};
 use tercet_queue_core::{
-    Command, LeasedMessage, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
-    SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId, next_retry,
+    Command, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
+    SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::address_filter::AddressFilter;
-use super::notification::Notification;
+use super::error::PostError;
+use super::notification::{Notification, Post, sns_headers};
 use super::post::{POST_TIMEOUT, post};
 use super::tls_client::TlsClient;
 use crate::node::Node;
-use crate::service::ClusterKeys;
 use crate::service::metrics::request_counters::CountedRequest;
+use crate::sns::delivery_policy::DeliveryPolicy;
+use crate::sns::{self, SUBJECT, SnsNotification, links};
 
 /// Concurrent requests to one endpoint.
 const MAX_CONCURRENCY: usize = 16;
+/// A subscriber with a rate limit gets its pushes of one second in this many parts.
+const BURSTS_PER_SECOND: u32 = 10;
 /// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
 const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
 /// A request counts with the largest message that its topic allows, but at least with this.
@@ -225,21 +232,48 @@ struct Subscriber {
     attributes: SubscriptionAttributes,
     /// The current secret and, during a rotation, the previous one.
     secrets: Vec<String>,
+    policy: DeliveryPolicy,
+    cluster_id: u64,
 }
 
 impl Subscriber {
     /// Also returns `None` if the secret cannot be decrypted. The messages then wait.
-    fn find(view: &View<'_, QueueMachine>, queue: QueueId, keys: &ClusterKeys) -> Option<Self> {
+    fn find(
+        view: &View<'_, QueueMachine>,
+        queue: QueueId,
+        node: &Node,
+        cluster_id: u64,
+    ) -> Option<Self> {
         let status = view.machine.subscription_status(queue)?;
-        let topic = view.machine.topic_status(status.topic)?;
-        let bytes_per_push = topic.attributes.max_message_bytes.max(MIN_BYTES_PER_PUSH);
-        let (topic_id, topic, name) = (status.topic, topic.name, status.name);
-        let (now, attributes) = (view.now, status.attributes);
+        let bytes_per_push = status.max_message_bytes.max(MIN_BYTES_PER_PUSH);
+        let (topic_id, topic, name) = (status.topic, status.topic_name, status.name);
+        let (now, attributes, keys) = (view.now, status.attributes, &node.cluster_keys);
+        // A removed subscription may outlive its topic.
+        let of_topic = view
+            .machine
+            .topic_attributes(topic_id)
+            .map(|topic| topic.metadata.clone())
+            .unwrap_or_default();
+        let policy = DeliveryPolicy::effective(
+            attributes.strategy,
+            attributes.metadata.entries(),
+            of_topic.entries(),
+        );
         let previous_secret = status.former_secret.filter(|(_, until)| now < *until);
         let previous_secret = previous_secret.and_then(|(secret, _)| keys.decrypt(&secret));
         let secrets =
             std::iter::once(keys.decrypt(&attributes.secret)?).chain(previous_secret).collect();
-        Some(Self { queue, topic_id, topic, bytes_per_push, name, attributes, secrets })
+        Some(Self {
+            queue,
+            topic_id,
+            topic,
+            bytes_per_push,
+            name,
+            attributes,
+            secrets,
+            policy,
+            cluster_id,
+        })
     }
 }
 
@@ -247,8 +281,30 @@ impl Subscriber {
 struct Push {
     subscriber: Arc<Subscriber>,
     delivery: LeasedMessage,
-    notification: Notification,
+    row: MessageRow,
+    /// With the attributes.
+    body: Bytes,
     _permit: BudgetPermit,
+}
+
+impl Push {
+    /// Whether the message is pushed again, and when.
+    fn after_failure(&self, error: &PostError) -> SettleAction {
+        let Subscriber { topic, name, attributes, policy, .. } = &*self.subscriber;
+        tracing::debug!(%topic, subscription = %name, id = self.row.id.0, %error, "a push failed");
+        let is_final = attributes.strategy == RetryStrategy::DeliveryPolicy && error.is_permanent();
+        let is_notice =
+            self.row.published.as_ref().is_some_and(|origin| origin.announces.is_some());
+        match policy.retry_delay(self.delivery.attempts.failed).filter(|_| !is_final) {
+            Some(delay) => SettleAction::Release {
+                delay_ms: delay.as_millis().try_into().unwrap_or(0),
+                failed: true,
+            },
+            // Nobody has published it, so it is no dead letter.
+            None if is_notice => SettleAction::Ack,
+            None => SettleAction::Reject,
+        }
+    }
 }
 
 impl Pusher {
@@ -256,23 +312,36 @@ impl Pusher {
     /// released is delivered again when its lease expires.
     async fn work(&self, queue: QueueId) {
         let mut in_flight = FuturesUnordered::new();
-        let mut concurrency = MAX_CONCURRENCY;
+        let (mut concurrency, mut paused_until) = (MAX_CONCURRENCY, Instant::now());
+        let Some(cluster_id) = self.node.cluster_id() else { return sleep(RETRY_PAUSE).await };
         loop {
             let free_slots = concurrency.saturating_sub(in_flight.len());
             let subscriber = self
                 .shard
-                .read_stale(|view| Subscriber::find(view, queue, &self.node.cluster_keys))
+                .read_stale(|view| Subscriber::find(view, queue, &self.node, cluster_id))
                 .ok()
                 .flatten();
-            if let Some(subscriber) = subscriber.filter(|_| free_slots > 0 && self.has_ready(queue))
-            {
-                let pushes = self.receive(&Arc::new(subscriber), free_slots).await;
+            let is_paused = Instant::now() < paused_until;
+            let is_due = free_slots > 0 && !is_paused && self.has_ready(queue);
+            if let Some(subscriber) = subscriber.filter(|_| is_due) {
+                let rate = subscriber.policy.max_rate().map(NonZeroU32::get);
+                let count = rate.map_or(free_slots, |rate| {
+                    free_slots.min(rate.div_ceil(BURSTS_PER_SECOND) as usize)
+                });
+                let pushes = self.receive(&Arc::new(subscriber), count).await;
+                if let Some(rate) = rate {
+                    paused_until = Instant::now()
+                        + Duration::from_secs_f64(pushes.len() as f64 / f64::from(rate));
+                }
                 in_flight.extend(pushes.into_iter().map(|push| self.deliver(push)));
             }
             // The timeout picks up new messages while a request hangs.
             match timeout(POLL_INTERVAL, in_flight.next()).await {
                 Ok(Some(is_delivered)) => {
                     concurrency = if is_delivered { MAX_CONCURRENCY } else { 1 }
+                }
+                Ok(None) if is_paused || Instant::now() < paused_until => {
+                    sleep_until(paused_until).await;
                 }
                 Ok(None) => {
                     // Visible messages could not be received. The pause prevents a busy loop.
@@ -307,25 +376,80 @@ impl Pusher {
         let Ok(applied) = self.shard.wait_for_reply(proposed.reply).await else {
             return Vec::new();
         };
-        let Reply::Received { deliveries } = applied.reply else { return Vec::new() };
-        let notifications =
-            self.shard.read_stale(|view| read_notifications(view, subscriber, &deliveries));
-        let notifications = match notifications {
-            Ok(Ok(notifications)) => notifications,
+        let Reply::Received { deliveries, .. } = applied.reply else { return Vec::new() };
+        let stored = match self
+            .shard
+            .read_stale(|view| view.machine.delivered(view.rows, subscriber.queue, &deliveries))
+        {
+            Ok(Ok(stored)) => stored,
             Ok(Err(failure)) => {
                 tracing::error!(%failure, "cannot read the messages for a subscriber");
                 return Vec::new();
             }
             Err(_) => return Vec::new(),
         };
-        let pushes = notifications.into_iter().zip(permits);
-        let push = |((delivery, notification), permit)| Push {
-            subscriber: Arc::clone(subscriber),
-            delivery,
-            notification,
-            _permit: permit,
+        // Messages that were deleted meanwhile are omitted.
+        let push = |((delivery, stored), permit): ((LeasedMessage, Option<_>), _)| {
+            let (row, body) = stored?;
+            Some(Push { subscriber: Arc::clone(subscriber), delivery, row, body, _permit: permit })
         };
-        pushes.map(push).collect()
+        deliveries.into_iter().zip(stored).zip(permits).filter_map(push).collect()
+    }
+
+    /// Returns `None` while the process ends.
+    async fn to_post(&self, Push { subscriber, row, body, .. }: &Push) -> Option<Post> {
+        let ((body, attributes), published) =
+            (row.split_body(body.clone()), row.published.as_ref()?);
+        let Subscriber { topic, name, attributes: settings, secrets, .. } = &**subscriber;
+        // A message about the subscription itself was not published.
+        let id = if published.announces.is_some() { row.id.0 } else { published.id.0 };
+        if !settings.is_of_sns() {
+            let notification = Notification {
+                topic: topic.clone(),
+                subscription: name.clone(),
+                message_id: id,
+                tags: published.tags.clone(),
+                headers: row.headers.clone(),
+                published_ms: row.sent.0,
+                body,
+                is_simplified: settings.format == NotifyFormat::Simplified,
+            };
+            return Some(
+                notification.to_post(secrets, tercet_replica::system_wall_nanos() / 1_000_000_000),
+            );
+        }
+        let notification = SnsNotification {
+            message_id: sns::message_uuid(subscriber.cluster_id, row.sent.0, id),
+            topic_arn: sns::topic_arn(&published.topic_arn, sns::DEFAULT_REGION, topic),
+            subscription: name.clone(),
+            subject: row
+                .headers
+                .iter()
+                .find(|header| header.name == SUBJECT)
+                .map(|header| header.value.clone()),
+            body,
+            attributes,
+            published_ms: row.sent.0,
+            sequence: None,
+            signature: published.signature,
+            announces: published
+                .announces
+                .zip(secrets.first())
+                .map(|(state, secret)| (state, links::token(name, secret))),
+            server_url: settings
+                .metadata
+                .entries()
+                .get(&sns::metadata_key(links::SERVER_URL))
+                .cloned(),
+        };
+        let is_raw = settings.format == NotifyFormat::SnsRaw && published.announces.is_none();
+        let headers = sns_headers(&notification, is_raw, subscriber.policy.content_type());
+        let body = if is_raw {
+            notification.body
+        } else {
+            self.node.notifier.write(notification).await?.into()
+        };
+        Some(Post { headers, body })
     }
 
     /// Posts a message, then acknowledges or releases it. Returns whether the subscriber accepted
@@ -346,28 +470,14 @@ impl Pusher {
         };
         let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
         self.node.request_counters().count(shard, topic, CountedRequest::Push);
-        let signed = (&push.notification, &*subscriber.secrets);
-        let posted = post(url, signed, &self.filter, &self.tls).await;
+        let Some(content) = self.to_post(&push).await else { return false };
+        let posted = post(url, content, &self.filter, &self.tls).await;
         if posted.is_ok() {
             self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);
         }
-        let receipts = vec![push.delivery.receipt];
-        let command = match &posted {
-            Ok(()) => Command::settle_each(subscriber.queue, receipts, SettleAction::Ack),
-            Err(error) => {
-                let (topic, name) = (&subscriber.topic, &subscriber.name);
-                let id = push.notification.message_id;
-                tracing::debug!(%topic, subscription = %name, id, %error, "a push failed");
-                let delay_ms =
-                    retry_delay_ms(subscriber.attributes.strategy, push.delivery.attempts.failed);
-                Command::settle_each(
-                    subscriber.queue,
-                    receipts,
-                    SettleAction::Release { delay_ms, failed: true },
-                )
-            }
-        };
-        self.settle(command).await;
+        let action =
+            posted.as_ref().map_or_else(|error| push.after_failure(error), |()| SettleAction::Ack);
+        self.settle(Command::settle_each(subscriber.queue, [push.delivery.receipt], action)).await;
         posted.is_ok()
     }
 
@@ -387,41 +497,6 @@ impl Pusher {
             sleep(RETRY_PAUSE).await;
         }
     }
-}
-
-/// The delay before the next attempt. After the last attempt the state machine ignores it.
-fn retry_delay_ms(strategy: RetryStrategy, failed_before: u32) -> u64 {
-    next_retry(strategy, failed_before.saturating_add(1), rand::random()).unwrap_or(0)
-}
-
-/// The notifications for received messages. Messages that were deleted meanwhile are omitted.
-fn read_notifications(
-    view: &View<'_, QueueMachine>,
-    subscriber: &Subscriber,
-    deliveries: &[LeasedMessage],
-) -> Result<Vec<(LeasedMessage, Notification)>, StoreFailure> {
-    let stored = view.machine.delivered(view.rows, subscriber.queue, deliveries)?;
-    let mut notifications = Vec::with_capacity(deliveries.len());
-    for (delivery, stored) in deliveries.iter().zip(stored) {
-        let Some((stored, body)) = stored else { continue };
-        let (body, _) = stored.split_body(body);
-        let (message_id, tags) = match stored.published {
-            Some(published) => (published.id.0, published.tags),
-            None => (stored.id.0, Vec::new()),
-        };
-        let notification = Notification {
-            topic: subscriber.topic.clone(),
-            subscription: subscriber.name.clone(),
-            message_id,
-            tags,
-            headers: stored.headers,
-            published_ms: stored.sent.0,
-            body,
-            is_simplified: subscriber.attributes.format == NotifyFormat::Simplified,
-        };
-        notifications.push((*delivery, notification));
-    }
-    Ok(notifications)
 }
 
 #[cfg(test)]

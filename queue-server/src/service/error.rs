@@ -110,6 +110,13 @@ pub(crate) enum ServiceRefusal {
     NoClusterKey = 41,
     #[error("a field of the request would have no effect")]
     FieldUnusable = 42,
+    #[error(
+        "a partitioned queue can deduplicate only within a message group; turn on dedup_per_group \
+         (in SQS: DeduplicationScope messageGroup)"
+    )]
+    DedupAcrossPartitions = 43,
+    #[error("the link is invalid, or its subscription no longer exists")]
+    LinkInvalid = 44,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -377,6 +384,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::TooManyHalfMessages
         | Refusal::TooMuchMetadata
         | Refusal::TooManyTopics
+        | Refusal::TooManyFilterPolicies
         | Refusal::TooManySubscriptions => Code::ResourceExhausted,
         Refusal::StaleReceipt
         | Refusal::MetadataChanged
@@ -386,6 +394,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::NotTransactional
         | Refusal::TopicHasSubscriptions
         | Refusal::NoSubscription
+        | Refusal::NotConfirmable
         | Refusal::NothingMatches
         | Refusal::RedriveRunning
         | Refusal::RedriveMissing

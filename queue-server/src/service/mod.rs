@@ -70,6 +70,7 @@ use self::messages::waiters::Waiters;
 use self::metrics::request_durations::RequestDurations;
 pub(crate) use self::queues::name_matching::choose_spelling;
 pub(crate) use self::quotas::Quotas;
+pub(crate) use self::topics::SubscriberRequest;
 use crate::node::Node;
 
 /// The service of this node.

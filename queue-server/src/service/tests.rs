@@ -36,10 +36,32 @@ impl TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_partitioned_queue_deduplicates_only_within_message_groups() {
+    let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
+    let per_group = |is_on| QueueAttributes { dedup_per_group: Some(is_on), ..Default::default() };
+    node.create("one.fifo", per_group(false), 1).await;
+    node.create("two.fifo", per_group(true), 2).await;
+    let create =
+        CreateQueueRequest { queue: "new.fifo".into(), partitions: 2, ..Default::default() };
+    let scale = ScaleQueueRequest { queue: "one.fifo".into(), partitions: 2 };
+    let attributes = Some(per_group(false));
+    let set =
+        SetQueueAttributesRequest { queue: "two.fifo".into(), attributes, ..Default::default() };
+    for error in [
+        node.service.call(&caller, create).await.err(),
+        node.service.call(&caller, scale).await.err(),
+        node.service.call(&caller, set).await.err(),
+    ] {
+        assert_eq!(error, Some(ServiceRefusal::DedupAcrossPartitions.into()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
     let node = TestNode::start().await;
     for (name, partitions, group) in [("1.fifo", 1, "g"), ("2.fifo", 3, "g"), ("standard", 3, "")] {
-        let attributes = QueueAttributes { group_batches: Some(true), ..Default::default() };
+        let (group_batches, dedup_per_group) = (Some(true), Some(true));
+        let attributes = QueueAttributes { group_batches, dedup_per_group, ..Default::default() };
         node.create(name, attributes, partitions).await;
         let (data_type, value) = ("Binary".to_owned(), vec![0, 255].into());
         let message = NewMessage {

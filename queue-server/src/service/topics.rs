@@ -2,26 +2,32 @@
 //! subscriptions are in one shard, and a method with the suffix `_in` runs on that shard's
 //! leader (see `forwarding.rs`). Each subscription is stored as an internal queue.
 
+use bytes::Bytes;
+use subtle::ConstantTimeEq as _;
 use tercet_proto::queue::v1::Subscription;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
-    Assignment, Command, EncryptedSecret, NameKind, Permission, QueueId, QueueMachine, Refusal,
-    Reply, SubscriptionStatus, TopicAttributes as Attributes, TopicCommand, is_queue_name,
-    matches_search,
+    Assignment, Command, EncryptedSecret, NameKind, Permission, PublishOptions, QueueId,
+    QueueMachine, Refusal, Reply, SubscriptionChanges, SubscriptionEndpoint,
+    SubscriptionState as State, SubscriptionStatus, TopicAttributes as Attributes, TopicChanges,
+    TopicCommand, TopicId, is_fifo, is_topic_name, matches_search,
 };
 use tercet_replica::RaftGroup;
+use tercet_telemetry::AuditKind;
 
 use super::QueueService;
 use super::calls::forwarding::request_id;
 use super::convert::{self, ReplacedFields};
 use super::ensure_honoured;
-use super::error::{ServiceError, ServiceResult};
+use super::error::{ServiceError, ServiceRefusal, ServiceResult};
 use super::messages::send::durability;
 use super::metrics::request_counters::CountedRequest;
 use super::queues::lists::{page, page_limit};
 use crate::push::{generate_secret, is_valid_secret};
-use crate::service::Caller;
+use crate::service::{AuditEntry, Caller};
+use crate::sns::{self, delivery_policy, links};
 
 /// Creates a topic in the shard that the directory has assigned. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,16 +39,33 @@ pub(super) struct FencedCreateTopic {
     token: u64,
 }
 
+/// The answer of a subscriber, which needs no key pair: a confirmation, or else a cancellation.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SubscriberRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) topic: String,
+    /// The name of the subscription.
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    /// The token of a confirmation.
+    #[prost(string, optional, tag = "3")]
+    pub(crate) token: Option<String>,
+    /// Whether a confirmation forbids later cancellations.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_authenticated: bool,
+}
+
 impl QueueService {
     pub(super) async fn create_topic(
         &self,
         call: CreateTopicRequest,
     ) -> ServiceResult<CreateTopicReply> {
-        if !is_queue_name(&call.topic) {
+        if !is_topic_name(&call.topic) {
             return Err(Refusal::NameInvalid.into());
         }
         ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
-        requested_attributes(&call).check()?;
+        check_topic(call.attributes.as_ref())?;
+        requested_attributes(&call).check(&call.topic)?;
         let Assignment { location, token } =
             self.router().place(NameKind::Topic, &call.topic, "").await?;
         // Fails early if the request id belongs to another shard.
@@ -82,7 +105,10 @@ impl QueueService {
         shard: &RaftGroup<QueueMachine>,
         call: SetTopicAttributesRequest,
     ) -> ServiceResult<SetTopicAttributesReply> {
-        let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
+        check_topic(call.attributes.as_ref())?;
+        let changes =
+            convert::topic_changes(call.attributes.unwrap_or_default(), call.remove_metadata);
+        let changes = TopicChanges { expected_metadata: call.expected_metadata, ..changes };
         let command = TopicCommand::Set { name: call.topic, changes };
         self.change_topic(shard, call.request, command).await?;
         Ok(SetTopicAttributesReply {})
@@ -110,7 +136,8 @@ impl QueueService {
         let secret = self.new_secret(&requested)?;
         let attributes = convert::subscription_attributes(requested, queues, secret)?;
         let (topic, name) = (call.topic.clone(), call.name.clone());
-        let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes });
+        let notice = notice(shard, &topic, &name, attributes.state)?;
+        let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes, notice });
         match self.propose(shard, request, &command).await.map_err(unify_topic_not_found)?.reply {
             Reply::Subscribed { queue } => {
                 let secret = self.stored_secret(shard, &call.topic, &call.name)?;
@@ -158,10 +185,12 @@ impl QueueService {
             filters: call.set_filters,
             dead_letter: call.set_dead_letter_queue,
             secret: secret.map(|secret| self.node().cluster_keys.encrypt(&secret)).transpose()?,
+            remove_metadata: call.remove_metadata,
         };
         let changes = convert::subscription_changes(requested, queues, replaced);
         let (topic, name) = (call.topic.clone(), call.name.clone());
-        let command = TopicCommand::SetSubscription { topic, name, changes };
+        let notice = notice(shard, &topic, &name, changes.state.unwrap_or_default())?;
+        let command = TopicCommand::SetSubscription { topic, name, changes, notice };
         self.change_topic(shard, call.request, command).await?;
         let secret = if call.renew_secret {
             self.stored_secret(shard, &call.topic, &call.name)?
@@ -179,6 +208,85 @@ impl QueueService {
         let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
         self.change_topic(shard, call.request, command).await?;
         Ok(UnsubscribeReply {})
+    }
+
+    /// Confirms or cancels a subscription for its subscriber. Returns the ARN of the topic, which may
+    /// be empty. Refuses: `LinkInvalid`, also if the topic does not exist.
+    pub(crate) async fn answer_subscriber(
+        &self,
+        caller: &Caller,
+        call: SubscriberRequest,
+    ) -> ServiceResult<String> {
+        // Anybody can call this, so an unknown name must cost no round trip.
+        self.router()
+            .resolve_locally(NameKind::Topic, &call.topic)?
+            .ok_or(ServiceRefusal::LinkInvalid)?;
+        let action =
+            if call.token.is_some() { "ConfirmSubscription" } else { "CancelSubscription" };
+        let subject = format!("{} of {}", call.name, call.topic);
+        let answer = self.at_leader(call).await;
+        if answer.is_ok() {
+            AuditEntry::new(caller, action, &subject, AuditKind::Change).finish(&answer);
+        }
+        answer.map_err(
+            |error| if error.is_missing() { ServiceRefusal::LinkInvalid.into() } else { error },
+        )
+    }
+
+    pub(super) async fn answer_subscriber_in(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        SubscriberRequest { topic, name, token, is_authenticated }: SubscriberRequest,
+    ) -> ServiceResult<String> {
+        let lookup = shard.read(|view| {
+            let status = find_subscription(view.machine, &topic, &name)?;
+            Some((view.machine.topic_attributes(status.topic)?.arn.clone(), status.attributes))
+        });
+        let (arn, current) = lookup.await?.ok_or(ServiceRefusal::LinkInvalid)?;
+        let key = sns::metadata_key(links::AUTHENTICATED);
+        let is_protected = current.metadata.entries().contains_key(&key);
+        let (state, is_entitled) = if let Some(token) = token {
+            let secret = self.node().cluster_keys.decrypt(&current.secret);
+            let is_right = |secret: String| {
+                links::token(&name, &secret).as_bytes().ct_eq(token.as_bytes()).into()
+            };
+            (State::Confirmed, secret.is_some_and(is_right))
+        } else {
+            // A name that cannot be guessed is the credential.
+            (
+                State::Cancelled,
+                sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending,
+            )
+        };
+        if !(is_entitled
+            && current.is_of_sns()
+            && matches!(current.endpoint, SubscriptionEndpoint::Http { .. }))
+        {
+            return Err(ServiceRefusal::LinkInvalid.into());
+        }
+        let protects = is_authenticated && !is_protected;
+        if state != current.state || protects {
+            let metadata = protects.then(|| (key, Some(true.to_string()))).into_iter().collect();
+            let changes =
+                SubscriptionChanges { state: Some(state), metadata, ..Default::default() };
+            let notice = notice(shard, &topic, &name, state)?;
+            let command = TopicCommand::SetSubscription { topic, name, changes, notice };
+            self.change_topic(shard, None, command).await?;
+        }
+        Ok(arn)
+    }
+
+    /// The size limit of a topic, by this node's replica if it has one. It checks no permission.
+    pub(crate) async fn topic_size_limit(&self, topic: &str) -> ServiceResult<u32> {
+        let limit = |machine: &QueueMachine| {
+            Some(machine.topic_attributes(machine.topic_id(topic)?)?.max_message_bytes)
+        };
+        let route = self.router().resolve(NameKind::Topic, topic).await?;
+        if let Some(limit) = route.shard.with_machine(limit).flatten() {
+            return Ok(limit);
+        }
+        let reply = self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await?;
+        Ok(reply.attributes.unwrap_or_default().max_message_bytes())
     }
 
     /// A subscription of a queue needs no secret, so it works without a cluster key.
@@ -231,7 +339,8 @@ impl QueueService {
                 subscription: view
                     .machine
                     .subscription_status(queue)
-                    .and_then(|status| convert::subscription(status).subscription),
+                    .and_then(|status| convert::subscription(status).subscription)
+                    .map(|listed| Subscription { filter_policy: None, ..listed }),
             };
             Some(matching.map(entry).collect::<Vec<_>>())
         });
@@ -277,19 +386,60 @@ impl QueueService {
         let counters = self.node().request_counters();
         counters.count(shard.id(), topic.0, CountedRequest::publish(call.messages.len()));
         counters.add(shard.id(), topic.0, CountedRequest::PublishBytes, bytes);
-        let messages = call.messages.into_iter().map(convert::publication).collect();
-        let command = match call.idempotency_key {
-            key if key.is_empty() => TopicCommand::Publish { topic, messages },
-            key => TopicCommand::PublishWithKey { topic, key, messages },
+        let content_dedup = shard.with_machine(|machine| {
+            machine.topic_attributes(topic).is_some_and(|topic| topic.content_dedup)
+        })?;
+        let options = PublishOptions {
+            key: call.idempotency_key,
+            allows_unmatched: call.allow_unmatched,
+            ..self.publish_options(shard, topic, call.messages.len()).await?
         };
+        let messages =
+            call.messages.into_iter().map(|message| convert::publication(message, content_dedup));
+        let command = TopicCommand::Publish { topic, messages: messages.collect(), options };
         let applied = self.propose(shard, request, &Command::Topic(command)).await?;
         match applied.reply {
-            Reply::Published { ids, .. } => Ok(PublishReply {
+            Reply::Published { ids, sequences, sent } => Ok(PublishReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
                 durability: Some(durability(applied.commit)),
+                sequences,
+                sent_ms: sent.into_iter().map(|time| time.0).collect(),
             }),
             other => Err(other.into()),
         }
+    }
+
+    /// Looks up the queues that a publish of `count` messages may reach.
+    async fn publish_options(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        topic: TopicId,
+        count: usize,
+    ) -> ServiceResult<PublishOptions> {
+        let (mut options, mut elsewhere) = (PublishOptions::default(), Vec::new());
+        shard.with_machine(|machine| {
+            for queue in machine.endpoint_queues(topic) {
+                match queue.local {
+                    Some(id) if is_fifo(queue.name) => options.deduplicating.push(id),
+                    None if queue.is_optional => {
+                        elsewhere.push((queue.subscription, queue.name.to_owned()));
+                    }
+                    _ => {}
+                }
+            }
+        })?;
+        options.deduplicating.truncate(MAX_PREFETCHED_COPIES / count.max(1));
+        if !elsewhere.is_empty() {
+            self.router().directory()?.with_machine(|directory| {
+                elsewhere.retain(|(_, name)| !directory.is_queue_expected(name));
+            })?;
+        }
+        // The local directory may lag. In doubt the message waits for its queue.
+        let lookups = elsewhere.iter().map(|(subscription, name)| async move {
+            matches!(self.find_shard(name).await, Ok(None)).then_some(*subscription)
+        });
+        options.missing = futures::future::join_all(lookups).await.into_iter().flatten().collect();
+        Ok(options)
     }
 
     async fn change_topic(
@@ -326,11 +476,50 @@ fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Sub
     let wire = subscription.unwrap_or_default();
     ensure_honoured(i32::from(wire.strategy()) == wire.strategy, "strategy has an unknown value")?;
     ensure_honoured(i32::from(wire.format()) == wire.format, "format has an unknown value")?;
+    ensure_honoured(i32::from(wire.state()) == wire.state, "state has an unknown value")?;
+    ensure_honoured(
+        i32::from(wire.filter_scope()) == wire.filter_scope,
+        "filter_scope has an unknown value",
+    )?;
+    // Without a scope, the current one may be the body, for which more policies are valid.
+    let scope =
+        convert::filter_scope(wire.filter_scope()).unwrap_or(tercet_queue_core::FilterScope::Body);
+    scope.check_policy(wire.filter_policy()).map_err(|reason| ServiceError::Refused {
+        number: Refusal::FilterPolicyInvalid.number(),
+        text: format!("{}: {reason}", Refusal::FilterPolicyInvalid),
+    })?;
+    delivery_policy::of_subscription(&wire.metadata).map_err(invalid_delivery_policy)?;
     ensure_honoured(
         wire.secret.is_empty() || is_valid_secret(&wire.secret),
         "secret must be whsec_ followed by 24 to 32 bytes in base64",
     )?;
     Ok(wire)
+}
+
+fn check_topic(attributes: Option<&TopicAttributes>) -> ServiceResult<()> {
+    let Some(wire) = attributes else { return Ok(()) };
+    let is_known = wire.signature.is_none() || convert::signature(wire.signature()).is_some();
+    ensure_honoured(is_known, "signature has an unknown value")?;
+    delivery_policy::of_topic(&wire.metadata).map(drop).map_err(invalid_delivery_policy)
+}
+
+fn invalid_delivery_policy(reason: String) -> ServiceError {
+    ServiceRefusal::FieldUnusable
+        .because("the delivery policy is invalid: ".to_owned() + &{ reason })
+}
+
+/// The text that tells a subscriber the state of its subscription.
+fn notice(
+    shard: &RaftGroup<QueueMachine>,
+    topic: &str,
+    name: &str,
+    state: State,
+) -> ServiceResult<Bytes> {
+    let arn = shard.with_machine(|machine| {
+        Some(machine.topic_attributes(machine.topic_id(topic)?)?.arn.clone())
+    })?;
+    let arn = sns::topic_arn(&arn.unwrap_or_default(), sns::DEFAULT_REGION, topic);
+    Ok(links::notice(state, &arn, name).into())
 }
 
 /// Leaves only the scheme and the host of a URL. Its other parts often hold a token.
@@ -343,7 +532,7 @@ fn redact_url(subscription: &mut Subscription) {
 }
 
 fn requested_attributes(call: &CreateTopicRequest) -> Attributes {
-    let changes = call.attributes.as_ref().map(convert::topic_changes).unwrap_or_default();
+    let changes = convert::topic_changes(call.attributes.clone().unwrap_or_default(), Vec::new());
     let filter = convert::filter_kind(call.filter());
     Attributes { filter, ..Attributes::default() }.changed(changes)
 }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use rustix::process::Signal;
 use serde_json::Value;
 use tercet_tests::local::{binary, output_text, signal, temp_dir};
+use tercet_tests::repository::root;
 
 /// `tercet` without the settings of the user that runs the tests.
 fn tercet(args: &[&str]) -> Command {
@@ -17,14 +18,14 @@ fn tercet(args: &[&str]) -> Command {
 }
 
 /// A running test server on free ports.
-struct DevServer {
+pub(crate) struct DevServer {
     process: Child,
     /// The first line that the server prints, with its addresses and its data directory.
     banner: Value,
 }
 
 impl DevServer {
-    fn start(args: &[&str]) -> Self {
+    pub(crate) fn start(args: &[&str]) -> Self {
         let mut command = tercet(&["dev", "--port", "0", "-o", "json"]);
         let process = command.args(args).stdout(Stdio::piped()).spawn().expect("tercet starts");
         let mut server = Self { process, banner: Value::Null };
@@ -34,7 +35,7 @@ impl DevServer {
         server
     }
 
-    fn banner_field(&self, name: &str) -> &str {
+    pub(crate) fn banner_field(&self, name: &str) -> &str {
         self.banner[name].as_str().expect("the banner has the field")
     }
 
@@ -231,4 +232,63 @@ fn a_request_for_encryption_is_stored_and_returned() {
     let get = r#"{"QueueUrl": "http://h/000000000000/q", "AttributeNames": ["All"]}"#;
     let attributes = server.sqs("a:b", "GetQueueAttributes", get);
     assert!(attributes.contains(r#""KmsMasterKeyId":"alias/k""#), "{attributes}");
+}
+
+#[test]
+fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
+    let page = std::fs::read_to_string(root().join("docs/definitions.md")).expect("read the page");
+    let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
+    let dir = temp_dir();
+    let write = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).expect("write the file");
+        dir.path().join(name).display().to_string()
+    };
+    let file = write("queues.toml", example.expect("the page has an example"));
+    let server = DevServer::start(&["--init", &file]);
+    let apply = |server: &DevServer, args: &[&str]| {
+        let output = server.run(&[&["apply", "-f"], args].concat());
+        (output.status.code(), output_text(&output))
+    };
+    assert_eq!(apply(&server, &[&file, "--dry-run"]), (Some(0), "no changes to make\n".into()));
+    let body = r#"{"QueueUrl": "orders", "AttributeNames": ["All"]}"#;
+    let attributes = server.sqs("a:b", "GetQueueAttributes", body);
+    for expected in [r#""VisibilityTimeout":"120""#, r#"maxReceiveCount\":5"#, r#"Size":"1048576""#]
+    {
+        assert!(attributes.contains(expected), "{expected}: {attributes}");
+    }
+    assert!(server.sqs("a:b", "ListQueueTags", body).contains(r#""team":"shop""#));
+    for kind in ["order", "other"] {
+        let attribute = format!("type={kind}");
+        let published =
+            server.run(&["topic", "publish", "events", kind, "--attribute", &attribute]);
+        assert_eq!(published.status.success(), kind == "order", "{}", output_text(&published));
+    }
+    assert_eq!(
+        output_text(&server.run(&["queue", "receive", "orders", "-n", "2", "--raw"])),
+        "order\n"
+    );
+
+    let exported = output_text(&server.run(&["export"]));
+    let copy = DevServer::start(&["--init", &write("exported.toml", &exported)]);
+    assert_eq!(output_text(&copy.run(&["export"])), exported);
+
+    // The file has the defaults of the server.
+    let bare = "[queues.\"bare.fifo\"]\n\n[queues.orders]\n\n[topics.bare]\n";
+    for command in [["queue", "create", "bare.fifo"], ["topic", "create", "bare"]] {
+        assert!(server.run(&command).status.success());
+    }
+    let file = write("bare.toml", bare);
+    let (code, diff) = apply(&server, &[&file, "--dry-run"]);
+    assert!(code == Some(1) && diff.starts_with("update queue orders\n"), "{diff}");
+    assert!(
+        diff.contains("  - tags.team = \"shop\"\n") && diff.ends_with("1 change to make\n"),
+        "{diff}"
+    );
+    assert_eq!(apply(&server, &[&file, "--prune"]).0, Some(3), "a deletion needs a confirmation");
+    assert_eq!(apply(&server, &[&file, "--prune", "--yes"]).0, Some(0));
+    assert_eq!(output_text(&server.run(&["export"])), bare);
+
+    let invalid = write("invalid.toml", "queues.q.retention = '1s'");
+    let failed = tercet(&["dev", "--port", "0", "--init", &invalid]).output().expect("it runs");
+    assert!(output_text(&failed).contains("cannot create queue q") && !failed.status.success());
 }

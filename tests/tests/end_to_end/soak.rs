@@ -68,7 +68,7 @@ fn soak_accounts_for_the_messages_of_each_queue() {
     let load = "--secs 12 --rate 30 --consumers 8 --timeout-secs 4 --fault-every-secs 3";
     let report = soak("messages", &format!("{load} --faults {faults}"));
     let queues = report["accounting"].as_object().expect("the queues");
-    assert_eq!(queues.len(), 8);
+    assert_eq!(queues.len(), 10);
     assert!(queues.values().all(|queue| queue["confirmed"].as_u64() > Some(0)), "{queues:?}");
 }
 

@@ -1,12 +1,12 @@
 //! A month of queues: sends with keys, FIFO deduplication, delays, dead letters, half messages,
-//! expiry, temporary queues and a topic.
+//! expiry, temporary queues and topics.
 
 use bytes::Bytes;
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, EncryptedSecret,
-    NewMessage, NotifyFormat, PeekState, Publication, QueueAddress, QueueId, QueueMachine, Reply,
-    RetryStrategy, SearchFilter, SettleAction, SubscriptionAttributes, SubscriptionEndpoint,
-    TopicAttributes, TopicCommand, TopicId, TransactionPolicy,
+    NewMessage, PeekState, Publication, PublishOptions, QueueAddress, QueueId, QueueMachine, Reply,
+    SearchFilter, SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicAttributes,
+    TopicCommand, TopicId, TransactionPolicy,
 };
 
 use crate::{Run, is_level, scatter};
@@ -23,6 +23,7 @@ struct Queues {
     transactional: QueueId,
     unread: QueueId,
     topic: TopicId,
+    fifo_topic: TopicId,
 }
 
 fn message() -> NewMessage {
@@ -42,6 +43,30 @@ impl Run<QueueMachine> {
         queue
     }
 
+    fn create_topic(&mut self, name: &str, queue: &str) -> TopicId {
+        let attributes = TopicAttributes::default();
+        let create = TopicCommand::Create { name: name.to_owned(), attributes, token: 0 };
+        let reply = self.accept("manage", &Command::Topic(create));
+        let Reply::TopicCreated { topic } = reply else { panic!("{name}") };
+        self.subscribe(name, "all", queue);
+        topic
+    }
+
+    fn subscribe(&mut self, topic: &str, name: &str, queue: &str) {
+        let endpoint =
+            SubscriptionEndpoint::Queue(QueueAddress { shard: None, queue: queue.to_owned() });
+        let attributes = SubscriptionAttributes::new(endpoint, EncryptedSecret::new(String::new()));
+        let (topic, name, notice) = (topic.to_owned(), name.to_owned(), Bytes::new());
+        let subscribe = TopicCommand::Subscribe { topic, name, attributes, notice };
+        self.accept("manage", &Command::Topic(subscribe));
+    }
+
+    fn publish(&mut self, topic: TopicId, message: Publication) {
+        let options = PublishOptions { key: self.key(0), ..PublishOptions::default() };
+        let publish = TopicCommand::Publish { topic, messages: vec![message], options };
+        self.accept("send", &Command::Topic(publish));
+    }
+
     /// A key that no other round uses.
     fn key(&self, number: u64) -> String {
         format!("{:016x}", scatter(self.round * 1_000 + number))
@@ -55,7 +80,7 @@ impl Run<QueueMachine> {
         let (key, lease_ms) = (self.key(0), Some(LEASE_MS));
         let receive = Command::ReceiveWithKey { queue, key, count: 128, lease_ms };
         let reply = self.accept("receive", &receive);
-        let Reply::Received { deliveries } = reply else { panic!("{queue:?}: {reply:?}") };
+        let Reply::Received { deliveries, .. } = reply else { panic!("{queue:?}: {reply:?}") };
         deliveries.iter().map(|delivery| delivery.receipt).collect()
     }
 
@@ -72,41 +97,22 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     let (queue, count) = ("dead".to_owned(), DeadLetterCount::Received);
     let dead_letter = Some(DeadLetterPolicy { shard: None, queue, count, limit: 1 });
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
-    let create = TopicCommand::Create {
-        name: "news".into(),
-        attributes: TopicAttributes::default(),
-        token: 0,
-    };
-    let Reply::TopicCreated { topic } = run.accept("manage", &Command::Topic(create)) else {
-        panic!("the topic is created")
-    };
-    let attributes = SubscriptionAttributes {
-        endpoint: SubscriptionEndpoint::Queue(QueueAddress {
-            shard: None,
-            queue: "standard".into(),
-        }),
-        strategy: RetryStrategy::Backoff,
-        format: NotifyFormat::Simplified,
-        filters: Vec::new(),
-        dead_letter: None,
-        secret: EncryptedSecret::new("whsec_one".to_owned()),
-    };
-    let subscribe =
-        TopicCommand::Subscribe { topic: "news".into(), name: "all".into(), attributes };
-    run.accept("manage", &Command::Topic(subscribe));
+    let fifo = run.create("orders.fifo", Attributes { dedup_window_s: 600, ..default() });
     Queues {
         standard,
-        fifo: run.create("orders.fifo", Attributes { dedup_window_s: 600, ..default() }),
+        fifo,
         failing: run.create("failing", Attributes { dead_letter, ..default() }),
         dead,
         transactional: run.create("transactional", Attributes { transaction, ..default() }),
         unread: run.create("unread", Attributes { retention_s: 120, ..default() }),
-        topic,
+        topic: run.create_topic("news", "standard"),
+        fifo_topic: run.create_topic("news.fifo", "orders.fifo"),
     }
 }
 
 fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
-    let Queues { standard, fifo, failing, dead, transactional, unread, topic } = *queues;
+    let Queues { standard, fifo, failing, dead, transactional, unread, topic, fifo_topic } =
+        *queues;
     let name = format!("reply-{}", run.round);
     let temporary = run.create(&name, Attributes { trace: true, ..Attributes::default() });
     for number in 0..MESSAGES {
@@ -126,9 +132,14 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
     }
     let sent = run.send(transactional, 0, batch(NewMessage { is_half: true, ..message() }));
     let Reply::Sent { ids, .. } = sent else { panic!("{sent:?}") };
-    let messages = vec![Publication { body: message().body, ..Publication::default() }];
-    let publish = TopicCommand::PublishWithKey { topic, key: run.key(0), messages };
-    run.accept("send", &Command::Topic(publish));
+    let published = Publication { body: message().body, ..Publication::default() };
+    run.publish(topic, published.clone());
+    // This subscription is removed before a tick has forwarded its copy.
+    run.subscribe("news.fifo", "brief", "orders.fifo");
+    let (group, dedup_id) = (run.key(MESSAGES), run.key(MESSAGES));
+    run.publish(fifo_topic, Publication { group, dedup_id, ..published });
+    let unsubscribe = TopicCommand::Unsubscribe { topic: "news.fifo".into(), name: "brief".into() };
+    run.accept("manage", &Command::Topic(unsubscribe));
     // These leases expire.
     run.receive(failing);
     run.receive(temporary);
@@ -139,9 +150,13 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
         assert!(!page.expect("the rows can be read").messages.is_empty());
         run.wait(LEASE_MS);
     }
+    // This receive passes the dead letters over.
+    run.accept("receive", &Command::Receive { queue: failing, count: 1, lease_ms: None });
+    run.wait(0);
     run.accept("ack", &Command::Confirm { queue: transactional, ids, is_commit: true });
     run.consume(standard, 2 * MESSAGES + 1);
-    for queue in [fifo, dead, transactional] {
+    run.consume(fifo, MESSAGES + 1);
+    for queue in [dead, transactional] {
         run.consume(queue, MESSAGES);
     }
     run.accept("manage", &Command::DeleteQueue { name });

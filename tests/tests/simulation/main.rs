@@ -6,7 +6,8 @@
 //! 1. The `workload` sends requests and records the replies in the `history`, while the `nemesis`
 //!    injects faults into the cluster (`harness`).
 //! 2. All faults are healed. Every client must make progress, and the replicas must converge.
-//! 3. The `invariants` are checked against the history.
+//! 3. The `invariants` are checked against the history. `topic` has a workload and an invariant
+//!    of its own.
 //!
 //! `planted_bugs` shows that the invariants detect bugs in the state machine (`queue_machine`).
 //!
@@ -24,4 +25,5 @@ mod planted_bugs;
 mod queue_machine;
 mod run;
 mod seeds;
+mod topic;
 mod workload;

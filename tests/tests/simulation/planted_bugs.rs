@@ -49,6 +49,10 @@ detects! {
     detects_duplicated_sends: DuplicatesSends, "duplicated";
     detects_diverging_replicas: Diverges, "the replicas differ";
     detects_dropped_dead_letters: DropsDeadLetters, "lost";
+    detects_ignored_filters: IgnoresFilters, "topic filter";
+    detects_lost_publishes: LosesPublishes, "topic loss";
+    detects_duplicated_publishes: ForgetsPublishes, "topic duplicate";
+    detects_reordered_publishes: ReversesPublishes, "topic order";
 }
 
 /// Checks that all invariants hold despite a bug that panics in `apply`. The shard recovers because

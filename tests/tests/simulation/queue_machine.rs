@@ -8,7 +8,7 @@ use tercet_machine::{
     Context, Key, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, TimestampMs,
 };
 use tercet_queue_core::{
-    Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction,
+    Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction, TopicCommand,
 };
 
 use crate::harness::ClusterHarness;
@@ -36,6 +36,14 @@ pub(crate) enum QueueBug {
     Diverges,
     /// Purges the dead-letter queue from time to time.
     DropsDeadLetters,
+    /// Ignores the filter policies of subscriptions.
+    IgnoresFilters,
+    /// Acknowledges some publishes without applying them.
+    LosesPublishes,
+    /// Takes a repeated publish for a new one.
+    ForgetsPublishes,
+    /// Reverses the messages of each publish.
+    ReversesPublishes,
     /// Panics in the middle of some sends, on every replica.
     Panics,
     /// Panics on at most two replicas; the others apply the send.
@@ -127,7 +135,14 @@ impl QueueUnderTest {
                     first_seq: 1,
                     duplicates: Vec::new(),
                     sequences: Vec::new(),
+                    sent: vec![context.now],
                 })
+            }
+            Command::Topic(TopicCommand::Publish { messages, .. })
+                if is_planted(QueueBug::LosesPublishes) && is_triggered =>
+            {
+                let ids = vec![MessageId(context.index.0); messages.len()];
+                Some(Reply::Published { ids, sequences: Vec::new(), sent: vec![context.now] })
             }
             Command::Settle { settlements, .. }
                 if is_planted(QueueBug::ForgetsAcks)
@@ -140,7 +155,7 @@ impl QueueUnderTest {
         }
     }
 
-    fn mutate_command(command: Command) -> Command {
+    fn mutate_command(context: &Context, command: Command) -> Command {
         match command {
             Command::Receive { queue, count, .. } if is_planted(QueueBug::ShortensLeases) => {
                 Command::Receive { queue, count, lease_ms: Some(20) }
@@ -155,6 +170,29 @@ impl QueueUnderTest {
                     }
                 }
                 Command::Send { queue, messages }
+            }
+            Command::Topic(mut command) => {
+                match &mut command {
+                    TopicCommand::Subscribe { attributes, .. }
+                        if is_planted(QueueBug::IgnoresFilters) =>
+                    {
+                        attributes.filter_policy.clear();
+                    }
+                    TopicCommand::Publish { messages, .. }
+                        if is_planted(QueueBug::ReversesPublishes) =>
+                    {
+                        messages.reverse();
+                    }
+                    TopicCommand::Publish { messages, .. }
+                        if is_planted(QueueBug::ForgetsPublishes) =>
+                    {
+                        for message in messages {
+                            message.dedup_id = format!("{}/{}", message.dedup_id, context.index.0);
+                        }
+                    }
+                    _ => {}
+                }
+                Command::Topic(command)
             }
             other => other,
         }
@@ -198,10 +236,10 @@ impl Machine for QueueUnderTest {
             _ => None,
         };
         let is_send = matches!(command, Command::Send { .. });
-        let mut reply = self.0.apply(context, Self::mutate_command(command), rows);
+        let mut reply = self.0.apply(context, Self::mutate_command(context, command), rows);
         let panics = is_send && should_panic(context.index.0);
         assert!(!panics, "a planted assertion");
-        if let Reply::Received { deliveries } = &mut reply {
+        if let Reply::Received { deliveries, .. } = &mut reply {
             for delivery in deliveries {
                 if is_planted(QueueBug::ShortensLeases) {
                     delivery.deadline = context.now.plus(requested_lease_ms.unwrap_or(0));
@@ -228,6 +266,10 @@ impl Machine for QueueUnderTest {
 
     fn save(&mut self, rows: &mut Rows) {
         self.0.save(rows);
+    }
+
+    fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
+        self.0.record_keys(record, keys);
     }
 
     fn deliver(

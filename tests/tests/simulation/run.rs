@@ -25,15 +25,17 @@ use crate::harness::ClusterHarness;
 use crate::history::{History, MessageNumber, TestQueue};
 use crate::invariants;
 use crate::queue_machine::{QueueUnderTest, can_panic, fix_panics};
+use crate::topic::{Published, TestTopic};
 use crate::workload::{acknowledge, consume, produce, receive};
 
 const PRODUCERS: u64 = 2;
 const CONSUMERS: u64 = 3;
+const PUBLISHERS: u64 = 2;
 /// Time after healing within which all outstanding work must finish.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the simulated operator looks for a halted shard.
 const OPERATOR_INTERVAL: Duration = Duration::from_millis(700);
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How far machine time, the timestamp in the log entries, may be ahead of true time. A leader with
 /// a fast clock advances it only gradually, and this is the most that can add up in one run.
 const MAX_TIME_ERROR_MS: u64 = 15_000;
@@ -258,6 +260,7 @@ pub(crate) async fn run_seed(
     });
     let mut admin = SessionClient::persistent(seed);
     run.create_queues(&mut admin).await;
+    let topic = TestTopic::create(&run, &mut admin).await;
     let new_client = |number: u64| SessionClient::unreliable(seed ^ (number << 40));
     let mut clients = Vec::new();
     for client_id in 1..=PRODUCERS {
@@ -266,12 +269,22 @@ pub(crate) async fn run_seed(
     for client_id in 1..=CONSUMERS {
         clients.push(tokio::spawn(consume(Arc::clone(&run), new_client(PRODUCERS + client_id))));
     }
+    let mut publishers = Vec::new();
+    for client_id in 1..=PUBLISHERS {
+        let client = new_client(PRODUCERS + CONSUMERS + client_id);
+        publishers.push(tokio::spawn(topic.clone().publish(Arc::clone(&run), client_id, client)));
+    }
     let operator = tokio::spawn(fix_halted_shard(Arc::clone(&run)));
     nemesis(&run, &mut StdRng::seed_from_u64(seed)).await;
     run.heal(liveness_timeout).await;
     for client in clients {
         client.await.map_err(|error| format!("a client panicked: {error}"))?;
     }
+    let mut published = Published::new();
+    for publisher in publishers {
+        published.extend(publisher.await.map_err(|error| format!("a client panicked: {error}"))?);
+    }
+    topic.check(&run, &published).await;
     run.drain(&mut admin).await;
     let deadline = run.deadline.lock().unwrap_or_else(Instant::now);
     if let Err(violation) = run.harness.wait_for_equal_replicas(deadline).await {

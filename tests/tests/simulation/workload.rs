@@ -123,7 +123,7 @@ pub(crate) async fn receive(
     let command = Command::Receive { queue, count, lease_ms: Some(lease_ms) };
     let Some(response) = client.call(run, &command).await else { return Vec::new() };
     match response.reply {
-        Reply::Received { deliveries } => {
+        Reply::Received { deliveries, .. } => {
             let to_event =
                 |delivery| delivery_event(run, test_queue, response.at, lease_ms, delivery);
             let deliveries: Vec<DeliveryEvent> = deliveries.into_iter().map(to_event).collect();

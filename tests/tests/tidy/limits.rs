@@ -23,8 +23,16 @@ macro_rules! row {
 /// A row is listed more than once if one of its numbers describes several constants.
 fn expected_rows() -> Vec<ExpectedRow> {
     vec![
-        row!("name", MAX_NAME_CHARS),
-        row!("message body", MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_UPPER_BOUND),
+        row!("name", MAX_NAME_CHARS, MAX_TOPIC_NAME_CHARS),
+        row!("message body", MAX_MESSAGE_BYTES_DEFAULT, MAX_PUBLICATION_BYTES_DEFAULT),
+        row!("message body", MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_PUBLICATION_BYTES_DEFAULT),
+        row!(
+            "filter policy",
+            MAX_FILTER_POLICY_BYTES,
+            MAX_FILTER_KEYS,
+            MAX_FILTER_COMPLEXITY,
+            MAX_FILTER_POLICIES_PER_TOPIC
+        ),
         row!("call", MAX_BATCH, MAX_SEND_BYTES),
         row!("call", MAX_MESSAGES_PER_CALL, MAX_BODY_BYTES_PER_CALL),
         row!("headers", MAX_HEADERS, MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES),

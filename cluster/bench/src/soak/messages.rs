@@ -26,7 +26,6 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use super::goals::{Goal, WorkloadTerms};
 use super::{Pace, Soak, Workload};
 
-/// The key pair of local clusters.
 /// A consumer of the standard queue drops one in this many messages once, as if it had crashed.
 const DROP_ONE_IN: u64 = 100;
 /// A message group gets about this many messages, and is never used again, like the id of an order.
@@ -60,21 +59,30 @@ enum Flow {
     /// A queue that has consumers only at times.
     Backlog,
     Delayed,
-    /// A topic with two queues.
+    /// A topic with two queues, each with a filter.
     Topic,
+    /// The same with a FIFO topic and FIFO queues.
+    FifoTopic,
     /// Consumers delete nothing, so each message moves to a dead-letter queue.
     DeadLetter,
     /// A queue that is created for one message, and then deleted.
     Temporary,
 }
 
+impl Flow {
+    const fn is_fifo(self) -> bool {
+        matches!(self, Self::Fifo | Self::FifoTopic)
+    }
+}
+
 /// Each flow with its messages in 1,000, and the queues in which they are accounted for.
-const MIX: [(Flow, u32, &[&str]); 7] = [
+const MIX: [(Flow, u32, &[&str]); 8] = [
     (Flow::Standard, 550, &["standard"]),
     (Flow::Fifo, 200, &["orders.fifo"]),
     (Flow::Backlog, 100, &["backlog"]),
     (Flow::Delayed, 80, &["delayed"]),
-    (Flow::Topic, 50, &["subscriber-1", "subscriber-2"]),
+    (Flow::Topic, 30, &["subscriber-1", "subscriber-2"]),
+    (Flow::FifoTopic, 20, &["subscriber-1.fifo", "subscriber-2.fifo"]),
     (Flow::DeadLetter, 18, &["failing"]),
     (Flow::Temporary, 2, &["temporary"]),
 ];
@@ -154,12 +162,14 @@ pub(super) struct MessageWorkload {
     client: SqsClient,
     queues: Vec<CheckedQueue>,
     dead_letter_url: String,
-    topic_arn: String,
+    /// The ARNs of the standard topic and of the FIFO topic.
+    topic_arns: [String; 2],
     bodies: Bodies,
     visibility_timeout: Duration,
     consumers: u16,
-    /// Message groups with no send in flight, each with the number of its last message.
-    open_groups: Mutex<VecDeque<(u64, u64)>>,
+    /// Message groups with no send in flight, each with the number of its last message: those of
+    /// the FIFO queue, and those of the FIFO topic.
+    open_groups: [Mutex<VecDeque<(u64, u64)>>; 2],
     operations: AtomicU64,
     is_closed_loop: AtomicBool,
     is_draining: AtomicBool,
@@ -191,11 +201,11 @@ impl Workload for MessageWorkload {
             client: SqsClient::new(addresses, LOCAL_KEY.0, LOCAL_KEY.1, visibility_timeout / 3),
             queues: Vec::new(),
             dead_letter_url: String::new(),
-            topic_arn: String::new(),
+            topic_arns: Default::default(),
             bodies: Bodies::new(settings.size.into()),
             visibility_timeout,
             consumers: settings.consumers,
-            open_groups: Mutex::default(),
+            open_groups: Default::default(),
             operations: AtomicU64::new(0),
             is_closed_loop: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
@@ -291,7 +301,7 @@ impl MessageWorkload {
     fn attributes(&self, flow: Flow) -> Value {
         let mut attributes =
             json!({"VisibilityTimeout": self.visibility_timeout.as_secs().to_string()});
-        if flow == Flow::Fifo {
+        if flow.is_fifo() {
             attributes["FifoQueue"] = json!("true");
         } else if flow == Flow::DeadLetter {
             let policy =
@@ -304,15 +314,16 @@ impl MessageWorkload {
     async fn create_queues(&mut self) -> Result<(), SqsCallError> {
         let standard = self.attributes(Flow::Standard);
         self.dead_letter_url = self.client.create_queue(DEAD_LETTER_QUEUE, &standard).await?;
-        self.topic_arn = self.client.create_topic("news").await?;
+        self.topic_arns =
+            [self.client.create_topic("news").await?, self.client.create_topic("news.fifo").await?];
         for (flow, messages, names) in MIX {
             for &name in names {
                 let url = match flow {
                     Flow::Temporary => String::new(),
                     _ => self.client.create_queue(name, &self.attributes(flow)).await?,
                 };
-                if flow == Flow::Topic {
-                    self.client.subscribe(&self.topic_arn, name).await?;
+                if let Some(topic) = self.topic_of(flow) {
+                    self.client.subscribe(topic, name).await?;
                 }
                 let share = f64::from(messages) / f64::from(MIX_TOTAL);
                 let checker = Mutex::new(DeliveryChecker::new(self.visibility_timeout));
@@ -320,6 +331,11 @@ impl MessageWorkload {
             }
         }
         Ok(())
+    }
+
+    fn topic_of(&self, flow: Flow) -> Option<&str> {
+        matches!(flow, Flow::Topic | Flow::FifoTopic)
+            .then(|| &*self.topic_arns[usize::from(flow.is_fifo())])
     }
 
     /// The first queue of a flow.
@@ -356,8 +372,8 @@ impl MessageWorkload {
             let mut locked: Vec<_> = checkers().map(|checker| checker.lock()).collect();
             locked.iter_mut().fold(0, |_, checker| checker.start_send())
         };
-        let group = (flow == Flow::Fifo)
-            .then(|| self.open_groups.lock().pop_front().unwrap_or((number, 0)));
+        let open_groups = &self.open_groups[usize::from(flow == Flow::FifoTopic)];
+        let group = flow.is_fifo().then(|| open_groups.lock().pop_front().unwrap_or((number, 0)));
         let delay_s = (flow == Flow::Delayed)
             .then(|| rand::random_range(1..=self.visibility_timeout.as_secs()));
         let header = BodyHeader {
@@ -367,25 +383,24 @@ impl MessageWorkload {
             previous: group.map_or(0, |(_, previous)| previous),
         };
         let body = self.bodies.encode(header, flow);
-        let result = if flow == Flow::Topic {
+        let ids = group.map(|(group, _)| (format!("order-{group}"), number.to_string()));
+        let message = OutgoingMessage {
+            message_body: &body,
+            delay_seconds: delay_s,
+            message_group_id: ids.as_ref().map(|(group, _)| group.as_str()),
+            message_deduplication_id: ids.as_ref().map(|(_, id)| id.as_str()),
+        };
+        let result = match self.topic_of(flow) {
             // Each queue assigns an id of its own.
-            self.client.publish(&self.topic_arn, &body).await.map(|()| 0)
-        } else {
-            let ids = group.map(|(group, _)| (format!("order-{group}"), number.to_string()));
-            let message = OutgoingMessage {
-                message_body: &body,
-                delay_seconds: delay_s,
-                message_group_id: ids.as_ref().map(|(group, _)| group.as_str()),
-                message_deduplication_id: ids.as_ref().map(|(_, id)| id.as_str()),
-            };
-            self.client.send(url, &message).await.map(|id| hash(&id))
+            Some(topic) => self.client.publish(topic, &message).await.map(|()| 0),
+            None => self.client.send(url, &message).await.map(|id| hash(&id)),
         };
         checkers().for_each(|checker| checker.lock().finish_send(number, &result));
         result.inspect_err(|error| self.steps[SEND].fail(error))?;
         self.steps[SEND].record(intended.elapsed(), 1);
         // After a failure the group ends, because the place of that message in it is not known.
         if let Some((group, _)) = group.filter(|_| !rand::random_ratio(1, MESSAGES_PER_GROUP)) {
-            self.open_groups.lock().push_back((group, number));
+            open_groups.lock().push_back((group, number));
         }
         Ok(())
     }
@@ -432,7 +447,9 @@ impl MessageWorkload {
             })
         };
         let Some(held) = held else { return false };
-        if held.is_first && matches!(queue.flow, Flow::Standard | Flow::Fifo | Flow::Topic) {
+        if held.is_first
+            && matches!(queue.flow, Flow::Standard | Flow::Fifo | Flow::Topic | Flow::FifoTopic)
+        {
             let latency = self.epoch.elapsed() - Duration::from_micros(header.intended_us);
             self.steps[DELIVERY].record_latency(latency, 1);
         }

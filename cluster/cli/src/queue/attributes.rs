@@ -26,7 +26,7 @@ impl From<TraceOption> for Option<bool> {
 }
 
 /// The value that a pair of flags `--x` and `--no-x` sets, or `None` if neither is given.
-fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
+pub(crate) fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
     (is_on || is_off).then_some(is_on)
 }
 
@@ -74,12 +74,11 @@ pub(crate) struct AttributeOptions {
     /// Text that is stored with the queue. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     metadata: Vec<(String, String)>,
-    /// Queue for messages that failed too often. It must exist already.
+    /// Queue for messages that were received too often. It must exist already.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
     dead_letter_queue: Option<String>,
-    /// Failures after which a message goes to the dead-letter queue. A failure is a visibility timeout that
-    /// expires, or a release of the message as failed.
-    #[arg(long, value_name = "FAILURES", requires = "dead_letter_queue")]
+    /// Receives after which a message goes to the dead-letter queue, as SQS's maxReceiveCount.
+    #[arg(long, value_name = "RECEIVES", requires = "dead_letter_queue")]
     dead_letter_after: Option<u32>,
     #[command(flatten)]
     trace: TraceOption,
@@ -90,7 +89,7 @@ impl From<AttributeOptions> for QueueAttributes {
         let dead_letter = options.dead_letter_queue.zip(options.dead_letter_after);
         let dead_letter = dead_letter.map(|(queue, max_times)| DeadLetterPolicy {
             queue,
-            count: DeadLetterCount::Failed.into(),
+            count: DeadLetterCount::Received.into(),
             max_times,
         });
         Self {
@@ -116,7 +115,7 @@ impl From<AttributeOptions> for QueueAttributes {
 pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> Record {
     let policy = attributes.dead_letter.as_ref().filter(|policy| !policy.queue.is_empty());
     let unit = match policy.map(DeadLetterPolicy::count) {
-        Some(DeadLetterCount::Received) => "deliveries",
+        Some(DeadLetterCount::Received) => "receives",
         Some(DeadLetterCount::Age) => "seconds",
         _ => "failures",
     };

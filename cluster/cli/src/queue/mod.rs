@@ -9,8 +9,8 @@ use clap::Subcommand;
 use serde_json::json;
 use tercet_client::{Client, GetQueueReply};
 
-pub(crate) use self::attributes::TraceOption;
 use self::attributes::{AttributeOptions, with_attributes};
+pub(crate) use self::attributes::{TraceOption, resolve_flag_pair};
 pub(crate) use self::messages::{Bodies, parse_name_value, print_sent, trace};
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
 use self::transfers::{MigrateCommand, RedriveCommand};
@@ -91,7 +91,7 @@ pub(crate) enum QueueCommand {
     /// Print the next messages of a queue without receiving them.
     #[command(after_help = "Example: tercet queue peek orders --state in-flight -n 5")]
     Peek(PeekOptions),
-    /// Delete all messages of a queue except those in flight.
+    /// Delete all messages of a queue, including those in flight.
     #[command(after_help = "Example: tercet queue purge orders")]
     Purge {
         /// Name of the queue.

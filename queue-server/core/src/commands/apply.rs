@@ -20,12 +20,12 @@ use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
 use crate::commands::topic_command::TopicCommand;
 use crate::delivery::dedup::DedupKey;
-use crate::delivery::dedup_store::publish_row_key;
 use crate::delivery::receive::ReceiveOptions;
 use crate::delivery::send::SendCapacity;
 use crate::limits::{MAX_BATCH, MAX_REWIND_POSITIONS, MAX_UNSETTLED};
 use crate::migration::messages::MigrationMessage;
 use crate::model::ids::QueueId;
+use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::queue::advance_ids;
 use crate::queue::state::Queue;
@@ -53,7 +53,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         // Only a publish adds messages to the queue of a subscription.
-        Refusal::QueueMissing.unless(!self.topics.subscriptions.contains_key(&queue))?;
+        let is_named = |queue: &Queue| queue.kind == QueueKind::Named;
+        Refusal::QueueMissing.unless(self.queues.get(&queue).is_none_or(is_named))?;
         let capacity = SendCapacity {
             unsettled: MAX_UNSETTLED.saturating_sub(self.unsettled),
             lanes: self.free_lanes(),
@@ -153,7 +154,7 @@ impl Machine for QueueMachine {
 
     fn keys(&self, command: &Command, keys: &mut Vec<Key>) {
         match command {
-            Command::Tick { items } => items.iter().for_each(|item| item.keys(keys)),
+            Command::Tick { items } => items.iter().for_each(|item| item.keys(self, keys)),
             Command::Rewind { queue, positions, .. } => {
                 positions
                     .iter()
@@ -176,8 +177,8 @@ impl Machine for QueueMachine {
                 let key = DedupKey::Receive(key.clone());
                 self.queues.get(queue).inspect(|queue| queue.prefetch_entry(&key, keys));
             }
-            Command::Topic(TopicCommand::PublishWithKey { topic, key, .. }) => {
-                keys.extend(publish_row_key(*topic, key));
+            Command::Topic(TopicCommand::Publish { topic, messages, options }) => {
+                self.prefetch_publish(*topic, messages, options, keys);
             }
             _ => {}
         }
@@ -197,11 +198,13 @@ impl Machine for QueueMachine {
     }
 
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
-        let record = OutboxRecord::from_bytes(record);
-        if let Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) = record
-            && let Some(queue) = self.queues.get(&target)
-        {
-            ids.iter().for_each(|id| queue.prefetch_entry(&id.key, keys));
+        match OutboxRecord::from_bytes(record) {
+            Ok(OutboxRecord::Migration(MigrationMessage::DedupIds { target, ids })) => {
+                let Some(queue) = self.queues.get(&target) else { return };
+                ids.iter().for_each(|id| queue.prefetch_entry(&id.key, keys));
+            }
+            Ok(OutboxRecord::Transfer(record)) => self.prefetch_transfer(&record, keys),
+            _ => {}
         }
     }
 

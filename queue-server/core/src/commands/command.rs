@@ -72,7 +72,8 @@ pub enum Command {
     },
     /// Takes leases on ready messages: highest priority first, then round-robin over tenants, then
     /// round-robin over each tenant's message groups. Reply: `Received`, or `Empty` if none is
-    /// ready.
+    /// ready. A message that was received as often as the dead-letter policy allows is passed over,
+    /// and the next tick moves it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange`, `TooManyLeased`,
     /// `NumbersExhausted`.
@@ -86,9 +87,8 @@ pub enum Command {
         /// messages count as received, but stay visible. Units: milliseconds.
         lease_ms: Option<u64>,
     },
-    /// Drops all visible, delayed and half messages, and the acked messages that are kept for a
-    /// rewind, and forgets the deduplication ids. Reply: `Purged`. A leased message is dropped when
-    /// its lease ends.
+    /// Drops all messages, including the acked ones that are kept for a rewind, and forgets the
+    /// deduplication ids. Reply: `Purged`.
     ///
     /// Refuses: `QueueMissing`.
     #[bilrost(tag(9), message)]
@@ -283,6 +283,9 @@ pub enum SettleAction {
     /// Returns a message that never reached a consumer. The delivery does not count.
     #[bilrost(tag(6), message)]
     Return,
+    /// Gives a push up without a retry: the message becomes a dead letter, or is dropped.
+    #[bilrost(tag(7), message)]
+    Reject,
 }
 
 tercet_machine::tagged_enum!(SettleAction::Ack);

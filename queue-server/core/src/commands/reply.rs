@@ -35,12 +35,16 @@ pub enum Reply {
         /// The FIFO sequence number of each message, see [`crate::MessageRow::sequence`]. Empty if
         /// no message has one.
         sequences: Vec<u64>,
+        /// When each message was first sent. One time stands for all.
+        sent: Vec<TimestampMs>,
     },
     /// Messages were leased; never empty.
     #[bilrost(tag(4), message)]
     Received {
         /// The messages, in the order of delivery.
         deliveries: Vec<LeasedMessage>,
+        /// Whether the receive has also passed over a dead letter.
+        has_passed_over: bool,
     },
     /// Nothing is ready.
     #[bilrost(tag(5), message)]
@@ -65,7 +69,7 @@ pub enum Reply {
     /// The messages were dropped.
     #[bilrost(tag(8), message)]
     Purged {
-        /// Number of visible, delayed and half messages.
+        /// Their number.
         messages: u64,
     },
     /// The tick was applied.
@@ -105,10 +109,10 @@ pub enum Reply {
     Published {
         /// Their ids, in the order of the publish.
         ids: Vec<MessageId>,
-        /// The number of copies that were stored: one for each message and matching subscription.
-        copies: u32,
-        /// The queues of the subscriptions that got a copy.
-        readied: Vec<QueueId>,
+        /// The number of each message in a FIFO topic. Empty for other topics.
+        sequences: Vec<u64>,
+        /// As for `Sent`.
+        sent: Vec<TimestampMs>,
     },
 }
 

@@ -8,14 +8,18 @@ use bytes::Bytes;
 use crate::commands::command::{Command, NewMessage};
 use crate::commands::topic_command::{Publication, TopicCommand};
 use crate::limits::{
-    MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_MESSAGE_GROUP_BYTES,
-    MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_KEYS, MAX_PRIORITY, MAX_REWIND_POSITIONS,
-    MAX_SEND_BYTES, MAX_SMALL_COMMAND_BYTES, MAX_TENANT_BYTES, MAX_TICK_ITEMS,
+    MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_FILTER_POLICY_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND,
+    MAX_MESSAGE_GROUP_BYTES, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES_PER_SUBSCRIPTION,
+    MAX_METADATA_KEYS, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_REWIND_POSITIONS, MAX_SEND_BYTES,
+    MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TENANT_BYTES, MAX_TICK_ITEMS,
 };
-use crate::model::filter::{check_tags, is_routing_key};
+use crate::model::attributes::{AttributeChanges, Attributes};
+use crate::model::filter::keys::{check_tags, is_routing_key};
 use crate::model::message::{Header, headers_fit, size};
 use crate::model::message_attributes::check_body;
 use crate::model::refusal::Refusal;
+use crate::model::subscription::SubscriptionEndpoint;
+use crate::model::topic::{TopicAttributes, TopicChanges};
 
 /// A change of metadata may remove all keys, set as many new ones, and name the old values.
 const MAX_CHANGED_KEYS: usize = 3 * MAX_METADATA_KEYS;
@@ -30,9 +34,13 @@ impl Command {
         match self {
             Self::Send { messages, .. } => check_send(messages),
             Self::SendWithKey { key, messages, .. } => check_send(messages).and(check_id(key)),
-            Self::Topic(TopicCommand::Publish { messages, .. }) => check_publish(messages),
-            Self::Topic(TopicCommand::PublishWithKey { key, messages, .. }) => {
-                check_id(key).and(check_publish(messages))
+            Self::Topic(TopicCommand::Publish { messages, options, .. }) => {
+                check_id(&options.key).and(check_publish(messages))?;
+                let copies = options.deduplicating.len().saturating_mul(messages.len());
+                Refusal::CommandTooLarge.unless(
+                    copies <= MAX_PREFETCHED_COPIES
+                        && options.missing.len() <= MAX_SUBSCRIPTIONS_PER_TOPIC,
+                )
             }
             Self::Receive { count, .. } | Self::TakeTransactionChecks { count, .. } => {
                 check_count(*count)
@@ -46,15 +54,33 @@ impl Command {
                 Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)
             }
             Self::Tick { items } => Refusal::CountOutOfRange.unless(items.len() <= MAX_TICK_ITEMS),
-            Self::CreateQueue { attributes, .. } => {
-                Refusal::MetadataOutOfRange.unless(attributes.metadata.is_valid())?;
-                let bytes = attributes.metadata.bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
+            Self::CreateQueue { attributes: Attributes { metadata, .. }, .. }
+            | Self::Topic(TopicCommand::Create {
+                attributes: TopicAttributes { metadata, .. },
+                ..
+            }) => {
+                Refusal::MetadataOutOfRange.unless(metadata.is_valid())?;
+                let bytes = metadata.bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
                 Refusal::CommandTooLarge.unless(fits(bytes))
             }
-            Self::SetQueueAttributes { changes, .. } => {
-                let keys = changes.metadata.len().saturating_add(changes.expected_metadata.len());
+            Self::SetQueueAttributes {
+                changes: AttributeChanges { metadata, expected_metadata, .. },
+                ..
+            }
+            | Self::Topic(TopicCommand::Set {
+                changes: TopicChanges { metadata, expected_metadata, .. },
+                ..
+            }) => {
+                let keys = metadata.len().saturating_add(expected_metadata.len());
                 Refusal::MetadataOutOfRange.unless(keys <= MAX_CHANGED_KEYS)?;
                 Refusal::CommandTooLarge.unless(fits(MAX_CHANGE_BYTES))
+            }
+            Self::Topic(TopicCommand::Subscribe { attributes, .. }) => {
+                Refusal::CommandTooLarge.unless(fits(subscription_bytes(&attributes.filter_policy)))
+            }
+            Self::Topic(TopicCommand::SetSubscription { changes, .. }) => {
+                let policy = changes.filter_policy.as_deref().unwrap_or_default();
+                Refusal::CommandTooLarge.unless(fits(subscription_bytes(policy)))
             }
             Self::DeleteQueue { .. }
             | Self::Purge { .. }
@@ -63,6 +89,12 @@ impl Command {
             | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),
         }
     }
+}
+
+/// The size limit of a command that sets the attributes of a subscription.
+fn subscription_bytes(filter_policy: &str) -> usize {
+    const OTHER_BYTES: usize = 2 * MAX_METADATA_BYTES_PER_SUBSCRIPTION + MAX_SMALL_COMMAND_BYTES;
+    filter_policy.len().min(MAX_FILTER_POLICY_BYTES).saturating_add(OTHER_BYTES)
 }
 
 fn check_count(count: impl TryInto<usize>) -> Result<(), Refusal> {
@@ -94,20 +126,29 @@ fn check_content(body: &Bytes, attribute_bytes: u32, headers: &[Header]) -> Resu
     Refusal::HeadersOutOfRange.unless(headers_fit(headers))
 }
 
+fn check_labels(tenant: &str, group: &str, dedup_id: &str) -> Result<(), Refusal> {
+    Refusal::TenantOutOfRange.unless(tenant.len() <= MAX_TENANT_BYTES)?;
+    Refusal::MessageGroupOutOfRange.unless(group.len() <= MAX_MESSAGE_GROUP_BYTES)?;
+    check_id(dedup_id)
+}
+
 fn check_send(messages: &[NewMessage]) -> Result<(), Refusal> {
     let check = |message: &NewMessage| {
         check_content(&message.body, message.attribute_bytes, &message.headers)?;
         Refusal::PriorityOutOfRange.unless(message.priority <= MAX_PRIORITY)?;
-        Refusal::TenantOutOfRange.unless(message.tenant.len() <= MAX_TENANT_BYTES)?;
-        Refusal::MessageGroupOutOfRange.unless(message.group.len() <= MAX_MESSAGE_GROUP_BYTES)?;
-        check_id(&message.dedup_id)
+        check_labels(&message.tenant, &message.group, &message.dedup_id)
     };
     check_batch(messages, check, |message| size(&message.body, &message.headers))
 }
 
 fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
     let check = |message: &Publication| {
-        check_content(&message.body, message.attribute_bytes, &message.headers)?;
+        let is_protocol = |name: &String| SubscriptionEndpoint::PROTOCOLS.contains(&name.as_str());
+        Refusal::ProtocolUnknown.unless(message.protocol_bodies.keys().all(is_protocol))?;
+        for body in message.bodies() {
+            check_content(body, message.attribute_bytes, &message.headers)?;
+        }
+        check_labels(&message.tenant, &message.group, &message.dedup_id)?;
         check_tags(&message.tags)?;
         Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
     };

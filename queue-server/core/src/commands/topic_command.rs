@@ -2,6 +2,8 @@
 //! published to by its id. "Refuses" lists the variants of [`crate::Refusal`] that a command can
 //! return.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::model::ids::{QueueId, TopicId};
@@ -16,8 +18,8 @@ use crate::model::topic::{TopicAttributes, TopicChanges};
 pub enum TopicCommand {
     /// Creates a topic. Reply: `TopicCreated`.
     ///
-    /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`,
-    /// `TopicExists`, `TooManyTopics`, `TokenFenced`.
+    /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`, `ArnInvalid`,
+    /// `TopicNotFifo`, `TopicExists`, `TooManyTopics`, `TooMuchMetadata`, `TokenFenced`.
     #[bilrost(tag(20), message)]
     Create {
         /// Its name. A queue may have the same name.
@@ -30,7 +32,8 @@ pub enum TopicCommand {
     /// Changes attributes of a topic. Reply: `Done`. A new retention applies to waiting messages,
     /// too.
     ///
-    /// Refuses: `NameInvalid`, `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`, `TopicMissing`.
+    /// Refuses: `NameInvalid`, those of the attributes as for `Create`, `TopicMissing`,
+    /// `MetadataChanged`, `TooMuchMetadata`.
     #[bilrost(tag(21), message)]
     Set {
         /// The topic's name.
@@ -47,11 +50,13 @@ pub enum TopicCommand {
         name: String,
     },
     /// Adds a subscription to a topic. It receives what is published from now on. Reply:
-    /// `Subscribed`.
+    /// `Subscribed`. An endpoint has only one subscription with a format of SNS.
     ///
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `ShardOutOfRange`,
     /// `TopicMissing`, `SubscriptionExists`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
-    /// `EndpointInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`.
+    /// `EndpointInvalid`, `EndpointNotFifo`, `NotConfirmable`, `MetadataOutOfRange`,
+    /// `FilterPolicyInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`,
+    /// `TooManyFilterPolicies`, `TooMuchMetadata`.
     #[bilrost(tag(23), message)]
     Subscribe {
         /// The topic's name.
@@ -60,13 +65,14 @@ pub enum TopicCommand {
         name: String,
         /// Its attributes.
         attributes: SubscriptionAttributes,
+        /// The message that tells the subscriber its state, unless that is `Confirmed`.
+        notice: Bytes,
     },
     /// Changes attributes of a subscription. Reply: `Done`. Waiting messages go to the new
     /// endpoint, even if they do not match a new filter.
     ///
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing` (if it is changed), `ShardOutOfRange`,
-    /// `TopicMissing`, `SubscriptionMissing`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
-    /// `EndpointInvalid`, `EndpointQueueMissing` (if it is changed).
+    /// `TopicMissing`, `SubscriptionMissing`, and those of the attributes as for `Subscribe`.
     #[bilrost(tag(24), message)]
     SetSubscription {
         /// The topic's name.
@@ -75,8 +81,11 @@ pub enum TopicCommand {
         name: String,
         /// The changes.
         changes: SubscriptionChanges,
+        /// As for `Subscribe`, if the changes have a state.
+        notice: Bytes,
     },
-    /// Deletes a subscription with its waiting messages. Reply: `Done`.
+    /// Removes a subscription from its topic. Reply: `Done`. Its waiting messages are still
+    /// delivered, unless its deliveries fail for a minute.
     ///
     /// Refuses: `NameInvalid`, `TopicMissing`, `SubscriptionMissing`.
     #[bilrost(tag(25), message)]
@@ -89,14 +98,17 @@ pub enum TopicCommand {
     /// Copies each message into the queue of each subscription that it matches; all or none. Reply:
     /// `Published`.
     ///
-    /// Refuses: `TopicMissing`, `BodyTooLarge`, `QueueFull`, `NumbersExhausted`, `NoSubscription`,
-    /// `NothingMatches`, `PublishTooLarge`.
+    /// Refuses: `TopicMissing`, `IdempotencyKeyReused`, `BodyTooLarge`, `TopicNotFifo` or
+    /// `MessageGroupMissing` or `DedupIdMissing`, `FiltersTooCostly`, `QueueFull`, `TooManyLanes`,
+    /// `PublishTooLarge`, `NumbersExhausted`, `NoSubscription`, `NothingMatches`.
     #[bilrost(tag(26), message)]
     Publish {
         /// The topic.
         topic: TopicId,
         /// The messages in order.
         messages: Vec<Publication>,
+        /// How they are published.
+        options: PublishOptions,
     },
     /// Starts to move messages of a queue back to where they came from, or to another queue. Reply:
     /// `Done`. Ticks move them.
@@ -121,20 +133,6 @@ pub enum TopicCommand {
         /// The id of the redrive. If it is empty, the running redrive is stopped.
         id: String,
     },
-    /// As `Publish`, unless a publish to the topic with this key is remembered: then the reply has
-    /// the original ids.
-    ///
-    /// Refuses: as `Publish`. If the key is
-    /// remembered: `IdempotencyKeyReused` if the first publish had a different number of messages.
-    #[bilrost(tag(29), message)]
-    PublishWithKey {
-        /// The topic.
-        topic: TopicId,
-        /// The idempotency key, at most 128 bytes.
-        key: String,
-        /// The messages in order.
-        messages: Vec<Publication>,
-    },
 }
 
 tercet_machine::tagged_enum!(TopicCommand::Delete { name });
@@ -152,13 +150,52 @@ pub struct Publication {
     pub tags: Vec<String>,
     /// The routing key, for topics that filter by routing keys; may be empty.
     pub routing_key: String,
+    /// See [`crate::NewMessage::tenant`].
+    pub tenant: String,
+    /// Its message group in a FIFO topic.
+    pub group: String,
+    /// Its deduplication id in a FIFO topic.
+    pub dedup_id: String,
+    /// Other bodies for the subscribers of `sqs`, `http` or `https`, each followed by the same
+    /// attributes.
+    pub protocol_bodies: BTreeMap<String, Bytes>,
+}
+
+/// How messages are published. The leader fills the lists, see
+/// [`crate::QueueMachine::endpoint_queues`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct PublishOptions {
+    /// The idempotency key, at most 128 bytes, or empty. If the topic remembers it, the reply is
+    /// that of the first publish.
+    pub key: String,
+    /// Whether a message that matches no subscription is accepted, and dropped.
+    pub allows_unmatched: bool,
+    /// The subscriptions whose queues exist in no shard. Their copies become dead letters.
+    pub missing: Vec<QueueId>,
+    /// The FIFO queues of this shard whose deduplication ids are prefetched. Copies for others are
+    /// forwarded by a tick.
+    pub deduplicating: Vec<QueueId>,
 }
 
 impl Publication {
-    /// Bytes of its body, headers, tags and routing key.
+    /// Bytes of its bodies, headers, tags and routing key.
     pub(crate) fn size(&self) -> usize {
-        let keys =
-            self.tags.iter().map(String::len).fold(self.routing_key.len(), usize::saturating_add);
-        size(&self.body, &self.headers).saturating_add(keys)
+        let others = self.protocol_bodies.values().map(Bytes::len);
+        let parts = self.tags.iter().map(String::len).chain(others);
+        let bytes = parts.fold(self.routing_key.len(), usize::saturating_add);
+        size(&self.body, &self.headers).saturating_add(bytes)
+    }
+
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Bytes> {
+        self.protocol_bodies.values().chain([&self.body])
+    }
+
+    pub(crate) fn body_for(&self, protocol: &str) -> &Bytes {
+        self.protocol_bodies.get(protocol).unwrap_or(&self.body)
+    }
+
+    /// Whether its copies may not belong to the default lane.
+    pub(crate) const fn needs_own_lane(&self) -> bool {
+        !self.tenant.is_empty() || !self.group.is_empty()
     }
 }

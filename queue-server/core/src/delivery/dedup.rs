@@ -7,11 +7,6 @@
 //! Each key gets the next number of its queue. A purge stores the current number, and
 //! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
 //! because a repeated send must not bring back a purged message.
-//!
-//! For a publish, the lookup row is stored under the topic's id, so its key can be computed from
-//! the command alone. The pack belongs to the queue of the topic's oldest subscription, and
-//! the ticks of that queue delete both rows. If the subscription is deleted, its queue stays until
-//! these windows have ended.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +18,14 @@ use tercet_machine::{
 use crate::commands::command::NewMessage;
 use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
-use crate::delivery::dedup_store::find_publish;
+use crate::delivery::send::Accepted;
 use crate::limits::{
     IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_INDEXED_WINDOW_S,
     MAX_MESSAGE_GROUP_BYTES,
 };
 use crate::migration::messages::MigrationMessage;
-use crate::model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
+use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::refusal::Refusal;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
@@ -41,15 +37,12 @@ pub(crate) enum DedupKey {
     /// queue if `group` is empty.
     #[bilrost(tag(1), message)]
     Message { group: String, id: String },
-    /// The idempotency key of a send.
+    /// The idempotency key of a send or a publish.
     #[bilrost(2)]
     Send(String),
     /// The idempotency key of a receive.
     #[bilrost(3)]
     Receive(String),
-    /// The idempotency key of a publish.
-    #[bilrost(tag(4), message)]
-    Publish { topic: TopicId, key: String },
 }
 
 tercet_machine::tagged_enum!(DedupKey::Send(text));
@@ -58,8 +51,8 @@ impl Tagged for DedupKey {}
 /// The original result, which is returned again for a repeated message or request.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum FirstResult {
-    #[bilrost(tag(1), message)]
-    Message { id: MessageId, sequence: u64 },
+    #[bilrost(1)]
+    Message(Accepted),
     /// The reply to a send or a publish.
     #[bilrost(2)]
     Send(Reply),
@@ -81,8 +74,8 @@ pub(crate) struct DedupCopyTarget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duplicate {
     No,
-    /// It repeats a message of an earlier send, which has this id and FIFO sequence number.
-    OfMessage(MessageId, u64),
+    /// It repeats a message of an earlier send.
+    OfMessage(Accepted),
     /// It repeats the message at this index of the same send.
     InBatch(usize),
 }
@@ -103,12 +96,8 @@ pub(crate) struct DedupEntry {
 impl Tagged for DedupEntry {}
 
 impl DedupKey {
-    fn per_queue(message: &NewMessage) -> Self {
-        Self::Message { group: String::new(), id: message.dedup_id.clone() }
-    }
-
-    fn per_group(message: &NewMessage) -> Self {
-        Self::Message { group: message.group.clone(), id: message.dedup_id.clone() }
+    fn message(group: &str, id: &str) -> Self {
+        Self::Message { group: group.to_owned(), id: id.to_owned() }
     }
 
     pub(crate) const fn is_valid(&self) -> bool {
@@ -116,9 +105,7 @@ impl DedupKey {
             Self::Message { group, id } => {
                 group.len() <= MAX_MESSAGE_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
             }
-            Self::Send(key) | Self::Receive(key) | Self::Publish { key, .. } => {
-                key.len() <= MAX_DEDUP_ID_BYTES
-            }
+            Self::Send(key) | Self::Receive(key) => key.len() <= MAX_DEDUP_ID_BYTES,
         }
     }
 
@@ -128,7 +115,6 @@ impl DedupKey {
             Self::Message { group, id } => (0, group.as_str(), id),
             Self::Send(key) => (1, "", key),
             Self::Receive(key) => (2, "", key),
-            Self::Publish { key, .. } => (3, "", key),
         };
         let prefix = [kind, u8::try_from(group.len()).unwrap_or(u8::MAX)];
         let digest =
@@ -138,71 +124,70 @@ impl DedupKey {
 
     /// The key of its lookup row, or `None` if it exceeds the length limit.
     pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
-        let owner = if let Self::Publish { topic, .. } = self { QueueId(topic.0) } else { queue };
-        self.is_valid().then(|| keys::dedup(owner, &self.to_bytes()))
-    }
-}
-
-/// The reply to an earlier publish with this key. Invariant: its row was prefetched.
-///
-/// The key stays valid until a tick deletes it, even after its window has ended. Otherwise the key
-/// could be stored again for another subscription while the first one still has its pack. The
-/// tick for that old row would then delete the new key.
-pub(crate) fn first_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<Reply> {
-    match find_publish(topic, key, rows)?.result {
-        FirstResult::Send(reply) => Some(reply),
-        FirstResult::Message { .. } | FirstResult::Receive { .. } => None,
+        self.is_valid().then(|| keys::dedup(queue, &self.to_bytes()))
     }
 }
 
 impl Queue {
-    /// Adds the keys to prefetch for a send, both per queue and per message group: an earlier
-    /// command of the same batch may change `dedup_per_group`.
+    /// Adds the keys to prefetch for a send.
     pub(crate) fn prefetch_dedup_ids(&self, messages: &[NewMessage], keys: &mut Vec<Key>) {
-        for message in
-            messages.iter().take(MAX_BATCH).filter(|message| !message.dedup_id.is_empty())
-        {
-            self.prefetch_entry(&DedupKey::per_queue(message), keys);
-            if !message.group.is_empty() {
-                self.prefetch_entry(&DedupKey::per_group(message), keys);
-            }
+        for message in messages.iter().take(MAX_BATCH) {
+            self.prefetch_dedup_id(&message.group, &message.dedup_id, keys);
         }
     }
 
-    pub(crate) const fn is_deduplicated(&self, message: &NewMessage) -> bool {
-        self.definition.attributes.dedup_window_s > 0 && !message.dedup_id.is_empty()
+    /// Adds the keys to prefetch for a message, both per queue and per message group: an earlier
+    /// command of the same batch may change `dedup_per_group`.
+    pub(crate) fn prefetch_dedup_id(&self, group: &str, id: &str, keys: &mut Vec<Key>) {
+        if id.is_empty() {
+            return;
+        }
+        self.prefetch_entry(&DedupKey::message("", id), keys);
+        if !group.is_empty() {
+            self.prefetch_entry(&DedupKey::message(group, id), keys);
+        }
     }
 
     /// The deduplication key of a message, or `None` if the message is not deduplicated.
-    pub(crate) fn dedup_key(&self, message: &NewMessage) -> Option<DedupKey> {
-        let is_per_group = self.definition.attributes.dedup_per_group;
-        self.is_deduplicated(message).then(|| {
-            if is_per_group { DedupKey::per_group(message) } else { DedupKey::per_queue(message) }
-        })
+    pub(crate) fn dedup_key(&self, group: &str, id: &str) -> Option<DedupKey> {
+        let attributes = &self.definition.attributes;
+        let group = if attributes.dedup_per_group { group } else { "" };
+        (attributes.dedup_window_s > 0 && !id.is_empty()).then(|| DedupKey::message(group, id))
     }
 
-    /// Returns for each message of a send whether it is a duplicate. The result is empty if none of
-    /// the messages is subject to deduplication.
+    /// Returns for each message of a send, given its key, whether it is a duplicate.
     pub(crate) fn find_duplicates(
         &self,
         now: TimestampMs,
-        messages: &[NewMessage],
+        keys: impl Iterator<Item = Option<DedupKey>>,
         rows: &Rows,
     ) -> Vec<Duplicate> {
-        if !messages.iter().any(|message| self.is_deduplicated(message)) {
-            return Vec::new();
-        }
         let mut first_index: BTreeMap<DedupKey, usize> = BTreeMap::new();
-        let classify = |(index, message): (usize, &NewMessage)| {
-            let Some(key) = self.dedup_key(message) else { return Duplicate::No };
-            if let Some(FirstResult::Message { id, sequence }) = self.first_result(&key, now, rows)
-            {
-                return Duplicate::OfMessage(id, sequence);
+        let classify = |(index, key): (usize, Option<DedupKey>)| {
+            let Some(key) = key else { return Duplicate::No };
+            if let Some(FirstResult::Message(original)) = self.first_result(&key, now, rows) {
+                return Duplicate::OfMessage(original);
             }
             let original_index = *first_index.entry(key).or_insert(index);
             if original_index == index { Duplicate::No } else { Duplicate::InBatch(original_index) }
         };
-        messages.iter().enumerate().map(classify).collect()
+        keys.enumerate().map(classify).collect()
+    }
+
+    /// The answer to a send or publish of `count` messages, if its idempotency key is remembered.
+    /// Refuses: `IdempotencyKeyReused`.
+    pub(crate) fn first_reply(
+        &self,
+        key: Option<&DedupKey>,
+        count: usize,
+        now: TimestampMs,
+        rows: &Rows,
+    ) -> Option<Result<Reply, Refusal>> {
+        let FirstResult::Send(reply) = self.first_result(key?, now, rows)? else { return None };
+        let has_same_count = matches!(
+            &reply, Reply::Sent { ids, .. } | Reply::Published { ids, .. } if ids.len() == count
+        );
+        Some(Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply))
     }
 
     /// The result that the queue remembers for a key. Invariant: its row was prefetched.
@@ -228,12 +213,9 @@ impl Queue {
     ) {
         let window_s = match key {
             DedupKey::Message { .. } => self.definition.attributes.dedup_window_s,
-            DedupKey::Send(_) | DedupKey::Receive(_) | DedupKey::Publish { .. } => {
-                IDEMPOTENCY_WINDOW_S
-            }
+            DedupKey::Send(_) | DedupKey::Receive(_) => IDEMPOTENCY_WINDOW_S,
         };
-        let is_indexed =
-            window_s <= MAX_INDEXED_WINDOW_S && !matches!(key, DedupKey::Publish { .. });
+        let is_indexed = window_s <= MAX_INDEXED_WINDOW_S;
         let number = self.counters.dedup_ids.next_number;
         self.counters.dedup_ids.next_number = number.saturating_add(1);
         let entry =

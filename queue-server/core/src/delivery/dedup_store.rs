@@ -25,7 +25,7 @@ use tercet_machine::{
 use crate::collections::packed_map::PackedMap;
 use crate::delivery::dedup::{DedupEntry, DedupKey};
 use crate::limits::{DEDUP_EXPIRY_INTERVAL_MS, DEDUP_PACK_BYTES};
-use crate::model::ids::{QueueId, TopicId};
+use crate::model::ids::QueueId;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
@@ -94,16 +94,6 @@ fn decode_lookup_row(row: &Bytes) -> LookupRow {
     LookupRow::from_bytes(row).expect(DECODES)
 }
 
-/// The key of the row that a publish with an idempotency key reads.
-pub(crate) fn publish_row_key(topic: TopicId, key: &str) -> Option<Key> {
-    DedupKey::Publish { topic, key: key.to_owned() }.row_key(QueueId(topic.0))
-}
-
-/// The entry of a publish. Invariant: its row was prefetched.
-pub(crate) fn find_publish(topic: TopicId, key: &str, rows: &Rows) -> Option<DedupEntry> {
-    rows.get(&publish_row_key(topic, key)?).map(|row| decode_lookup_row(row).entry)
-}
-
 impl Queue {
     /// Adds the keys of the rows that are read to find and to store `key`.
     pub(crate) fn prefetch_entry(&self, key: &DedupKey, prefetch: &mut Vec<Key>) {
@@ -126,7 +116,7 @@ impl Queue {
     /// Returns `None` if `key` cannot have a lookup row.
     fn lookup_row_key(&self, key: &DedupKey) -> Option<Key> {
         let has_rows = self.counters.dedup_ids.lookup_rows > 0;
-        let may_have_row = matches!(key, DedupKey::Message { .. } | DedupKey::Publish { .. });
+        let may_have_row = matches!(key, DedupKey::Message { .. });
         (has_rows && may_have_row).then(|| key.row_key(self.id)).flatten()
     }
 
@@ -241,11 +231,9 @@ impl Queue {
         Some(self.counters.dedup_ids).filter(|ids| ids.packs > 0).map(|ids| ids.next_expiry)
     }
 
-    /// Whether a pack that lasts until `end` can be deleted. A deleted queue needs none, unless it
-    /// belonged to a subscription, and so may hold the keys of its topic. Only the names of such
-    /// queues have a slash.
+    /// Whether a pack that lasts until `end` can be deleted. A deleted queue needs none.
     pub(crate) fn has_pack_ended(&self, end: TimestampMs, now: TimestampMs) -> bool {
-        end <= now || (self.definition.is_deleted && !self.definition.name.contains('/'))
+        end <= now || self.definition.is_deleted
     }
 
     /// Deletes a pack that has ended. Otherwise stores its end as the time at which a tick looks at

@@ -54,8 +54,8 @@ impl Queue {
         let mut capacity = options
             .unsettled_capacity
             .min(MAX_UNSETTLED_PER_QUEUE.saturating_sub(self.unsettled()));
-        let mut deliveries = Vec::new();
-        while deliveries.len() < options.count {
+        let (mut deliveries, mut passed_over) = (Vec::new(), 0_usize);
+        while deliveries.len() < options.count && passed_over < MAX_BATCH {
             // Once there is a message to return, the search for more is limited.
             let max_lanes = if deliveries.is_empty() { usize::MAX } else { MAX_BATCH };
             let Some(lane) = self.next_lane(capacity, max_lanes) else { break };
@@ -63,11 +63,14 @@ impl Queue {
             let seqs = match self.take_positions(lane, wanted, &mut capacity) {
                 Ok(seqs) => seqs,
                 // Return what was received so far. The next call is refused.
-                Err(_) if !deliveries.is_empty() => break,
+                Err(_) if !deliveries.is_empty() || passed_over > 0 => break,
                 Err(refusal) => return Err(refusal),
             };
             for seq in seqs {
-                deliveries.push(self.deliver(context, seq, lease_ms, rows)?);
+                match self.deliver(context, seq, lease_ms, rows)? {
+                    Some(delivery) => deliveries.push(delivery),
+                    None => passed_over = passed_over.saturating_add(1),
+                }
             }
         }
         if lease_ms == 0 {
@@ -77,7 +80,10 @@ impl Queue {
                 .iter()
                 .for_each(|delivery| self.expire_at_once(context, delivery.receipt, rows));
         }
-        Ok(Reply::Received { deliveries })
+        if deliveries.is_empty() {
+            return Ok(Reply::Empty);
+        }
+        Ok(Reply::Received { deliveries, has_passed_over: passed_over > 0 })
     }
 
     /// For the refusals, see [`crate::Command::ReceiveWithKey`].
@@ -101,10 +107,11 @@ impl Queue {
                         self.set_lease(context, receipt, lease, rows);
                         self.leased_message(receipt, lease)
                     };
-                    Reply::Received { deliveries: leases.into_iter().map(restart).collect() }
+                    let deliveries = leases.into_iter().map(restart).collect();
+                    Reply::Received { deliveries, has_passed_over: false }
                 }
             };
-        if let Reply::Received { deliveries } = &reply {
+        if let Reply::Received { deliveries, .. } = &reply {
             let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
             let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
             self.remember_result(key, result, now, rows);
@@ -229,17 +236,25 @@ impl Queue {
         Ok(self.index.take_ready(span, count))
     }
 
+    /// Leases a message. Returns `None` for one that was received too often: it is parked until the
+    /// next tick moves it to the dead-letter queue.
     fn deliver(
         &mut self,
         context: &Context,
         seq: u64,
         lease_ms: u64,
         rows: &mut Rows,
-    ) -> Result<LeasedMessage, Refusal> {
+    ) -> Result<Option<LeasedMessage>, Refusal> {
         let receipt = DeliveryNumber::from_count(self.id, self.counters.next_delivery)
             .ok_or(Refusal::NumbersExhausted)?;
         self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
-        let attempts = self.take_attempts(seq, rows).received_at(context.now);
+        let attempts = self.take_attempts(seq, rows);
+        if self.definition.attributes.counts_receives() && self.has_exhausted_attempts(&attempts) {
+            let lease = Lease::new(seq, attempts, context.now, 0);
+            self.start_lease(receipt, Lease { is_parked: true, ..lease });
+            return Ok(None);
+        }
+        let attempts = attempts.received_at(context.now);
         let totals = &mut self.counters.totals;
         totals.received = totals.received.saturating_add(1);
         totals.redelivered = totals.redelivered.saturating_add(u64::from(attempts.received > 1));
@@ -250,7 +265,7 @@ impl Queue {
             NewEvent::new(context.now, message.id, EventKind::Received, receipt.0),
             rows,
         );
-        Ok(message)
+        Ok(Some(message))
     }
 
     fn leased_message(&self, receipt: DeliveryNumber, lease: Lease) -> LeasedMessage {

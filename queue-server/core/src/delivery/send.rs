@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::commands::command::NewMessage;
@@ -31,6 +32,47 @@ pub(crate) struct SendCapacity {
     pub(crate) lanes: u64,
 }
 
+/// What a producer learns about its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct Accepted {
+    pub(crate) id: MessageId,
+    /// See [`MessageRow::sequence`].
+    pub(crate) sequence: u64,
+    pub(crate) sent: TimestampMs,
+}
+
+/// The messages of one send or publish, in order.
+#[derive(Default)]
+pub(crate) struct Acceptances(Vec<Accepted>);
+
+impl Acceptances {
+    pub(crate) fn push(&mut self, accepted: Accepted) {
+        self.0.push(accepted);
+    }
+
+    /// The message that a duplicate repeats.
+    pub(crate) fn original(&self, duplicate: Duplicate) -> Option<Accepted> {
+        match duplicate {
+            Duplicate::No => None,
+            Duplicate::OfMessage(original) => Some(original),
+            Duplicate::InBatch(index) => self.0.get(index).copied(),
+        }
+    }
+
+    /// The ids, the sequence numbers and the times, as [`Reply::Sent`] has them.
+    pub(crate) fn finish(self) -> (Vec<MessageId>, Vec<u64>, Vec<TimestampMs>) {
+        let all = || self.0.iter();
+        let has_sequences = all().any(|message| message.sequence > 0);
+        let has_one_time = all().zip(all().skip(1)).all(|(one, next)| one.sent == next.sent);
+        let times = if has_one_time { 1 } else { usize::MAX };
+        (
+            all().map(|message| message.id).collect(),
+            all().filter(|_| has_sequences).map(|message| message.sequence).collect(),
+            all().take(times).map(|message| message.sent).collect(),
+        )
+    }
+}
+
 impl Queue {
     /// For the refusals, see [`crate::Command::Send`] and [`crate::Command::SendWithKey`].
     pub(crate) fn send(
@@ -41,13 +83,11 @@ impl Queue {
         capacity: SendCapacity,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let first_result = key.as_ref().and_then(|key| self.first_result(key, context.now, rows));
-        if let Some(FirstResult::Send(reply)) = first_result {
-            let has_same_count =
-                matches!(&reply, Reply::Sent { ids, .. } if ids.len() == messages.len());
-            return Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply);
+        if let Some(reply) = self.first_reply(key.as_ref(), messages.len(), context.now, rows) {
+            return reply;
         }
-        let duplicate_checks = self.find_duplicates(context.now, &messages, rows);
+        let keys = messages.iter().map(|message| self.dedup_key(&message.group, &message.dedup_id));
+        let duplicate_checks = self.find_duplicates(context.now, keys, rows);
         let is_new = |index: &usize| {
             duplicate_checks.get(*index).is_none_or(|check| *check == Duplicate::No)
         };
@@ -72,96 +112,109 @@ impl Queue {
         duplicate_checks: &[Duplicate],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let count = messages.len();
-        let mut ids: Vec<MessageId> = Vec::with_capacity(count);
-        let (mut first_seq, mut duplicates, mut sequences) = (0, Vec::new(), Vec::new());
-        for (index, message) in messages.into_iter().enumerate() {
-            let duplicate = duplicate_checks.get(index).copied().unwrap_or(Duplicate::No);
-            let (id, sequence) = match duplicate {
-                Duplicate::No => self.store(context, message, &mut first_seq, rows)?,
-                Duplicate::OfMessage(id, sequence) => (id, sequence),
-                Duplicate::InBatch(original_index) => (
-                    ids.get(original_index).copied().unwrap_or_default(),
-                    sequences.get(original_index).copied().unwrap_or(0),
-                ),
-            };
-            if duplicate != Duplicate::No {
-                self.record_event(NewEvent::new(context.now, id, EventKind::Duplicate, 0), rows);
-                duplicates.push(u32::try_from(index).unwrap_or(u32::MAX));
+        let mut all = Acceptances(Vec::with_capacity(messages.len()));
+        let (mut first_seq, mut duplicates) = (0, Vec::new());
+        for ((index, message), duplicate) in (0..).zip(messages).zip(duplicate_checks) {
+            if let Some(original) = all.original(*duplicate) {
+                let event = NewEvent::new(context.now, original.id, EventKind::Duplicate, 0);
+                self.record_event(event, rows);
+                duplicates.push(index);
+                all.push(original);
+                continue;
             }
-            // `sequences` stays empty unless a message has a sequence number. Then the messages
-            // without one get 0.
-            if sequence > 0 {
-                sequences.resize(index, 0);
-                sequences.push(sequence);
-            }
-            ids.push(id);
+            let accepted = self.accept(context, &message.group, &message.dedup_id, rows)?;
+            let seq = self.store(message, accepted, rows);
+            first_seq = if first_seq == 0 { seq } else { first_seq };
+            all.push(accepted);
         }
-        if !sequences.is_empty() {
-            sequences.resize(count, 0);
-        }
-        Ok(Reply::Sent { ids, first_seq, duplicates, sequences })
+        let (ids, sequences, sent) = all.finish();
+        Ok(Reply::Sent { ids, first_seq, duplicates, sequences, sent })
     }
 
-    /// Stores a message. Returns its id and its FIFO sequence number. If it is the first of the
-    /// send to become visible at once, `first_seq` is set to its position.
-    fn store(
+    /// Counts a new message, assigns its numbers and remembers its deduplication id. Refuses:
+    /// `NumbersExhausted`.
+    pub(crate) fn accept(
         &mut self,
         context: &Context,
-        message: NewMessage,
-        first_seq: &mut u64,
+        group: &str,
+        dedup_id: &str,
         rows: &mut Rows,
-    ) -> Result<(MessageId, u64), Refusal> {
+    ) -> Result<Accepted, Refusal> {
         let id = MessageId::new(context.shard, self.id, self.counters.next_message);
         let id = id.ok_or(Refusal::NumbersExhausted)?;
         self.counters.next_message = self.counters.next_message.saturating_add(1);
-        let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
-        let totals = &mut self.counters.totals;
-        totals.sent = totals.sent.saturating_add(1);
-        totals.sent_bytes = totals.sent_bytes.saturating_add(body_bytes.into());
-        let has_group = !message.group.is_empty();
-        // The FIFO sequence number comes from the total of sent messages, which a migration carries
-        // over. The counter for message ids starts again in the new shard.
-        let sequence = if has_group { totals.sent } else { 0 };
-        if let Some(key) = self.dedup_key(&message) {
-            let result = FirstResult::Message { id, sequence };
-            self.remember_result(key, result, context.now, rows);
+        self.counters.totals.sent = self.counters.totals.sent.saturating_add(1);
+        let accepted = Accepted { id, sequence: self.last_sequence(group), sent: context.now };
+        if let Some(key) = self.dedup_key(group, dedup_id) {
+            self.remember_result(key, FirstResult::Message(accepted), context.now, rows);
         }
-        let delay_ms = self.delay_ms(&message);
+        Ok(accepted)
+    }
+
+    /// The FIFO sequence number of the message that was counted last. It comes from the totals,
+    /// which a migration carries over. The counter for message ids starts again in the new shard.
+    pub(crate) const fn last_sequence(&self, group: &str) -> u64 {
+        let totals = &self.counters.totals;
+        if group.is_empty() { 0 } else { totals.sent.saturating_add(totals.arrived) }
+    }
+
+    /// Counts the bytes of a new message, and returns them.
+    pub(crate) fn count_sent_bytes(&mut self, body: &Bytes) -> u32 {
+        let bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        let totals = &mut self.counters.totals;
+        totals.sent_bytes = totals.sent_bytes.saturating_add(bytes.into());
+        bytes
+    }
+
+    /// Stores a message of a send. Returns its position, or 0 if it has none yet.
+    fn store(&mut self, message: NewMessage, accepted: Accepted, rows: &mut Rows) -> u64 {
+        let Accepted { id, sequence, sent } = accepted;
         let row = MessageRow {
             attribute_bytes: message.attribute_bytes,
             headers: message.headers,
             priority: message.priority,
             tenant: message.tenant,
+            dedup_id: if message.group.is_empty() { String::new() } else { message.dedup_id },
             group: message.group,
-            dedup_id: if has_group { message.dedup_id } else { String::new() },
             sequence,
-            ..MessageRow::plain(id, context.now, body_bytes)
+            ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body))
         };
+        rows.keep_body(id.body(), message.body);
         if message.is_half {
             self.add_half_message(&row, rows);
-        } else if let Some(due) = self.due_time(&row, delay_ms) {
-            self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
-            self.record_event(NewEvent::new(context.now, id, EventKind::Sent, 0), rows);
-            self.record_event(NewEvent::new(context.now, id, EventKind::Delayed, due.0), rows);
-        } else {
-            let seq = if row.is_plain() {
-                self.append_packed(&row, rows)
-            } else {
-                self.append(&row, rows)
-            };
-            self.record_event(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
-            if *first_seq == 0 {
-                *first_seq = seq;
-            }
+            return 0;
         }
-        rows.keep_body(id.body(), message.body);
-        Ok((id, sequence))
+        self.enqueue(row, message.delay_ms, NewEvent::new(sent, id, EventKind::Sent, 0), rows)
     }
 
-    fn delay_ms(&self, message: &NewMessage) -> u64 {
+    /// Adds a message that was sent, published, dead-lettered or redriven, at the time of `event`.
+    /// Without `delay_ms` it gets the delay of the queue. Returns its position, or 0 if it is
+    /// delayed.
+    ///
+    /// Invariant: the caller has checked the limits on lanes.
+    pub(crate) fn enqueue(
+        &mut self,
+        mut row: MessageRow,
+        delay_ms: Option<u64>,
+        event: NewEvent,
+        rows: &mut Rows,
+    ) -> u64 {
+        row.enqueued = event.time;
+        if let Some(due) = self.due_time(&row, self.delay_ms(delay_ms)) {
+            self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
+            self.record_event(event, rows);
+            self.record_event(NewEvent::new(event.time, event.id, EventKind::Delayed, due.0), rows);
+            return 0;
+        }
+        let seq =
+            if row.is_plain() { self.append_packed(&row, rows) } else { self.append(&row, rows) };
+        self.record_event(NewEvent { detail: seq, ..event }, rows);
+        seq
+    }
+
+    fn delay_ms(&self, own_ms: Option<u64>) -> u64 {
         let default_ms = u64::from(self.definition.attributes.delay_s).saturating_mul(1_000);
-        message.delay_ms.unwrap_or(default_ms)
+        own_ms.unwrap_or(default_ms)
     }
 
     /// When a new message becomes visible. Returns `None` if it is visible at once. With group
@@ -173,7 +226,7 @@ impl Queue {
             let lane = self.get_or_create_lane_for(row);
             last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
         }
-        (delay_ms > 0 || last_due.0 > 0).then(|| row.sent.plus(delay_ms).max(last_due))
+        (delay_ms > 0 || last_due.0 > 0).then(|| row.enqueued.plus(delay_ms).max(last_due))
     }
 
     /// Stores a message that becomes visible at `row.enqueued`.
@@ -199,7 +252,12 @@ impl Queue {
         let total = self.count().saturating_add(count);
         Refusal::QueueFull
             .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
-        let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1));
+        self.check_ids(context, new_messages.len())
+    }
+
+    /// Checks that the queue has ids for `count` messages. Refuses: `NumbersExhausted`.
+    pub(crate) fn check_ids(&self, context: &Context, count: usize) -> Result<(), Refusal> {
+        let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1) as u64);
         Refusal::NumbersExhausted
             .unless(count == 0 || MessageId::new(context.shard, self.id, last_count).is_some())
     }
@@ -222,7 +280,8 @@ impl Queue {
         let half_count = messages.iter().filter(|message| message.is_half).count();
         let half_count = u64::try_from(half_count).unwrap_or(u64::MAX);
         Refusal::DelayInTransaction.unless(
-            !is_transactional || messages.iter().all(|message| self.delay_ms(message) == 0),
+            !is_transactional
+                || messages.iter().all(|message| self.delay_ms(message.delay_ms) == 0),
         )?;
         Refusal::NotTransactional.unless(half_count == 0 || is_transactional)?;
         let capacity =
@@ -232,7 +291,7 @@ impl Queue {
 
     fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {
         let max_bytes = self.definition.attributes.max_message_bytes;
-        Refusal::DelayOutOfRange.unless(self.delay_ms(message) <= MAX_DELAY_MS)?;
+        Refusal::DelayOutOfRange.unless(self.delay_ms(message.delay_ms) <= MAX_DELAY_MS)?;
         check_body(&message.body, message.attribute_bytes, max_bytes)
     }
 }

@@ -11,6 +11,7 @@ use crate::commands::command::{SettleAction, Settlement};
 use crate::commands::reply::Reply;
 use crate::delivery::leases::Lease;
 use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
+use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::DeliveryNumber;
 use crate::model::queue_kind::QueueKind;
@@ -111,7 +112,7 @@ impl Queue {
         delay_ms: u64,
         rows: &mut Rows,
     ) {
-        let has_exhausted_attempts = self.has_exhausted_attempts(&lease.attempts);
+        let has_exhausted_attempts = self.moves_after_lease(&lease.attempts, false);
         if !self.is_dropped(lease.seq) && (has_exhausted_attempts || delay_ms > 0) {
             let deadline =
                 if has_exhausted_attempts { context.now } else { context.now.plus(delay_ms) };
@@ -181,6 +182,13 @@ impl Queue {
             }
             SettleAction::Release { delay_ms, failed } => {
                 self.release(context, (receipt, lease), delay_ms, failed, rows);
+            }
+            SettleAction::Reject => {
+                let attempts = DeliveryAttempts {
+                    is_rejected: self.kind != QueueKind::Named,
+                    ..lease.attempts
+                };
+                self.release(context, (receipt, Lease { attempts, ..lease }), 0, true, rows);
             }
             SettleAction::Return => {
                 let id = self.index.id(lease.seq);

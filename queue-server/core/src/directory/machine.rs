@@ -29,7 +29,7 @@ use crate::directory::name_records::{FromDirectory, ToDirectory};
 use crate::directory::partition_counts::{PartitionCounts, SetPartitions};
 use crate::directory::quotas::{Quota, Quotas};
 use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
-use crate::model::names::{is_queue_name, stored_name};
+use crate::model::names::{is_queue_name, is_topic_name, stored_name};
 use crate::model::partition::{is_storable_name, partition_name};
 use crate::model::pattern::{Teams, matches_pattern, pattern_prefix};
 use crate::storage::keys;
@@ -63,6 +63,8 @@ struct DirectoryRow {
     last_revision: u64,
     /// The shards that have had a name. Any of them may have a redirect.
     shards: Vec<ShardId>,
+    /// See [`DirectoryMachine::cluster_id`].
+    cluster_id: Option<u64>,
 }
 
 impl Tagged for DirectoryRow {}
@@ -85,6 +87,19 @@ pub struct DirectoryMachine {
 }
 
 impl DirectoryMachine {
+    /// A random number that is drawn with the first name. It tells the messages of this cluster
+    /// from those of others.
+    #[must_use]
+    pub const fn cluster_id(&self) -> Option<u64> {
+        self.row.cluster_id
+    }
+
+    /// Whether the name of a queue has a location, and its queue was not reported missing since.
+    #[must_use]
+    pub fn is_queue_expected(&self, name: &str) -> bool {
+        self.name(NameKind::Queue, name).is_some_and(|row| row.unused_until == TimestampMs(0))
+    }
+
     /// Whether no further name can be assigned.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -203,11 +218,13 @@ impl DirectoryMachine {
 
     fn assign_location(
         &mut self,
-        now: TimestampMs,
+        &Context { now, seed, .. }: &Context,
         command: &AssignLocation,
         rows: &mut Rows,
     ) -> Result<Assignment, DirectoryRefusal> {
-        if !is_storable_name(&command.name) {
+        let is_valid =
+            if command.kind == NameKind::Topic { is_topic_name } else { is_storable_name };
+        if !is_valid(&command.name) {
             return Err(DirectoryRefusal::NameInvalid);
         }
         let token = self.row.last_revision.saturating_add(1).max(now.0);
@@ -222,6 +239,7 @@ impl DirectoryMachine {
             Some(row) => (row.location, row.first_token),
             None => (QueueLocation { shard: self.choose_shard(command)?, revision: token }, token),
         };
+        self.row.cluster_id.get_or_insert(seed);
         self.observe(location.shard, token, rows);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
         let row = NameRow { location, first_token, token, check_at, unused_until: TimestampMs(0) };
@@ -400,7 +418,7 @@ impl Machine for DirectoryMachine {
                 DirectoryReply::Done(Ok(()))
             }
             DirectoryCommand::AssignLocation(command) => {
-                DirectoryReply::Location(self.assign_location(context.now, &command, rows))
+                DirectoryReply::Location(self.assign_location(context, &command, rows))
             }
             DirectoryCommand::Tick => {
                 self.tick(context.now, rows);

@@ -89,11 +89,12 @@ impl QueueMachine {
                 return Ok(MessageLookup { found: Some(found), is_complete: true });
             }
         }
-        // A delayed message leaves the queue that assigned its id only in a migration, which gives
-        // the delivery count a prefix.
+        // A delayed message is in another queue than the one that assigned its id only after a
+        // transfer, or after a migration, which gives the delivery count a prefix.
         let may_have_message = |queue: &&Queue| {
             queue.delays.count() > 0
                 && (queue.id == origin
+                    || queue.counters.totals.arrived > 0
                     || is_pooled(queue.counters.next_message)
                     || has_prefix(queue.counters.next_delivery))
         };

@@ -260,9 +260,13 @@ fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<Queue
     let mut current_queue: Option<QueueId> = None;
     loop {
         let next_events = || queues.values().filter_map(VecDeque::front);
-        // With the same timestamp, a departure sorts before the arrival.
-        let order =
-            |event: &QueueEvent| (event.time, event.kind == EventKind::Arrived, event.queue);
+        // With the same timestamp, a departure sorts before the arrival, and an arrival after the
+        // events that are left in its source.
+        let order = |event: &QueueEvent| {
+            let is_arrival = event.kind == EventKind::Arrived;
+            let source = event.other.filter(|_| is_arrival).and_then(|other| queues.get(&other));
+            (event.time, is_arrival, source.is_some_and(|left| !left.is_empty()), event.queue)
+        };
         let in_current_queue =
             next_events().filter(|event| Some(event.queue) == current_queue).map(order).next();
         let next = in_current_queue.or_else(|| next_events().map(order).min());

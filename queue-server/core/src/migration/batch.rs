@@ -6,7 +6,7 @@
 //! the bodies and puts them into the batch, because applying a command cannot read bodies.
 //!
 //! ```text
-//!  dedup ids ──cutover──> leased and half messages ──> ready messages ──> delayed ones
+//!  dedup ids ──cutover──> received and half messages ──> ready messages ──> delayed ones
 //! ```
 
 use bytes::Bytes;
@@ -135,7 +135,7 @@ impl WorkFinder<'_> {
             let is_empty = batch.packs.is_empty() && batch.messages.is_empty();
             let ends_phase = match migration.phase {
                 MigrationPhase::DedupIds => batch.is_last_pack && queue.in_transit.is_empty(),
-                MigrationPhase::Leases => queue.leases.len() == 0 && queue.half_messages.len() == 0,
+                MigrationPhase::Leases => !queue.has_messages_to_settle(),
                 _ => queue.count() == 0,
             };
             if !is_empty || ends_phase {
@@ -193,6 +193,9 @@ impl WorkFinder<'_> {
         queue: &Queue,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
+        if queue.leases.len() == 0 && queue.half_messages.len() == 0 {
+            return self.add_received_before(queue, batch);
+        }
         if !self.add_group_batches(queue, batch)? {
             return Ok(());
         }
@@ -208,6 +211,31 @@ impl WorkFinder<'_> {
         for (id, _) in queue.half_messages.iter_from(MessageId(0)).take(MAX_MIGRATION_MESSAGES) {
             if !self.add_message(id, batch, |body| MigratingMessage::Half { id, body })? {
                 break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the visible messages that were received before, because their last consumers can still
+    /// ack them. In a message group, the messages before such a one come first.
+    fn add_received_before(
+        &mut self,
+        queue: &Queue,
+        batch: &mut MigrationBatch,
+    ) -> Result<(), StoreFailure> {
+        let mut from = 0;
+        for seq in queue.visible_redeliveries() {
+            let lane = lane_of(seq);
+            let first =
+                if queue.is_message_group(lane) { queue.visible_span(lane, from).0 } else { seq };
+            from = seq.saturating_add(1);
+            for seq in
+                queue.index.list_ready((first, from), MAX_MIGRATION_MESSAGES.saturating_add(1))
+            {
+                let message = |body| MigratingMessage::Ready { seq, body };
+                if !self.add_message(queue.index.id(seq), batch, message)? {
+                    return Ok(());
+                }
             }
         }
         Ok(())
@@ -307,6 +335,17 @@ impl WorkFinder<'_> {
 }
 
 impl Queue {
+    /// Whether a client may still ack, commit or roll back a message.
+    pub(crate) fn has_messages_to_settle(&self) -> bool {
+        self.leases.len() > 0
+            || self.half_messages.len() > 0
+            || self.visible_redeliveries().next().is_some()
+    }
+
+    fn visible_redeliveries(&self) -> impl Iterator<Item = u64> {
+        self.attempts.keys().copied().filter(|seq| self.is_visible(*seq))
+    }
+
     /// Up to `count` visible messages. Those of deferred lanes come last, since they were sent
     /// later.
     fn visible_for_migration(&self, count: usize) -> Vec<u64> {

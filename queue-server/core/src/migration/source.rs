@@ -253,9 +253,8 @@ impl QueueMachine {
             return;
         }
         let Some(queue) = self.queues.get(&id) else { return };
-        let has_sent_leases_and_half = queue.leases.len() == 0 && queue.half_messages.len() == 0;
         let target = migration.target;
-        if migration.phase == MigrationPhase::Leases && has_sent_leases_and_half {
+        if migration.phase == MigrationPhase::Leases && !queue.has_messages_to_settle() {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
             let dedup_ids = queue.counters.dedup_ids;

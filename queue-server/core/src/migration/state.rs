@@ -27,8 +27,8 @@ pub enum MigrationPhase {
     /// Deduplication ids are being sent. The source still serves clients.
     #[bilrost(tag(2), message)]
     DedupIds,
-    /// After the cutover, leased and half messages are sent. Clients cannot use the queue until the
-    /// target opens it.
+    /// After the cutover, the messages that clients may settle are sent: received and half ones.
+    /// Clients cannot use the queue until the target opens it.
     #[bilrost(tag(3), message)]
     Leases,
     /// The target serves clients; the remaining messages are being sent.
@@ -115,7 +115,7 @@ pub struct IncomingMigration {
     /// See [`OutgoingMigration::revision`].
     pub(crate) revision: u64,
     /// Whether the queue was purged during the migration. If so, messages that still arrive are
-    /// dropped, unless they are leased.
+    /// dropped.
     pub(crate) is_purged: bool,
 }
 

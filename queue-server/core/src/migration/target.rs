@@ -1,9 +1,10 @@
 //! The target side of a migration, which moves a queue to this shard (see `migration`).
 //! The target creates the queue, stores what arrives from the source, and opens the queue.
 //!
-//! Clients can use the queue once it is *open*. It is opened after all leases, half messages and
-//! deduplication ids have arrived. New messages of a message group then wait in a deferred lane
-//! until all older messages have arrived (see `lanes` and `deferred_lanes`).
+//! Clients can use the queue once it is *open*. It is opened after all messages that were
+//! received, all half messages and all deduplication ids have arrived. New messages of a message
+//! group then wait in a deferred lane until all older messages have arrived (see `lanes` and
+//! `deferred_lanes`).
 
 use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
@@ -153,7 +154,7 @@ impl QueueMachine {
         else {
             return Ok(());
         };
-        let is_dropped = migration.is_purged && !matches!(state, MigratedState::Leased { .. });
+        let is_dropped = migration.is_purged;
         if !is_dropped && !queue.has_lane_for_migrated(&row, free_lanes) {
             return Err("too many lanes".to_owned());
         }

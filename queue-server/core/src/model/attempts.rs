@@ -12,9 +12,11 @@ pub struct DeliveryAttempts {
     pub failed: u32,
     /// When it was first received.
     pub first_received: TimestampMs,
+    /// Whether a subscription has failed to deliver it in a way that no retry can mend.
+    pub is_rejected: bool,
 }
 
-tercet_machine::layout!(struct DeliveryAttempts { received, failed, first_received });
+tercet_machine::layout!(struct DeliveryAttempts { received, failed, first_received, is_rejected });
 
 impl DeliveryAttempts {
     /// These attempts plus one receive at `now`.

@@ -118,18 +118,19 @@ pub struct DeadLetterPolicy {
     pub queue: String,
     /// What is counted.
     pub count: DeadLetterCount,
-    /// The number of receives or failures at which a message becomes a dead letter. The message
-    /// moves when that delivery ends. For `Age`, the limit is the age in seconds, and must be less
-    /// than the retention.
+    /// The number of receives or failures at which a message becomes a dead letter. For `Age`, the
+    /// limit is the age in seconds, and must be less than the retention.
     pub limit: u32,
 }
 
 /// What a dead-letter policy counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum DeadLetterCount {
-    /// Receives (CMQ's policy 0).
+    /// Receives (SQS, and CMQ's policy 0). The next receive passes the message over, and so moves
+    /// it. Until then its last consumer can still ack it.
     Received = 0,
-    /// Failed deliveries: the consumer released the message as failed, or its lease expired.
+    /// Failed deliveries: the consumer released the message as failed, or its lease expired. The
+    /// message moves when the last of them ends.
     Failed = 1,
     /// Seconds since the message became visible (CMQ's policy 1). A leased message moves when its
     /// lease ends.
@@ -207,7 +208,12 @@ impl Attributes {
         u64::from(self.retention_s).saturating_mul(1_000)
     }
 
-    /// Whether a message with these attempts is a dead letter once its delivery has ended.
+    /// Whether a message that has used up its attempts waits for the next receive.
+    pub(crate) fn counts_receives(&self) -> bool {
+        self.dead_letter.as_ref().is_some_and(|policy| policy.count == DeadLetterCount::Received)
+    }
+
+    /// Whether a message with these attempts is not delivered again.
     pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         self.dead_letter.as_ref().is_some_and(|policy| match policy.count {
             DeadLetterCount::Received => attempts.received >= policy.limit,

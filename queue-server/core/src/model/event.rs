@@ -29,7 +29,8 @@ pub enum EventKind {
     /// Moved to a dead-letter queue. Detail: the limit that it reached, 0 for receives, 1 for
     /// failures and 2 for age. Other queue: the dead-letter queue.
     DeadLettered = 9,
-    /// Came from another queue. Detail: its position. Other queue: where it came from.
+    /// Came from another queue. Detail: its position, or 0 if it is delayed. Other queue: where
+    /// it came from.
     Arrived = 10,
     /// Moved back from a dead-letter queue. Other queue: where it went.
     Redriven = 11,
@@ -38,8 +39,7 @@ pub enum EventKind {
     /// Made visible again by a rewind. Recorded for the whole queue. Detail: a position; the
     /// retained messages of its lane were restored from there on.
     Rewound = 13,
-    /// Purged. If it is recorded for the whole queue, it applies to all visible, delayed and half
-    /// messages.
+    /// Purged. If it is recorded for the whole queue, it applies to all its messages.
     Purged = 14,
     /// Outlived the retention. If it is recorded for the whole queue, the detail is a position, and
     /// the visible messages below it in its lane have expired.

@@ -38,6 +38,13 @@ pub struct TopicId(pub u32);
 
 tercet_machine::newtype!(TopicId(u32));
 
+impl TopicId {
+    /// The queue that has the topic's counters and deduplication ids.
+    pub(crate) const fn queue(self) -> QueueId {
+        QueueId(self.0)
+    }
+}
+
 /// Id of a message. It stays the same when the message moves to a dead-letter queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(pub u64);

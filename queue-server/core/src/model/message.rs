@@ -11,7 +11,8 @@ use crate::model::attributes::DeadLetterCount;
 use crate::model::ids::{MessageId, QueueId, TopicId};
 use crate::model::names::stored_name;
 use crate::model::partition::split_partition_name;
-use crate::model::subscription::NotifyFormat;
+use crate::model::subscription::{NotifyFormat, SubscriptionState};
+use crate::model::topic::SignatureVersion;
 
 /// A message in its queue.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -44,7 +45,7 @@ pub struct MessageRow {
     /// Its deduplication id, if it has a message group.
     pub dedup_id: String,
     /// The FIFO sequence number that clients see, or 0 if the message has no message group. It
-    /// counts the messages sent to the queue that the producer sent it to, including this one.
+    /// counts the messages that have entered its first queue, including this one.
     pub sequence: u64,
 }
 
@@ -93,6 +94,16 @@ pub struct TopicOrigin {
     pub tags: Vec<String>,
     /// The notification format of its subscription.
     pub format: NotifyFormat,
+    /// Its number in a FIFO topic, or 0.
+    pub sequence: u64,
+    /// The topic's ARN, if it has one and the notification shows it.
+    pub topic_arn: String,
+    /// The subscription's name, if the notification shows it.
+    pub subscription: String,
+    /// How a notification of SNS is signed.
+    pub signature: SignatureVersion,
+    /// Set if it was not published, but tells a subscriber that its subscription has this state.
+    pub announces: Option<SubscriptionState>,
 }
 
 impl MessageRow {

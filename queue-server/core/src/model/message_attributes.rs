@@ -87,12 +87,20 @@ pub(crate) fn check_body(
     )
 }
 
+/// Splits a stored body into the message's own body and its attributes.
+pub(crate) fn split_stored(
+    mut stored: Bytes,
+    attribute_bytes: u32,
+) -> (Bytes, Vec<MessageAttribute>) {
+    let (body_bytes, attributes) = decode(&stored, attribute_bytes);
+    stored.truncate(body_bytes);
+    (stored, attributes.unwrap_or_default())
+}
+
 impl MessageRow {
     /// Splits the stored body of this message into its own body and its attributes.
     #[must_use]
-    pub fn split_body(&self, mut stored: Bytes) -> (Bytes, Vec<MessageAttribute>) {
-        let (body_bytes, attributes) = decode(&stored, self.attribute_bytes);
-        stored.truncate(body_bytes);
-        (stored, attributes.unwrap_or_default())
+    pub fn split_body(&self, stored: Bytes) -> (Bytes, Vec<MessageAttribute>) {
+        split_stored(stored, self.attribute_bytes)
     }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::names::{is_name_prefix, is_queue_name};
+use crate::model::names::{is_name_prefix, is_topic_name};
 use crate::model::partition::split_partition_name;
 
 pub(crate) fn is_pattern(pattern: &str) -> bool {
-    pattern.strip_suffix('*').map_or_else(|| is_queue_name(pattern), is_name_prefix)
+    pattern.strip_suffix('*').map_or_else(|| is_topic_name(pattern), is_name_prefix)
 }
 
 /// Whether a pattern matches a name. The pattern of a queue also matches its partitions, and that of

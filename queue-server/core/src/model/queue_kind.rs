@@ -17,4 +17,6 @@ pub(crate) enum QueueKind {
     },
     /// It holds a subscription's copies until they are forwarded to a queue.
     Forwarded,
+    /// It holds no message, but the counters and deduplication ids of the topic with its id.
+    Topic,
 }

@@ -6,7 +6,7 @@ tercet_machine::refusals! {
     pub enum Refusal;
 
     CountOutOfRange = 1, "the batch is empty or has too many entries";
-    NameInvalid = 2, "the name must be 1 to 80 letters, digits, '-' or '_', and may end with .fifo";
+    NameInvalid = 2, "the name must be 1 to 80 (of a topic: 256) letters, digits, '-' or '_', and may end with .fifo";
     QueueMissing = 3, "the queue does not exist";
     QueueExists = 4, "a queue with this name already exists";
     MaxMessagesOutOfRange = 5, "max_messages is out of range";
@@ -49,7 +49,7 @@ tercet_machine::refusals! {
     MessageMissing = 45, "the message is not in the queue";
     LeaseTooLong = 46, "the visibility timeout would end more than 12 hours after the receive";
     DefaultDelayOutOfRange = 47, "delay_s must be 0 to 900";
-    MetadataOutOfRange = 48, "metadata allows 256 keys of 1 to 1024 bytes, 128 KiB in all";
+    MetadataOutOfRange = 48, "metadata allows 256 keys of 1 to 1024 bytes, and 128 KiB in all (of a subscription: 16 KiB)";
     CommandTooLarge = 49, "a value of the request is far longer than its limit";
     ShardOutOfRange = 50, "this shard cannot hold queues";
     TopicMissing = 51, "the topic does not exist";
@@ -68,7 +68,7 @@ tercet_machine::refusals! {
     NothingMatches = 64, "a message matches no subscription";
     PublishTooLarge = 65, "the messages are too large for the number of matching subscriptions";
     MetadataChanged = 66, "the metadata does not have the expected values: read it again";
-    TooMuchMetadata = 67, "the queues of the shard have too much metadata: remove some";
+    TooMuchMetadata = 67, "the shard has too much metadata and too many filter policies: remove some";
     RedriveRunning = 70, "the queue is already being redriven";
     RedriveMissing = 71, "the queue is not being redriven";
     RateOutOfRange = 72, "the redrive rate is out of range, or max_messages is 0";
@@ -82,6 +82,16 @@ tercet_machine::refusals! {
     MigrationMissing = 83, "the queue is not being migrated";
     MigrationCutOver = 84, "the migration cannot be cancelled after the cutover";
     TokenFenced = 85, "the creation took too long, and the name was freed meanwhile: try again";
+    ArnInvalid = 90, "the ARN of a topic must end with a colon and its name";
+    FilterPolicyInvalid = 91, "the filter policy is invalid";
+    TooManyFilterPolicies = 92, "a topic has at most 200 filter policies";
+    FiltersTooCostly = 93, "the messages have too many values for the filter policies of the topic: publish fewer at once";
+    EndpointNotFifo = 94, "a FIFO topic delivers only to queues, and a FIFO queue takes only FIFO topics";
+    MessageGroupMissing = 95, "a message of a FIFO topic needs a message group";
+    DedupIdMissing = 96, "a message of a FIFO topic needs a deduplication id, unless the topic derives it from the body";
+    TopicNotFifo = 97, "only a FIFO topic has message groups and deduplication";
+    ProtocolUnknown = 98, "a message can have other bodies only for sqs, http and https";
+    NotConfirmable = 99, "only a subscription of a URL with a format of SNS is confirmed, and only once";
 }
 
 impl Refusal {

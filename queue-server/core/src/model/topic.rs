@@ -4,23 +4,27 @@
 //!  publish ──> topic ──> matching subscriptions ──> a copy in each queue ──> forward, or push
 //! ```
 //!
-//! A topic stores no message. The queue of a subscription is like any other, but clients cannot
-//! address it by name.
+//! The queue of a subscription is like any other, but clients cannot address it by name. A topic
+//! has such a queue, too, which assigns ids and deduplicates, and never holds a message.
 
 use std::collections::BTreeMap;
 
 use tercet_machine::{Tagged, TimestampMs};
 
 use crate::limits::{
-    MAX_MESSAGE_BYTES_DEFAULT, MAX_MESSAGE_BYTES_LOWER_BOUND, MAX_MESSAGE_BYTES_UPPER_BOUND,
-    MAX_TOPIC_RETENTION_S, MIN_RETENTION_S,
+    IDEMPOTENCY_WINDOW_S, MAX_ARN_BYTES, MAX_MESSAGE_BYTES_LOWER_BOUND,
+    MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_PUBLICATION_BYTES_DEFAULT, MAX_TOPIC_RETENTION_S,
+    MIN_RETENTION_S,
 };
-use crate::model::filter::FilterKind;
+use crate::model::attributes::Attributes;
+use crate::model::filter::keys::FilterKind;
 use crate::model::ids::QueueId;
+use crate::model::metadata::Metadata;
+use crate::model::names::is_fifo;
 use crate::model::refusal::Refusal;
 
 /// The attributes of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TopicAttributes {
     /// Largest message: its body and its attributes.
     pub max_message_bytes: u32,
@@ -30,10 +34,34 @@ pub struct TopicAttributes {
     pub filter: FilterKind,
     /// Whether the queues of its subscriptions record the events of their messages.
     pub trace: bool,
+    /// Key-value pairs that clients store with the topic.
+    pub metadata: Metadata,
+    /// Its name in SNS, with the region and account of its creator. May be empty.
+    pub arn: String,
+    /// How its notifications of SNS are signed.
+    pub signature: SignatureVersion,
+    /// Whether a FIFO topic derives a missing deduplication id from the body. The server does that.
+    pub content_dedup: bool,
+    /// Whether a FIFO topic compares a deduplication id only within its message group.
+    pub dedup_per_group: bool,
 }
 
+/// How a notification of SNS is signed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Enumeration)]
+pub enum SignatureVersion {
+    /// RSA with SHA-1.
+    #[default]
+    Sha1 = 1,
+    /// RSA with SHA-256.
+    Sha256 = 2,
+    /// Not at all.
+    Unsigned = 3,
+}
+
+bilrost::empty_state_via_for_overwrite!(SignatureVersion);
+
 /// Changes to the attributes of a topic. A field that is `None` leaves its attribute unchanged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct TopicChanges {
     /// See [`TopicAttributes::max_message_bytes`].
     pub max_message_bytes: Option<u32>,
@@ -41,6 +69,19 @@ pub struct TopicChanges {
     pub retention_s: Option<u32>,
     /// See [`TopicAttributes::trace`].
     pub trace: Option<bool>,
+    /// See [`crate::AttributeChanges::metadata`].
+    #[bilrost(encoding(map<general, tercet_machine::Nested>))]
+    pub metadata: BTreeMap<String, Option<String>>,
+    /// See [`crate::AttributeChanges::expected_metadata`].
+    pub expected_metadata: BTreeMap<String, String>,
+    /// See [`TopicAttributes::arn`].
+    pub arn: Option<String>,
+    /// See [`TopicAttributes::signature`].
+    pub signature: Option<SignatureVersion>,
+    /// See [`TopicAttributes::content_dedup`].
+    pub content_dedup: Option<bool>,
+    /// See [`TopicAttributes::dedup_per_group`].
+    pub dedup_per_group: Option<bool>,
 }
 
 /// The state of a topic that only management commands change.
@@ -55,24 +96,10 @@ pub(crate) struct TopicDefinition {
 
 impl Tagged for TopicDefinition {}
 
-/// The state of a topic that changes with every publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct TopicCounters {
-    /// The counter from which the next message id is built.
-    pub(crate) next_message: u64,
-    /// Copies made for subscriptions.
-    pub(crate) copies: u64,
-    /// How far `next_message` was advanced without a publish, see `advance_ids` and `id_pool`.
-    pub(crate) skipped: u64,
-}
-
-impl Tagged for TopicCounters {}
-
 /// One topic in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Topic {
     pub(crate) definition: TopicDefinition,
-    pub(crate) counters: TopicCounters,
     /// Its subscriptions by name. Each is identified by the queue that holds its copies.
     pub(crate) subscriptions: BTreeMap<String, QueueId>,
 }
@@ -80,22 +107,37 @@ pub(crate) struct Topic {
 impl Default for TopicAttributes {
     fn default() -> Self {
         Self {
-            max_message_bytes: MAX_MESSAGE_BYTES_DEFAULT,
+            max_message_bytes: MAX_PUBLICATION_BYTES_DEFAULT,
             retention_s: MAX_TOPIC_RETENTION_S,
             filter: FilterKind::Tags,
             trace: false,
+            metadata: Metadata::default(),
+            arn: String::new(),
+            signature: SignatureVersion::Sha1,
+            content_dedup: false,
+            dedup_per_group: false,
         }
     }
 }
 
 impl TopicAttributes {
-    /// Refuses, in this order: `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`.
-    pub fn check(&self) -> Result<(), Refusal> {
+    /// Checks the attributes of the topic `name`. Refuses, in this order:
+    /// `MaxMessageBytesOutOfRange`, `RetentionOutOfRange`, `MetadataOutOfRange`, `ArnInvalid`,
+    /// `TopicNotFifo`.
+    pub fn check(&self, name: &str) -> Result<(), Refusal> {
         let message_bytes_range = MAX_MESSAGE_BYTES_LOWER_BOUND..=MAX_MESSAGE_BYTES_UPPER_BOUND;
         Refusal::MaxMessageBytesOutOfRange
             .unless(message_bytes_range.contains(&self.max_message_bytes))?;
         Refusal::RetentionOutOfRange
-            .unless((MIN_RETENTION_S..=MAX_TOPIC_RETENTION_S).contains(&self.retention_s))
+            .unless((MIN_RETENTION_S..=MAX_TOPIC_RETENTION_S).contains(&self.retention_s))?;
+        Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
+        // The cluster signs the ARN, so it must not name another topic.
+        let is_own = self.arn.rsplit_once(':').is_some_and(|(_, resource)| resource == name);
+        let is_text = self.arn.bytes().all(|byte| byte.is_ascii_graphic());
+        Refusal::ArnInvalid.unless(
+            self.arn.is_empty() || (is_own && is_text && self.arn.len() <= MAX_ARN_BYTES),
+        )?;
+        Refusal::TopicNotFifo.unless(is_fifo(name) || !(self.content_dedup || self.dedup_per_group))
     }
 
     /// These attributes with `changes` applied.
@@ -106,26 +148,23 @@ impl TopicAttributes {
             retention_s: changes.retention_s.unwrap_or(self.retention_s),
             filter: self.filter,
             trace: changes.trace.unwrap_or(self.trace),
+            metadata: self.metadata.changed(changes.metadata),
+            arn: changes.arn.unwrap_or_else(|| self.arn.clone()),
+            signature: changes.signature.unwrap_or(self.signature),
+            content_dedup: changes.content_dedup.unwrap_or(self.content_dedup),
+            dedup_per_group: changes.dedup_per_group.unwrap_or(self.dedup_per_group),
         }
+    }
+
+    /// The attributes of the topic's own queue. SNS deduplicates for five minutes.
+    pub(crate) fn queue_attributes(&self) -> Attributes {
+        let (dedup_window_s, dedup_per_group) = (IDEMPOTENCY_WINDOW_S, self.dedup_per_group);
+        Attributes { dedup_window_s, dedup_per_group, ..Attributes::default() }
     }
 }
 
 impl Topic {
     pub(crate) const fn new(definition: TopicDefinition) -> Self {
-        let counters = TopicCounters { next_message: 1, copies: 0, skipped: 0 };
-        Self { definition, counters, subscriptions: BTreeMap::new() }
-    }
-}
-
-impl TopicCounters {
-    /// Advances the message counter without a publish.
-    pub(crate) const fn skip_to(&mut self, count: u64) {
-        self.skipped = count.saturating_sub(1).saturating_sub(self.published());
-        self.next_message = count;
-    }
-
-    /// Messages published so far.
-    pub(crate) const fn published(&self) -> u64 {
-        self.next_message.saturating_sub(1).saturating_sub(self.skipped)
+        Self { definition, subscriptions: BTreeMap::new() }
     }
 }

@@ -10,7 +10,7 @@ use crate::directory::command::NameKind;
 use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_METADATA_BYTES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::model::attributes::{AttributeChanges, Attributes};
-use crate::model::ids::QueueId;
+use crate::model::ids::{QueueId, TopicId};
 use crate::model::names::{is_queue_name, stored_name};
 use crate::model::partition::{first_delivery, is_storable_name};
 use crate::model::refusal::Refusal;
@@ -38,7 +38,7 @@ impl QueueMachine {
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_capacity)?;
         attributes.check_policies()?;
-        self.check_metadata_capacity(0, &attributes)?;
+        self.check_metadata_capacity(0, attributes.metadata.bytes())?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         self.check_token(token)?;
         let id = self.assign_id(rows);
@@ -93,7 +93,7 @@ impl QueueMachine {
         }
         attributes.check_policies()?;
         Refusal::MetadataChanged.unless(is_metadata_as_expected)?;
-        self.check_metadata_capacity(metadata.bytes(), &attributes)?;
+        self.check_metadata_capacity(metadata.bytes(), attributes.metadata.bytes())?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         self.change_queue(id, |queue| {
             if attributes.rewind_s == 0 {
@@ -169,18 +169,27 @@ impl QueueMachine {
         self.queue_id(name).ok_or(missing)
     }
 
-    /// Checks the limit on the metadata of all queues together. `replaced_bytes` is the size of the
-    /// metadata that the queue had before. Refuses: `TooMuchMetadata`.
-    fn check_metadata_capacity(
+    /// Checks the limit on the metadata of the shard, for a change from `before` to `after` bytes.
+    /// Refuses: `TooMuchMetadata`.
+    pub(crate) fn check_metadata_capacity(
         &self,
-        replaced_bytes: usize,
-        attributes: &Attributes,
+        before: usize,
+        after: usize,
     ) -> Result<(), Refusal> {
-        let added_bytes = attributes.metadata.bytes().saturating_sub(replaced_bytes);
-        let sizes = self.queues.values().map(|queue| queue.definition.attributes.metadata.bytes());
-        let fits = added_bytes == 0
-            || sizes.fold(added_bytes, usize::saturating_add) <= MAX_METADATA_BYTES;
-        Refusal::TooMuchMetadata.unless(fits)
+        let added = after.saturating_sub(before);
+        let sizes = self.queues.values().map(|queue| self.metadata_bytes(queue));
+        Refusal::TooMuchMetadata
+            .unless(added == 0 || sizes.fold(added, usize::saturating_add) <= MAX_METADATA_BYTES)
+    }
+
+    /// The bytes of the metadata of a queue, or of the topic or subscription that it belongs to.
+    pub(crate) fn metadata_bytes(&self, queue: &Queue) -> usize {
+        if let Some(subscription) = self.topics.subscriptions.get(&queue.id) {
+            return subscription.attributes.metadata_bytes();
+        }
+        let topic = self.topics.by_id.get(&TopicId(queue.id.0));
+        let own = &queue.definition.attributes.metadata;
+        topic.map_or(own, |topic| &topic.definition.attributes.metadata).bytes()
     }
 
     /// Checks the dead-letter queue of the queue `name`. For a queue in another shard,

@@ -9,10 +9,9 @@
 use tercet_machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::limits::{ID_SKIP_DIVISOR, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
+use crate::model::ids::QueueId;
 use crate::model::ids::is_pooled;
-use crate::model::ids::{QueueId, TopicId};
 use crate::model::partition::last_delivery;
-use crate::model::topic::TopicCounters;
 use crate::queue::id_pool::POOL_BLOCKS;
 use crate::storage::keys;
 use crate::storage::load::{machine_row, scan};
@@ -42,13 +41,6 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
             advance(count, MAX_MESSAGE_COUNT)
         }
     };
-    scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
-        let topic = TopicId::decode(&mut key)?;
-        let mut counters = TopicCounters::from_bytes(value)?;
-        counters.skip_to(advance_messages(counters.next_message));
-        changes.put(keys::topic_counters(topic), counters.to_bytes());
-        key.end()
-    })?;
     scan(rows, keys::COUNTERS, &mut |mut key, value| {
         let queue = QueueId::decode(&mut key)?;
         let mut row = CountersRow::from_bytes(value)?;

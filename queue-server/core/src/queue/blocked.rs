@@ -70,7 +70,6 @@ impl QueueMachine {
         let Some(subscription) = self.topics.subscriptions.get(&queue.id) else {
             return (None, queue.definition.name.clone());
         };
-        let topic = self.topics.by_id.get(&subscription.topic);
-        (topic.map(|topic| topic.definition.name.clone()), subscription.name.clone())
+        (Some(queue.topic_name().to_owned()), subscription.name.clone())
     }
 }

@@ -2,11 +2,12 @@
 
 use tercet_machine::TimestampMs;
 
+use crate::limits::REMOVED_SUBSCRIPTION_FAILURE_MS;
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::queue_kind::QueueKind;
-use crate::model::subscription::DeliveryFailure;
+use crate::model::subscription::{DeliveryFailure, SubscriptionEnd};
 use crate::queue::state::Queue;
 
 impl Queue {
@@ -17,16 +18,35 @@ impl Queue {
         let failure = self.counters.failing;
         let can_forward =
             self.kind == QueueKind::Forwarded && self.has_transit_capacity(failure.is_some());
-        let oldest = self.lanes.oldest().filter(|_| can_forward)?;
+        let oldest = self.lanes.oldest().filter(|_| can_forward && self.lanes.has_ready())?;
         Some(failure.map_or(oldest, |failure| failure.retry))
     }
 
     /// Whether a message with these attempts cannot be delivered any more.
     pub(crate) fn has_exhausted_attempts(&self, attempts: &DeliveryAttempts) -> bool {
         match self.kind {
+            _ if attempts.is_rejected => true,
             QueueKind::Named => self.definition.attributes.has_exhausted_attempts(attempts),
             QueueKind::Pushed { max_attempts } => attempts.failed >= max_attempts,
-            QueueKind::Forwarded => false,
+            QueueKind::Forwarded | QueueKind::Topic => false,
+        }
+    }
+
+    /// Whether a message with these attempts moves when its lease ends. If receives are counted, a
+    /// consumer's lease is followed by a receive that passes the message over.
+    pub(crate) fn moves_after_lease(&self, attempts: &DeliveryAttempts, is_parked: bool) -> bool {
+        self.has_exhausted_attempts(attempts)
+            && (is_parked || !self.definition.attributes.counts_receives())
+    }
+
+    /// When the subscription of this queue is deleted.
+    pub(crate) fn subscription_end(&self) -> Option<TimestampMs> {
+        match self.end? {
+            SubscriptionEnd::At(time) => Some(time),
+            SubscriptionEnd::WhenDrained if self.count() == 0 => Some(TimestampMs(0)),
+            SubscriptionEnd::WhenDrained => {
+                Some(self.counters.failing?.since.plus(REMOVED_SUBSCRIPTION_FAILURE_MS))
+            }
         }
     }
 

@@ -13,17 +13,16 @@
 
 use std::collections::BTreeSet;
 
-use tercet_machine::{Layout, Rows, ShardId};
+use tercet_machine::{Rows, ShardId};
 
 use crate::limits::{
     ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MAX_BATCH, MAX_MESSAGES_PER_QUEUE_LIFE, MESSAGE_BITS,
 };
-use crate::model::ids::{MessageId, QueueId, TopicId};
+use crate::model::ids::{MessageId, QueueId};
 use crate::model::ids::{POOL_START, is_pooled};
 use crate::model::partition::has_prefix;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
 use crate::storage::rows::{MachineRow, QueueCounters};
 
 /// The number of blocks in the pool.
@@ -105,7 +104,7 @@ impl QueueMachine {
     /// Whether a topic or a queue has this id. The queue may be deleted and not erased yet.
     #[must_use]
     pub fn has_id(&self, id: u32) -> bool {
-        self.queues.contains_key(&QueueId(id)) || self.topics.by_id.contains_key(&TopicId(id))
+        self.queues.contains_key(&QueueId(id))
     }
 
     /// The message counter of a new queue or topic.
@@ -126,18 +125,6 @@ impl QueueMachine {
             EXHAUSTED
         };
         self.change_queue(id, |queue| queue.counters.next_message = count);
-    }
-
-    /// As [`Self::renew_queue_ids`], for a topic.
-    pub(crate) fn renew_topic_ids(&mut self, id: TopicId, rows: &mut Rows) {
-        let count = self.topics.by_id.get(&id).map(|topic| topic.counters.next_message);
-        if count.is_some_and(is_used_up) {
-            let count = self.change_row(rows, MachineRow::take_block);
-            if let Some(topic) = self.topics.by_id.get_mut(&id) {
-                topic.counters.skip_to(count);
-                rows.put(keys::topic_counters(id), topic.counters.to_bytes());
-            }
-        }
     }
 }
 

@@ -14,8 +14,8 @@ use crate::queue::state::Queue;
 use crate::timers::due_work::WorkOutcome;
 
 impl Queue {
-    /// Drops all visible, delayed and half messages, and the acked messages that are retained for a
-    /// rewind. A leased message is dropped when its lease ends. Returns the number of messages.
+    /// Drops all messages, and the acked ones that are retained for a rewind. Returns the number of
+    /// messages.
     pub(crate) fn purge(&mut self, now: TimestampMs, rows: &mut Rows) -> u64 {
         let visible = self.lanes.visible();
         // This comes first, because it releases reservations of lanes.
@@ -31,11 +31,10 @@ impl Queue {
         }
         let dropped = visible.saturating_add(delayed).saturating_add(half);
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
-        // Parked leases, which no consumer holds, end now. A message in transit to another
-        // shard is skipped here. It is dropped later if that shard rejects it.
-        let parked = self.list_leases(usize::MAX, |lease| lease.is_parked && !lease.is_in_transit);
-        let dropped = dropped.saturating_add(u64::try_from(parked.len()).unwrap_or(u64::MAX));
-        for (delivery, seq) in parked {
+        // A message in transit to another shard is dropped later if that shard rejects it.
+        let leased = self.list_leases(usize::MAX, |lease| !lease.is_in_transit);
+        let dropped = dropped.saturating_add(u64::try_from(leased.len()).unwrap_or(u64::MAX));
+        for (delivery, seq) in leased {
             self.end_lease(delivery);
             self.drop_message(seq, now, rows);
         }
@@ -43,8 +42,8 @@ impl Queue {
         dropped
     }
 
-    /// Erases a limited number of dropped messages. If the queue is deleted, it also erases leased
-    /// messages.
+    /// Erases a limited number of dropped messages. If the queue is deleted, it also erases those
+    /// in transit.
     pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
         let has_stale_lanes = self.lanes.first_stale().is_some();
         let mut stale = self.take_stale(MAX_ERASED_MESSAGES);

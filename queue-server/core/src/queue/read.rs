@@ -182,6 +182,13 @@ impl QueueMachine {
         self.live_queue(queue).is_some_and(|queue| queue.lanes.has_ready())
     }
 
+    /// Whether a lease has ended by `now`, and no tick has handled its message yet.
+    #[must_use]
+    pub fn has_due_lease(&self, queue: QueueId, now: TimestampMs) -> bool {
+        let deadline = self.live_queue(queue).and_then(|queue| queue.leases.first_deadline());
+        deadline.is_some_and(|deadline| deadline <= now)
+    }
+
     /// How many messages one receive could return now. Returns `None` if the queue was deleted or
     /// migrated.
     #[must_use]

@@ -27,6 +27,7 @@ use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{self, MessageRow};
 use crate::model::queue_kind::QueueKind;
+use crate::model::subscription::SubscriptionEnd;
 use crate::order::lane::LaneName;
 use crate::order::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of, lane_start};
 use crate::order::message_index::{MessageIndex, RemovedMessage};
@@ -41,6 +42,8 @@ pub(crate) struct Queue {
     pub(crate) id: QueueId,
     pub(crate) definition: QueueDefinition,
     pub(crate) kind: QueueKind,
+    /// A copy of the end of its subscription.
+    pub(crate) end: Option<SubscriptionEnd>,
     pub(crate) counters: QueueCounters,
     pub(crate) lanes: Lanes,
     pub(crate) index: MessageIndex,
@@ -78,6 +81,7 @@ impl Queue {
             id,
             definition,
             kind: QueueKind::Named,
+            end: None,
             counters: QueueCounters::default(),
             lanes: Lanes::default(),
             index: MessageIndex::default(),

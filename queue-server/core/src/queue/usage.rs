@@ -5,6 +5,7 @@
 //! together never get all.
 
 use std::collections::BTreeMap;
+use std::iter::repeat_n;
 
 use tercet_machine::{RowSource, StoreFailure};
 
@@ -105,14 +106,12 @@ impl QueueMachine {
             Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
                 Some(sum(&mut messages.iter().map(|message| size(&message.body, &message.headers))))
             }
-            Command::Topic(
-                TopicCommand::Publish { topic, messages }
-                | TopicCommand::PublishWithKey { topic, messages, .. },
-            ) => {
-                let matches = self.matches(self.topics.by_id.get(topic)?, messages);
-                let copies = matches.iter().flat_map(|(_, indexes)| indexes);
-                let copies =
-                    sum(&mut copies.filter_map(|index| Some(messages.get(*index)?.size())));
+            Command::Topic(TopicCommand::Publish { topic, messages, .. }) => {
+                let matches =
+                    self.matches(self.topics.by_id.get(topic)?, messages).unwrap_or_default();
+                let copies = messages.iter().zip(&matches);
+                let copies = sum(&mut copies
+                    .flat_map(|(message, queues)| repeat_n(message.size(), queues.len())));
                 // A larger publish is refused, and stores nothing.
                 let bytes = copies.bytes.min(MAX_PUBLISH_BYTES as u64);
                 Some(MessageVolume { count: messages.len() as u64, bytes })
@@ -152,9 +151,9 @@ impl QueueMachine {
             | Command::Topic(
                 TopicCommand::Redrive { queue, .. } | TopicCommand::StopRedrive { queue, .. },
             ) => queue_name(queue),
-            Command::Topic(
-                TopicCommand::Publish { topic, .. } | TopicCommand::PublishWithKey { topic, .. },
-            ) => self.topics.by_id.get(topic).map(|topic| topic.definition.name.as_str()),
+            Command::Topic(TopicCommand::Publish { topic, .. }) => {
+                self.topics.by_id.get(topic).map(|topic| topic.definition.name.as_str())
+            }
             Command::Tick { .. } => None,
         }
     }
@@ -178,26 +177,11 @@ impl QueueMachine {
                 let after = before.changed(changes.metadata.clone());
                 self.check_metadata_share(team, after.bytes().saturating_sub(before.bytes()))
             }
-            Command::Topic(TopicCommand::Create { name, .. }) if self.topic_id(name).is_none() => {
-                let own = || count(self.topics_of(team).count());
-                Refusal::TooManyTopics.unless(fits(1, own, self.topics.by_id.len(), MAX_TOPICS))
-            }
-            Command::Topic(TopicCommand::Subscribe { .. }) => {
-                let own =
-                    || count(self.topics_of(team).map(|topic| topic.subscriptions.len()).sum());
-                let used = self.topics.subscriptions.len();
-                Refusal::TooManySubscriptions.unless(fits(1, own, used, MAX_SUBSCRIPTIONS))
-            }
+            Command::Topic(command) => self.check_topic_share(team, command),
             Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
                 let lanes =
                     count(messages.iter().filter(|message| message.needs_own_lane()).count());
-                let own = || self.queues_of(team).map(|queue| queue.lanes.count()).sum();
-                Refusal::TooManyLanes.unless(fits(
-                    lanes,
-                    own,
-                    self.lanes,
-                    self.row.lane_limit.lanes,
-                ))?;
+                self.check_lane_share(team, lanes)?;
                 let half = count(messages.iter().filter(|message| message.is_half).count());
                 Refusal::TooManyHalfMessages.unless(self.has_unsettled_share(team, half))
             }
@@ -206,6 +190,49 @@ impl QueueMachine {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_topic_share(&self, team: &str, command: &TopicCommand) -> Result<(), Refusal> {
+        let topic = |name: &str| self.topics.by_id.get(&self.topic_id(name)?);
+        let (before, after) = match command {
+            TopicCommand::Create { name, attributes, .. } if topic(name).is_none() => {
+                let own = || self.topics_of(team).count() as u64;
+                Refusal::TooManyTopics.unless(fits(1, own, self.topics.by_id.len(), MAX_TOPICS))?;
+                (0, attributes.metadata.bytes())
+            }
+            TopicCommand::Set { name, changes } => topic(name).map_or((0, 0), |topic| {
+                let metadata = &topic.definition.attributes.metadata;
+                (metadata.bytes(), metadata.changed(changes.metadata.clone()).bytes())
+            }),
+            TopicCommand::Subscribe { attributes, .. } => {
+                // Removed subscriptions count until they end.
+                let queues = self.topics.subscriptions.keys().filter_map(|id| self.queues.get(id));
+                let own = || queues.filter(|queue| is_of_team(team, queue)).count() as u64;
+                let used = self.topics.subscriptions.len();
+                Refusal::TooManySubscriptions.unless(fits(1, own, used, MAX_SUBSCRIPTIONS))?;
+                (0, attributes.metadata_bytes())
+            }
+            TopicCommand::SetSubscription { topic: topic_name, name, changes, .. } => {
+                let queue = topic(topic_name).and_then(|topic| topic.subscriptions.get(name));
+                queue.and_then(|queue| self.topics.subscriptions.get(queue)).map_or((0, 0), |it| {
+                    let changed = it.attributes.changed(changes.clone());
+                    (it.attributes.metadata_bytes(), changed.metadata_bytes())
+                })
+            }
+            TopicCommand::Publish { topic, messages, .. } => {
+                let copies =
+                    self.topics.by_id.get(topic).map_or(0, |topic| topic.subscriptions.len());
+                let lanes = messages.iter().filter(|message| message.needs_own_lane()).count();
+                return self.check_lane_share(team, lanes.saturating_mul(copies) as u64);
+            }
+            _ => (0, 0),
+        };
+        self.check_metadata_share(team, after.saturating_sub(before))
+    }
+
+    fn check_lane_share(&self, team: &str, added: u64) -> Result<(), Refusal> {
+        let own = || self.queues_of(team).map(|queue| queue.lanes.count()).sum();
+        Refusal::TooManyLanes.unless(fits(added, own, self.lanes, self.row.lane_limit.lanes))
     }
 
     /// Whether `team` may have `count` more messages that were received and not acked.
@@ -220,8 +247,9 @@ impl QueueMachine {
     }
 
     fn check_metadata_share(&self, team: &str, added: usize) -> Result<(), Refusal> {
-        let bytes = |queue: &Queue| queue.definition.attributes.metadata.bytes();
-        let own = || self.queues_of(team).map(bytes).sum::<usize>() as u64;
+        let bytes = |queue: &Queue| self.metadata_bytes(queue);
+        let queues = self.queues.values().filter(|queue| is_of_team(team, queue));
+        let own = || queues.map(bytes).sum::<usize>() as u64;
         let used: usize = if added == 0 { 0 } else { self.queues.values().map(bytes).sum() };
         Refusal::TooMuchMetadata.unless(fits(added as u64, own, used, MAX_METADATA_BYTES))
     }
@@ -279,6 +307,10 @@ impl QueueMachine {
         }
         Ok(measurement)
     }
+}
+
+fn is_of_team(team: &str, queue: &Queue) -> bool {
+    !queue.definition.is_deleted && matches_pattern(team, &queue.definition.name)
 }
 
 /// The values of the names that match a pattern.

@@ -31,7 +31,6 @@
 //!  0x28 topic                        topic      name, attributes, times
 //!  0x29 queue                        subscription, under the id of the queue for its messages
 //!  0x2a queue                        redrive    the last one of this queue
-//!  0x2b topic                        counters   of the topic
 //!  0x2c name                         outgoing   migration to another shard
 //!  0x2d queue                        incoming   migration from another shard
 //!  0x2e queue                        redrives   the earlier ones of this queue
@@ -76,7 +75,6 @@ const PACK: u8 = 0x25;
 pub(crate) const TOPIC: u8 = 0x28;
 pub(crate) const SUBSCRIPTION: u8 = 0x29;
 pub(crate) const REDRIVE: u8 = 0x2a;
-pub(crate) const TOPIC_COUNTERS: u8 = 0x2b;
 pub(crate) const OUTGOING_MIGRATION: u8 = 0x2c;
 pub(crate) const INCOMING_MIGRATION: u8 = 0x2d;
 pub(crate) const EARLIER_REDRIVES: u8 = 0x2e;
@@ -178,10 +176,6 @@ pub(crate) const fn machine() -> Key {
 
 pub(crate) fn topic(topic: TopicId) -> Key {
     of_queue(TOPIC, QueueId(topic.0))
-}
-
-pub(crate) fn topic_counters(topic: TopicId) -> Key {
-    of_queue(TOPIC_COUNTERS, QueueId(topic.0))
 }
 
 pub(crate) fn outgoing_migration(name: &str) -> Key {

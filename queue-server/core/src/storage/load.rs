@@ -19,8 +19,8 @@ use crate::model::attempts::AttemptsRow;
 use crate::model::ids::{MessageId, QueueId, TopicId};
 use crate::model::queue_kind::QueueKind;
 use crate::model::redrive::{EarlierRedrives, RedriveJob};
-use crate::model::subscription::Subscription;
-use crate::model::topic::{Topic, TopicCounters, TopicDefinition};
+use crate::model::subscription::{Subscription, SubscriptionEnd};
+use crate::model::topic::{Topic, TopicDefinition};
 use crate::order::lane::QueueLane;
 use crate::order::lanes::DEFAULT_LANE;
 use crate::order::message_index::{IdsRow, RangesRow};
@@ -160,16 +160,21 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         let is_cut_over = machine.redirect_by_id(id).is_some();
         let is_not_open_yet = machine.incoming.get(&id).is_some_and(|migration| !migration.is_open);
         let subscription = machine.topics.subscriptions.get(&id);
-        let kind = subscription
-            .map_or(QueueKind::Named, |subscription| subscription.attributes.queue_kind());
+        let kind = match subscription {
+            Some(subscription) => subscription.attributes.queue_kind(),
+            None if machine.topics.by_id.contains_key(&TopicId(id.0)) => QueueKind::Topic,
+            None => QueueKind::Named,
+        };
+        let end = subscription.and_then(|subscription| subscription.end);
         let has_name = !definition.is_deleted && !is_cut_over && !is_not_open_yet;
-        if has_name && subscription.is_none() {
+        if has_name && kind == QueueKind::Named {
             machine.names.insert(definition.name.clone(), id);
         }
         let migration =
             machine.outgoing.get(&definition.name).filter(|migration| migration.queue == id);
         let dedup_copy_target = migration.and_then(OutgoingMigration::dedup_copy_target);
-        let queue = Queue { is_cut_over, dedup_copy_target, kind, ..Queue::new(id, definition) };
+        let queue =
+            Queue { is_cut_over, dedup_copy_target, kind, end, ..Queue::new(id, definition) };
         machine.queues.insert(id, queue);
         key.end()
     })?;
@@ -220,16 +225,15 @@ fn load_topics_and_redrives(
         topics.by_id.insert(id, topic);
         key.end()
     })?;
-    scan(rows, keys::TOPIC_COUNTERS, &mut |mut key, value| {
-        let topic = topics.by_id.get_mut(&TopicId::decode(&mut key)?);
-        topic.ok_or(UNKNOWN_TOPIC)?.counters = TopicCounters::from_bytes(value)?;
-        key.end()
-    })?;
     scan(rows, keys::SUBSCRIPTION, &mut |mut key, value| {
         let queue = QueueId::decode(&mut key)?;
         let subscription = Subscription::from_bytes(value)?;
-        let topic = topics.by_id.get_mut(&subscription.topic).ok_or(UNKNOWN_TOPIC)?;
-        topic.subscriptions.insert(subscription.name.clone(), queue);
+        if subscription.end != Some(SubscriptionEnd::WhenDrained) {
+            let topic = topics.by_id.get_mut(&subscription.topic).ok_or(UNKNOWN_TOPIC)?;
+            topic.subscriptions.insert(subscription.name.clone(), queue);
+            let filter = subscription.attributes.filter(topic.definition.attributes.filter);
+            topics.filters.insert(queue, filter.ok_or(DecodeError::Invalid("filter policy"))?);
+        }
         topics.subscriptions.insert(queue, subscription);
         key.end()
     })?;

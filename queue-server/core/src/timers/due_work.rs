@@ -13,6 +13,7 @@ use crate::limits::{
 };
 use crate::migration::batch::MigrationBatch;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 
 /// One item of a tick.
@@ -114,6 +115,8 @@ pub enum DueWork {
         seq: u64,
         /// Its body, if the endpoint is in another shard.
         body: Option<Bytes>,
+        /// Its deduplication id, if it has one and the endpoint is in this shard.
+        lookup: Option<DedupLookup>,
     },
     /// The next step of a redrive.
     #[bilrost(tag(11), message)]
@@ -138,9 +141,26 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
+    /// A subscription was not confirmed in time, or was removed and delivers nothing more.
+    #[bilrost(tag(14), message)]
+    EndSubscription {
+        /// Its queue.
+        queue: QueueId,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
+
+/// A deduplication id that is looked up when a message enters a queue.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct DedupLookup {
+    /// The queue.
+    pub queue: QueueId,
+    /// The message group.
+    pub group: String,
+    /// The deduplication id.
+    pub id: String,
+}
 
 /// The part of a queue that one step of a redrive has scanned.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -204,12 +224,18 @@ impl DueWork {
             | Self::Events { .. }
             | Self::Redrive { .. }
             | Self::ResumeLanes { .. }
+            | Self::EndSubscription { .. }
             | Self::Migrate { .. } => None,
         }
     }
 
     /// Adds the keys to prefetch: the rows that `apply` may read for this item.
-    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
+    pub(crate) fn keys(&self, machine: &QueueMachine, prefetch: &mut Vec<Key>) {
+        if let Self::Forward { lookup: Some(lookup), .. } = self
+            && let Some(target) = machine.queues.get(&lookup.queue)
+        {
+            target.prefetch_dedup_id(&lookup.group, &lookup.id, prefetch);
+        }
         match self {
             Self::Redrive { queue, batch } => {
                 batch

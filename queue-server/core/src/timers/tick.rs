@@ -82,8 +82,14 @@ impl QueueMachine {
             (DueWork::Lease { queue, delivery, seq, body }, Some(row)) => {
                 self.end_expired_lease(context, (queue, delivery, seq), (row, body), rows)
             }
-            (DueWork::Forward { queue, seq, body }, Some(row)) => {
-                Some(self.forward(context, queue, WaitingMessage { seq, row, body }, rows))
+            (DueWork::Forward { queue, seq, body, lookup }, Some(row)) => {
+                let lookup = lookup.filter(|it| (&it.group, &it.id) == (&row.group, &row.dedup_id));
+                let (message, target) =
+                    (WaitingMessage { seq, row, body }, lookup.map(|it| it.queue));
+                Some(self.forward(context, queue, message, target.as_slice(), rows))
+            }
+            (DueWork::EndSubscription { queue }, _) => {
+                Some(self.end_subscription(now, queue, rows))
             }
             (DueWork::Delay { queue, generation, due, .. }, Some(row)) => {
                 let message = DelayedMessage { generation, due, row };
@@ -153,8 +159,8 @@ impl QueueMachine {
         let attributes = &queue.definition.attributes;
         let expiry = enqueued.plus(attributes.retention_ms());
         let is_expired = queue.is_dropped(seq) || expiry <= now;
-        let is_dead_letter =
-            queue.has_exhausted_attempts(&attempts) || attributes.is_too_old(enqueued, now);
+        let is_dead_letter = queue.moves_after_lease(&attempts, ended.lease.is_parked)
+            || attributes.is_too_old(enqueued, now);
         if ended.lease.is_in_transit && !is_expired {
             // The retention was extended while the message was in transit.
             let lease = Lease { deadline: expiry, ..ended.lease };

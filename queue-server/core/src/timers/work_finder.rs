@@ -17,11 +17,12 @@ use crate::limits::{
 };
 use crate::model::event::NewEvent;
 use crate::model::ids::{MessageId, QueueId};
+use crate::order::lanes::lane_of;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 use crate::storage::load::row_error;
-use crate::timers::due_work::DueWork;
+use crate::timers::due_work::{DedupLookup, DueWork};
 
 /// The most items that [`WorkFinder::expired_in_lane`] returns.
 const EXPIRY_ITEMS_PER_LANE: usize = 2;
@@ -58,6 +59,7 @@ pub(crate) fn find_due_work(
         finder.add_expired_retained(queue)?;
         finder.add_forwards(queue)?;
         finder.add_dedup_packs(queue)?;
+        finder.add_subscription_end(queue);
     }
     for queue in queues.iter().copied().filter(|queue| queue.needs_erasing()) {
         finder.add_erasing(queue)?;
@@ -175,7 +177,7 @@ impl WorkFinder<'_> {
             return Ok(false);
         }
         let attempts = if lease.is_parked { lease.attempts } else { lease.attempts.fail() };
-        if queue.has_exhausted_attempts(&attempts) {
+        if queue.moves_after_lease(&attempts, lease.is_parked) {
             return Ok(true);
         }
         let age_ms = queue.definition.attributes.dead_letter_age_ms();
@@ -194,16 +196,32 @@ impl WorkFinder<'_> {
         let limit = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
         let max_items =
             self.free_items().min(limit).min(MAX_TICK_FORWARDS.saturating_sub(forwards));
-        for seq in queue.visible_from(0, max_items) {
+        let target = self.machine.queue_id(&address.queue).filter(|_| !is_remote);
+        for seq in queue.next_forwards(is_remote, max_items) {
+            let mut lookup = None;
+            if let Some(target) = target.filter(|_| queue.is_message_group(lane_of(seq))) {
+                let row = self.machine.message(self.rows, queue.id, seq)?;
+                lookup = row.map(|row| DedupLookup {
+                    queue: target,
+                    group: row.group,
+                    id: row.dedup_id,
+                });
+            }
             match self.read_body_if(is_remote, queue.index.id(seq))? {
                 BodyForTick::Found(body) => {
-                    self.items.push(DueWork::Forward { queue: queue.id, seq, body });
+                    self.items.push(DueWork::Forward { queue: queue.id, seq, body, lookup });
                 }
                 BodyForTick::TickFull => break,
                 BodyForTick::Missing => {}
             }
         }
         Ok(())
+    }
+
+    fn add_subscription_end(&mut self, queue: &Queue) {
+        if self.free_items() > 0 && queue.subscription_end().is_some_and(|end| end <= self.now) {
+            self.items.push(DueWork::EndSubscription { queue: queue.id });
+        }
     }
 
     fn add_delays(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
@@ -468,6 +486,7 @@ impl Queue {
             self.delays.next_due(),
             self.half_messages.next_expiry(attributes.retention_ms()),
             self.next_forward(),
+            self.subscription_end(),
             self.lanes.has_lanes_to_resume().then_some(TimestampMs(0)),
             self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
             self.next_dead_letter_by_age(),

@@ -7,9 +7,10 @@ use crate::commands::reply::Reply;
 use crate::commands::topic_command::TopicCommand;
 use crate::directory::command::NameKind;
 use crate::directory::name_records::ToDirectory;
-use crate::limits::MAX_TOPICS;
+use crate::limits::{MAX_QUEUE_SLOTS, MAX_TOPICS};
 use crate::model::ids::TopicId;
-use crate::model::names::is_queue_name;
+use crate::model::names::is_topic_name;
+use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::topic::{Topic, TopicAttributes, TopicChanges, TopicDefinition};
 use crate::queue_machine::QueueMachine;
@@ -28,21 +29,18 @@ impl QueueMachine {
                 self.create_topic(context, name, attributes, token, rows)
             }
             TopicCommand::Set { name, changes } => self.set_topic(context, &name, changes, rows),
-            TopicCommand::Delete { name } => self.delete_topic(&name, rows),
-            TopicCommand::Subscribe { topic, name, attributes } => {
-                self.subscribe(context, &topic, name, attributes, rows)
+            TopicCommand::Delete { name } => self.delete_topic(context, &name, rows),
+            TopicCommand::Subscribe { topic, name, attributes, notice } => {
+                self.subscribe(context, (&topic, name), attributes, notice, rows)
             }
-            TopicCommand::SetSubscription { topic, name, changes } => {
-                self.set_subscription(context, &topic, &name, changes, rows)
+            TopicCommand::SetSubscription { topic, name, changes, notice } => {
+                self.set_subscription(context, (&topic, &name), changes, notice, rows)
             }
             TopicCommand::Unsubscribe { topic, name } => {
                 self.unsubscribe(context, &topic, &name, rows)
             }
-            TopicCommand::Publish { topic, messages } => {
-                self.publish(context, topic, &messages, rows)
-            }
-            TopicCommand::PublishWithKey { topic, key, messages } => {
-                self.publish_with_key(context, topic, key, &messages, rows)
+            TopicCommand::Publish { topic, messages, options } => {
+                self.publish(context, topic, &messages, &options, rows)
             }
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
@@ -59,20 +57,21 @@ impl QueueMachine {
         token: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::NameInvalid.unless(is_queue_name(&name))?;
-        attributes.check()?;
+        Refusal::NameInvalid.unless(is_topic_name(&name))?;
+        attributes.check(&name)?;
         Refusal::TopicExists.unless(self.topic_id(&name).is_none())?;
-        Refusal::TooManyTopics.unless(self.topics.by_id.len() < MAX_TOPICS)?;
+        Refusal::TooManyTopics
+            .unless(self.topics.by_id.len() < MAX_TOPICS && self.queues.len() < MAX_QUEUE_SLOTS)?;
+        self.check_metadata_capacity(0, attributes.metadata.bytes())?;
         self.check_token(token)?;
         let id = TopicId(self.assign_id(rows).0);
         self.topics.names.insert(name.clone(), id);
+        self.add_queue(context, id.queue(), name.clone(), attributes.queue_attributes(), rows);
+        self.change_queue(id.queue(), |queue| queue.kind = QueueKind::Topic);
         let definition =
             TopicDefinition { name, attributes, created: context.now, modified: context.now };
-        let mut topic = Topic::new(definition);
-        topic.counters.skip_to(self.first_message_count(rows));
-        rows.put(keys::topic(id), topic.definition.to_bytes());
-        rows.put(keys::topic_counters(id), topic.counters.to_bytes());
-        self.topics.by_id.insert(id, topic);
+        rows.put(keys::topic(id), definition.to_bytes());
+        self.topics.by_id.insert(id, Topic::new(definition));
         Ok(Reply::TopicCreated { topic: id })
     }
 
@@ -83,15 +82,22 @@ impl QueueMachine {
         changes: TopicChanges,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::NameInvalid.unless(is_queue_name(name))?;
+        Refusal::NameInvalid.unless(is_topic_name(name))?;
         let id = self.topic_id(name);
-        let entry = id.and_then(|id| self.topics.by_id.get_mut(&id).map(|topic| (id, topic)));
         // An attribute out of range takes precedence over a missing topic, so the changes are
         // checked first, against the defaults if there is no topic.
-        let current = entry.as_ref().map(|(_, topic)| topic.definition.attributes);
-        let attributes = current.unwrap_or_default().changed(changes);
-        attributes.check()?;
-        let (id, topic) = entry.ok_or(Refusal::TopicMissing)?;
+        let topic = id.and_then(|id| self.topics.by_id.get(&id));
+        let current = topic.map(|topic| topic.definition.attributes.clone()).unwrap_or_default();
+        let is_metadata_as_expected = current.metadata.matches(&changes.expected_metadata);
+        let attributes = current.changed(changes);
+        attributes.check(name)?;
+        let id = id.ok_or(Refusal::TopicMissing)?;
+        Refusal::MetadataChanged.unless(is_metadata_as_expected)?;
+        self.check_metadata_capacity(current.metadata.bytes(), attributes.metadata.bytes())?;
+        self.change_queue(id.queue(), |queue| {
+            queue.redefine(context.now, attributes.queue_attributes(), rows);
+        });
+        let topic = self.topics.by_id.get_mut(&id).ok_or(Refusal::TopicMissing)?;
         topic.definition.attributes = attributes;
         topic.definition.modified = context.now;
         rows.put(keys::topic(id), topic.definition.to_bytes());
@@ -102,17 +108,22 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    fn delete_topic(&mut self, name: &str, rows: &mut Rows) -> Result<Reply, Refusal> {
-        Refusal::NameInvalid.unless(is_queue_name(name))?;
+    fn delete_topic(
+        &mut self,
+        context: &Context,
+        name: &str,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        Refusal::NameInvalid.unless(is_topic_name(name))?;
         let id = self.topic_id(name).ok_or(Refusal::TopicMissing)?;
         let is_unused =
             self.topics.by_id.get(&id).is_none_or(|topic| topic.subscriptions.is_empty());
         Refusal::TopicHasSubscriptions.unless(is_unused)?;
         self.topics.names.remove(name);
         self.topics.by_id.remove(&id);
-        self.release_id(id.0, rows);
+        self.change_queue(id.queue(), |queue| queue.kind = QueueKind::Named);
+        self.remove_queue(context.now, id.queue(), rows);
         rows.delete(keys::topic(id));
-        rows.delete(keys::topic_counters(id));
         ToDirectory::Deleted { kind: NameKind::Topic, name: name.to_owned() }.post(rows);
         Ok(Reply::Done)
     }

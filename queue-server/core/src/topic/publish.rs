@@ -1,29 +1,34 @@
-//! Publishes messages: copies each into the queue of each matching subscription, all or none.
+//! Publishes messages: copies each into the queue of each matching subscription, all or none. A
+//! copy for a queue of this shard is forwarded in the same command, unless earlier ones wait.
 //!
 //! Each copy has an id of its own, since a body is stored under the id of its message and deleted
-//! with it. The id that the publisher gets is a separate one, stored in the row of each copy. A
-//! message without a matching subscription is refused.
+//! with it. The id that the publisher gets is a separate one, stored in the row of each copy.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use tercet_machine::{Context, Layout, Rows};
+use bytes::Bytes;
+use tercet_machine::{Context, Key, Rows};
 
 use crate::commands::reply::Reply;
-use crate::commands::topic_command::Publication;
-use crate::delivery::dedup::{DedupKey, FirstResult, first_publish};
-use crate::limits::{MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES};
+use crate::commands::topic_command::{Publication, PublishOptions};
+use crate::delivery::dedup::{DedupKey, Duplicate, FirstResult};
+use crate::delivery::send::{Acceptances, Accepted};
+use crate::limits::{MAX_BATCH, MAX_PREFETCHED_COPIES, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES};
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::ids::{MessageId, QueueId, TopicId};
+use crate::model::filter::{FilterBudget, FilterInput};
+use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{MessageRow, TopicOrigin};
 use crate::model::message_attributes::check_body;
+use crate::model::names::is_fifo;
 use crate::model::refusal::Refusal;
-use crate::model::subscription::NotifyFormat;
-use crate::model::topic::Topic;
+use crate::model::subscription::{Subscription, SubscriptionEndpoint, SubscriptionState};
+use crate::model::topic::{Topic, TopicDefinition};
+use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
+use crate::transfer::forward::WaitingMessage;
 
-/// For each subscription's queue, the indexes of the matching messages.
-pub(crate) type Matches = Vec<(QueueId, Vec<usize>)>;
+/// For each message, the queues of the subscriptions that it matches.
+pub(crate) type Matches = Vec<Vec<QueueId>>;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Publish`].
@@ -32,160 +37,239 @@ impl QueueMachine {
         context: &Context,
         id: TopicId,
         messages: &[Publication],
+        options: &PublishOptions,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let topic = self.topics.by_id.get(&id).ok_or(Refusal::TopicMissing)?;
-        let max_bytes = topic.definition.attributes.max_message_bytes;
-        for message in messages {
-            check_body(&message.body, message.attribute_bytes, max_bytes)?;
+        let (Some(topic), Some(own)) = (self.topics.by_id.get(&id), self.live_queue(id.queue()))
+        else {
+            return Err(Refusal::TopicMissing);
+        };
+        let key = (!options.key.is_empty()).then(|| DedupKey::Send(options.key.clone()));
+        if let Some(reply) = own.first_reply(key.as_ref(), messages.len(), context.now, rows) {
+            return reply;
         }
-        let matches = self.matches(topic, messages);
-        for (queue, indexes) in &matches {
-            self.check_subscription_queue(context, *queue, indexes.len())?;
+        messages.iter().try_for_each(|message| check_publication(&topic.definition, message))?;
+        let keys = messages.iter().map(|message| own.dedup_key(&message.group, &message.dedup_id));
+        let duplicates = own.find_duplicates(context.now, keys, rows);
+        let mut matches = self.matches(topic, messages)?;
+        let is_matched = matches.iter().all(|queues| !queues.is_empty());
+        for (queues, _) in
+            matches.iter_mut().zip(&duplicates).filter(|(_, is)| **is != Duplicate::No)
+        {
+            queues.clear();
         }
-        let ids = message_ids(context, id, topic, messages.len())?;
-        Refusal::NoSubscription.unless(!topic.subscriptions.is_empty())?;
-        let matched_indexes: BTreeSet<usize> =
-            matches.iter().flat_map(|(_, indexes)| indexes).copied().collect();
-        Refusal::NothingMatches.unless(matched_indexes.len() == messages.len())?;
-        check_size(&matches, messages)?;
-        let name = topic.definition.name.clone();
-        let mut copies: u32 = 0;
-        for (queue, indexes) in &matches {
-            let subscription = self.topics.subscriptions.get(queue);
-            let format = subscription
-                .map_or(NotifyFormat::Simplified, |subscription| subscription.attributes.format);
-            for (message, message_id) in
-                indexes.iter().filter_map(|index| Some((messages.get(*index)?, *ids.get(*index)?)))
-            {
-                let (topic, tags) = (name.clone(), message.tags.clone());
-                let published = TopicOrigin { topic, topic_id: id, id: message_id, tags, format };
-                self.append_copy(context, *queue, message, published, rows);
-                copies = copies.saturating_add(1);
+        self.check_copies(context, &matches, messages)?;
+        own.check_ids(context, messages.len())?;
+        if !options.allows_unmatched {
+            Refusal::NoSubscription.unless(!topic.subscriptions.is_empty())?;
+            Refusal::NothingMatches.unless(is_matched)?;
+        }
+        let mut all = Acceptances::default();
+        for (index, (message, queues)) in messages.iter().zip(&matches).enumerate() {
+            let original = duplicates.get(index).and_then(|duplicate| all.original(*duplicate));
+            let accept =
+                |own: &mut Queue| own.accept(context, &message.group, &message.dedup_id, rows);
+            let accepted = original.or_else(|| self.change_queue(id.queue(), accept)?.ok());
+            let accepted = accepted.expect("the topic exists, and its ids were checked");
+            all.push(accepted);
+            for queue in queues {
+                self.deliver_copy(context, *queue, (message, accepted), options, rows);
             }
-            self.renew_queue_ids(*queue, rows);
         }
-        if let Some(topic) = self.topics.by_id.get_mut(&id) {
-            let count = u64::try_from(ids.len()).unwrap_or(u64::MAX);
-            topic.counters.next_message = topic.counters.next_message.saturating_add(count);
-            topic.counters.copies = topic.counters.copies.saturating_add(u64::from(copies));
-            rows.put(keys::topic_counters(id), topic.counters.to_bytes());
+        let (ids, sequences, sent) = all.finish();
+        let reply = Reply::Published { ids, sequences, sent };
+        if let Some(key) = key {
+            let result = FirstResult::Send(reply.clone());
+            self.change_queue(id.queue(), |own| {
+                own.remember_result(key, result, context.now, rows);
+            });
         }
-        self.renew_topic_ids(id, rows);
-        let readied = matches.iter().map(|(queue, _)| *queue).collect();
-        Ok(Reply::Published { ids, copies, readied })
-    }
-
-    /// For the refusals, see [`crate::TopicCommand::PublishWithKey`].
-    pub(crate) fn publish_with_key(
-        &mut self,
-        context: &Context,
-        topic: TopicId,
-        key: String,
-        messages: &[Publication],
-        rows: &mut Rows,
-    ) -> Result<Reply, Refusal> {
-        if let Some(reply) = first_publish(topic, &key, rows) {
-            let has_same_count =
-                matches!(&reply, Reply::Published { ids, .. } if ids.len() == messages.len());
-            return Refusal::IdempotencyKeyReused.unless(has_same_count).map(|()| reply);
-        }
-        let key = DedupKey::Publish { topic, key };
-        let stored_topic = self.topics.by_id.get(&topic);
-        let oldest_subscription =
-            stored_topic.and_then(|topic| topic.subscriptions.values().min().copied());
-        let reply = self.publish(context, topic, messages, rows)?;
-        if let (Some(queue), Reply::Published { ids, .. }) = (oldest_subscription, &reply) {
-            let reply_to_repeats =
-                Reply::Published { ids: ids.clone(), copies: 0, readied: Vec::new() };
-            let result = FirstResult::Send(reply_to_repeats);
-            self.change_queue(queue, |queue| queue.remember_result(key, result, context.now, rows));
-        }
+        let queues = copies_by_queue(&matches).into_keys().chain([id.queue()]);
+        queues.for_each(|queue| self.renew_queue_ids(queue, rows));
         Ok(reply)
     }
 
-    /// Checks that the queue of a subscription can take `count` more messages. Refuses:
-    /// `QueueFull`, `NumbersExhausted`.
-    fn check_subscription_queue(
+    /// Adds the keys of the rows that a publish may read.
+    pub(crate) fn prefetch_publish(
+        &self,
+        topic: TopicId,
+        messages: &[Publication],
+        options: &PublishOptions,
+        keys: &mut Vec<Key>,
+    ) {
+        if let Some(own) = self.queues.get(&topic.queue()).filter(|_| !options.key.is_empty()) {
+            own.prefetch_entry(&DedupKey::Send(options.key.clone()), keys);
+        }
+        let copies = options.deduplicating.len().saturating_mul(messages.len());
+        // A larger command is refused.
+        let targets =
+            options.deduplicating.iter().copied().filter(|_| copies <= MAX_PREFETCHED_COPIES);
+        for queue in targets.chain([topic.queue()]).filter_map(|id| self.queues.get(&id)) {
+            for message in messages.iter().take(MAX_BATCH) {
+                queue.prefetch_dedup_id(&message.group, &message.dedup_id, keys);
+            }
+        }
+    }
+
+    /// Refuses: `FiltersTooCostly`.
+    pub(crate) fn matches(
+        &self,
+        topic: &Topic,
+        messages: &[Publication],
+    ) -> Result<Matches, Refusal> {
+        let budget = FilterBudget::new();
+        let matching = |message: &Publication| {
+            let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
+            let is_match = |queue: &&QueueId| {
+                let subscription = self.topics.subscriptions.get(queue);
+                let confirmed = subscription.filter(|subscription| subscription.is_confirmed());
+                confirmed.zip(self.topics.filters.get(queue)).is_some_and(
+                    |(subscription, filter)| {
+                        let protocol = subscription.attributes.endpoint.protocol();
+                        let Publication { tags, routing_key, attribute_bytes, .. } = message;
+                        let body = message.body_for(protocol);
+                        let input = inputs
+                            .entry(
+                                message.protocol_bodies.contains_key(protocol).then_some(protocol),
+                            )
+                            .or_insert_with(|| {
+                                FilterInput::new(tags, routing_key, body, *attribute_bytes)
+                            });
+                        filter.matches(input, &budget)
+                    },
+                )
+            };
+            topic.subscriptions.values().filter(is_match).copied().collect()
+        };
+        let matches = messages.iter().map(matching).collect();
+        Refusal::FiltersTooCostly.unless(!budget.is_exceeded()).map(|()| matches)
+    }
+
+    /// Refuses: `QueueFull`, `NumbersExhausted`, `TooManyLanes`, `PublishTooLarge`.
+    fn check_copies(
         &self,
         context: &Context,
-        queue: QueueId,
-        count: usize,
+        matches: &Matches,
+        messages: &[Publication],
     ) -> Result<(), Refusal> {
-        let Some(queue) = self.live_queue(queue) else { return Ok(()) };
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
-        let total = queue.count().saturating_add(count);
-        Refusal::QueueFull.unless(total <= queue.definition.attributes.max_messages)?;
-        let last_count = queue.counters.next_message.saturating_add(count.saturating_sub(1));
-        Refusal::NumbersExhausted
-            .unless(MessageId::new(context.shard, queue.id, last_count).is_some())
-    }
-
-    pub(crate) fn matches(&self, topic: &Topic, messages: &[Publication]) -> Matches {
-        let kind = topic.definition.attributes.filter;
-        let matching = |queue: &QueueId| {
-            let filters = &self.topics.subscriptions.get(queue)?.attributes.filters;
-            let indexes: Vec<usize> = messages
-                .iter()
-                .enumerate()
-                .filter(|(_, message)| kind.matches(filters, &message.tags, &message.routing_key))
-                .map(|(index, _)| index)
-                .collect();
-            Some((*queue, indexes)).filter(|(_, indexes)| !indexes.is_empty())
+        let sum = |weight: fn(&Publication) -> usize| {
+            let copies = messages.iter().zip(matches);
+            let weights =
+                copies.map(|(message, queues)| weight(message).saturating_mul(queues.len()));
+            weights.fold(0, usize::saturating_add)
         };
-        topic.subscriptions.values().filter_map(matching).collect()
+        let lanes = sum(|message| message.needs_own_lane().into());
+        for (queue, count) in copies_by_queue(matches) {
+            let Some(queue) = self.live_queue(queue) else { continue };
+            let total = queue.count().saturating_add(count as u64);
+            Refusal::QueueFull.unless(total <= queue.definition.attributes.max_messages)?;
+            queue.check_ids(context, count)?;
+            // A forwarded copy may leave a lane in its target instead.
+            Refusal::TooManyLanes
+                .unless(lanes == 0 || queue.has_lane_capacity(lanes, self.free_lanes()))?;
+        }
+        Refusal::PublishTooLarge
+            .unless(sum(|_| 1) <= MAX_PUBLISH_COPIES && sum(Publication::size) <= MAX_PUBLISH_BYTES)
     }
 
-    fn append_copy(
+    /// Adds a copy to the queue of a subscription, and passes it on if that needs no tick.
+    fn deliver_copy(
+        &mut self,
+        context: &Context,
+        id: QueueId,
+        (message, accepted): (&Publication, Accepted),
+        options: &PublishOptions,
+        rows: &mut Rows,
+    ) {
+        let Some(subscription) = self.topics.subscriptions.get(&id) else { return };
+        let Some(published) = self.topic_origin(subscription, accepted) else { return };
+        let endpoint = &subscription.attributes.endpoint;
+        // Only a FIFO queue gets the message group and the deduplication id.
+        let is_ordered = matches!(endpoint, SubscriptionEndpoint::Queue(to) if is_fifo(&to.queue));
+        let if_ordered = |text: &String| if is_ordered { text.clone() } else { String::new() };
+        let body = message.body_for(endpoint.protocol()).clone();
+        let row = MessageRow {
+            attribute_bytes: message.attribute_bytes,
+            headers: message.headers.clone(),
+            published: Some(TopicOrigin { tags: message.tags.clone(), ..published }),
+            tenant: message.tenant.clone(),
+            group: if_ordered(&message.group),
+            dedup_id: if_ordered(&message.dedup_id),
+            ..MessageRow::plain(accepted.id, context.now, 0)
+        };
+        let Some(copy) = self.add_copy(context, id, row, body, rows) else { return };
+        let Some(address) = self.endpoint_queue(id) else { return };
+        if options.missing.contains(&id) && self.queue_id(&address.queue).is_none() {
+            self.reject_copy(context, id, copy, rows);
+        } else if self.live_queue(id).is_some_and(|queue| queue.count() == 1) {
+            self.change_queue(id, |queue| queue.counters.failing = None);
+            self.forward(context, id, copy, &options.deduplicating, rows);
+        }
+    }
+
+    /// How a message for this subscription was published.
+    pub(crate) fn topic_origin(
+        &self,
+        subscription: &Subscription,
+        accepted: Accepted,
+    ) -> Option<TopicOrigin> {
+        let topic = &self.topics.by_id.get(&subscription.topic)?.definition;
+        let attributes = &subscription.attributes;
+        let for_sns =
+            |text: &String| if attributes.names_arns() { text.clone() } else { String::new() };
+        Some(TopicOrigin {
+            topic: topic.name.clone(),
+            topic_id: subscription.topic,
+            id: accepted.id,
+            tags: Vec::new(),
+            format: attributes.format,
+            sequence: accepted.sequence,
+            topic_arn: for_sns(&topic.attributes.arn),
+            subscription: for_sns(&subscription.name),
+            signature: topic.attributes.signature,
+            announces: Some(attributes.state)
+                .filter(|state| *state != SubscriptionState::Confirmed),
+        })
+    }
+
+    /// Stores a message in the queue of a subscription, under a new id.
+    pub(crate) fn add_copy(
         &mut self,
         context: &Context,
         queue: QueueId,
-        message: &Publication,
-        published: TopicOrigin,
+        row: MessageRow,
+        body: Bytes,
         rows: &mut Rows,
-    ) {
+    ) -> Option<WaitingMessage> {
         self.change_queue(queue, |queue| {
-            let Some(id) = MessageId::new(context.shard, queue.id, queue.counters.next_message)
-            else {
-                return;
-            };
-            queue.counters.next_message = queue.counters.next_message.saturating_add(1);
-            let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
-            let totals = &mut queue.counters.totals;
-            totals.sent = totals.sent.saturating_add(1);
-            totals.sent_bytes = totals.sent_bytes.saturating_add(u64::from(body_bytes));
-            let row = MessageRow {
-                attribute_bytes: message.attribute_bytes,
-                headers: message.headers.clone(),
-                published: Some(published),
-                ..MessageRow::plain(id, context.now, body_bytes)
-            };
-            let seq = queue.append(&row, rows);
-            queue.record_event(NewEvent::new(context.now, id, EventKind::Sent, seq), rows);
-            rows.keep_body(id.body(), message.body.clone());
-        });
+            let id = queue.accept(context, "", "", rows).ok()?.id;
+            let row = MessageRow { id, body_bytes: queue.count_sent_bytes(&body), ..row };
+            rows.keep_body(id.body(), body);
+            let event = NewEvent::new(context.now, id, EventKind::Sent, 0);
+            let seq = queue.enqueue(row.clone(), None, event, rows);
+            Some(WaitingMessage { seq, row, body: None })
+        })?
     }
 }
 
-/// The ids that the publisher gets. Refuses: `NumbersExhausted`.
-fn message_ids(
-    context: &Context,
-    id: TopicId,
-    topic: &Topic,
-    count: usize,
-) -> Result<Vec<MessageId>, Refusal> {
-    let numbers = (topic.counters.next_message..).take(count);
-    let ids = numbers.map(|number| MessageId::new(context.shard, QueueId(id.0), number));
-    ids.collect::<Option<_>>().ok_or(Refusal::NumbersExhausted)
+/// Refuses: `BodyTooLarge`, `MessageGroupMissing`, `DedupIdMissing`, `TopicNotFifo`.
+fn check_publication(topic: &TopicDefinition, message: &Publication) -> Result<(), Refusal> {
+    for body in message.bodies() {
+        check_body(body, message.attribute_bytes, topic.attributes.max_message_bytes)?;
+    }
+    if !is_fifo(&topic.name) {
+        return Refusal::TopicNotFifo
+            .unless(message.group.is_empty() && message.dedup_id.is_empty());
+    }
+    Refusal::MessageGroupMissing.unless(!message.group.is_empty())?;
+    Refusal::DedupIdMissing.unless(!message.dedup_id.is_empty())
 }
 
-/// Checks the number and the total size of the copies. Refuses: `PublishTooLarge`.
-fn check_size(matches: &Matches, messages: &[Publication]) -> Result<(), Refusal> {
-    let sizes: Vec<usize> = messages.iter().map(Publication::size).collect();
-    let (mut copies, mut bytes) = (0_usize, 0_usize);
-    for index in matches.iter().flat_map(|(_, indexes)| indexes) {
-        copies = copies.saturating_add(1);
-        bytes = bytes.saturating_add(sizes.get(*index).copied().unwrap_or(0));
+fn copies_by_queue(matches: &Matches) -> BTreeMap<QueueId, usize> {
+    let mut copies: BTreeMap<QueueId, usize> = BTreeMap::new();
+    for queue in matches.iter().flatten() {
+        let count = copies.entry(*queue).or_default();
+        *count = count.saturating_add(1);
     }
-    Refusal::PublishTooLarge.unless(copies <= MAX_PUBLISH_COPIES && bytes <= MAX_PUBLISH_BYTES)
+    copies
 }

@@ -7,8 +7,9 @@ use tercet_machine::TimestampMs;
 use crate::model::address::BlockedReason;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::queue_kind::QueueKind;
+use crate::model::retry::RetryStrategy;
 use crate::model::secret::EncryptedSecret;
-use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes};
+use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes, SubscriptionState};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;
 use crate::queue::read::MessageCounts;
@@ -32,8 +33,10 @@ pub struct TopicStatus {
     pub subscriptions: usize,
     /// Messages published so far.
     pub published: u64,
-    /// Copies made of them.
-    pub copies: u64,
+    /// Subscriptions that wait for their confirmation.
+    pub pending: usize,
+    /// Subscriptions that their subscribers have cancelled.
+    pub cancelled: usize,
     /// Copies that are not delivered yet.
     pub waiting: u64,
 }
@@ -45,6 +48,10 @@ pub struct SubscriptionStatus {
     pub queue: QueueId,
     /// Its topic.
     pub topic: TopicId,
+    /// The name of its topic.
+    pub topic_name: String,
+    /// The size limit of its topic.
+    pub max_message_bytes: u32,
     /// Its name.
     pub name: String,
     /// Its attributes.
@@ -75,7 +82,36 @@ pub struct PushBacklog {
     pub ready: u64,
 }
 
+/// A queue that a subscription forwards to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndpointQueue<'a> {
+    /// The queue of the subscription.
+    pub subscription: QueueId,
+    /// The name of the endpoint queue.
+    pub name: &'a str,
+    /// Its id, if it is in this shard.
+    pub local: Option<QueueId>,
+    /// Whether messages are given up while it does not exist. Otherwise they wait for it.
+    pub is_optional: bool,
+}
+
 impl QueueMachine {
+    /// The attributes of a topic.
+    #[must_use]
+    pub fn topic_attributes(&self, topic: TopicId) -> Option<&TopicAttributes> {
+        self.topics.by_id.get(&topic).map(|topic| &topic.definition.attributes)
+    }
+
+    /// The queues that the subscriptions of a topic forward to.
+    pub fn endpoint_queues(&self, topic: TopicId) -> impl Iterator<Item = EndpointQueue<'_>> {
+        self.subscription_names(topic).filter_map(|(subscription, _)| {
+            let name = self.endpoint_queue(subscription)?.queue.as_str();
+            let strategy = self.topics.subscriptions.get(&subscription)?.attributes.strategy;
+            let is_optional = strategy == RetryStrategy::DeliveryPolicy;
+            Some(EndpointQueue { subscription, name, local: self.queue_id(name), is_optional })
+        })
+    }
+
     /// The id of the topic `name`.
     #[must_use]
     pub fn topic_id(&self, name: &str) -> Option<TopicId> {
@@ -103,18 +139,20 @@ impl QueueMachine {
     /// The status of a topic.
     #[must_use]
     pub fn topic_status(&self, id: TopicId) -> Option<TopicStatus> {
-        let Topic { definition, counters, subscriptions } = self.topics.by_id.get(&id)?;
+        let topic @ Topic { definition, subscriptions } = self.topics.by_id.get(&id)?;
+        let count = |state| self.subscriptions_of(topic).filter(|it| it.state == state).count();
         let waiting =
             subscriptions.values().filter_map(|queue| self.live_queue(*queue)).map(Queue::count);
         Some(TopicStatus {
             topic: id,
             name: definition.name.clone(),
-            attributes: definition.attributes,
+            attributes: definition.attributes.clone(),
             created: definition.created,
             modified: definition.modified,
             subscriptions: subscriptions.len(),
-            published: counters.published(),
-            copies: counters.copies,
+            published: self.live_queue(id.queue())?.counters.totals.sent,
+            pending: count(SubscriptionState::Pending),
+            cancelled: count(SubscriptionState::Cancelled),
             waiting: waiting.fold(0, u64::saturating_add),
         })
     }
@@ -128,6 +166,8 @@ impl QueueMachine {
         Some(SubscriptionStatus {
             queue,
             topic: subscription.topic,
+            topic_name: self.live_queue(queue)?.topic_name().to_owned(),
+            max_message_bytes: status.attributes.max_message_bytes,
             name: subscription.name.clone(),
             attributes: subscription.attributes.clone(),
             created: subscription.created,

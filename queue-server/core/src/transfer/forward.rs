@@ -1,5 +1,9 @@
 //! Forwards published messages to the queue that a subscription has as its endpoint. Each
-//! subscription buffers its messages in a queue of its own, and ticks move them from there.
+//! subscription buffers its messages in a queue of its own. The publish moves them from there if it
+//! can, and otherwise ticks do.
+//!
+//! Another shard may reject a message and accept the next. So a message group has only one message
+//! on its way there.
 //!
 //! While the endpoint queue is missing or full, one message is retried after 1 s, 2 s, 4 s and so
 //! on. The number of retries is not limited, but messages expire with the topic's retention.
@@ -7,15 +11,19 @@
 use bytes::Bytes;
 use tercet_machine::{Context, Rows, TimestampMs};
 
+use crate::delivery::leases::Lease;
 use crate::limits::MAX_FORWARD_RETRY_MS;
 use crate::model::address::{BlockedReason, QueueAddress};
+use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::model::subscription::SubscriptionEndpoint;
+use crate::order::lanes::lane_of;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::timers::due_work::WorkOutcome;
-use crate::transfer::local::LeavingMessage;
+use crate::transfer::dead_letter::EndedLease;
+use crate::transfer::local::{LeavingMessage, TransferRoute};
 use crate::transfer::remote::TransferCause;
 
 /// A visible message that may have to move to another queue.
@@ -38,11 +46,13 @@ impl QueueMachine {
     }
 
     /// Moves a message from the subscription's queue `id` to the endpoint queue, if that is due.
+    /// `prefetched` has the queues in which the command can look up the message's deduplication id.
     pub(crate) fn forward(
         &mut self,
         context: &Context,
         id: QueueId,
         message: WaitingMessage,
+        prefetched: &[QueueId],
         rows: &mut Rows,
     ) -> WorkOutcome {
         let WaitingMessage { seq, row, body } = message;
@@ -52,11 +62,16 @@ impl QueueMachine {
         let is_due = queue.next_forward().is_some_and(|due| due <= context.now);
         let is_expired =
             row.enqueued.plus(queue.definition.attributes.retention_ms()) <= context.now;
-        if !is_due || is_expired || !queue.is_visible(seq) {
+        if !is_due || is_expired || !queue.is_visible(seq) || !queue.leads_its_group(seq) {
             return WorkOutcome::NotDue;
         }
         match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
+            Ok(Some(TransferRoute::Local(target)))
+                if !row.dedup_id.is_empty() && !prefetched.contains(&target) =>
+            {
+                WorkOutcome::NotDue
+            }
             Ok(Some(route)) => {
                 let cause = TransferCause::Forward;
                 let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
@@ -68,9 +83,48 @@ impl QueueMachine {
             }
         }
     }
+
+    /// Gives up a visible message of the subscription's queue `id`: its endpoint queue is missing.
+    pub(crate) fn reject_copy(
+        &mut self,
+        context: &Context,
+        id: QueueId,
+        WaitingMessage { seq, row, body }: WaitingMessage,
+        rows: &mut Rows,
+    ) {
+        let attempts = DeliveryAttempts { failed: 1, is_rejected: true, ..Default::default() };
+        let lease = Lease { is_parked: true, ..Lease::new(seq, attempts, context.now, 0) };
+        let park = |queue: &mut Queue| {
+            let delivery = queue.take_without_delivery(seq)?;
+            queue.start_lease(delivery, lease);
+            Some(delivery)
+        };
+        // If the dead-letter queue is in another shard, a tick moves the parked message.
+        if let Some(delivery) = self.change_queue(id, park).flatten() {
+            self.dead_letter(context, id, EndedLease { delivery, lease, row, body }, rows);
+        }
+    }
 }
 
 impl Queue {
+    /// Up to `count` messages that can be forwarded now, in order.
+    pub(crate) fn next_forwards(&self, is_remote: bool, count: usize) -> Vec<u64> {
+        let of_lane = |lane| {
+            let count = if is_remote && self.is_message_group(lane) { 1 } else { count };
+            self.index.list_ready(self.visible_span(lane, 0), count)
+        };
+        self.lanes.in_service_order().flat_map(of_lane).take(count).collect()
+    }
+
+    /// Whether no earlier message of the same message group is still in this queue.
+    fn leads_its_group(&self, seq: u64) -> bool {
+        let lane = lane_of(seq);
+        self.lanes.get(lane).is_none_or(|state| {
+            !state.name.has_group()
+                || (state.leased == 0 && self.first_visible(lane, 0) == Some(seq))
+        })
+    }
+
     /// Records that the endpoint did not accept a message, and doubles the time until the next
     /// attempt.
     pub(crate) fn record_forward_failure(&mut self, now: TimestampMs, blocked: BlockedReason) {

@@ -12,9 +12,11 @@
 //! tick.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, Layout, OutboxStream, Rows, ShardId, TimestampMs};
+use tercet_machine::{Context, Destination, Key, Layout, OutboxStream, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
+use crate::delivery::dedup::FirstResult;
+use crate::delivery::send::Accepted;
 use crate::directory::name_records::ToDirectory;
 use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
@@ -22,6 +24,7 @@ use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
 use crate::model::names::stored_name;
+use crate::model::queue_kind::QueueKind;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::timers::due_work::WorkOutcome;
@@ -71,8 +74,10 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
 impl QueueMachine {
     /// The queue of this shard that a target refers to.
     fn local_queue(&self, target: &TransferTarget) -> Option<QueueId> {
-        // A later queue may have the same id.
-        let by_id = self.live_queue(target.id).filter(|queue| queue.definition.name == target.name);
+        // A later queue may have the same id, and a later topic the same name, too.
+        let is_meant =
+            |queue: &&Queue| queue.definition.name == target.name && queue.kind != QueueKind::Topic;
+        let by_id = self.live_queue(target.id).filter(is_meant);
         by_id.map(|queue| queue.id).or_else(|| self.queue_id(target.name))
     }
 
@@ -152,7 +157,7 @@ impl QueueMachine {
                     queue.count_transfer(context.now, row.id, cause, target, rows);
                     queue.remove_without_body(seq, rows);
                 });
-                self.add_transferred(context.now, queue, target, row, rows);
+                self.change_queue(target, |to| to.arrive(context.now, (queue, cause), row, rows));
                 WorkOutcome::Readied(target)
             }
             TransferRoute::Remote { to, id, name, body } => {
@@ -169,23 +174,13 @@ impl QueueMachine {
         }
     }
 
-    /// Appends a transferred message to `target`. `source` is the queue that it left, or 0 if it
-    /// came from another shard.
-    fn add_transferred(
-        &mut self,
-        now: TimestampMs,
-        source: QueueId,
-        target: QueueId,
-        row: MessageRow,
-        rows: &mut Rows,
-    ) {
-        self.change_queue(target, |queue| {
-            let id = row.id;
-            let seq = queue.append(&MessageRow { enqueued: now, ..row }, rows);
-            queue.counters.totals.arrived = queue.counters.totals.arrived.saturating_add(1);
-            let event = NewEvent::new(now, id, EventKind::Arrived, seq).with_other(source);
-            queue.record_event(event, rows);
-        });
+    /// Adds the keys of the rows that [`Self::handle_transfer`] may read. An earlier command of the
+    /// batch may open a migrated queue under the record's name.
+    pub(crate) fn prefetch_transfer(&self, record: &TransferRecord, keys: &mut Vec<Key>) {
+        let ids = self.incoming.keys().copied().chain(self.queue_id(&record.name));
+        for queue in ids.filter_map(|id| self.queues.get(&id)) {
+            queue.prefetch_dedup_id(&record.row.group, &record.row.dedup_id, keys);
+        }
     }
 
     /// Accepts or rejects a message from another shard, and answers the sender.
@@ -205,8 +200,12 @@ impl QueueMachine {
             rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
             return;
         }
+        // A migrated queue gets its FIFO sequence number only when it is opened.
+        let needs_sequence =
+            record.source.cause == TransferCause::Forward && !record.row.group.is_empty();
         let admission = match (local, self.incoming_queue_id(&record.name)) {
             (Some(id), _) if self.accepts_from_migration_source(from, id, &record.row) => Ok(id),
+            (None, Some(_)) if needs_sequence => Err(BlockedReason::QueueFull),
             (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
             (None, Some(_)) => Err(BlockedReason::QueueFull),
             _ => self.accepting_queue(&target, &record.row, rows),
@@ -215,10 +214,46 @@ impl QueueMachine {
         match admission {
             Ok(id) => {
                 rows.keep_body(row.id.body(), body);
-                self.add_transferred(context.now, QueueId::default(), id, row, rows);
+                let from = (QueueId::default(), source.cause);
+                self.change_queue(id, |queue| queue.arrive(context.now, from, row, rows));
                 self.accept_transfer(context, &name, source, rows);
             }
             Err(blocked) => self.reject_transfer(context, &name, source, blocked, body, rows),
         }
+    }
+}
+
+impl Queue {
+    /// Adds a transferred message. `source` is the queue that it left, or 0 if it came from another
+    /// shard. A forwarded message is new here: it is deduplicated and numbered like a sent one.
+    fn arrive(
+        &mut self,
+        now: TimestampMs,
+        (source, cause): (QueueId, TransferCause),
+        mut row: MessageRow,
+        rows: &mut Rows,
+    ) {
+        let (id, is_new) = (row.id, cause == TransferCause::Forward);
+        let key = self.dedup_key(&row.group, &row.dedup_id).filter(|_| is_new);
+        let window_ms = u64::from(self.definition.attributes.dedup_window_s).saturating_mul(1_000);
+        // Messages that were published far apart can wait in a subscription, and arrive together.
+        if let Some(FirstResult::Message(original)) =
+            key.as_ref().and_then(|key| self.first_result(key, now, rows))
+            && original.sent.0.abs_diff(row.sent.0) < window_ms
+        {
+            rows.drop_body(id.body());
+            return self
+                .record_event(NewEvent::new(now, original.id, EventKind::Duplicate, 0), rows);
+        }
+        self.counters.totals.arrived = self.counters.totals.arrived.saturating_add(1);
+        if is_new {
+            row.sequence = self.last_sequence(&row.group);
+        }
+        if let Some(key) = key {
+            let accepted = Accepted { id, sequence: row.sequence, sent: row.sent };
+            self.remember_result(key, FirstResult::Message(accepted), now, rows);
+        }
+        let event = NewEvent::new(now, id, EventKind::Arrived, 0).with_other(source);
+        self.enqueue(row, None, event, rows);
     }
 }

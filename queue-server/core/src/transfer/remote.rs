@@ -158,14 +158,7 @@ impl Queue {
     ) -> Option<DeliveryNumber> {
         let (delivery, attempts) = match lease {
             Some(lease) => lease,
-            None => {
-                let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
-                self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
-                let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
-                assert!(seqs == [seq], "only a visible message is sent to another shard");
-                self.lanes.lease_without_delivery(seq);
-                (delivery, self.take_attempts(seq, rows))
-            }
+            None => (self.take_without_delivery(seq)?, self.take_attempts(seq, rows)),
         };
         let deadline = enqueued.plus(self.definition.attributes.retention_ms());
         let lease =
@@ -173,6 +166,17 @@ impl Queue {
         self.start_lease(delivery, lease);
         rows.drop_body(self.index.id(seq).body());
         self.in_transit.insert(seq);
+        Some(delivery)
+    }
+
+    /// Takes the visible message at `seq` for a parked lease. Returns the number of that lease, or
+    /// `None` if all delivery numbers are used up.
+    pub(crate) fn take_without_delivery(&mut self, seq: u64) -> Option<DeliveryNumber> {
+        let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
+        self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
+        let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
+        assert!(seqs == [seq], "only a visible message is parked");
+        self.lanes.lease_without_delivery(seq);
         Some(delivery)
     }
 

@@ -1,11 +1,12 @@
 //! Dead letters: when a message moves to the dead-letter queue, and what it keeps.
 
-use tercet_queue_core::limits::{DEAD_LETTER_RETRY_MS, MIN_DEAD_LETTER_RETRY_MS};
+use tercet_queue_core::limits::{DEAD_LETTER_RETRY_MS, MAX_BATCH, MIN_DEAD_LETTER_RETRY_MS};
 use tercet_queue_core::{
     AttributeChanges, Attributes, BlockedReason, Command, DeadLetterCount, Origin, PeekState,
-    QueueId, SettleAction,
+    QueueId, Refusal, Reply, SettleAction,
 };
 
+use crate::settlements::settle;
 use crate::test_shard::{SHARD, START, TestShard, settled_ok, with_dead_letter_queue};
 
 /// Returns a shard, its queue `orders`, and the dead-letter queue `dead`.
@@ -57,8 +58,59 @@ fn message_becomes_a_dead_letter_at_the_limit() {
         for ending in ends {
             deliver_once(&mut test, queue, ending);
         }
+        if count == Received {
+            assert_eq!(test.counts(queue), (1, 0, 0), "it waits for a receive: {limit} {ends:?}");
+            if let [delivery] = test.receive(queue, 1, 1_000)[..] {
+                test.run(&Command::settle_each(queue, [delivery.receipt], SettleAction::Return));
+            }
+            test.tick();
+        }
         let expected = if moves { ((0, 0, 0), (1, 0, 0)) } else { ((1, 0, 0), (0, 0, 0)) };
         assert_eq!((test.counts(queue), test.counts(dead)), expected, "{count:?} {limit} {ends:?}");
+    }
+}
+
+#[test]
+fn receive_passes_dead_letters_over_and_returns_the_messages_after_them() {
+    // The number of dead letters, and whether one receive gets past them.
+    for (count, gets_past) in [(1, true), (MAX_BATCH - 1, true), (MAX_BATCH, false)] {
+        let (mut test, queue, dead) = with_policy(DeadLetterCount::Received, 1);
+        test.send(queue, &vec![("old", 0); count]);
+        test.receive(queue, 128, 0);
+        let new = test.send(queue, &[("new", 0)]);
+        let (ids, has_passed_over) =
+            match test.run(&Command::Receive { queue, count: 1, lease_ms: None }) {
+                Reply::Received { deliveries, has_passed_over } => {
+                    (deliveries.iter().map(|delivery| delivery.id).collect(), has_passed_over)
+                }
+                _ => (vec![], false),
+            };
+        assert_eq!((ids == new, has_passed_over), (gets_past, gets_past), "{count}");
+        assert!(test.machine().has_due_lease(queue, test.now));
+        test.tick();
+        let origins = test.peek(dead, PeekState::Visible).into_iter().map(|it| it.message.origin);
+        let receives: Vec<_> = origins.flatten().map(|origin| origin.attempts.received).collect();
+        assert_eq!(receives, vec![1; count], "passing over is no receive");
+    }
+}
+
+#[test]
+fn late_ack_holds_after_the_last_lease_until_the_next_receive() {
+    // Whether a receive comes first, the result of the ack, and the number of dead letters.
+    for (is_passed_over, result, letters) in
+        [(false, None, 0), (true, Some(Refusal::MessageMissing), 1)]
+    {
+        let (mut test, queue, dead) = with_policy(DeadLetterCount::Received, 1);
+        test.send(queue, &[("a", 0)]);
+        let delivery = test.receive(queue, 1, 1_000)[0];
+        test.advance_ms(3_600_000);
+        test.tick();
+        if is_passed_over {
+            assert_eq!(test.receive(queue, 1, 1_000), []);
+        }
+        assert_eq!(settle(&mut test, queue, delivery, SettleAction::AckLate), result);
+        test.tick();
+        assert_eq!((test.counts(queue), test.counts(dead)), ((0, 0, 0), (letters, 0, 0)));
     }
 }
 

@@ -80,7 +80,7 @@ fn format_of_commands_is_stable() {
     check(&[
         (
             Command::CreateQueue { name: "q".to_owned(), attributes, token: 0 },
-            "051e05017105190880c1d62e081e0480ff0204808b140d080902646c04010403",
+            "051e05017105190880c1d62e081e0480ff3e04808b140d080902646c04010403",
         ),
         (
             Command::SetQueueAttributes { name: "q".to_owned(), changes: set_policy },
@@ -156,7 +156,7 @@ fn format_of_further_commands_is_stable() {
     check(&[
         (
             Command::CreateQueue { name: "q".to_owned(), attributes: traced_queue, token: 0 },
-            "052705017105220880c1d62e081e0480ff0204808b140d090902646c040204ac010504040504030401",
+            "052705017105220880c1d62e081e0480ff3e04808b140d090902646c040204ac010504040504030401",
         ),
         (
             Command::SetQueueAttributes { name: "q".to_owned(), changes: transactional_queue },
@@ -173,6 +173,10 @@ fn format_of_further_commands_is_stable() {
         (
             Command::settle_each(queue, [receipt], SettleAction::Return),
             "4d100402050c0481fffefefefe0609021900",
+        ),
+        (
+            Command::settle_each(queue, [receipt], SettleAction::Reject),
+            "4d100402050c0481fffefefefe0609021d00",
         ),
         (
             Command::Tick { items: vec![DueWork::Migrate { queue, batch: migration_batch() }] },
@@ -216,7 +220,7 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
         ),
         (
             Command::CreateQueue { name: "q".to_owned(), attributes, token: 0 },
-            "051e05017105190504016b01760480c1d62e081e0480ff0204808b1418090401",
+            "051e05017105190504016b01760480c1d62e081e0480ff3e04808b1418090401",
         ),
     ]);
 }
@@ -239,15 +243,15 @@ fn format_of_idempotency_keys_and_message_attributes_is_stable() {
     let golden = [
         (
             "1b000000010503090164",
-            "050900c8fea6febb300401051c05050503090164050c050a0481fffefefe80fffe0504c8fea6febb30",
+            "050900c8fea6febb300401052305050503090164051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
         ),
         (
             "1c000000010000018bcfe9fbe00000000000000002",
-            "de8ae7403294e9f300000022050309016b0510090e0d0c0481fffefefe80fffe05040104e0f6a6febb30040104015b9e3b815999fd6c0000002305030d016b05110d0f0481cf94febb300481fffefefefe0204e0f6a6febb3004020401",
+            "de8ae7403294e9f300000029050309016b051709150d130481fffefefe80fffe0504010c80cf94febb3004e0f6a6febb30040104015b9e3b815999fd6c0000002305030d016b05110d0f0481cf94febb300481fffefefefe0204e0f6a6febb3004020401",
         ),
         (
             "1c000000010000018bcfe9ffc80000000000000001",
-            "00000000000000000000001c05050503090164050c050a0481fffefefe80fffe0504c8fea6febb30",
+            "00000000000000000000002305050503090164051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
         ),
     ];
     check_kinds(&test, |kind| matches!(kind, 0x1b | 0x1c), &golden);
@@ -257,7 +261,12 @@ fn format_of_idempotency_keys_and_message_attributes_is_stable() {
 fn format_of_replies_is_stable() {
     let (queue, receipt, id) =
         (QueueId(2), DeliveryNumber(0x2000_0000_0001), MessageId(0x20_0000_0001));
-    let attempts = DeliveryAttempts { received: 2, failed: 1, first_received: TimestampMs(9) };
+    let attempts = DeliveryAttempts {
+        received: 2,
+        failed: 1,
+        first_received: TimestampMs(9),
+        is_rejected: false,
+    };
     let transaction_check =
         TransactionCheck { id, sent: TimestampMs(1), check_count: 2, next: TimestampMs(3) };
     let delivery = LeasedMessage { seq: 7, id, receipt, deadline: TimestampMs(30), attempts };
@@ -266,12 +275,18 @@ fn format_of_replies_is_stable() {
         (Reply::Created { queue }, "05020402"),
         (Reply::Done, "0900"),
         (
-            Reply::Sent { ids: vec![id], first_seq: 7, duplicates: vec![1], sequences: vec![9] },
-            "0d0d0481fffefefe02040704010409",
+            Reply::Sent {
+                ids: vec![id],
+                first_seq: 7,
+                duplicates: vec![1],
+                sequences: vec![9],
+                sent: vec![TimestampMs(5)],
+            },
+            "0d0f0481fffefefe020407040104090405",
         ),
         (
-            Reply::Received { deliveries: vec![delivery] },
-            "111d051b04070481fffefefe020481fffefefefe06041e0506040204010409",
+            Reply::Received { deliveries: vec![delivery], has_passed_over: true },
+            "111f051b04070481fffefefe020481fffefefefe06041e05060402040104090401",
         ),
         (Reply::Empty, "1500"),
         (Reply::Settled { results: vec![None, Some(Refusal::StaleReceipt)] }, "1906050400020018"),
@@ -315,10 +330,10 @@ fn every_kind_of_row() -> TestShard {
 /// Rows: key and value.
 const ROWS: &[(&str, &str)] = &[
     ("10", "0402150504808fa00e"),
-    ("11 00000001", "050464656164050f0880c1d62e081e0480ff0204808b140480cf94febb300480cf94febb30"),
+    ("11 00000001", "050464656164050f0880c1d62e081e0480ff3e04808b140480cf94febb300480cf94febb30"),
     (
         "11 00000002",
-        "05064f7264657273051d0880c1d62e081e0480ff0204808b14083c050a090464656164040104020480cf94febb300480cf94febb30",
+        "05064f7264657273051d0880c1d62e081e0480ff3e04808b14083c050a090464656164040104020480cf94febb300480cf94febb30",
     ),
     (
         "12 00000001",
@@ -342,7 +357,7 @@ const ROWS: &[(&str, &str)] = &[
     ),
     (
         "15 00000002 0000010000000000",
-        "0100000002030100000000000000030000018bcfe6c79000000001000000000000018bcfe568000000ea600100040100000000000000040000018bcfe6526000000001000000000000018bcfe568000000ea600000",
+        "0100000002030100000000000000030000018bcfe6c79000000001000000000000018bcfe56800000000ea600100040100000000000000040000018bcfe6526000000001000000000000018bcfe56800000000ea600000",
     ),
     ("16 00000002 0000000000000002", "010904010880cf94febb30"),
     ("17 00000001 0000000000000000", "010000000100010002"),
@@ -358,7 +373,7 @@ const ROWS: &[(&str, &str)] = &[
     ),
     (
         "1c 00000002 0000018bcfe652c4 0000000000000001",
-        "af7722ce10f984350000002005050503090164050e050c0487fffefefe82fffe05040704e1a398febb300801",
+        "af7722ce10f984350000002705050503090164051505130487fffefefe82fffe0504070481cf94febb3004e1a398febb300801",
     ),
     ("25 00000002 0000000000000000", "0100000001010507000020000000010000018bcfe5680000000001"),
 ];
@@ -436,7 +451,7 @@ fn format_of_packed_rows_is_stable() {
     let golden = [
         (
             "15 00000001 0000008000000000",
-            "0100000001010200000000000000010000018bcfe6526000000001000000000000018bcfe568000000ea600000",
+            "0100000001010200000000000000010000018bcfe6526000000001000000000000018bcfe56800000000ea600000",
         ),
         ("18 00000001 0000000000000000", "01010000000001000100030700001000000001"),
         (

@@ -1,21 +1,29 @@
 //! Binary formats of topics and redrives: commands, replies, work items, rows.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, EncryptedSecret, FilterKind,
-    Header, MessageId, NotifyFormat, Publication, QueueAddress, QueueId, RedriveBatch,
-    RedriveCandidate, RedriveFilter, RedriveOptions, Reply, RetryStrategy, SubscriptionAttributes,
-    SubscriptionChanges, SubscriptionEndpoint, TopicAttributes, TopicChanges, TopicCommand,
-    TopicId,
+    Attributes, Command, DeadLetterCount, DedupLookup, DeliveryNumber, DueWork, EncryptedSecret,
+    FilterKind, FilterScope, Header, MessageId, NotifyFormat, Publication, PublishOptions,
+    QueueAddress, QueueId, RedriveBatch, RedriveCandidate, RedriveFilter, RedriveOptions, Reply,
+    RetryStrategy, SignatureVersion, SubscriptionAttributes, SubscriptionChanges,
+    SubscriptionEndpoint, SubscriptionState, TopicAttributes, TopicChanges, TopicCommand, TopicId,
 };
 
 use crate::golden::{check, hex};
 use crate::test_shard::TestShard;
-use crate::topics::{create_topic, publish, pushed, subscribe, to_queue, with_tags};
+use crate::topics::{
+    create_topic, publish, pushed, subscribe, to_queue, unsubscribe, with_metadata, with_tags,
+};
 
 fn remote_address() -> QueueAddress {
     QueueAddress { shard: Some(ShardId(3)), queue: "q".to_owned() }
+}
+
+fn metadata_changes() -> BTreeMap<String, Option<String>> {
+    [("k".to_owned(), Some("v".to_owned()))].into()
 }
 
 fn subscription() -> SubscriptionAttributes {
@@ -26,6 +34,10 @@ fn subscription() -> SubscriptionAttributes {
         filters: vec!["a".to_owned()],
         dead_letter: Some(remote_address()),
         secret: EncryptedSecret::new("w".to_owned()),
+        filter_policy: "{}".to_owned(),
+        filter_scope: FilterScope::Body,
+        metadata: with_metadata(metadata_changes()).metadata,
+        state: SubscriptionState::Pending,
     }
 }
 
@@ -54,10 +66,22 @@ fn redrive_options() -> RedriveOptions {
 #[test]
 fn format_of_topic_commands_is_stable() {
     let name = || "t".to_owned();
-    let attributes =
-        TopicAttributes { filter: FilterKind::Routing, trace: true, ..TopicAttributes::default() };
-    let changes =
-        TopicChanges { retention_s: Some(60), trace: Some(false), ..TopicChanges::default() };
+    let changes = TopicChanges {
+        max_message_bytes: None,
+        retention_s: Some(60),
+        trace: Some(false),
+        metadata: metadata_changes(),
+        expected_metadata: [("k".to_owned(), String::new())].into(),
+        arn: Some(":t".to_owned()),
+        signature: Some(SignatureVersion::Sha256),
+        content_dedup: Some(true),
+        dedup_per_group: Some(true),
+    };
+    let attributes = TopicAttributes {
+        filter: FilterKind::Routing,
+        trace: true,
+        ..TopicAttributes::default().changed(changes.clone())
+    };
     let all_fields = SubscriptionChanges {
         endpoint: Some(SubscriptionEndpoint::Queue(remote_address())),
         strategy: Some(RetryStrategy::Backoff),
@@ -65,6 +89,10 @@ fn format_of_topic_commands_is_stable() {
         filters: Some(vec![]),
         dead_letter: Some(None),
         secret: Some(EncryptedSecret::new("w".to_owned())),
+        filter_policy: Some(String::new()),
+        filter_scope: Some(FilterScope::Attributes),
+        metadata: metadata_changes(),
+        state: Some(SubscriptionState::Cancelled),
     };
     let message = Publication {
         body: Bytes::from_static(b"hi"),
@@ -72,33 +100,35 @@ fn format_of_topic_commands_is_stable() {
         headers: vec![Header { name: "k".to_owned(), value: "v".to_owned() }],
         tags: vec!["a".to_owned()],
         routing_key: "r".to_owned(),
+        tenant: "t".to_owned(),
+        group: "g".to_owned(),
+        dedup_id: "d".to_owned(),
+        protocol_bodies: [("sqs".to_owned(), "q".into())].into(),
     };
+    let (missing, deduplicating) = (vec![QueueId(2)], vec![QueueId(3)]);
+    let options = PublishOptions { key: name(), allows_unmatched: true, missing, deduplicating };
     check(&[
-        (TopicCommand::Create { name: name(), attributes, token: 0 }, "51135111050174050c0480ff020480a20404020401"),
-        (TopicCommand::Set { name: name(), changes }, "510b55090501740504083c0400"),
+        (TopicCommand::Create { name: name(), attributes, token: 0 }, "5121511f050174051a0480ff0e043c040204010504016b017605023a74040204010401"),
+        (TopicCommand::Set { name: name(), changes }, "51225520050174051b083c04000506016b030101760503016b0005023a74040204010401"),
         (TopicCommand::Delete { name: name() }, "51055903050174"),
         (
-            TopicCommand::Subscribe { topic: name(), name: "s".to_owned(), attributes: subscription() },
-            "512b5d290501740501730521050c090a0508687474703a2f2f6804020402050161050504030501710503010177",
+            TopicCommand::Subscribe { topic: name(), name: "s".to_owned(), attributes: subscription(), notice: "n".into() },
+            "513c5d3a050174050173052f050c090a0508687474703a2f2f680402040205016105050403050171050301017705027b7d04020504016b0176040205016e",
         ),
         (
-            TopicCommand::SetSubscription { topic: name(), name: "s".to_owned(), changes: all_fields },
-            "5120611e050174050173051605070505040305017104010401050005000503010177",
+            TopicCommand::SetSubscription { topic: name(), name: "s".to_owned(), changes: all_fields, notice: "n".into() },
+            "5131612f050174050173052405070505040305017104010401050005000503010177050004010506016b03010176040305016e",
         ),
         (TopicCommand::Unsubscribe { topic: name(), name: "s".to_owned() }, "51086506050174050173"),
         (
-            TopicCommand::Publish { topic: TopicId(1), messages: vec![message] },
-            "511a691804010514050268690401050605016b050176050161050172",
+            TopicCommand::Publish { topic: TopicId(1), messages: vec![message], options },
+            "5136693404010525050268690401050605016b05017605016105017205017405016705016405060373717301710509050174040104020403",
         ),
         (
             TopicCommand::Redrive { queue: QueueId(2), options: redrive_options() },
             "512d6d2b04020527050504030501710513050605016b0501760409080105016f040204030407040504010501690401",
         ),
         (TopicCommand::StopRedrive { queue: QueueId(2), id: "i".to_owned() }, "510771050402050169"),
-        (
-            TopicCommand::PublishWithKey { topic: TopicId(1), key: name(), messages: vec![] },
-            "510775050401050174",
-        ),
     ]
     .map(|(command, golden)| (Command::Topic(command), golden)));
 }
@@ -115,17 +145,29 @@ fn format_of_topic_replies_and_items_is_stable() {
         (Reply::TopicCreated { topic: TopicId(5) }, "31020405"),
         (Reply::Subscribed { queue }, "35020402"),
         (
-            Reply::Published { ids: vec![MessageId(9)], copies: 2, readied: vec![queue] },
-            "3906040904020402",
+            Reply::Published {
+                ids: vec![MessageId(9)],
+                sequences: vec![2],
+                sent: vec![TimestampMs(5)],
+            },
+            "3906040904020405",
         ),
     ]);
+    let lookup = DedupLookup { queue: QueueId(3), group: "g".to_owned(), id: "d".to_owned() };
     let items = [
         (
             DueWork::Lease { queue, delivery, seq: 7, body: Some(body.clone()) },
             "29140512051004020481fffefefefe06040705026869",
         ),
-        (DueWork::Forward { queue, seq: 7, body: None }, "29080506290404020407"),
-        (DueWork::Forward { queue, seq: 7, body: Some(body) }, "290c050a29080402040705026869"),
+        (
+            DueWork::Forward { queue, seq: 7, body: None, lookup: Some(lookup) },
+            "29120510290e0402040709080403050167050164",
+        ),
+        (DueWork::EndSubscription { queue }, "2906050439020402"),
+        (
+            DueWork::Forward { queue, seq: 7, body: Some(body), lookup: None },
+            "290c050a29080402040705026869",
+        ),
         (
             DueWork::Redrive { queue, batch: RedriveBatch { from: 1, to: u64::MAX, candidates } },
             "2920051e2d1c04020518040104fffefefefefefefefe050204070106040805026869",
@@ -140,8 +182,12 @@ fn every_kind_of_row() -> TestShard {
     let queue = test.create("q", Attributes::default());
     subscribe(&mut test, "News", "Web", with_tags(&["a"], pushed()));
     let copies = subscribe(&mut test, "News", "all", to_queue("q"));
-    publish(&mut test, topic, &[("x", &["a"])]);
     test.run(&Command::DeleteQueue { name: "q".to_owned() });
+    publish(&mut test, topic, &[("x", &["a"])]);
+    unsubscribe(&mut test, "News", "Web");
+    let state = SubscriptionState::Pending;
+    let pending = SubscriptionAttributes { format: NotifyFormat::Sns, state, ..pushed() };
+    subscribe(&mut test, "News", "sns", pending);
     test.tick();
     let to = Some(QueueAddress { shard: Some(ShardId(3)), queue: "q".to_owned() });
     let options = RedriveOptions { to, ..redrive_options() };
@@ -153,6 +199,7 @@ fn every_kind_of_row() -> TestShard {
 #[test]
 fn format_of_topic_rows_is_stable() {
     let golden: &[(&str, &str)] = &[
+        ("12 00000001", "05080402040121020401050401020401040104c7ad95dea29ea4c3b9"),
         (
             "12 00000003",
             "050a04020401210404012001050f010d04020d0904010480cf94febb30040104e8dff29aaef3ea8c75",
@@ -162,6 +209,10 @@ fn format_of_topic_rows_is_stable() {
             "051e0402040119120480cf94febb30040104e8d694febb300401090404012001050f010d04020d0904010480cf94febb3004010481bdbfcc9bb5988bec",
         ),
         (
+            "12 00000005",
+            "050a04020401210404012006050f010d04020d0904010480cf94febb30040104abd7e68ff5c2d4cde5",
+        ),
+        (
             "13 00000003 0000000000000001",
             "0481fffefefe84fffe050480cf94febb300480cf94febb300401111505044e65777304010481fffefefe80fffe050501610404",
         ),
@@ -169,20 +220,27 @@ fn format_of_topic_rows_is_stable() {
             "13 00000004 0000000000000001",
             "0481fffefefe86fffe050480cf94febb300480cf94febb300401111505044e65777304010481fffefefe80fffe050501610404",
         ),
-        ("28 00000001", "05044e65777305080480ff020480a2040480cf94febb300480cf94febb30"),
+        (
+            "13 00000005 0000000000000001",
+            "0481fffefefe88fffe050480cf94febb300480cf94febb300406111105044e65777304010c030d03736e7308020404",
+        ),
+        ("28 00000001", "05044e65777305080480ff0e0480a2040480cf94febb300480cf94febb30"),
         (
             "29 00000003",
-            "04010503576562052b051909170515687474703a2f2f3132372e302e302e313a392f696e0d0161090b010977687365635f6f6e650880cf94febb300480cf94febb30",
+            "04010503576562052b051909170515687474703a2f2f3132372e302e302e313a392f696e0d0161090b010977687365635f6f6e650880cf94febb300480cf94febb3005020900",
         ),
         (
             "29 00000004",
             "04010503616c6c051405050503090171150b010977687365635f6f6e650880cf94febb300480cf94febb30",
         ),
         (
+            "29 00000005",
+            "04010503736e73052c051909170515687474703a2f2f3132372e302e302e313a392f696e08030d0b010977687365635f6f6e6510020880cf94febb300480cf94febb3005070480bfc7d0bc30",
+        ),
+        (
             "2a 00000004",
             "0527050504030501710513050605016b0501760409080105016f0402040304070405040105016904010880cf94febb300480cf94febb3004011c80cf94febb3004070481fffefefefe0e",
         ),
-        ("2b 00000001", "04020402"),
     ];
     let test = every_kind_of_row();
     let rows: Vec<(String, String)> = test
@@ -202,15 +260,15 @@ fn format_of_topic_rows_is_stable() {
 #[test]
 fn row_of_a_newer_release_is_a_load_error() {
     let test = every_kind_of_row();
-    for kind in 0x28..=0x2b_u8 {
+    for kind in 0x28..=0x2a_u8 {
         let mut store = test.store.clone();
-        let mut rows: std::collections::BTreeMap<_, _> =
+        let mut rows: BTreeMap<_, _> =
             store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
         let (key, value) =
             rows.iter().find(|(key, _)| key.first() == Some(&kind)).expect("every kind is there");
         let (key, newer) = (key.clone(), [&[2], &value[1..]].concat());
         rows.insert(key, Bytes::from(newer));
-        store.replace(rows, std::collections::BTreeMap::new());
+        store.replace(rows, BTreeMap::new());
         let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_shard::SHARD);
         assert!(loaded.is_err(), "kind {kind:#x}");
     }

@@ -8,7 +8,6 @@ use tercet_queue_core::{
     QueueMachine, Refusal, Reply, TopicAttributes, TopicId,
 };
 
-use crate::golden::hex;
 use crate::migrations::{REMOTE, run_until_idle, run_until_phase, start_migration};
 use crate::test_shard::{TestShard, with_dead_letter_queue};
 use crate::topics::{create_topic, publish, pushed, subscribe};
@@ -94,10 +93,6 @@ fn ids_of_published_messages_are_not_reused_and_skipped_ones_are_not_counted() {
     let lost = publish_two(&mut test, topic);
 
     restore(&mut test, copy);
-    let row =
-        test.store.rows().find(|(key, _)| key.first() == Some(&0x2b)).map(|(_, row)| hex(row));
-    let golden = ["0482fffefe0e040204fffefefe0e"].concat();
-    assert_eq!(row, Some(golden), "the format is stable");
     let ids = publish_two(&mut test, topic);
     assert!(ids[0] > lost[1], "{ids:?} after {lost:?}");
     for _ in 0..1_000 {
@@ -136,7 +131,7 @@ fn receipts_are_not_reused_after_a_restore_during_a_migration() {
 fn queue_ids_wrap_around_and_message_ids_do_not_repeat() {
     let mut test = TestShard::new();
     let dead = test.create("dead", Attributes::default());
-    let first = test.create("first", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
+    let first = test.create("first", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
     let old_id = test.send(first, &[("old", 0)])[0];
     test.receive(first, 1, 1);
     test.advance_ms(1);
@@ -164,7 +159,6 @@ fn queues_and_topics_continue_at_the_end_of_their_message_ids() {
     for bits in [MESSAGE_BITS, ID_BLOCK_BITS] {
         let third_last = |count: u64| (count | ((1 << bits) - 1)) - 2;
         test.change_number(&[0x12], &[1, 1], third_last);
-        test.change_number(&[0x2b], &[1], third_last);
         for _ in 0..3 {
             ids.extend(send_and_receive(&mut test, queue).0);
             ids.extend(publish_two(&mut test, topic));

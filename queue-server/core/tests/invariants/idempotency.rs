@@ -5,8 +5,8 @@ use tercet_machine::Machine as _;
 use tercet_queue_core::AttributeChanges;
 use tercet_queue_core::SettleAction::{Ack, SetLease};
 use tercet_queue_core::{
-    Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, QueueId, Refusal, Reply,
-    TopicAttributes, TopicCommand,
+    Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, PublishOptions, QueueId,
+    Refusal, Reply, TopicAttributes, TopicCommand,
 };
 
 use crate::migrations::{self, REMOTE, start_migration};
@@ -21,7 +21,7 @@ fn send(test: &mut TestShard, queue: QueueId, key: &str, messages: &[NewMessage]
 fn receive(test: &mut TestShard, queue: QueueId, key: &str) -> Vec<LeasedMessage> {
     let key = key.to_owned();
     match test.run(&Command::ReceiveWithKey { queue, key, count: 2, lease_ms: Some(1_000) }) {
-        Reply::Received { deliveries } => deliveries,
+        Reply::Received { deliveries, .. } => deliveries,
         Reply::Empty => Vec::new(),
         other => panic!("unexpected reply {other:?}"),
     }
@@ -115,9 +115,12 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     let publish = |test: &mut TestShard, key: &str, count: usize| {
         let messages = vec![publication("a", &[]); count];
-        match test.run_topic(TopicCommand::PublishWithKey { topic, key: key.to_owned(), messages })
-        {
-            Reply::Published { ids, copies, .. } => Ok((ids, copies)),
+        let options = PublishOptions { key: key.to_owned(), ..PublishOptions::default() };
+        let waiting =
+            |test: &TestShard| test.machine().topic_status(topic).expect("exists").waiting;
+        let before = waiting(test);
+        match test.run_topic(TopicCommand::Publish { topic, messages, options }) {
+            Reply::Published { ids, .. } => Ok((ids, waiting(test) - before)),
             Reply::Refused(refusal) => Err(refusal),
             other => panic!("unexpected reply {other:?}"),
         }
@@ -139,7 +142,8 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     test.tick();
     assert_eq!(publish(&mut test, "k", 1).map(|(_, copies)| copies), Ok(2));
 
-    for name in ["old", "new"] {
+    for (name, queue) in [("old", old), ("new", new)] {
+        test.run(&Command::Purge { queue });
         test.run_topic(TopicCommand::Unsubscribe {
             topic: "news".to_owned(),
             name: name.to_owned(),

@@ -181,7 +181,13 @@ fn rolled_back_message_still_counts_for_deduplication() {
     let again = test.run(&Command::Send { queue, messages: transaction() });
     assert_eq!(
         again,
-        Reply::Sent { ids: ids.clone(), first_seq: 0, duplicates: vec![0], sequences: vec![] }
+        Reply::Sent {
+            ids: ids.clone(),
+            first_seq: 0,
+            duplicates: vec![0],
+            sequences: vec![],
+            sent: vec![test.now]
+        }
     );
     assert_eq!(test.status(queue).counts.half, 0, "a rolled back message does not return");
     let reply = test.run(&Command::Confirm { queue, ids: ids.clone(), is_commit: true });
@@ -236,7 +242,9 @@ fn dead_letter_waits_for_a_free_lane() {
     test.run_without_reload(&Command::Send { queue, messages });
     let fail = |test: &mut TestShard| {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 9, lease_ms: None });
-        let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+        let Reply::Received { deliveries, .. } = reply else {
+            panic!("unexpected reply {reply:?}")
+        };
         let receipts = deliveries.iter().map(|delivery| delivery.receipt);
         test.run_without_reload(&Command::settle_each(
             queue,
@@ -267,7 +275,9 @@ fn dead_letter_waits_for_a_free_lane() {
     for _ in 0..2 {
         let reply =
             test.run_without_reload(&Command::Receive { queue: dead, count: 1, lease_ms: None });
-        let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+        let Reply::Received { deliveries, .. } = reply else {
+            panic!("unexpected reply {reply:?}")
+        };
         test.run_without_reload(&Command::settle_each(
             dead,
             [deliveries[0].receipt],

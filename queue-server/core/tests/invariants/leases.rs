@@ -67,7 +67,7 @@ fn default_lease_is_the_visibility_timeout() {
         TestShard::with_queue(Attributes { visibility_timeout_s: 7, ..Attributes::default() });
     test.send(queue, &[("a", 0)]);
     let reply = test.run(&Command::Receive { queue, count: 1, lease_ms: None });
-    let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+    let Reply::Received { deliveries, .. } = reply else { panic!("unexpected reply {reply:?}") };
     assert_eq!(deliveries[0].deadline, START.plus(7_000));
     assert_eq!(test.machine().next_due(), Some(START.plus(7_000)));
 }

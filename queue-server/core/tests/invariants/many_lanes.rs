@@ -43,7 +43,7 @@ fn send_each(test: &mut TestShard, queue: QueueId, numbers: Range<usize>, make: 
 /// Receives until nothing is ready.
 fn receive_all(test: &mut TestShard, queue: QueueId) -> Vec<LeasedMessage> {
     let (mut all, receive) = (Vec::new(), Command::Receive { queue, count: 128, lease_ms: None });
-    while let Reply::Received { deliveries } = test.run_without_reload(&receive) {
+    while let Reply::Received { deliveries, .. } = test.run_without_reload(&receive) {
         all.extend(deliveries);
     }
     test.check_reload();

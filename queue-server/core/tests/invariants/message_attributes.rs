@@ -9,7 +9,7 @@ use tercet_queue_core::{
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
 use crate::test_shard::{TestShard, with_dead_letter_queue};
-use crate::topics::{create_topic, subscribe, to_queue};
+use crate::topics::{create_topic, publish_command, subscribe, to_queue};
 
 fn attribute(name: &str, value: &[u8]) -> MessageAttribute {
     let (name, data_type) = (name.to_owned(), "Binary".to_owned());
@@ -32,8 +32,8 @@ fn attributes_count_towards_the_size_and_are_checked() {
         (with_value_bytes(1_017), Some(Refusal::BodyTooLarge)),
         (with_attributes("", vec![attribute("n", b"v")]), Some(Refusal::BodyEmpty)),
         (with_attributes("x", vec![attribute("", b"v")]), Some(Refusal::HeadersOutOfRange)),
-        (with_attributes("x", vec![attribute("n", b"v"); 16]), None),
-        (with_attributes("x", vec![attribute("n", b"v"); 17]), Some(Refusal::HeadersOutOfRange)),
+        (with_attributes("x", vec![attribute("n", b"v"); 64]), None),
+        (with_attributes("x", vec![attribute("n", b"v"); 65]), Some(Refusal::HeadersOutOfRange)),
         (with_wrong_size(3), Some(Refusal::HeadersOutOfRange)),
         (with_wrong_size(u32::MAX), Some(Refusal::BodyEmpty)),
     ];
@@ -77,13 +77,14 @@ fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
     subscribe(&mut local, "news", "all", to_queue("orders"));
     let (body, attribute_bytes) = append_attributes("body".into(), attributes.clone());
     let messages = vec![Publication { body, attribute_bytes, ..Publication::default() }];
-    local.run_topic(TopicCommand::Publish { topic, messages });
+    local.run_topic(publish_command(topic, messages));
     local.tick();
     assert_eq!(check(&mut local, queue), None);
     start_migration(&mut local, REMOTE);
     run_until_idle(&mut local, &mut remote);
     let queue = remote.machine().queue_id("orders").expect("it has migrated");
     assert_eq!(check(&mut remote, queue), None);
+    assert_eq!(remote.receive(queue, 1, 1_000), []);
     run_until_idle(&mut local, &mut remote);
     assert_eq!(check(&mut local, dead), Some(false));
     local.run_topic(TopicCommand::Redrive { queue: dead, options: RedriveOptions::default() });

@@ -6,12 +6,13 @@ use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_SEARCH_ROWS};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, EventKind, Header, MessageId,
-    NewMessage, PeekState, QueueId, Reply, SearchCursor, SearchFilter, SettleAction,
-    TransactionPolicy,
+    NewMessage, PeekState, QueueId, RedriveOptions, Reply, SearchCursor, SearchFilter,
+    SettleAction, TopicCommand, TransactionPolicy,
 };
 
 use crate::settlements::settle;
 use crate::test_shard::{SHARD, START, TestShard, message, with_dead_letter_queue};
+use crate::topics::address;
 use EventKind::{
     Acked, Arrived, Checked, Committed, DeadLetterBlocked, DeadLettered, Delayed, Expired,
     Extended, Failed, HalfSent, LeaseEnded, Purged, Received, Released, Rewound, RolledBack, Sent,
@@ -117,7 +118,7 @@ fn events_of_a_queue_appear_in_the_traces_of_its_messages() {
         traces,
         [
             vec![Sent, Received, Acked, Rewound, Expired],
-            vec![Sent, Received, LeaseEnded, Purged],
+            vec![Sent, Received, Purged],
             vec![Sent, Expired],
             vec![Sent, Delayed, Purged],
         ]
@@ -474,4 +475,22 @@ fn oldest_unconsumed_message_can_be_leased() {
     assert_eq!(oldest(&test), Some(START.plus(1_000)));
     test.ack(queue, &[deliveries[1].receipt]);
     assert_eq!(oldest(&test), Some(START.plus(2_000)));
+}
+
+#[test]
+fn two_arrivals_in_one_millisecond_are_traced_in_order() {
+    let traced = || Attributes { trace: true, ..Attributes::default() };
+    let (mut test, last) = TestShard::with_queue(traced());
+    let dead = test.create("dead", traced());
+    let untraced = test.create("first", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
+    let id = test.send(untraced, &[("a", 0)])[0];
+    let receipt = test.receive(untraced, 1, 1_000)[0].receipt;
+    test.release_failed(untraced, receipt, 0);
+    test.tick();
+    let options = RedriveOptions { to: Some(address("orders")), ..RedriveOptions::default() };
+    test.run_topic(TopicCommand::Redrive { queue: dead, options });
+    test.tick();
+    let trace = test.machine().message_trace(&test.store, id).expect("rows can be read");
+    let queues: Vec<_> = trace.events.iter().map(|event| event.queue).collect();
+    assert_eq!(queues, [dead, dead, last]);
 }

@@ -398,8 +398,8 @@ fn purge_drops_messages_that_have_not_arrived_yet() {
     remote.run(&Command::Purge { queue: target });
     remote.send_messages(target, vec![message("new", 0)]);
     run_until_idle(&mut local, &mut remote);
-    assert_eq!((remote.counts(target), remote.status(target).totals.purged), ((1, 1, 0), 2));
-    assert_eq!(remote.ack(target, &[leased.receipt]), [None]);
+    assert_eq!((remote.counts(target), remote.status(target).totals.purged), ((1, 0, 0), 3));
+    assert_eq!(remote.ack(target, &[leased.receipt]), [Some(Refusal::StaleReceipt)]);
     assert_eq!(remote.receive_bodies(target, 9, 1_000), ["new"]);
 }
 
@@ -700,9 +700,9 @@ fn format_of_migration_records_and_rows_is_stable() {
         "051305066f7264657273050904090481cf94febb30",
         "090425020402",
         "090e0d0c040405066f72646572730402",
-        "092419220402051e05050503090164050c050a0481fffefefe80fffe0504e0a398febb300801",
         "09291d27040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb3004011404050179",
-        "092f092d040405066f726465727305110880c1d62e081e0480ff0204808b14083c0480cf94febb300480cf94febb300801",
+        "092b19290402052505050503090164051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
+        "092f092d040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb300801",
         "0937213504020480ffbefffefe0204010506040208011802051f040104e0a398febb3004010c01050900e0a398febb30040104e0a398febb30",
         "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
     ];

@@ -263,7 +263,7 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_shard() {
         let mut cluster = Cluster::new();
         cluster.create("dead", old);
         let (shard, queue) = (Some(ShardId(old)), "dead".to_owned());
-        let policy = DeadLetterPolicy { shard, queue, count: DeadLetterCount::Received, limit: 1 };
+        let policy = DeadLetterPolicy { shard, queue, count: DeadLetterCount::Failed, limit: 1 };
         let attributes = Attributes { dead_letter: Some(policy), ..Attributes::default() };
         let assignment = cluster.assign(NameKind::Queue, "orders", 1);
         let Reply::Created { queue } = cluster.create_with("orders", assignment, attributes) else {

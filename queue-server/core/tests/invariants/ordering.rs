@@ -250,7 +250,9 @@ fn send_is_refused_only_if_it_needs_a_lane_above_the_limit() {
     assert!(matches!(test.run_without_reload(&plain), Reply::Sent { .. }));
     for expected in ["plain", "x"] {
         let reply = test.run_without_reload(&Command::Receive { queue, count: 1, lease_ms: None });
-        let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+        let Reply::Received { deliveries, .. } = reply else {
+            panic!("unexpected reply {reply:?}")
+        };
         assert_eq!(test.body(deliveries[0].id), expected);
         test.run_without_reload(&Command::settle_each(
             queue,

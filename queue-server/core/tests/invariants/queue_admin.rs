@@ -65,17 +65,16 @@ fn set_attributes_changes_only_the_given_ones() {
 }
 
 #[test]
-fn purge_keeps_leased_messages_until_their_lease_ends() {
+fn purge_drops_leased_messages_too() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
     let deliveries = test.receive(queue, 2, 1_000);
-    assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 1 });
-    assert_eq!(test.ack(queue, &[deliveries[0].receipt]), [None]);
-    test.advance_ms(1_000);
+    assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 3 });
+    assert_eq!(test.ack(queue, &[deliveries[0].receipt]), [Some(Refusal::StaleReceipt)]);
     test.tick();
     assert_eq!(
         (test.counts(queue), test.status(queue).totals.purged, test.leftover_rows()),
-        ((0, 0, 0), 2, 0)
+        ((0, 0, 0), 3, 0)
     );
 }
 

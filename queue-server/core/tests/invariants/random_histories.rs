@@ -22,7 +22,9 @@ use tercet_queue_core::{
 use crate::random_steps::{DEAD_LETTERS, NAMES, ORDINARY_QUEUES, Step, TAGS, steps};
 use crate::reference_model::{Message, Model, Queue, Role, State};
 use crate::test_shard::{SHARD, TestShard, message, with_dead_letter_queue};
-use crate::topics::{address, publication, pushed, to_queue, with_tags};
+use crate::topics::{
+    address, publication, publish_command, pushed, subscribe_command, to_queue, with_tags,
+};
 
 /// The state machine, the model, and what has happened to them so far.
 struct History {
@@ -63,7 +65,7 @@ impl History {
             token: 0,
         }));
         let Reply::TopicCreated { topic } = reply else { panic!("unexpected reply {reply:?}") };
-        assert_eq!(history.model.reserve_topic_id(), topic.0);
+        assert_eq!(history.model.create_topic(), topic.0);
         history.topic = topic;
         for name in [1, 0, 2, 3, 4] {
             history.step(&Step::Create(name));
@@ -78,9 +80,7 @@ impl History {
     }
 
     fn subscribe(&mut self, name: &str, attributes: SubscriptionAttributes, role: Role) {
-        let command =
-            TopicCommand::Subscribe { topic: "news".to_owned(), name: name.to_owned(), attributes };
-        let reply = self.run(Command::Topic(command));
+        let reply = self.run(Command::Topic(subscribe_command("news", name, attributes)));
         let Reply::Subscribed { queue } = reply else { panic!("{name} subscribes, not {reply:?}") };
         let attributes = self.test.status(queue).attributes;
         assert_eq!(self.model.create(&format!("news/{name}"), attributes), queue);
@@ -284,21 +284,18 @@ impl History {
     /// matching subscription.
     fn publish(&mut self, picks: &[usize]) {
         let messages = picks.iter().map(|pick| publication("x", TAGS[*pick])).collect();
-        let reply = self.run(Command::Topic(TopicCommand::Publish { topic: self.topic, messages }));
-        let Reply::Published { ids, copies, .. } = reply else {
-            panic!("unexpected reply {reply:?}")
-        };
-        let mut expected = 0;
+        let reply = self.run(Command::Topic(publish_command(self.topic, messages)));
+        let Reply::Published { ids, .. } = reply else { panic!("unexpected reply {reply:?}") };
+        self.model.queues[0].totals.sent += picks.len() as u64;
         for pick in picks {
             for name in &NAMES[ORDINARY_QUEUES..] {
                 if *name != "news/red" || TAGS[*pick].contains(&"red") {
                     let at = self.model.named(name).expect("no step deletes a subscription");
                     self.model.add_copy(at, self.test.now);
-                    expected += 1;
                 }
             }
         }
-        assert_eq!((ids.len(), copies), (picks.len(), expected));
+        assert_eq!(ids.len(), picks.len());
     }
 
     /// Starts or stops a redrive of the dead letters. Refusals are tested elsewhere.
@@ -414,18 +411,21 @@ impl History {
         now: TimestampMs,
     ) -> (Reply, Reply) {
         let queue = self.id(at);
-        let ready = self.test.machine().ready(queue);
+        let (ready, parked) = (self.test.machine().ready(queue), self.test.counts(queue).2);
         let reply = self.run(Command::Receive { queue, count, lease_ms: Some(lease_ms) });
+        // Dead letters count as ready. Only the model knows what a receive gets besides them.
+        let passed_over = if self.model.queues[at].counts_receives() {
+            self.test.counts(queue).2 - parked
+        } else {
+            0
+        };
         if reply == Reply::Empty {
-            assert_eq!(ready, Some(0), "ready messages are received");
+            assert!(ready == Some(0) || passed_over > 0, "ready messages are received");
         }
-        if let Reply::Received { deliveries } = &reply {
+        if let Reply::Received { deliveries, .. } = &reply {
             let taken = u64::try_from(deliveries.len()).expect("a small number");
-            assert_eq!(
-                Some(taken),
-                ready.map(|ready| ready.min(count.into())),
-                "all ready messages are received"
-            );
+            let expected = ready.map(|ready| ready.min(count.into()));
+            assert!(Some(taken) == expected || passed_over > 0, "all ready messages are received");
             for delivery in deliveries {
                 let of_queue = |receipt: &&DeliveryNumber| receipt.0 >> 44 == u64::from(queue.0);
                 let last = self
@@ -566,11 +566,8 @@ impl History {
                     State::Visible | State::Leased { .. } | State::Parked { .. }
                 )
             };
-            let times = queue
-                .messages
-                .iter()
-                .filter(is_unconsumed)
-                .filter(|message| !message.is_purged && !message.is_expired);
+            let times =
+                queue.messages.iter().filter(is_unconsumed).filter(|message| !message.is_expired);
             let oldest = machine.oldest_unconsumed(store, queue.id).expect("rows can be read");
             assert_eq!(oldest, times.map(|message| message.enqueued).min());
         }
@@ -595,7 +592,10 @@ impl History {
                     "{queue:?}"
                 );
                 assert_eq!(status.totals, queue.totals, "{queue:?}");
-                check_conservation(&status);
+                // The queue of the topic counts messages, but holds none.
+                if queue.id.0 != self.topic.0 {
+                    check_conservation(&status);
+                }
                 check_leases(queue);
             }
         }
@@ -646,7 +646,7 @@ fn check_leases(queue: &Queue) {
 }
 
 /// The rows after the commands are applied in batches of `batch` entries.
-fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> MemoryStore {
+pub(crate) fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usize) -> MemoryStore {
     let mut store = MemoryStore::default();
     let mut host = store.host::<QueueMachine>(SHARD).expect("empty store");
     let mut index = 0;

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
 use tercet_machine::TimestampMs;
 use tercet_queue_core::{
-    Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply,
+    Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
+    Settlement,
 };
 
 use crate::migrations::{REMOTE, deliver_outbox_with, run_until_idle, start_migration, tick_once};
-use crate::test_shard::{SHARD, TestShard, message};
+use crate::test_shard::{SHARD, TestShard, message, settled_ok};
 
 const LEASE_MS: u64 = 5_000;
 
@@ -21,6 +22,7 @@ enum Step {
     Send(u8, u64),
     Receive(u32),
     Ack(usize),
+    AckLate(usize),
     Release(usize, u64),
     Migrate,
     Cancel,
@@ -40,6 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         6 => (0_u8..3, prop_oneof![3 => 0_u64..1, 1 => 1_u64..9_000]).prop_map(|(group, delay)| Step::Send(group, delay)),
         5 => (1_u32..4).prop_map(Step::Receive),
         4 => any::<usize>().prop_map(Step::Ack),
+        2 => any::<usize>().prop_map(Step::AckLate),
         2 => (any::<usize>(), 0_u64..3_000).prop_map(|(pick, delay)| Step::Release(pick, delay)),
         2 => proptest::prelude::Just(Step::Migrate),
         1 => proptest::prelude::Just(Step::Cancel),
@@ -93,6 +96,7 @@ impl Simulation {
             Step::Send(group, delay_ms) => self.send(group, delay_ms),
             Step::Receive(count) => self.receive(count),
             Step::Ack(pick) => self.ack(pick),
+            Step::AckLate(pick) => self.ack_late(pick),
             Step::Release(pick, delay_ms) => self.release(pick, delay_ms),
             Step::Migrate => {
                 if let Some((at, _)) = self.owner() {
@@ -180,6 +184,17 @@ impl Simulation {
         if let Some(expected) = self.expected.get_mut(&id).filter(|_| is_valid) {
             expected.is_acked = true;
         }
+    }
+
+    /// Acks a message with its last receipt, which holds even if the lease has ended.
+    fn ack_late(&mut self, pick: usize) {
+        let (Some((at, queue)), Some((id, ..))) = (self.owner(), self.pick(pick)) else { return };
+        let expected = self.expected.get_mut(&id).expect("it was sent");
+        let (receipt, _) = expected.lease.expect("it was received");
+        let settlement = Settlement { receipt, message: Some(id), action: SettleAction::AckLate };
+        let reply = self.shards[at].run(&Command::Settle { queue, settlements: vec![settlement] });
+        assert_eq!(reply == settled_ok(), !expected.is_acked, "{reply:?}");
+        expected.is_acked = true;
     }
 
     fn release(&mut self, pick: usize, delay_ms: u64) {

@@ -234,7 +234,7 @@ fn paged_peek_ends_and_shows_every_remaining_message() {
     let mut consumed = 0;
     let seen_ids = peek_all(&mut test, queue, |test| {
         let receive = Command::Receive { queue, count: 60, lease_ms: Some(60_000) };
-        let Reply::Received { deliveries } = test.run_without_reload(&receive) else { return };
+        let Reply::Received { deliveries, .. } = test.run_without_reload(&receive) else { return };
         consumed += deliveries.len();
         let receipts = deliveries.iter().map(|delivery| delivery.receipt);
         test.run_without_reload(&Command::settle_each(queue, receipts, SettleAction::Ack));

@@ -43,6 +43,7 @@ fn dead_letter_queue() -> (TestShard, [QueueId; 3]) {
             });
             let receipt = test.receive(queue, 1, 1_000)[0].receipt;
             test.release_failed(queue, receipt, 0);
+            assert_eq!(test.receive(queue, 1, 1_000), []);
             test.advance_ms(10);
             test.tick();
         }
@@ -458,7 +459,7 @@ fn redrive_fails_if_its_target_is_missing_and_it_must_not_wait() {
 #[test]
 fn origin_in_the_filter_is_limited() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
-    for (bytes, expected) in [(162, Reply::Refused(Refusal::FilterUnusable)), (161, Reply::Done)] {
+    for (bytes, expected) in [(338, Reply::Refused(Refusal::FilterUnusable)), (337, Reply::Done)] {
         let filter = RedriveFilter { origin: Some("a".repeat(bytes)), ..RedriveFilter::default() };
         let options = RedriveOptions { filter, ..RedriveOptions::default() };
         assert_eq!(test.run_topic(TopicCommand::Redrive { queue, options }), expected);

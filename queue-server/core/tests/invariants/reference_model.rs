@@ -58,10 +58,12 @@ pub(crate) struct Message {
     pub(crate) attempts: DeliveryAttempts,
     /// Id and name of the queue in which it became a dead letter.
     pub(crate) origin: Option<(QueueId, String)>,
-    /// Whether it was purged while it was leased. It must not become visible again.
-    pub(crate) is_purged: bool,
+    /// Whether it expired while it was leased. It must not become visible again.
     pub(crate) is_expired: bool,
 }
+
+/// The id, the FIFO sequence number and the time of a message that a duplicate repeats.
+type Original = (MessageId, u64, TimestampMs);
 
 /// What a queue is used for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,8 +96,8 @@ pub(crate) struct Queue {
     stale_retained: BTreeSet<LaneKey>,
     lanes: Lanes,
     /// Maps a message group (used only with `dedup_per_group`) and a deduplication id to the end of
-    /// the window, the message, and its FIFO sequence number.
-    dedup_ids: BTreeMap<(String, String), (TimestampMs, MessageId, u64)>,
+    /// the window, and the message.
+    dedup_ids: BTreeMap<(String, String), (TimestampMs, Original)>,
     /// For each idempotency key of a send, until when it is remembered, and the reply.
     sends: BTreeMap<String, (TimestampMs, Reply)>,
     pub(crate) role: Role,
@@ -125,7 +127,6 @@ fn visible_message(id: MessageId, seq: u64, lane_key: LaneKey, now: TimestampMs)
         lane_key,
         attempts,
         origin,
-        is_purged: false,
         is_expired: false,
     }
 }
@@ -165,8 +166,7 @@ impl Queue {
     /// Whether a message waits for a leased one of its message group.
     fn is_blocked(&self, message: &Message) -> bool {
         let blocks = |candidate: &Message| {
-            let is_earlier =
-                candidate.seq < message.seq && !candidate.is_purged && !candidate.is_expired;
+            let is_earlier = candidate.seq < message.seq && !candidate.is_expired;
             candidate.lane_key == message.lane_key
                 && matches!(candidate.state, State::Leased { .. } | State::Parked { .. })
                 && (is_earlier || !self.attributes.group_batches)
@@ -204,11 +204,11 @@ impl Queue {
         is_deduplicated.then(|| (group.to_owned(), message.dedup_id.clone()))
     }
 
-    /// The message that was sent with the same deduplication id, and its FIFO sequence number.
-    fn original(&self, message: &NewMessage, now: TimestampMs) -> Option<(MessageId, u64)> {
+    /// The message that was sent with the same deduplication id.
+    fn original(&self, message: &NewMessage, now: TimestampMs) -> Option<Original> {
         let entry =
             self.dedup_ids.get(&self.dedup_key(message)?).filter(|(until, ..)| now < *until);
-        entry.map(|(_, id, sequence)| (*id, *sequence))
+        entry.map(|(_, original)| *original)
     }
 
     /// The messages that are not duplicates.
@@ -228,11 +228,11 @@ impl Queue {
     /// When a new message becomes visible. Returns `None` if it is visible at once.
     fn due(
         &self,
-        message: &NewMessage,
+        delay_ms: Option<u64>,
         lane_key: &LaneKey,
         now: TimestampMs,
     ) -> Option<TimestampMs> {
-        let delay_ms = message.delay_ms.unwrap_or(u64::from(self.attributes.delay_s) * 1_000);
+        let delay_ms = delay_ms.unwrap_or(u64::from(self.attributes.delay_s) * 1_000);
         let keeps_order = self.attributes.group_batches && !lane_key.group.is_empty();
         let earlier = self.messages.iter().filter_map(|candidate| match candidate.state {
             State::Delayed { until } if keeps_order && candidate.lane_key == *lane_key => {
@@ -247,7 +247,7 @@ impl Queue {
     fn consume(&mut self, at: usize) {
         let message = &self.messages[at];
         self.totals.acked += 1;
-        let is_dropped = message.is_purged || message.is_expired || self.is_forgotten(message);
+        let is_dropped = message.is_expired || self.is_forgotten(message);
         if self.attributes.rewind_s == 0 || is_dropped {
             self.remove(at);
         } else {
@@ -267,6 +267,12 @@ impl Queue {
             DeadLetterCount::Failed => attempts.failed >= policy.limit,
             DeadLetterCount::Age => false,
         })
+    }
+
+    /// Whether only a receive makes a message a dead letter, by passing it over.
+    pub(crate) fn counts_receives(&self) -> bool {
+        let policy = self.attributes.dead_letter.as_ref();
+        policy.is_some_and(|policy| policy.count == DeadLetterCount::Received)
     }
 
     fn is_past_retention(&self, message: &Message, now: TimestampMs) -> bool {
@@ -344,10 +350,8 @@ impl Queue {
     }
 
     fn drop_at(&mut self, at: usize) {
-        let message = self.remove(at);
-        let total =
-            if message.is_purged { &mut self.totals.purged } else { &mut self.totals.expired };
-        *total += 1;
+        self.remove(at);
+        self.totals.expired += 1;
     }
 
     pub(crate) fn counts(&self) -> MessageCounts {
@@ -433,12 +437,13 @@ impl Model {
             return Reply::Refused(Refusal::NotTransactional);
         }
         let (mut ids, mut first_seq, mut duplicates) = (Vec::new(), 0, Vec::new());
-        let mut sequences = Vec::new();
+        let (mut sequences, mut sent) = (Vec::new(), Vec::new());
         for (index, message) in (0..).zip(messages) {
-            if let Some((id, sequence)) = self.queues[at].original(message, now) {
+            if let Some((id, sequence, time)) = self.queues[at].original(message, now) {
                 self.log(self.queues[at].id, id, &[EventKind::Duplicate]);
                 ids.push(id);
                 sequences.push(sequence);
+                sent.push(time);
                 duplicates.push(index);
                 continue;
             }
@@ -446,16 +451,21 @@ impl Model {
             first_seq = if first_seq == 0 { seq } else { first_seq };
             ids.push(id);
             let queue = &mut self.queues[at];
-            let sequence = if message.group.is_empty() { 0 } else { queue.sent };
+            let sequence =
+                if message.group.is_empty() { 0 } else { queue.sent + queue.totals.arrived };
             sequences.push(sequence);
+            sent.push(now);
             let until = now.plus(u64::from(queue.attributes.dedup_window_s) * 1_000);
             let key = queue.dedup_key(message);
-            queue.dedup_ids.extend(key.map(|key| (key, (until, id, sequence))));
+            queue.dedup_ids.extend(key.map(|key| (key, (until, (id, sequence, now)))));
         }
         if sequences.iter().all(|sequence| *sequence == 0) {
             sequences.clear();
         }
-        Reply::Sent { ids, first_seq, duplicates, sequences }
+        if sent.iter().all(|time| *time == sent[0]) {
+            sent.truncate(1);
+        }
+        Reply::Sent { ids, first_seq, duplicates, sequences, sent }
     }
 
     pub(crate) fn send_with_key(
@@ -489,7 +499,7 @@ impl Model {
             group: message.group.clone(),
         };
         queue.open(&lane_key);
-        let due = queue.due(message, &lane_key, now);
+        let due = queue.due(message.delay_ms, &lane_key, now);
         let enqueued = due.unwrap_or(now);
         let (seq, state, kinds): (_, _, &[EventKind]) = if message.is_half {
             queue.totals.half_sent += 1;
@@ -516,17 +526,24 @@ impl Model {
     ) -> Reply {
         let queue = &mut self.queues[at];
         let mut deliveries = Vec::new();
-        let mut batch = Vec::new();
+        let (mut batch, mut has_passed_over) = (Vec::new(), false);
         while deliveries.len() < count {
             if batch.is_empty() {
                 batch = queue.next_to_deliver();
+                batch.truncate(count - deliveries.len());
                 batch.reverse();
             }
             let Some(at) = batch.pop() else { break };
             queue.delivered += 1;
+            let is_dead_letter = queue.counts_receives()
+                && queue.has_exhausted_attempts(&queue.messages[at].attempts);
             let message = &mut queue.messages[at];
             queue.lanes.serve(&message.lane_key, queue.delivered + 1);
             let receipt = DeliveryNumber(u64::from(queue.id.0) << 44 | queue.delivered);
+            if is_dead_letter {
+                (message.state, has_passed_over) = (State::Parked { receipt, until: now }, true);
+                continue;
+            }
             let first_received =
                 if message.attempts.received == 0 { now } else { message.attempts.first_received };
             message.attempts = DeliveryAttempts {
@@ -553,7 +570,11 @@ impl Model {
                 self.expire_at_once(at, delivery);
             }
         }
-        if deliveries.is_empty() { Reply::Empty } else { Reply::Received { deliveries } }
+        if deliveries.is_empty() {
+            Reply::Empty
+        } else {
+            Reply::Received { deliveries, has_passed_over }
+        }
     }
 
     /// Ends a zero-length lease. A dead letter waits for a tick.
@@ -563,7 +584,8 @@ impl Model {
             DeliveryAttempts { failed: delivery.attempts.failed + 1, ..delivery.attempts };
         let until = delivery.deadline.plus(MIN_LAST_LEASE_MS);
         let parked = State::Parked { receipt: delivery.receipt, until };
-        let (state, kinds): (_, &[EventKind]) = if queue.has_exhausted_attempts(&attempts) {
+        let moves = queue.has_exhausted_attempts(&attempts) && !queue.counts_receives();
+        let (state, kinds): (_, &[EventKind]) = if moves {
             (parked, &[EventKind::LeaseEnded])
         } else {
             (State::Visible, &[EventKind::LeaseEnded, EventKind::Visible])
@@ -592,9 +614,7 @@ impl Model {
             };
             return Ok(());
         }
-        let is_wanted = |candidate: &Message| {
-            candidate.id == id && !candidate.is_purged && !candidate.is_expired
-        };
+        let is_wanted = |candidate: &Message| candidate.id == id && !candidate.is_expired;
         let found = queue.messages.iter().position(is_wanted).ok_or(Refusal::MessageMissing)?;
         let Message { state, attempts, .. } = queue.messages[found];
         match state {
@@ -789,11 +809,12 @@ impl Model {
         };
         queue.messages[at].attempts.failed += u32::from(failed);
         let message = queue.messages[at].clone();
-        let is_exhausted = queue.has_exhausted_attempts(&message.attempts);
+        let is_exhausted =
+            queue.has_exhausted_attempts(&message.attempts) && !queue.counts_receives();
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
-        let next_event = if message.is_purged || message.is_expired {
+        let next_event = if message.is_expired {
             queue.drop_at(at);
-            Some(if message.is_purged { EventKind::Purged } else { EventKind::Expired })
+            Some(EventKind::Expired)
         } else if is_exhausted {
             queue.messages[at].state = State::Parked { receipt, until: now };
             None
@@ -827,15 +848,11 @@ impl Model {
         if message.attempts.received == 0 {
             message.attempts = DeliveryAttempts::default();
         }
-        let (id, is_purged, is_expired) = (message.id, message.is_purged, message.is_expired);
-        if is_purged || is_expired {
+        let (id, is_expired) = (message.id, message.is_expired);
+        if is_expired {
             queue.drop_at(at);
         }
-        let next_event = match (is_purged, is_expired) {
-            (true, _) => EventKind::Purged,
-            (false, true) => EventKind::Expired,
-            (false, false) => EventKind::Visible,
-        };
+        let next_event = if is_expired { EventKind::Expired } else { EventKind::Visible };
         let queue = queue.id;
         self.log(queue, id, &[EventKind::Released, next_event]);
         Reply::Settled { results: vec![None] }
@@ -845,16 +862,9 @@ impl Model {
         let queue = &mut self.queues[at];
         queue.forget_all();
         queue.dedup_ids.clear();
-        let (leased, dropped): (Vec<Message>, Vec<Message>) = queue
-            .messages
-            .drain(..)
-            .partition(|message| matches!(message.state, State::Leased { .. }));
-        queue.messages = leased;
+        let dropped = std::mem::take(&mut queue.messages);
         let visible = dropped.iter().filter(|message| message.state == State::Visible);
         queue.stale.extend(visible.map(|message| message.lane_key.clone()));
-        for message in &mut queue.messages {
-            message.is_purged = true;
-        }
         let messages = dropped.len() as u64;
         queue.totals.purged += messages;
         queue.remove_unused_lanes();
@@ -865,19 +875,21 @@ impl Model {
         Reply::Purged { messages }
     }
 
-    /// Reserves the queue id that a topic uses.
-    pub(crate) fn reserve_topic_id(&mut self) -> u32 {
-        let id = self.create("", Attributes::default());
-        self.queues[id.0 as usize - 1].is_deleted = true;
-        id.0
+    /// Adds the queue of a topic, which has no name and no messages.
+    pub(crate) fn create_topic(&mut self) -> u32 {
+        self.create("", Attributes::default()).0
     }
 
-    /// Adds a copy to the queue of a subscription.
+    /// Adds a copy to the queue of a subscription. It is forwarded at once if it is the only one.
     pub(crate) fn add_copy(&mut self, at: usize, now: TimestampMs) {
         let queue = &mut self.queues[at];
         let (id, seq) = (queue.assign_id(SHARD.0.into()), queue.next_seq(&default_lane()));
         queue.messages.push(visible_message(id, seq, default_lane(), now));
-        let queue = queue.id;
+        let (queue, is_only) = (queue.id, queue.messages.len() == 1);
         self.log(queue, id, &[EventKind::Sent]);
+        if is_only {
+            self.queues[at].forward_backoff = (0, TimestampMs(0));
+            self.forward(queue, seq, now);
+        }
     }
 }

@@ -2,14 +2,14 @@
 //! after its lease has ended, and leases of zero length.
 
 use tercet_queue_core::SettleAction::{Ack, AckLate, SetLease};
-use tercet_queue_core::limits::MAX_LEASE_MS;
+use tercet_queue_core::limits::{MAX_LEASE_MS, MIN_LAST_LEASE_MS};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, QueueId, Refusal, Reply,
-    SettleAction, Settlement,
+    Attributes, Command, DeadLetterCount, LeasedMessage, MessageId, MigrationPhase, QueueId,
+    Refusal, Reply, SettleAction, Settlement,
 };
 
 use crate::migrations::{self, REMOTE, start_migration};
-use crate::test_shard::{TestShard, with_dead_letter_queue};
+use crate::test_shard::{TestShard, in_lane, with_dead_letter_queue};
 
 pub(crate) fn settle(
     test: &mut TestShard,
@@ -144,18 +144,17 @@ fn zero_length_lease_counts_as_a_receive_and_leaves_the_message_visible() {
     let queue = test.create("orders", Attributes { visibility_timeout_s: 0, ..attributes });
     test.send(queue, &[("a", 0), ("b", 0)]);
     let reply = test.run(&Command::Receive { queue, count: 9, lease_ms: None });
-    let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+    let Reply::Received { deliveries, .. } = reply else { panic!("unexpected reply {reply:?}") };
     assert_eq!((deliveries.len(), test.counts(queue)), (2, (2, 0, 0)), "each is returned once");
     let read = test.machine().delivered(&test.store, queue, &deliveries).expect("rows can be read");
     assert!(read.iter().all(Option::is_some));
     assert_eq!(settle(&mut test, queue, deliveries[0], AckLate), None);
     let last = test.receive(queue, 9, 0);
     assert_eq!(last[0].attempts.received, 2);
-    assert_eq!(test.receive(queue, 9, 0), []);
     test.tick();
     let read = test.machine().delivered(&test.store, queue, &last).expect("rows can be read");
     assert!(read[0].is_some(), "a tick may come before the reply is read");
-    test.advance_ms(tercet_queue_core::limits::MIN_LAST_LEASE_MS);
+    assert_eq!(test.receive(queue, 9, 0), []);
     test.tick();
     assert_eq!(test.receive_bodies(dead, 9, 1_000), ["b"]);
 }
@@ -170,4 +169,58 @@ fn late_ack_finds_its_message_after_a_migration() {
     let queue = remote.machine().queue_id("orders").expect("it has migrated");
     assert_eq!(settle(&mut remote, queue, delivery, AckLate), None);
     assert_eq!(remote.counts(queue), (0, 0, 0));
+}
+
+#[test]
+fn last_zero_length_lease_keeps_its_message_until_the_reply_is_read() {
+    let mut test = TestShard::new();
+    let dead = test.create("dead", Attributes::default());
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Failed, 1));
+    test.send(queue, &[("a", 0)]);
+    test.receive(queue, 1, 0);
+    for (wait_ms, letters) in [(0, 0), (MIN_LAST_LEASE_MS, 1)] {
+        test.advance_ms(wait_ms);
+        test.tick();
+        assert_eq!(test.counts(dead), (letters, 0, 0));
+    }
+}
+
+#[test]
+fn late_ack_finds_its_message_as_soon_as_a_migrated_queue_is_open() {
+    for group in ["", "g"] {
+        let attributes = Attributes { group_batches: true, ..Attributes::default() };
+        let (mut local, queue) = TestShard::with_queue(attributes);
+        let mut remote = TestShard::with_id(REMOTE);
+        for _ in 0..8 {
+            local.send_messages(queue, vec![in_lane("backlog", (4, "", "")); 128]);
+        }
+        let urgent = ["a", "b", "c", "d"].map(|body| in_lane(body, (9, "", group)));
+        local.send_messages(queue, urgent.into());
+        let deliveries = local.receive(queue, 3, 1_000);
+        // This one has no attempts, but precedes those that have.
+        assert_eq!(settle(&mut local, queue, deliveries[0], SettleAction::Return), None);
+        expire_lease(&mut local);
+        start_migration(&mut local, REMOTE);
+        migrations::run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+        migrations::deliver_outbox(&mut local, &mut remote);
+        let queue = remote.machine().queue_id("orders").expect("it is open");
+        assert_eq!(settle(&mut remote, queue, deliveries[1], AckLate), None, "{group:?}");
+        migrations::run_until_idle(&mut local, &mut remote);
+        let expected = if group.is_empty() { ["c", "a", "d"] } else { ["a", "c", "d"] };
+        assert_eq!(remote.receive_bodies(queue, 3, 1_000), expected);
+    }
+}
+
+#[test]
+fn purge_takes_leased_messages_and_frees_their_groups() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    test.send_messages(queue, vec![in_lane("old", (4, "", "g")); 2]);
+    let delivery = test.receive(queue, 1, 60_000)[0];
+    assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 2 });
+    assert_eq!((test.counts(queue), test.status(queue).totals.purged), ((0, 0, 0), 2));
+    for action in [Ack, AckLate, SetLease(0)] {
+        assert_eq!(settle(&mut test, queue, delivery, action), Some(Refusal::MessageMissing));
+    }
+    test.send_messages(queue, vec![in_lane("new", (4, "", "g"))]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["new"]);
 }

@@ -22,7 +22,9 @@ use crate::golden::hex;
 use crate::migrations::{self, REMOTE};
 use crate::settlements::settle;
 use crate::test_shard::{SHARD, START, TestShard, message, settled_ok};
-use crate::topics::{address, create_topic, publish, pushed, subscribe, to_queue};
+use crate::topics::{
+    address, create_topic, publish, pushed, set_subscription, subscribe, to_queue,
+};
 
 fn remote_address(queue: &str) -> QueueAddress {
     QueueAddress { shard: Some(REMOTE), queue: queue.to_owned() }
@@ -255,8 +257,7 @@ fn subscription_keeps_rejected_messages_and_sends_them_to_its_new_endpoint() {
     let orders = remote.create("orders", Attributes::default());
     let endpoint = Some(SubscriptionEndpoint::Queue(remote_address("orders")));
     let changes = SubscriptionChanges { endpoint, ..SubscriptionChanges::default() };
-    let (topic, name) = ("news".to_owned(), "far".to_owned());
-    local.run_topic(TopicCommand::SetSubscription { topic, name, changes });
+    set_subscription(&mut local, "far", changes);
     local.tick();
     deliver_all_records(&mut local, &mut remote);
     assert_eq!((local.counts(copies), local.machine().blocked()), ((0, 0, 0), vec![]));

@@ -4,11 +4,12 @@ use tercet_machine::ShardId;
 use tercet_queue_core::limits::MAX_TOPICS;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeliveryNumber, Header, MessageId, NewMessage,
-    Publication, RedriveOptions, Refusal, Reply, SettleAction, SubscriptionChanges,
+    Publication, PublishOptions, RedriveOptions, Refusal, Reply, SettleAction, SubscriptionChanges,
     TopicAttributes, TopicChanges, TopicCommand, TopicId,
 };
 
 use crate::test_shard::{TestShard, message};
+use crate::topics::{publish_command, pushed, set_command};
 
 fn create_topic(name: String) -> Command {
     let attributes = TopicAttributes::default();
@@ -21,10 +22,13 @@ fn an_oversized_field_is_refused_without_the_state() {
     let (mut shard, queue) = TestShard::with_queue(Attributes::default());
     let (long, short, topic) = (|| ".".repeat(3 << 20), || "t".to_owned(), TopicId(9));
     let send = |message| Command::Send { queue, messages: vec![message] };
-    let publish =
-        |message| Command::Topic(TopicCommand::Publish { topic, messages: vec![message] });
+    let publish = |message| Command::Topic(publish_command(topic, vec![message]));
     let (sent, published) =
         (|| message("x", 0), || Publication { body: "x".into(), ..Publication::default() });
+    let publish_with = |options| {
+        Command::Topic(TopicCommand::Publish { topic, messages: vec![published()], options })
+    };
+    let policy = SubscriptionChanges { filter_policy: Some(long()), ..Default::default() };
     let headers = || vec![Header { name: short(), value: long() }];
     let filters =
         SubscriptionChanges { filters: Some(vec![short(); 1 << 16]), ..Default::default() };
@@ -41,11 +45,17 @@ fn an_oversized_field_is_refused_without_the_state() {
         publish(Publication { routing_key: long(), ..published() }),
         publish(Publication { tags: vec![long()], ..published() }),
         publish(Publication { headers: headers(), ..published() }),
-        Command::Topic(TopicCommand::PublishWithKey {
-            topic,
-            key: long(),
-            messages: vec![published()],
+        publish(Publication { tenant: long(), ..published() }),
+        publish(Publication { group: long(), ..published() }),
+        publish(Publication { dedup_id: long(), ..published() }),
+        publish(Publication { protocol_bodies: [(long(), "x".into())].into(), ..published() }),
+        publish(Publication {
+            protocol_bodies: [("sqs".into(), long().into())].into(),
+            ..published()
         }),
+        publish_with(PublishOptions { key: long(), ..Default::default() }),
+        publish_with(PublishOptions { missing: vec![queue; 10_000], ..Default::default() }),
+        publish_with(PublishOptions { deduplicating: vec![queue; 10_000], ..Default::default() }),
         Command::Receive { queue, count: u32::MAX, lease_ms: None },
         Command::ReceiveWithKey { queue, key: long(), count: 1, lease_ms: None },
         Command::TakeTransactionChecks { queue, count: u32::MAX },
@@ -64,10 +74,13 @@ fn an_oversized_field_is_refused_without_the_state() {
         create_topic(long()),
         Command::Topic(TopicCommand::Set { name: long(), changes: TopicChanges::default() }),
         Command::Topic(TopicCommand::Delete { name: long() }),
-        Command::Topic(TopicCommand::SetSubscription {
+        Command::Topic(set_command("t", "s", filters)),
+        Command::Topic(set_command("t", "s", policy)),
+        Command::Topic(TopicCommand::Subscribe {
             topic: short(),
             name: short(),
-            changes: filters,
+            attributes: pushed(),
+            notice: long().into(),
         }),
         Command::Topic(TopicCommand::Unsubscribe { topic: short(), name: long() }),
         Command::Topic(TopicCommand::Redrive { queue, options }),

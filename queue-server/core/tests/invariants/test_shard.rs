@@ -184,7 +184,7 @@ impl TestShard {
         lease_ms: u64,
     ) -> Vec<LeasedMessage> {
         match self.run(&Command::Receive { queue, count, lease_ms: Some(lease_ms) }) {
-            Reply::Received { deliveries } => deliveries,
+            Reply::Received { deliveries, .. } => deliveries,
             Reply::Empty => Vec::new(),
             other => panic!("unexpected reply {other:?}"),
         }

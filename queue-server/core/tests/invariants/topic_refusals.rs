@@ -15,9 +15,12 @@ use tercet_queue_core::{
 };
 
 use crate::test_shard::{TestShard, message};
-use crate::topics::{address, create_topic, publication, pushed, subscribe, with_tags};
+use crate::topics::{
+    address, create_topic, publication, publish_command, pushed, set_command, subscribe,
+    subscribe_command, with_tags,
+};
 
-fn assert_refused(test: &mut TestShard, command: TopicCommand, expected: Refusal) {
+pub(crate) fn assert_refused(test: &mut TestShard, command: TopicCommand, expected: Refusal) {
     let before = test.machine().clone();
     let command = Command::Topic(command);
     assert_eq!(test.run(&command), tercet_queue_core::Reply::Refused(expected), "{command:?}");
@@ -41,19 +44,22 @@ fn create_topic_refusals_are_checked_in_order() {
         retention_s: 86_401,
         ..TopicAttributes::default()
     };
-    let bad_retention = TopicAttributes { max_message_bytes: 1_048_576, ..bad };
-    let good = TopicAttributes { retention_s: 86_400, ..bad_retention };
-    let create =
-        |text: &str, attributes| TopicCommand::Create { name: name(text), attributes, token: 0 };
-    assert_refused(&mut test, create("a b", bad), Refusal::NameInvalid);
-    assert_refused(&mut test, create("news", bad), Refusal::MaxMessageBytesOutOfRange);
-    assert_refused(&mut test, create("news", bad_retention), Refusal::RetentionOutOfRange);
-    assert_refused(&mut test, create("news", good), Refusal::TopicExists);
+    let bad_retention = TopicAttributes { max_message_bytes: 1_048_576, ..bad.clone() };
+    let good = TopicAttributes { retention_s: 86_400, ..bad_retention.clone() };
+    let create = |text: &str, attributes: &TopicAttributes| TopicCommand::Create {
+        name: name(text),
+        attributes: attributes.clone(),
+        token: 0,
+    };
+    assert_refused(&mut test, create("a b", &bad), Refusal::NameInvalid);
+    assert_refused(&mut test, create("news", &bad), Refusal::MaxMessageBytesOutOfRange);
+    assert_refused(&mut test, create("news", &bad_retention), Refusal::RetentionOutOfRange);
+    assert_refused(&mut test, create("news", &good), Refusal::TopicExists);
     for number in 1..MAX_TOPICS {
-        test.run_without_reload(&Command::Topic(create(&format!("t{number}"), good)));
+        test.run_without_reload(&Command::Topic(create(&format!("t{number}"), &good)));
     }
-    assert_refused(&mut test, create("news", good), Refusal::TopicExists);
-    assert_refused(&mut test, create("more", good), Refusal::TooManyTopics);
+    assert_refused(&mut test, create("news", &good), Refusal::TopicExists);
+    assert_refused(&mut test, create("more", &good), Refusal::TooManyTopics);
 }
 
 #[test]
@@ -66,7 +72,7 @@ fn set_and_delete_topic_refusals_are_checked_in_order() {
         changes: TopicChanges {
             max_message_bytes: Some(max_message_bytes),
             retention_s: Some(retention_s),
-            trace: None,
+            ..TopicChanges::default()
         },
     };
     assert_refused(&mut test, set("", 0, 0), Refusal::NameInvalid);
@@ -134,11 +140,7 @@ fn subscribe_refusals_are_checked_in_order() {
         create_topic(&mut test, "news", TopicAttributes { filter, ..TopicAttributes::default() });
         subscribe(&mut test, "news", "first", pushed());
         let command = |topic: &str, text: &str, attributes: &SubscriptionAttributes| {
-            TopicCommand::Subscribe {
-                topic: name(topic),
-                name: name(text),
-                attributes: attributes.clone(),
-            }
+            subscribe_command(topic, text, attributes.clone())
         };
         let cases = invalid_subscriptions(filter);
         let (most_invalid, shards, good_shards) = (&cases[0].0, &cases[1].0, &cases[2].0);
@@ -178,16 +180,13 @@ fn set_subscription_and_unsubscribe_refusals_are_checked_in_order() {
     create_topic(&mut test, "news", TopicAttributes::default());
     subscribe(&mut test, "news", "s", pushed());
     let set = |topic: &str, text: &str, attributes: &SubscriptionAttributes| {
-        TopicCommand::SetSubscription {
-            topic: name(topic),
-            name: name(text),
-            changes: SubscriptionChanges {
-                endpoint: Some(attributes.endpoint.clone()),
-                filters: Some(attributes.filters.clone()),
-                dead_letter: Some(attributes.dead_letter.clone()),
-                ..SubscriptionChanges::default()
-            },
-        }
+        let changes = SubscriptionChanges {
+            endpoint: Some(attributes.endpoint.clone()),
+            filters: Some(attributes.filters.clone()),
+            dead_letter: Some(attributes.dead_letter.clone()),
+            ..SubscriptionChanges::default()
+        };
+        set_command(topic, text, changes)
     };
     let cases = invalid_subscriptions(FilterKind::Tags);
     assert_refused(&mut test, set("", "s", &cases[0].0), Refusal::NameInvalid);
@@ -213,14 +212,13 @@ fn publish_refusals_are_checked_in_order() {
     let small = TopicAttributes { max_message_bytes: 1_024, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", small);
     let missing_topic = TopicId(99);
-    let command = |topic, messages: Vec<Publication>| TopicCommand::Publish { topic, messages };
+    let command = publish_command;
     let bad_headers = vec![Header { name: String::new(), value: String::new() }];
     let most_invalid = Publication {
-        body: Bytes::new(),
-        attribute_bytes: 0,
         headers: bad_headers,
         tags: vec![String::new()],
         routing_key: ".".repeat(16),
+        ..Publication::default()
     };
     let large = Publication { body: Bytes::from(vec![b'x'; 1_025]), ..most_invalid.clone() };
     let headers = Publication { body: Bytes::from_static(b"x"), ..most_invalid.clone() };
@@ -262,7 +260,7 @@ fn publish_refusals_are_checked_in_order() {
         command(topic, vec![good.clone(), publication("x", &["u"])]),
         Refusal::NothingMatches,
     );
-    test.change_number(&[0x2b], &[1], |_| 1 << MESSAGE_BITS);
+    test.change_number(&[0x12, 0, 0, 0, 1], &[1, 1], |_| 1 << MESSAGE_BITS);
     assert_refused(
         &mut test,
         command(topic, vec![publication("x", &[&"t".repeat(17)])]),
@@ -279,14 +277,14 @@ fn publish_is_refused_if_it_would_write_too_much() {
     let attributes = TopicAttributes { max_message_bytes: 1_048_576, ..TopicAttributes::default() };
     let topic = create_topic(&mut test, "news", attributes);
     let large = Publication { body: Bytes::from(vec![b'x'; 1_048_576]), ..publication("", &[]) };
-    let publish = |count| TopicCommand::Publish { topic, messages: vec![large.clone(); count] };
+    let publish = |count| publish_command(topic, vec![large.clone(); count]);
     let max_copies = MAX_PUBLISH_BYTES / 1_048_576;
     for number in 0..16 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
     assert_refused(&mut test, publish(17), Refusal::SendTooLarge);
     assert_refused(&mut test, publish(max_copies / 16 + 1), Refusal::PublishTooLarge);
-    let small = TopicCommand::Publish { topic, messages: vec![publication("x", &[]); MAX_BATCH] };
+    let small = publish_command(topic, vec![publication("x", &[]); MAX_BATCH]);
     for number in 16..129 {
         subscribe(&mut test, "news", &format!("s{number}"), pushed());
     }
@@ -294,12 +292,14 @@ fn publish_is_refused_if_it_would_write_too_much() {
 }
 
 #[test]
-fn clients_cannot_send_to_the_queue_of_a_subscription() {
+fn clients_cannot_send_to_the_queue_of_a_topic_or_subscription() {
     let mut test = TestShard::new();
-    create_topic(&mut test, "news", TopicAttributes::default());
+    let topic = create_topic(&mut test, "news", TopicAttributes::default());
     let queue = subscribe(&mut test, "news", "s", pushed());
-    let reply = test.run(&Command::Send { queue, messages: vec![message("x", 0)] });
-    assert_eq!(reply, tercet_queue_core::Reply::Refused(Refusal::QueueMissing));
+    for queue in [queue, QueueId(topic.0)] {
+        let reply = test.run(&Command::Send { queue, messages: vec![message("x", 0)] });
+        assert_eq!(reply, tercet_queue_core::Reply::Refused(Refusal::QueueMissing));
+    }
     let delete = Command::DeleteQueue { name: name("news/s") };
     assert_eq!(test.run(&delete), tercet_queue_core::Reply::Refused(Refusal::NameInvalid));
 }

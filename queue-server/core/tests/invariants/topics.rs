@@ -4,16 +4,19 @@
 //! the tests call `copies`. From there they are *pushed* to a URL or *forwarded* to a queue. The
 //! tests play the part of the pusher by receiving from that queue.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use tercet_machine::Machine as _;
 use tercet_queue_core::limits::SECRET_OVERLAP_MS;
 use tercet_queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, DueWork, EncryptedSecret, FilterKind,
-    NotifyFormat, PeekState, Publication, QueueAddress, QueueId, Reply, RetryStrategy,
+    PeekState, Publication, PublishOptions, QueueAddress, QueueId, Reply, RetryStrategy,
     SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, TopicAttributes,
     TopicChanges, TopicCommand, TopicId,
 };
 
+use crate::migrations::REMOTE;
 use crate::test_shard::{SHARD, START, TestShard};
 
 pub(crate) fn address(queue: &str) -> QueueAddress {
@@ -25,13 +28,10 @@ pub(crate) fn to_queue(queue: &str) -> SubscriptionAttributes {
 }
 
 pub(crate) fn pushed() -> SubscriptionAttributes {
+    let endpoint = SubscriptionEndpoint::Http { url: "http://127.0.0.1:9/in".to_owned() };
     SubscriptionAttributes {
-        endpoint: SubscriptionEndpoint::Http { url: "http://127.0.0.1:9/in".to_owned() },
         strategy: RetryStrategy::Backoff,
-        format: NotifyFormat::Json,
-        filters: Vec::new(),
-        dead_letter: None,
-        secret: EncryptedSecret::new("whsec_one".to_owned()),
+        ..SubscriptionAttributes::new(endpoint, EncryptedSecret::new("whsec_one".to_owned()))
     }
 }
 
@@ -43,6 +43,10 @@ pub(crate) fn with_tags(
         filters: tags.iter().map(|tag| (*tag).to_owned()).collect(),
         ..attributes
     }
+}
+
+pub(crate) fn with_metadata(metadata: BTreeMap<String, Option<String>>) -> SubscriptionAttributes {
+    pushed().changed(SubscriptionChanges { metadata, ..SubscriptionChanges::default() })
 }
 
 pub(crate) fn publication(body: &'static str, tags: &[&str]) -> Publication {
@@ -61,15 +65,36 @@ pub(crate) fn create_topic(
     topic
 }
 
+pub(crate) fn subscribe_command(
+    topic: &str,
+    name: &str,
+    attributes: SubscriptionAttributes,
+) -> TopicCommand {
+    let (topic, name) = (topic.to_owned(), name.to_owned());
+    TopicCommand::Subscribe { topic, name, attributes, notice: "notice".into() }
+}
+
+pub(crate) fn set_command(topic: &str, name: &str, changes: SubscriptionChanges) -> TopicCommand {
+    let (topic, name) = (topic.to_owned(), name.to_owned());
+    TopicCommand::SetSubscription { topic, name, changes, notice: "change".into() }
+}
+
+pub(crate) fn publish_command(topic: TopicId, messages: Vec<Publication>) -> TopicCommand {
+    TopicCommand::Publish { topic, messages, options: PublishOptions::default() }
+}
+
+pub(crate) fn unsubscribe(test: &mut TestShard, topic: &str, name: &str) {
+    let command = TopicCommand::Unsubscribe { topic: topic.to_owned(), name: name.to_owned() };
+    assert_eq!(test.run_topic(command), Reply::Done);
+}
+
 pub(crate) fn subscribe(
     test: &mut TestShard,
     topic: &str,
     name: &str,
     attributes: SubscriptionAttributes,
 ) -> QueueId {
-    let command =
-        TopicCommand::Subscribe { topic: topic.to_owned(), name: name.to_owned(), attributes };
-    let reply = test.run_topic(command);
+    let reply = test.run_topic(subscribe_command(topic, name, attributes));
     let Reply::Subscribed { queue } = reply else { panic!("{name} subscribes, not {reply:?}") };
     queue
 }
@@ -80,16 +105,14 @@ pub(crate) fn publish(
     messages: &[(&'static str, &[&str])],
 ) -> Reply {
     let messages = messages.iter().map(|(body, tags)| publication(body, tags)).collect();
-    test.run_topic(TopicCommand::Publish { topic, messages })
+    test.run_topic(publish_command(topic, messages))
 }
 
-fn set_subscription(test: &mut TestShard, name: &str, changes: SubscriptionChanges) {
-    let command =
-        TopicCommand::SetSubscription { topic: "news".to_owned(), name: name.to_owned(), changes };
-    assert_eq!(test.run_topic(command), Reply::Done);
+pub(crate) fn set_subscription(test: &mut TestShard, name: &str, changes: SubscriptionChanges) {
+    assert_eq!(test.run_topic(set_command("news", name, changes)), Reply::Done);
 }
 
-fn with_topic() -> (TestShard, TopicId) {
+pub(crate) fn with_topic() -> (TestShard, TopicId) {
     let mut test = TestShard::new();
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     (test, topic)
@@ -101,10 +124,11 @@ fn each_matching_subscription_gets_a_copy() {
     let all = subscribe(&mut test, "news", "all", pushed());
     let red = subscribe(&mut test, "news", "red", with_tags(&["red", "pink"], pushed()));
     let reply = publish(&mut test, topic, &[("a", &[]), ("b", &["red"]), ("c", &["blue", "pink"])]);
-    let Reply::Published { ids, copies, readied } = reply else {
+    let Reply::Published { ids, sequences, sent } = reply else {
         panic!("unexpected reply {reply:?}")
     };
-    assert_eq!((ids.len(), copies, readied), (3, 5, vec![all, red]));
+    assert_eq!((ids.len(), sequences, sent), (3, vec![], vec![START]));
+    assert_eq!((test.counts(all), test.counts(red)), ((3, 0, 0), (2, 0, 0)));
     assert_eq!(test.receive_bodies(all, 9, 1_000), ["a", "b", "c"]);
     let deliveries = test.receive(red, 9, 1_000);
     let row =
@@ -131,7 +155,7 @@ fn routing_topic_matches_binding_keys() {
     let hash = subscribe(&mut test, "news", "hash", with_tags(&["x", "a.#"], pushed()));
     for (body, key) in [("1", "a"), ("2", "a.b"), ("3", "a.b.c"), ("4", "x")] {
         let message = Publication { routing_key: key.to_owned(), ..publication(body, &["a.b"]) };
-        test.run_topic(TopicCommand::Publish { topic, messages: vec![message] });
+        test.run_topic(publish_command(topic, vec![message]));
     }
     assert_eq!(test.receive_bodies(star, 9, 1_000), ["2"]);
     assert_eq!(test.receive_bodies(hash, 9, 1_000), ["1", "2", "3", "4"]);
@@ -158,12 +182,7 @@ fn messages_are_forwarded_in_order() {
     let orders = test.create("orders", Attributes::default());
     let copies = subscribe(&mut test, "news", "all", to_queue("orders"));
     publish(&mut test, topic, &[("a", &["t"]), ("b", &[]), ("c", &[])]);
-    assert_eq!(
-        test.machine().next_due(),
-        Some(START),
-        "waiting messages are due since their publication"
-    );
-    assert_eq!(test.tick(), 3);
+    assert_eq!((test.counts(orders), test.tick()), ((3, 0, 0), 0), "they need no tick");
     let delivery = test.receive(orders, 1, 1_000)[0];
     let row = test.machine().message(&test.store, orders, delivery.seq).expect("rows can be read");
     let row = row.expect("a leased message has a row");
@@ -187,7 +206,7 @@ fn missing_or_full_queue_delays_forwarded_messages() {
             test.run(&Command::DeleteQueue { name: "orders".to_owned() });
         }
         publish(&mut test, topic, &[("a", &[]), ("b", &[])]);
-        assert_eq!(test.tick(), 1, "the first is blocked, so the other waits");
+        assert_eq!(test.tick(), 0, "the first is blocked, so the other waits");
         let status = test.machine().subscription_status(copies).expect("it exists");
         let blocked = if is_full { BlockedReason::QueueFull } else { BlockedReason::QueueMissing };
         let failing = status.failing.expect("it fails");
@@ -222,9 +241,11 @@ fn missing_or_full_queue_delays_forwarded_messages() {
 fn backlog_of_another_subscription_does_not_postpone_a_retry() {
     let (mut test, topic) = with_topic();
     test.create("orders", Attributes::default());
-    test.create("mails", Attributes::default());
+    let endpoint =
+        SubscriptionEndpoint::Queue(QueueAddress { shard: Some(REMOTE), ..address("mails") });
+    let remote = SubscriptionAttributes { endpoint, ..pushed() };
     let blocked = subscribe(&mut test, "news", "orders", with_tags(&["o"], to_queue("orders")));
-    subscribe(&mut test, "news", "mails", with_tags(&["m"], to_queue("mails")));
+    subscribe(&mut test, "news", "mails", with_tags(&["m"], remote));
     test.run(&Command::DeleteQueue { name: "orders".to_owned() });
     publish(&mut test, topic, &[("a", &["o"])]);
     test.tick();
@@ -400,14 +421,15 @@ fn new_endpoint_receives_waiting_messages() {
 }
 
 #[test]
-fn unsubscribe_drops_waiting_messages() {
+fn removed_subscription_and_topic_leave_nothing() {
     let (mut test, topic) = with_topic();
     let copies = subscribe(&mut test, "news", "web", pushed());
     publish(&mut test, topic, &[("a", &[]), ("b", &[])]);
-    test.receive(copies, 1, 60_000);
-    let unsubscribe =
-        TopicCommand::Unsubscribe { topic: "news".to_owned(), name: "web".to_owned() };
-    assert_eq!(test.run_topic(unsubscribe), Reply::Done);
+    let first = test.receive(copies, 1, 60_000)[0].receipt;
+    unsubscribe(&mut test, "news", "web");
+    test.tick();
+    let second = test.receive(copies, 1, 60_000)[0].receipt;
+    assert_eq!(test.ack(copies, &[first, second]), [None; 2]);
     test.tick();
     assert_eq!((test.leftover_rows(), test.machine().status(copies)), (0, None));
     assert_eq!(test.run_topic(TopicCommand::Delete { name: "news".to_owned() }), Reply::Done);
@@ -434,10 +456,7 @@ fn reads_show_topics_and_subscriptions() {
     let subscriptions: Vec<_> = machine.subscription_names(topic).collect();
     assert_eq!(subscriptions, [(all, "all"), (web, "web")]);
     let status = machine.topic_status(topic).expect("it exists");
-    assert_eq!(
-        (status.published, status.copies, status.waiting, status.subscriptions),
-        (2, 4, 4, 2)
-    );
+    assert_eq!((status.published, status.waiting, status.subscriptions), (2, 2, 2));
     let subscription = machine.subscription_status(web).expect("it exists");
     assert_eq!(
         (subscription.topic, subscription.name.as_str(), subscription.counts.visible),
@@ -450,6 +469,6 @@ fn reads_show_topics_and_subscriptions() {
         pushable.iter().map(|backlog| (backlog.queue, backlog.ready)).collect::<Vec<_>>(),
         [(web, 2)]
     );
-    assert_eq!(machine.queue_names().count(), 1, "the queues of subscriptions have no names");
+    assert_eq!(machine.queue_names().count(), 1, "only ordinary queues have names");
     assert_eq!(machine.queue_id("news/web"), None);
 }

@@ -95,7 +95,7 @@ impl Cost {
 }
 
 fn receipts(reply: Reply) -> Vec<DeliveryNumber> {
-    let Reply::Received { deliveries } = reply else { panic!("unexpected reply {reply:?}") };
+    let Reply::Received { deliveries, .. } = reply else { panic!("unexpected reply {reply:?}") };
     deliveries.into_iter().map(|delivery| delivery.receipt).collect()
 }
 

@@ -28,6 +28,8 @@ pub(crate) const HEAP_MESSAGES: RangeInclusive<u64> = 1_000_000..=1_000_000_000;
 pub(crate) const VISIBILITY_S: RangeInclusive<u64> = 1..=43_200;
 /// `maxMsgSize`, bytes.
 pub(crate) const MESSAGE_BYTES: RangeInclusive<u64> = 1_024..=1_048_576;
+/// The default of `maxMsgSize`. That of the service is larger.
+pub(crate) const MESSAGE_BYTES_DEFAULT: u32 = 65_536;
 /// `msgRetentionSeconds` of a queue.
 pub(crate) const RETENTION_S: RangeInclusive<u64> = 60..=1_296_000;
 /// `rewindSeconds`.

@@ -230,7 +230,13 @@ impl Cmq {
         };
         let messages = bodies.into_iter().map(message).collect();
         let idempotency_key = idempotency_key.to_owned();
-        let call = PublishRequest { request: None, topic, messages, idempotency_key };
+        let call = PublishRequest {
+            request: None,
+            topic,
+            messages,
+            idempotency_key,
+            allow_unmatched: false,
+        };
         Ok(self.call(caller, NameKind::Topic, call).await?.ids)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Source: CMQ documentation 406/5832 to 5836; the parameters for dead letters, transactions and
 //! traces are taken from CMQ's API 3.0, and spelled in lower camel case
-//! (`docs/decisions/cmq-protocol.md`). The state machine chooses the defaults.
+//! (`docs/decisions/cmq-protocol.md`). The state machine chooses most defaults.
 
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, matches_search};
@@ -11,9 +11,9 @@ use super::actions::ActionCall;
 use super::params::PageParameters;
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
-    CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, QUERY_COUNT, QUERY_INTERVAL_S,
-    RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S, VISIBILITY_S, check_queue_name, codes,
-    is_valid_new_name,
+    CmqError, CmqResult, HEAP_MESSAGES, MAX_POLL_S, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
+    QUERY_COUNT, QUERY_INTERVAL_S, RECEIVE_COUNT, RETENTION_S, REWIND_S, TIME_TO_LIVE_S,
+    VISIBILITY_S, check_queue_name, codes, is_valid_new_name,
 };
 
 /// The latest Unix time to which a queue can be rewound.
@@ -36,6 +36,8 @@ impl ActionCall<'_> {
     pub(super) async fn create_queue(&self) -> CmqResult<Fields> {
         let (queue, attributes) = (self.params.required("queueName")?, self.attributes()?);
         CmqError::ensure(is_valid_new_name(queue), codes::QUEUE_NAME)?;
+        let max_message_bytes = attributes.max_message_bytes.or(Some(MESSAGE_BYTES_DEFAULT));
+        let attributes = QueueAttributes { max_message_bytes, ..attributes };
         let call = CreateQueueRequest {
             queue: queue.to_owned(),
             attributes: Some(attributes),

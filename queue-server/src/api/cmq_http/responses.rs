@@ -146,7 +146,7 @@ pub(super) fn batch_failure(error: &CmqError, key: &str, errors: &[(u64, CmqErro
 }
 
 pub(super) fn topic(topic: &GetTopicReply) -> Fields {
-    let attributes = topic.attributes.unwrap_or_default();
+    let attributes = topic.attributes.clone().unwrap_or_default();
     object(json!({
         "topicId": id("topic", topic.shard, topic.topic_id),
         "topicName": topic.topic,
@@ -176,7 +176,7 @@ pub(super) fn subscription(
     let subscription = reply.subscription.clone().unwrap_or_default();
     let (protocol, endpoint) = endpoint(&subscription);
     let strategy = match subscription.strategy() {
-        RetryStrategy::Backoff => "BACKOFF_RETRY",
+        RetryStrategy::Backoff | RetryStrategy::DeliveryPolicy => "BACKOFF_RETRY",
         RetryStrategy::ExponentialDecay | RetryStrategy::Unspecified => "EXPONENTIAL_DECAY_RETRY",
     };
     // A queue endpoint is always shown as SIMPLIFIED, the only format that CMQ allows for it. The

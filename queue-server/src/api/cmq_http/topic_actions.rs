@@ -13,8 +13,8 @@ use super::params::Params;
 use super::queue_actions::{SERVICE_PAGE_SIZE, select_page};
 use super::responses::{self, Fields, ListItem};
 use crate::api::cmq::{
-    CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_TAGS, MESSAGE_BYTES, TOPIC_RETENTION_S,
-    TopicMessages, check_routing_key, check_tags, codes, is_valid_new_name,
+    CmqError, CmqResult, MAX_ENDPOINT_BYTES, MAX_TAGS, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
+    TOPIC_RETENTION_S, TopicMessages, check_routing_key, check_tags, codes, is_valid_new_name,
 };
 
 /// The filters that a request gives for a subscription. The topic's filter type decides which
@@ -44,6 +44,7 @@ impl ActionCall<'_> {
             max_message_bytes: self.params.number_u32("maxMsgSize", &MESSAGE_BYTES)?,
             retention_s: self.params.number_u32("msgRetentionSeconds", &TOPIC_RETENTION_S)?,
             trace: self.params.flag("trace")?,
+            ..TopicAttributes::default()
         })
     }
 
@@ -58,7 +59,9 @@ impl ActionCall<'_> {
             Some(2) => FilterKind::Routing,
             _ => FilterKind::Tags,
         };
-        let attributes = Some(self.topic_attributes()?);
+        let mut attributes = self.topic_attributes()?;
+        attributes.max_message_bytes.get_or_insert(MESSAGE_BYTES_DEFAULT);
+        let attributes = Some(attributes);
         let call = CreateTopicRequest { request: None, topic, attributes, filter: filter.into() };
         let created = self.call(NameKind::Topic, call).await?;
         let id = responses::id("topic", created.shard, created.topic_id);
@@ -72,7 +75,7 @@ impl ActionCall<'_> {
         {
             self.params.refuse("filterType", "cannot be changed")?;
         }
-        let call = SetTopicAttributesRequest { request: None, topic, attributes };
+        let call = SetTopicAttributesRequest { topic, attributes, ..Default::default() };
         self.call(NameKind::Topic, call).await.map(|_| Fields::new())
     }
 

@@ -5,8 +5,8 @@ use axum::{Extension, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
-    DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
-    ListDeadLetterSourcesRequest, PurgeQueueRequest,
+    CreateQueueRequest, DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest,
+    GetRedriveRequest, ListDeadLetterSourcesRequest, PurgeQueueRequest,
 };
 
 use super::cluster::{self, now_ms};
@@ -14,7 +14,6 @@ use super::convert;
 use super::error::ConsoleError;
 use super::limits::MAX_ROWS;
 use super::request::{Authenticated, JsonResult};
-use crate::api::sqs_queue_request;
 
 #[derive(Deserialize)]
 pub(super) struct SearchForm {
@@ -76,9 +75,9 @@ pub(super) async fn create(
     Extension(console): Authenticated,
     Json(form): Json<NewQueueForm>,
 ) -> JsonResult {
-    let mut call = sqs_queue_request(&form.queue);
+    let mut call = CreateQueueRequest { queue: form.queue, ..CreateQueueRequest::default() };
     let attributes = call.attributes.get_or_insert_default();
-    attributes.lease_s = form.lease_s.or(attributes.lease_s);
+    attributes.lease_s = form.lease_s;
     attributes.trace = form.trace;
     attributes.dead_letter = form.dead_letter_queue.map(|queue| DeadLetterPolicy {
         queue,

@@ -222,7 +222,7 @@ mod tests {
         let node = TestNode::start().await;
         let (target, queue, topic) = (|| "gone".to_owned(), || "q".to_owned(), || "t".to_owned());
         run(&node, CreateQueueRequest { queue: target(), ..Default::default() }).await;
-        let count = DeadLetterCount::Received.into();
+        let count = DeadLetterCount::Failed.into();
         let dead_letter = Some(DeadLetterPolicy { queue: target(), count, max_times: 1 });
         let attributes = Some(QueueAttributes { dead_letter, ..Default::default() });
         run(&node, CreateQueueRequest { queue: queue(), attributes, ..Default::default() }).await;

@@ -9,7 +9,7 @@ mod request_body;
 mod response_body;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -29,6 +29,7 @@ pub(crate) fn http_router(service: QueueService, access: MetricsAccess) -> Route
     Router::new()
         .route("/healthz", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
+        .route("/sns/{file}", get(certificate))
         .route("/metrics", get(metrics).with_state((service.clone(), access)))
         .with_state(service)
 }
@@ -44,6 +45,14 @@ async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
         return (StatusCode::OK, lines.map(|line| line + "\n").collect());
     }
     (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reasons.join("\n")))
+}
+
+/// The certificate for the signatures of SNS.
+async fn certificate(State(service): State<QueueService>, Path(file): Path<String>) -> Response {
+    match service.node().notifier.certificate(&file).await {
+        Some(pem) => pem.into_response(),
+        None => StatusCode::NOT_FOUND.into_response(),
+    }
 }
 
 async fn metrics(

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::batch::Batch;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::ids::{ACCOUNT, arn};
+use super::ids::{queue_in_arn, sequence_number};
 use super::params::QueueOnly;
 use super::policy::PermissionParams;
 use super::queue_attributes::{GetAttributesParams, SetAttributesParams};
@@ -26,13 +26,15 @@ use super::queues::ListParams;
 use super::receive::ReceiveParams;
 use super::request::EncodedParams;
 use super::response::{EncodedResponse, SqsProtocol};
-use super::send::SendParams;
+use super::send::{SendParams, StoredMessage};
 use super::settle::SettleParams;
 use super::signature::{BodyHash, forwarded, header};
 use super::tags::TagParams;
 use crate::service::{
     Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
 };
+
+use crate::sns::{ACCOUNT, arn, message_uuid};
 
 /// Timeout of a call to the service, excluding a long poll. SDKs wait 30 s or more.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +51,8 @@ pub(super) struct SqsCall<'a> {
     /// Whether the HTTP address uses TLS.
     pub(super) has_tls: bool,
     pub(super) region: &'a str,
+    /// The key id in the signature. A server that accepts any key has not checked it.
+    pub(super) key_id: &'a str,
 }
 
 /// A running action. Each has a box of its own size, so the frequent ones use little memory.
@@ -149,9 +153,40 @@ impl SqsCall<'_> {
         BASE64_STANDARD_NO_PAD.encode(&digest.finalize()[..16])
     }
 
-    /// The URL has the scheme, host and port that the caller sees. Only trusted proxies can send
-    /// `X-Forwarded-*`.
+    /// Whether an AWS SDK says that this is not a retry.
+    pub(super) fn is_first_attempt(&self) -> bool {
+        header(self.parts, "amz-sdk-request").split(';').any(|field| field.trim() == "attempt=1")
+    }
+
+    /// The `MessageId` of the message `id`, which was sent at this time.
+    pub(super) fn message_id(&self, id: u64, sent_ms: u64) -> String {
+        // The call has found a name in this node's directory, so that has the id.
+        message_uuid(self.service.node().cluster_id().unwrap_or_default(), sent_ms, id)
+    }
+
+    /// The `MessageId` and the sequence number of each message in the reply to a send or publish.
+    pub(super) fn stored_messages(
+        &self,
+        ids: &[u64],
+        sent_ms: &[u64],
+        sequences: &[u64],
+    ) -> Vec<StoredMessage> {
+        let stored = |(index, id): (usize, &u64)| StoredMessage {
+            message_id: self.message_id(
+                *id,
+                sent_ms.get(index).or(sent_ms.first()).copied().unwrap_or_default(),
+            ),
+            sequence_number: sequences.get(index).copied().map(sequence_number),
+        };
+        ids.iter().enumerate().map(stored).collect()
+    }
+
     pub(super) fn queue_url(&self, queue: &str) -> String {
+        format!("{}/{ACCOUNT}/{queue}", self.server_url())
+    }
+
+    /// The scheme, host and port that the caller sees. Only trusted proxies can send `X-Forwarded-*`.
+    pub(super) fn server_url(&self) -> String {
         let scheme = match forwarded(self.parts, "x-forwarded-proto") {
             scheme @ ("http" | "https") => scheme,
             _ if self.has_tls => "https",
@@ -160,14 +195,17 @@ impl SqsCall<'_> {
         // A host name has at most 253 characters.
         let is_host = |host: &&str| host.len() < 260 && host.parse::<Authority>().is_ok();
         let hosts = [forwarded(self.parts, "x-forwarded-host"), header(self.parts, "host")];
-        format!(
-            "{scheme}://{}/{ACCOUNT}/{queue}",
-            hosts.into_iter().find(is_host).unwrap_or("localhost")
-        )
+        format!("{scheme}://{}", hosts.into_iter().find(is_host).unwrap_or("localhost"))
     }
 
     pub(super) fn queue_arn(&self, queue: &str) -> String {
         arn("sqs", self.region, queue)
+    }
+
+    /// The ARN of a queue as a client has `written` it, unless that names another queue by now.
+    pub(super) fn queue_arn_as(&self, written: Option<&str>, queue: &str) -> String {
+        let written = written.filter(|arn| queue_in_arn(arn) == Some(queue));
+        written.map_or_else(|| self.queue_arn(queue), str::to_owned)
     }
 
     /// Checks that the caller has `permission` on the queue or topic `name`.

@@ -85,6 +85,15 @@ impl EntryIds {
         self,
         results: impl IntoIterator<Item = SqsResult<T>>,
     ) -> BatchResult<T> {
+        self.result_with(results, SqsErrorKind::query_code)
+    }
+
+    /// As [`Self::result`], with other codes for the errors.
+    pub(super) fn result_with<T>(
+        self,
+        results: impl IntoIterator<Item = SqsResult<T>>,
+        code_of: fn(SqsErrorKind) -> &'static str,
+    ) -> BatchResult<T> {
         let mut batch =
             BatchResult { failed: Vec::new(), successful: Vec::with_capacity(self.0.len()) };
         for (id, result) in self.0.into_iter().zip(results) {
@@ -93,7 +102,7 @@ impl EntryIds {
                 Err(error) => batch.failed.push(FailedEntry {
                     id,
                     sender_fault: error.kind.is_sender_fault(),
-                    code: error.kind.query_code(),
+                    code: code_of(error.kind),
                     message: error.message,
                 }),
             }

@@ -78,6 +78,14 @@ error_kinds! {
         "MissingAuthenticationToken", FORBIDDEN;
     IncompleteSignature: "IncompleteSignatureException", "IncompleteSignature", BAD_REQUEST;
     AccessDenied: "AccessDeniedException", "AccessDenied", FORBIDDEN;
+    TooManyTags: "InvalidParameterValueException", "InvalidParameterValue", BAD_REQUEST;
+    // Only SNS has the next six.
+    ParameterValueInvalid: "", "ParameterValueInvalid", BAD_REQUEST;
+    Validation: "", "ValidationError", BAD_REQUEST;
+    TaggedTopicNotFound: "", "ResourceNotFound", NOT_FOUND;
+    TooManyTopics: "", "TopicLimitExceeded", FORBIDDEN;
+    TooManySubscriptions: "", "SubscriptionLimitExceeded", FORBIDDEN;
+    TooManyFilterPolicies: "", "FilterPolicyLimitExceeded", FORBIDDEN;
     InternalFailure: "InternalFailure", "InternalFailure", INTERNAL_SERVER_ERROR;
     ServiceUnavailable: "InternalFailure", "ServiceUnavailable", SERVICE_UNAVAILABLE;
 }
@@ -90,11 +98,15 @@ impl SqsErrorKind {
     /// SNS's code for the same error.
     pub(super) fn sns_code(self) -> &'static str {
         match self {
-            Self::InvalidParameterValue | Self::MissingParameter | Self::InvalidMessageContents => {
-                "InvalidParameter"
-            }
+            Self::InvalidParameterValue
+            | Self::MissingParameter
+            | Self::InvalidAttributeValue
+            | Self::Serialization => "InvalidParameter",
             Self::ResourceNotFound => "NotFound",
             Self::AccessDenied => "AuthorizationError",
+            Self::TooManyTags => "TagLimitExceeded",
+            Self::RequestThrottled => "Throttled",
+            Self::InternalFailure => "InternalError",
             _ => self.query_code().trim_start_matches("AWS.SimpleQueueService."),
         }
     }
@@ -134,6 +146,10 @@ impl SqsError {
 
     pub(super) fn no_queue() -> Self {
         SqsErrorKind::QueueDoesNotExist.because("The specified queue does not exist.")
+    }
+
+    pub(super) fn no_subscription() -> Self {
+        SqsErrorKind::ResourceNotFound.because("Subscription does not exist")
     }
 
     pub(super) fn unknown_key() -> Self {
@@ -187,14 +203,15 @@ impl From<ServiceError> for SqsError {
                     Kind::ServiceUnavailable
                 }
                 Some(Refusal::QueueExists) => Kind::QueueNameExists,
-                Some(Refusal::SubscriptionMissing) => Kind::ResourceNotFound,
+                Some(Refusal::SubscriptionMissing) => return Self::no_subscription(),
+                Some(Refusal::TooManyTopics) => Kind::TooManyTopics,
+                Some(Refusal::TooManySubscriptions) => Kind::TooManySubscriptions,
+                Some(Refusal::TooManyFilterPolicies) => Kind::TooManyFilterPolicies,
                 Some(
                     Refusal::TooManyQueues
                     | Refusal::QueueFull
                     | Refusal::TooManyLeased
                     | Refusal::TooManyLanes
-                    | Refusal::TooManyTopics
-                    | Refusal::TooManySubscriptions
                     | Refusal::NumbersExhausted,
                 ) => Kind::OverLimit,
                 _ => Kind::InvalidParameterValue,

@@ -28,7 +28,7 @@ const BINARY_TRANSPORT: u8 = 2;
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct AttributeValue {
-    data_type: Option<String>,
+    pub(super) data_type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     string_value: Option<String>,
     /// In Base64.
@@ -70,7 +70,7 @@ pub(super) fn parse_trace_header(
     Ok(trace_header)
 }
 
-fn check_name(name: &str) -> SqsResult<()> {
+pub(super) fn check_name(name: &str) -> SqsResult<()> {
     let is_allowed = |character: char| character.is_alphanumeric() || "_-.".contains(character);
     let lowercase = name.to_ascii_lowercase();
     let reason = if !(1..=MAX_NAME_CHARS).contains(&name.chars().count()) {
@@ -87,7 +87,7 @@ fn check_name(name: &str) -> SqsResult<()> {
     Err(SqsError::invalid(format!("Message (user) attribute name '{}' {reason}.", echo(name))))
 }
 
-fn parse_attribute(name: &str, value: AttributeValue) -> SqsResult<MessageAttribute> {
+pub(super) fn parse_attribute(name: &str, value: AttributeValue) -> SqsResult<MessageAttribute> {
     let invalid = |reason: &str| {
         SqsError::invalid(format!("Message (user) attribute '{}' {reason}.", echo(name)))
     };
@@ -131,7 +131,7 @@ fn is_number(text: &str) -> bool {
 }
 
 fn is_binary(attribute: &MessageAttribute) -> bool {
-    base_type(&attribute.data_type) == "Binary"
+    crate::sns::is_binary(&attribute.data_type)
 }
 
 /// The size that counts against a queue's `MaximumMessageSize`.
@@ -194,7 +194,7 @@ pub(super) fn message_text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// The value of an attribute as text. A binary value is encoded in Base64.
-pub(super) fn value_text(attribute: &MessageAttribute) -> String {
+fn value_text(attribute: &MessageAttribute) -> String {
     if is_binary(attribute) {
         BASE64_STANDARD.encode(&attribute.value)
     } else {

@@ -1,4 +1,4 @@
-//! The API of Amazon SQS, and the part of SNS that delivers to queues, for unmodified AWS clients.
+//! The APIs of Amazon SQS and SNS, and STS's GetCallerIdentity, for unmodified AWS clients.
 //!
 //! ```text
 //!  request ─> key id, time ─> body ─> signature ─> rate limit ─> JSON or query ─> typed parameters
@@ -51,10 +51,9 @@ use tercet_net::{Budget, BudgetPermit};
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
-use self::actions::{CALL_TIMEOUT, SqsCall, queue_in_path};
+use self::actions::{CALL_TIMEOUT, SqsCall, is_label, queue_in_path};
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MAX_MESSAGE_BYTES;
-pub(crate) use self::queues::sqs_queue_request;
 use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, BodyHash, SigV4, forwarded, header};
@@ -68,16 +67,14 @@ use crate::service::{
     CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
     ServiceError,
 };
+use crate::sns::{DEFAULT_REGION, random_uuid};
 
 /// Bytes of a request. JSON escaping may turn each byte of a message into six.
 const MAX_REQUEST_BYTES: usize = 6 * MAX_MESSAGE_BYTES as usize + 64 * 1024;
-/// The region in ARNs if the request names none.
-const DEFAULT_REGION: &str = "us-east-1";
 const MAX_REGION_BYTES: usize = 64;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const QUERY_ERROR: HeaderName = HeaderName::from_static("x-amzn-query-error");
-const SNS_VERSION: &str = "2010-03-31";
 
 /// The state that all requests of this API share.
 pub(crate) struct Sqs {
@@ -174,7 +171,7 @@ impl Sqs {
     }
 
     pub(super) async fn serve(&self, connection: &HttpConnection, request: Request) -> Response {
-        let ((parts, body), request_id) = (request.into_parts(), ids::random_uuid());
+        let ((parts, body), request_id) = (request.into_parts(), random_uuid());
         let protocol = if parts.headers.contains_key("x-amz-target") {
             SqsProtocol::Json
         } else if header(&parts, "accept") == "application/json" {
@@ -207,11 +204,19 @@ impl Sqs {
         let Exchange { parts, query, request_id, .. } = *exchange;
         let claimed = SigV4::parse(parts, query);
         let is_json = exchange.protocol == SqsProtocol::Json;
-        if !is_json && claimed.as_ref().is_ok_and(|claimed| claimed.service == "sns") {
-            exchange.protocol = SqsProtocol::Sns;
+        match &claimed {
+            _ if is_json => {}
+            Ok(claimed) => exchange.protocol = exchange.protocol.for_service(claimed.service),
+            Err(error)
+                if error.kind == SqsErrorKind::MissingAuthentication && self.is_link(query) =>
+            {
+                return self.follow_link(exchange, body).boxed().await;
+            }
+            Err(_) => {}
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
-        let region = region.filter(|region| (1..=MAX_REGION_BYTES).contains(&region.len()));
+        // The region becomes a part of ARNs and of links.
+        let region = region.filter(|region| region.len() <= MAX_REGION_BYTES && is_label(region));
         let target = header(parts, "x-amz-target");
         let target = target.strip_prefix("AmazonSQS.").unwrap_or(target);
         let shedder = self.service.load_shedder();
@@ -229,9 +234,8 @@ impl Sqs {
             (target.into(), EncodedParams::Json(bytes))
         } else {
             let mut tree = query_tree([query.clone(), parse_form(&{ bytes })?].concat())?;
-            if tree.get("Version").is_some_and(|version| version == SNS_VERSION) {
-                exchange.protocol = SqsProtocol::Sns;
-            }
+            let version = tree.get("Version").and_then(Value::as_str).unwrap_or_default();
+            exchange.protocol = exchange.protocol.for_service(version);
             match tree.remove("Action") {
                 Some(Value::String(action)) if !action.is_empty() => {
                     (Cow::Owned(action), EncodedParams::Query(tree))
@@ -266,9 +270,13 @@ impl Sqs {
             body_hash: &hash,
             has_tls: self.has_tls,
             region: region.unwrap_or(DEFAULT_REGION),
+            key_id,
         };
-        let is_sns = call.protocol == SqsProtocol::Sns;
-        let action = if is_sns { call.run_sns(params) } else { call.run(params) }?;
+        let action = match call.protocol {
+            SqsProtocol::Sns => call.run_sns(params),
+            SqsProtocol::Sts => return call.run_sts(),
+            _ => call.run(params),
+        }?;
         let traceparent = tercet_proto::traces::header(&parts.headers);
         action
             .instrument(tercet_proto::remote_span!(traceparent, "sqs.call", otel.kind = "server"))

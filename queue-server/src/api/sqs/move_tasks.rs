@@ -10,8 +10,9 @@ use tercet_queue_core::{Permission, Refusal, is_fifo};
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::ids::{decode_json, queue_in_arn, random_uuid, uuid_of};
+use super::ids::{decode_json, queue_in_arn};
 use super::params::{Number, Text};
+use crate::sns::{random_uuid, uuid_of};
 
 /// The parameters of the three actions.
 #[derive(Default, Deserialize)]

@@ -14,7 +14,7 @@ use super::request::decode_json;
 
 const MAX_ACTIONS: usize = 7;
 /// A policy is updated by compare-and-set, which is tried this often if other calls change it too.
-const MAX_ATTEMPTS: usize = 16;
+pub(super) const MAX_ATTEMPTS: usize = 16;
 /// Actions that AWS grants to other accounts.
 const SHARED_ACTIONS: [&str; 12] = [
     "*",
@@ -48,10 +48,29 @@ const OWNER_ACTIONS: [&str; 9] = [
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct PermissionParams {
     pub(super) queue_url: Option<String>,
-    label: Text,
+    pub(super) topic_arn: Text,
+    pub(super) label: Text,
     #[serde(rename = "AWSAccountIds")]
     accounts: Option<Vec<String>>,
-    actions: Option<Vec<String>>,
+    pub(super) actions: Option<Vec<String>>,
+}
+
+impl PermissionParams {
+    /// The statement that allows the actions of `service` on the resource `arn`.
+    pub(super) fn statement(&self, service: &str, arn: &str) -> SqsResult<Value> {
+        let (accounts, actions) = (texts(&self.accounts), texts(&self.actions));
+        if accounts.is_empty() {
+            return Err(SqsError::invalid_value("PrincipalId", "[]", "Unable to verify."));
+        }
+        let principals = accounts.iter().map(|account| format!("arn:aws:iam::{account}:root"));
+        Ok(json!({
+            "Sid": self.label.required("Label")?,
+            "Effect": "Allow",
+            "Principal": {"AWS": one_or_list(principals.collect())},
+            "Action": one_or_list(actions.iter().map(|action| format!("{service}:{action}")).collect()),
+            "Resource": arn,
+        }))
+    }
 }
 
 impl SqsCall<'_> {
@@ -66,19 +85,8 @@ impl SqsCall<'_> {
                           80 in length.";
             return Err(SqsError::invalid_value("Label", label, reason));
         }
-        let (accounts, actions) = (texts(&params.accounts), texts(&params.actions));
-        check_actions(&actions)?;
-        if accounts.is_empty() {
-            return Err(SqsError::invalid_value("PrincipalId", "[]", "Unable to verify."));
-        }
-        let principals = accounts.iter().map(|account| format!("arn:aws:iam::{account}:root"));
-        let statement = json!({
-            "Sid": label,
-            "Effect": "Allow",
-            "Principal": {"AWS": one_or_list(principals.collect())},
-            "Action": one_or_list(actions.iter().map(|action| format!("SQS:{action}")).collect()),
-            "Resource": self.queue_arn(queue),
-        });
+        check_actions(&texts(&params.actions))?;
+        let statement = params.statement("SQS", &self.queue_arn(queue))?;
         self.replace_statement(queue, label, Some(statement)).await
     }
 
@@ -139,10 +147,7 @@ fn edit_policy(
         policy.insert("Version".to_owned(), "2008-10-17".into());
         policy.insert("Id".to_owned(), format!("{arn}/SQSDefaultPolicy").into());
     }
-    let mut statements = match policy.remove("Statement") {
-        Some(Value::Array(statements)) => statements,
-        single => Vec::from_iter(single),
-    };
+    let mut statements = take_statements(&mut policy);
     match (statements.iter().position(|statement| statement["Sid"] == label), statement) {
         (None, Some(statement)) => statements.push(statement),
         (Some(position), None) => drop(statements.remove(position)),
@@ -156,6 +161,14 @@ fn edit_policy(
     }
     policy.insert("Statement".to_owned(), statements.into());
     Ok(Some(Value::Object(policy).to_string()))
+}
+
+/// `Statement` is a list, or one statement by itself.
+pub(super) fn take_statements(policy: &mut Map<String, Value>) -> Vec<Value> {
+    match policy.remove("Statement") {
+        Some(Value::Array(statements)) => statements,
+        single => Vec::from_iter(single),
+    }
 }
 
 fn check_actions(actions: &[&str]) -> SqsResult<()> {

@@ -14,6 +14,7 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
 use super::params::{Entries, Scalar, texts};
+use super::policy::take_statements;
 use super::request::decode_json;
 use crate::config::Protection;
 
@@ -26,14 +27,16 @@ const MAX_ALLOWED_SOURCES: usize = 10;
 const CONTENT_DEDUPLICATION: &str = "ContentBasedDeduplication";
 const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
 const ALLOW_POLICY: &str = "RedriveAllowPolicy";
-const POLICY: &str = "Policy";
-const KMS_KEY: &str = "KmsMasterKeyId";
+/// The member of a `RedrivePolicy`. It is kept as it was written.
+pub(super) const TARGET_ARN: &str = "deadLetterTargetArn";
+pub(super) const POLICY: &str = "Policy";
+pub(super) const KMS_KEY: &str = "KmsMasterKeyId";
 const KMS_PERIOD: &str = "KmsDataKeyReusePeriodSeconds";
 const KMS_PERIOD_DEFAULT: &str = "300";
 const MANAGED_SSE: &str = "SqsManagedSseEnabled";
 
 /// SQS attributes by name, with their values as text.
-type AttributeTexts<'a> = BTreeMap<&'a str, String>;
+pub(super) type AttributeTexts<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn metadata_key(attribute: &str) -> String {
     format!("sqs:{attribute}")
@@ -50,6 +53,15 @@ pub(super) fn has_content_deduplication(attributes: &QueueAttributes) -> bool {
 
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     text.to_ascii_lowercase().parse().ok()
+}
+
+/// Policies are equal regardless of white space and the order of members.
+pub(super) fn differs(left: &AttributeTexts<'_>, right: &AttributeTexts<'_>, name: &str) -> bool {
+    let parsed = |settings: &AttributeTexts<'_>| {
+        let text = settings.get(name).map_or("", String::as_str);
+        serde_json::from_str::<Value>(text).unwrap_or_else(|_| text.into())
+    };
+    parsed(left) != parsed(right)
 }
 
 /// A validated change of attributes.
@@ -100,7 +112,11 @@ impl SqsAttributeChange {
             "MaximumMessageSize" => {
                 self.set.max_message_bytes = Some(number(1_024..=MAX_MESSAGE_BYTES)?);
             }
-            "RedrivePolicy" => self.set.dead_letter = Some(parse_redrive_policy(value)?),
+            "RedrivePolicy" => {
+                let (policy, target_arn) = parse_redrive_policy(value)?;
+                self.set.dead_letter = Some(policy);
+                self.store(TARGET_ARN, &target_arn);
+            }
             ALLOW_POLICY => {
                 parse_allowed_sources(value)?;
                 self.store(name, value);
@@ -234,10 +250,11 @@ impl SqsCall<'_> {
             (name, if value.is_empty() { default.to_owned() } else { value.to_owned() })
         };
         let policy = attributes.dead_letter.as_ref();
-        let policy = policy.filter(|policy| policy.count() == DeadLetterCount::Received);
+        let policy = policy.filter(|policy| policy.count() != DeadLetterCount::Age);
         let policy = policy.filter(|policy| !policy.queue.is_empty()).map(|policy| {
-            let target = self.queue_arn(&policy.queue);
-            json!({"deadLetterTargetArn": target, "maxReceiveCount": policy.max_times}).to_string()
+            let target =
+                self.queue_arn_as(Some(stored_attribute(attributes, TARGET_ARN)), &policy.queue);
+            json!({TARGET_ARN: target, "maxReceiveCount": policy.max_times}).to_string()
         });
         let mut settings = BTreeMap::from([
             ("VisibilityTimeout", attributes.lease_s().to_string()),
@@ -273,14 +290,13 @@ impl SqsCall<'_> {
         current: &QueueAttributes,
         wanted: &QueueAttributes,
     ) -> SqsResult<()> {
-        let [current, wanted] =
-            [current, wanted].map(|attributes| self.settings(queue, attributes));
-        // Policies are equal regardless of white space and the order of members.
-        let parsed = |settings: &AttributeTexts<'_>, name: &str| {
-            let text = settings.get(name).map_or("", String::as_str);
-            serde_json::from_str::<Value>(text).unwrap_or_else(|_| text.into())
-        };
-        match given.keys().find(|name| parsed(&current, name) != parsed(&wanted, name)) {
+        let [current, wanted] = [current, wanted].map(|attributes| {
+            // Two ARNs with the same name are the same queue.
+            let mut attributes = attributes.clone();
+            attributes.metadata.remove(&metadata_key(TARGET_ARN));
+            self.settings(queue, &attributes)
+        });
+        match given.keys().find(|name| differs(&current, &wanted, name)) {
             None => Ok(()),
             Some(name) => Err(SqsErrorKind::QueueNameExists.because(format!(
                 "A queue already exists with the same name and a different value for attribute \
@@ -363,10 +379,11 @@ impl SqsCall<'_> {
     }
 }
 
-/// An empty string yields a policy without a queue, which removes the current policy.
-fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
+/// Returns the policy and the ARN of its queue. An empty string yields a policy without a queue,
+/// which removes the current policy.
+fn parse_redrive_policy(text: &str) -> SqsResult<(DeadLetterPolicy, String)> {
     if text.is_empty() {
-        return Ok(DeadLetterPolicy::default());
+        return Ok(Default::default());
     }
     let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", text, reason);
     let policy: Entries<Value> = decode_json(text.as_bytes())
@@ -377,7 +394,7 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
             invalid(&format!("Redrive policy does not contain mandatory attribute: {name}."))
         })
     };
-    let (target, count) = (member("deadLetterTargetArn")?, member("maxReceiveCount")?);
+    let (target, count) = (member(TARGET_ARN)?, member("maxReceiveCount")?);
     let max_times = count.parse::<u32>().ok().filter(|count| (1..=1_000).contains(count));
     let max_times = max_times.ok_or_else(|| {
         invalid(&format!(
@@ -388,7 +405,14 @@ fn parse_redrive_policy(text: &str) -> SqsResult<DeadLetterPolicy> {
     })?;
     let queue =
         queue_in_arn(&target).ok_or_else(|| invalid("Invalid value for deadLetterTargetArn."))?;
-    Ok(DeadLetterPolicy { queue: queue.into(), count: DeadLetterCount::Received.into(), max_times })
+    Ok((
+        DeadLetterPolicy {
+            queue: queue.into(),
+            count: DeadLetterCount::Received.into(),
+            max_times,
+        },
+        target,
+    ))
 }
 
 /// The queues that a `RedriveAllowPolicy` admits as sources, or `None` if it admits all queues.
@@ -417,11 +441,8 @@ fn unknown_attribute(name: &str) -> SqsError {
     SqsErrorKind::InvalidAttributeName.because(format!("Unknown Attribute {}.", echo(name)))
 }
 
-/// `Statement` is a list, or one statement by itself.
 fn has_deny_statement(policy: &str) -> bool {
-    let policy: Value = serde_json::from_str(policy).unwrap_or_default();
-    let statements = &policy["Statement"];
-    let statements = statements.as_array().map_or(std::slice::from_ref(statements), Vec::as_slice);
+    let statements = take_statements(&mut serde_json::from_str(policy).unwrap_or_default());
     let mut effects = statements.iter().filter_map(|statement| statement["Effect"].as_str());
     effects.any(|effect| effect.eq_ignore_ascii_case("Deny"))
 }

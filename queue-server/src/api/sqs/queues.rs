@@ -9,19 +9,10 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
 use super::params::{Entries, Number, QueueOnly, Scalar, Text};
-use super::queue_attributes::{MAX_MESSAGE_BYTES, parse_bool};
+use super::queue_attributes::parse_bool;
 use super::tags::add_tags;
 
 const MAX_PAGE_SIZE: u32 = 1_000;
-
-/// The request that creates a queue with the defaults of SQS, where they differ from the service's.
-pub(crate) fn sqs_queue_request(name: &str) -> CreateQueueRequest {
-    let attributes = QueueAttributes {
-        max_message_bytes: Some(MAX_MESSAGE_BYTES),
-        ..QueueAttributes::default()
-    };
-    CreateQueueRequest { queue: name.into(), attributes: Some(attributes), ..Default::default() }
-}
 
 /// The parameters of CreateQueue and GetQueueUrl.
 #[derive(Default, Deserialize)]
@@ -74,13 +65,16 @@ impl SqsCall<'_> {
             }));
         }
         self.authorize(Permission::Manage, queue)?;
-        let mut request = sqs_queue_request(queue);
-        let defaults = request.attributes.take().unwrap_or_default();
+        let defaults = QueueAttributes::default();
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);
         let tags = params.other_tags.texts().into_iter().chain(params.tags.texts());
         add_tags(&mut attributes.metadata, tags.collect(), queue)?;
-        request.attributes = Some(attributes);
+        let request = CreateQueueRequest {
+            queue: queue.into(),
+            attributes: Some(attributes),
+            ..Default::default()
+        };
         match self.call(request).await.map_err(SqsError::from) {
             Err(SqsError { kind: SqsErrorKind::QueueNameExists, .. }) => {
                 let current = self.read_attributes(queue).await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use super::errors::SqsResult;
-use super::ids::{ACCOUNT, ReceiptHandle, message_uuid, sequence_number};
+use super::ids::{ReceiptHandle, sequence_number};
 use super::message_attributes::{
     AttributeValue, TRACE_HEADER, attribute_values, attributes_md5, body_md5, message_text,
     select_attributes,
@@ -20,6 +21,7 @@ use super::params::{Number, Text, texts};
 use super::queue_attributes::{MAX_VISIBILITY_S, MAX_WAIT_S};
 use super::send::parse_token;
 use crate::service::{ServiceError, ServiceResult};
+use crate::sns::ACCOUNT;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -60,8 +62,8 @@ struct ReceivedMessage {
 }
 
 impl SqsCall<'_> {
-    /// If the client disconnects, this future is dropped, and the service puts any messages that it
-    /// has leased back into the queue.
+    /// If the client disconnects, this future is dropped. Leased messages then wait for the retry of
+    /// an AWS SDK. For any other client the service puts them back into the queue.
     pub(super) async fn receive_message(
         &self,
         queue: &str,
@@ -91,13 +93,21 @@ impl SqsCall<'_> {
             max_messages,
             wait_ms,
             lease_ms,
-            idempotency_key: attempt_id.unwrap_or_default().to_owned(),
+            idempotency_key: attempt_id.map_or_else(|| self.idempotency_key(), str::to_owned),
+            first_attempt: attempt_id.is_none() && self.is_first_attempt(),
         };
-        let messages = match self.receive_with_retries(request).await {
+        let mut messages = match self.receive_with_retries(request).await {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
             Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
             received => received?,
         };
+        for message in &mut messages {
+            if let Some(notification) = self.notification(message) {
+                let written = self.service.node().notifier.write(notification).boxed().await;
+                message.body =
+                    written.ok_or_else(|| ServiceError::unknown("the node is stopping"))?.into();
+            }
+        }
         let system_attribute_names =
             [texts(&params.message_system_attribute_names), texts(&params.attribute_names)]
                 .concat();
@@ -109,8 +119,8 @@ impl SqsCall<'_> {
     }
 
     /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry
-    /// by itself, but Celery's workers poll without an SDK and exit on a server error. If a failed
-    /// attempt has leased messages, they become visible again when their leases end.
+    /// by itself, but Celery's workers poll without an SDK and exit on a server error. Without a
+    /// key, the messages of a failed attempt become visible again when their leases end.
     async fn receive_with_retries(
         &self,
         mut request: ReceiveRequest,
@@ -133,6 +143,7 @@ impl SqsCall<'_> {
             sleep(RETRY_PAUSE).await;
             // Another long poll could exceed the client's timeout.
             request.wait_ms = Some(0);
+            request.first_attempt = false;
         }
     }
 
@@ -152,16 +163,11 @@ impl SqsCall<'_> {
             system_attributes
                 .extend(all.filter(|(name, value)| !value.is_empty() && is_selected(name)));
         }
-        let (body, attributes) = match self.notification(&message) {
-            Some(notification) => (notification, Vec::new()),
-            None => (
-                message_text(&message.body).into_owned(),
-                select_attributes(message.attributes, attribute_names),
-            ),
-        };
+        let body = message_text(&message.body).into_owned();
+        let attributes = select_attributes(message.attributes, attribute_names);
         let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
         ReceivedMessage {
-            message_id: message_uuid(message.id),
+            message_id: self.message_id(message.id, message.enqueued_ms),
             receipt_handle: handle.encode(queue),
             body_md5: body_md5(body.as_bytes()),
             body,
@@ -174,7 +180,11 @@ impl SqsCall<'_> {
     /// The system attributes of a message. Absent ones have an empty value.
     fn system_attributes(&self, queue: &str, message: &Message) -> Vec<(&'static str, String)> {
         // Only a dead letter has an origin here. Its receive count includes its source queue's.
-        let origin = message.origin.as_ref().filter(|origin| !origin.redriven);
+        // A subscription, whose origin is `topic/name`, is no such queue.
+        let origin = message
+            .origin
+            .as_ref()
+            .filter(|origin| !origin.redriven && !origin.queue.contains('/'));
         let earlier_receives = origin.map_or(0, |origin| origin.times_received);
         let receives = message.times_received.saturating_add(earlier_receives);
         let source = origin.map(|origin| self.queue_arn(split_partition_name(&origin.queue).0));
@@ -190,8 +200,11 @@ impl SqsCall<'_> {
             ("MessageGroupId", group.clone()),
         ];
         if is_fifo(queue) {
-            let dedup_id =
-                if origin.is_some() { message_uuid(message.id) } else { message.dedup_id.clone() };
+            let dedup_id = if origin.is_some() {
+                self.message_id(message.id, message.enqueued_ms)
+            } else {
+                message.dedup_id.clone()
+            };
             attributes.push(("MessageDeduplicationId", dedup_id));
             attributes.push(("SequenceNumber", sequence_number(message.sequence)));
         }

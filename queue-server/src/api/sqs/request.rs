@@ -239,7 +239,10 @@ fn build_map(entries: Vec<Value>) -> SqsResult<Value> {
             return Err(SqsError::missing("Name"));
         };
         if map.contains_key(&key) {
-            return Err(SqsError::invalid(format!("The name '{}' is given twice.", echo(&key))));
+            let key = echo(&key);
+            return Err(SqsError::invalid(format!(
+                "Invalid parameter: Duplicated keys are not allowed. The key '{key}' is given twice."
+            )));
         }
         map.insert(key, take(&["Value", "value"]).unwrap_or_else(|| "".into()));
     }

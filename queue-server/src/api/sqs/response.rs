@@ -25,6 +25,8 @@ pub(super) enum SqsProtocol {
     QueryAsJson,
     /// SNS's dialect of the query protocol.
     Sns,
+    /// The same dialect, for STS.
+    Sts,
 }
 
 /// A response, apart from its request id.
@@ -37,6 +39,15 @@ pub(super) struct EncodedResponse {
 }
 
 impl SqsProtocol {
+    /// The dialect of the query protocol for a service, given by its name or by its version.
+    pub(super) fn for_service(self, service: &str) -> Self {
+        match service {
+            "sns" | "2010-03-31" => Self::Sns,
+            "sts" | "2011-06-15" => Self::Sts,
+            _ => self,
+        }
+    }
+
     /// Encodes the result of an action. An action that returns nothing has the result `()`.
     pub(super) fn encode(
         self,
@@ -99,7 +110,7 @@ impl SqsProtocol {
                 let error = json!({"Type": fault, "Code": code, "Message": message});
                 ("application/json", json!({"Error": error, "RequestId": request_id}).to_string())
             }
-            Self::Query | Self::Sns => {
+            Self::Query | Self::Sns | Self::Sts => {
                 let mut xml = self.xml_root("ErrorResponse");
                 let _ = write!(xml, "<Error><Type>{fault}</Type><Code>{code}</Code><Message>");
                 write_text(&mut xml, &message);
@@ -112,12 +123,15 @@ impl SqsProtocol {
             }
         };
         let query_error = (self == Self::Json).then(|| format!("{code};{fault}"));
-        EncodedResponse { status: kind.status(), content_type, query_error, body: body.into() }
+        let is_throttled = self == Self::Sns && kind == SqsErrorKind::RequestThrottled;
+        let status = if is_throttled { StatusCode::TOO_MANY_REQUESTS } else { kind.status() };
+        EncodedResponse { status, content_type, query_error, body: body.into() }
     }
 
     fn xml_root(self, name: &str) -> String {
         let namespace = match self {
             Self::Sns => "http://sns.amazonaws.com/doc/2010-03-31/",
+            Self::Sts => "https://sts.amazonaws.com/doc/2011-06-15/",
             _ => "http://queue.amazonaws.com/doc/2012-11-05/",
         };
         format!(r#"<?xml version="1.0"?><{name} xmlns="{namespace}">"#)

@@ -11,7 +11,6 @@ use tercet_queue_core::{Refusal, is_fifo};
 use super::actions::SqsCall;
 use super::batch::{Batch, BatchResult, EntryIds, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::ids::{message_uuid, sequence_number};
 use super::message_attributes::{
     AttributeValue, TRACE_HEADER, attributes_md5, body_md5, message_bytes, parse_attributes,
     parse_trace_header,
@@ -42,9 +41,8 @@ pub(super) struct SendParams {
 pub(super) struct SentMessage {
     #[serde(flatten)]
     checksums: Checksums,
-    message_id: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sequence_number: Option<String>,
+    #[serde(flatten)]
+    stored: StoredMessage,
 }
 
 #[derive(Serialize)]
@@ -63,23 +61,19 @@ struct ValidMessage {
     checksums: Checksums,
 }
 
-/// The id of a stored message, and its sequence number in a FIFO queue.
-type StoredMessage = (u64, Option<u64>);
+/// The id of a stored message, and its sequence number in a FIFO queue or topic.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct StoredMessage {
+    pub(super) message_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sequence_number: Option<String>,
+}
 
 /// Which ids all entries of a call have.
 struct FifoIds {
     has_groups: bool,
     has_dedup_ids: bool,
-}
-
-impl SentMessage {
-    fn new(checksums: Checksums, (id, sequence): StoredMessage) -> Self {
-        Self {
-            checksums,
-            message_id: message_uuid(id),
-            sequence_number: sequence.map(sequence_number),
-        }
-    }
 }
 
 impl ValidMessage {
@@ -113,7 +107,7 @@ impl SqsCall<'_> {
             return Err(too_long(self.read_attributes(queue).await?.max_message_bytes()));
         }
         let stored = sent?.pop().ok_or_else(|| ServiceError::unknown("the send returned no id"))?;
-        Ok(SentMessage::new(checksums, stored))
+        Ok(SentMessage { checksums, stored })
     }
 
     pub(super) async fn send_message_batch(
@@ -148,7 +142,8 @@ impl SqsCall<'_> {
             }
             sent = self.send_entries(queue, &entries).await;
         }
-        let merge = |valid: ValidMessage, stored| Ok(SentMessage::new(valid.checksums, stored));
+        let merge =
+            |valid: ValidMessage, stored| Ok(SentMessage { checksums: valid.checksums, stored });
         Ok(ids.result(merge_results(entries, sent?, merge)))
     }
 
@@ -185,9 +180,8 @@ impl SqsCall<'_> {
         idempotency_key: String,
     ) -> impl Future<Output = ServiceResult<Vec<StoredMessage>>> {
         let request = SendRequest { request: None, queue: queue.into(), messages, idempotency_key };
-        self.call(request).map_ok(|SendReply { ids, sequences, .. }| {
-            let sequences = sequences.into_iter().map(Some).chain(std::iter::repeat(None));
-            ids.into_iter().zip(sequences).collect()
+        self.call(request).map_ok(|SendReply { ids, sequences, sent_ms, .. }| {
+            self.stored_messages(&ids, &sent_ms, &sequences)
         })
     }
 
@@ -209,8 +203,20 @@ impl SqsCall<'_> {
         ))
     }
 
+    /// The header for the `given` trace of a message, or else for that of the request.
+    pub(super) fn trace_header(
+        &self,
+        given: Option<String>,
+    ) -> SqsResult<Option<(String, String)>> {
+        let trace = given.unwrap_or_else(|| header(self.parts, "x-amzn-trace-id").to_owned());
+        if trace.len() > tercet_queue_core::limits::MAX_HEADER_VALUE_BYTES {
+            return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
+        }
+        Ok((!trace.is_empty()).then(|| (TRACE_HEADER.to_owned(), trace)))
+    }
+
     fn parse_message(&self, params: SendParams, queue: &str) -> SqsResult<ValidMessage> {
-        let body = parse_body(params.message_body.into_string(), "MessageBody")?;
+        let body = parse_body(params.message_body.into_string())?;
         let reason = "DelaySeconds must be >= 0 and <= 900.";
         let delay_s = params.delay_seconds.within("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
         let attributes = parse_attributes(params.message_attributes)?;
@@ -226,13 +232,7 @@ impl SqsCall<'_> {
 
         let mut message = NewMessage { body, attributes, ..NewMessage::default() };
         let trace = trace.map(|trace| String::from_utf8_lossy(&trace.value).into_owned());
-        let trace = trace.unwrap_or_else(|| header(self.parts, "x-amzn-trace-id").to_owned());
-        if trace.len() > tercet_queue_core::limits::MAX_HEADER_VALUE_BYTES {
-            return Err(SqsError::invalid_value(TRACE_HEADER, trace, "It is too long."));
-        }
-        if !trace.is_empty() {
-            message.headers.insert(TRACE_HEADER.to_owned(), trace);
-        }
+        message.headers.extend(self.trace_header(trace)?);
         let wrong_type = "The request include parameter that is not valid for this queue type.";
         if is_fifo(queue) {
             if let Some(delay_s @ 1..) = delay_s {
@@ -253,10 +253,9 @@ impl SqsCall<'_> {
     }
 }
 
-/// Checks the text of the parameter `name`.
-pub(super) fn parse_body(body: String, name: &str) -> SqsResult<Bytes> {
+fn parse_body(body: String) -> SqsResult<Bytes> {
     match find_invalid_char(&body) {
-        None if body.is_empty() => Err(SqsError::missing(name)),
+        None if body.is_empty() => Err(SqsError::missing("MessageBody")),
         None => Ok(body.into()),
         Some(character) => Err(SqsErrorKind::InvalidMessageContents.because(format!(
             "Invalid binary character '#x{:X}' was found in the message body, the set of allowed \

@@ -156,7 +156,7 @@ impl<'a> SigV4<'a> {
         if header(parts, "x-amz-content-sha256") == "UNSIGNED-PAYLOAD" {
             return Err(mismatch("The body must be signed: UNSIGNED-PAYLOAD is not accepted."));
         }
-        if !["sqs", "sns"].contains(&self.service) {
+        if !["sqs", "sns", "sts"].contains(&self.service) {
             return Err(mismatch("Credential should be scoped to correct service: 'sqs'."));
         }
         if self.scope.split('/').next() != self.timestamp.get(..8) {

@@ -1,4 +1,4 @@
-//! The tags of a queue. They are kept in the queue's metadata, under `tag:KEY`.
+//! The tags of a queue. They are kept in its metadata, under `tag:KEY`, as are those of a topic.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 
 use super::actions::SqsCall;
-use super::errors::{SqsError, SqsResult};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::params::{Entries, QueueOnly, Scalar, texts};
 
 const METADATA_PREFIX: &str = "tag:";
@@ -32,11 +32,7 @@ pub(super) struct TagsResult {
 
 impl SqsCall<'_> {
     pub(super) async fn list_queue_tags(&self, queue: &str, _: QueueOnly) -> SqsResult<TagsResult> {
-        let metadata = self.read_attributes(queue).await?.metadata;
-        let tags = metadata.into_iter().filter_map(|(key, value)| {
-            Some((key.strip_prefix(METADATA_PREFIX)?.to_owned(), value))
-        });
-        Ok(TagsResult { tags: tags.collect() })
+        Ok(TagsResult { tags: tags_in(self.read_attributes(queue).await?.metadata) })
     }
 
     pub(super) async fn tag_queue(&self, queue: &str, params: TagParams) -> SqsResult<()> {
@@ -68,7 +64,14 @@ impl SqsCall<'_> {
     }
 }
 
-/// Validates tags and adds them to the metadata of `queue`.
+pub(super) fn tags_in(metadata: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let tag = |(key, value): (String, String)| {
+        Some((key.strip_prefix(METADATA_PREFIX)?.to_owned(), value))
+    };
+    metadata.into_iter().filter_map(tag).collect()
+}
+
+/// Validates tags and adds them to the metadata of the queue or topic `queue`.
 pub(super) fn add_tags(
     metadata: &mut BTreeMap<String, String>,
     tags: BTreeMap<&str, String>,
@@ -81,12 +84,14 @@ pub(super) fn add_tags(
         metadata.insert(tag_key(key)?, value);
     }
     if metadata.keys().filter(|key| key.starts_with(METADATA_PREFIX)).count() > MAX_TAGS {
-        return Err(SqsError::invalid(format!("Too many tags added for queue {queue}.")));
+        return Err(
+            SqsErrorKind::TooManyTags.because(format!("Too many tags added for queue {queue}."))
+        );
     }
     Ok(())
 }
 
-fn tag_key(key: &str) -> SqsResult<String> {
+pub(super) fn tag_key(key: &str) -> SqsResult<String> {
     if !(1..=MAX_KEY_CHARS).contains(&key.chars().count()) {
         return Err(SqsError::invalid("Tag keys must be between 1 and 128 characters in length."));
     }

@@ -485,6 +485,18 @@ async fn long_polls_are_no_overload() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
+    // On a busy machine the deletion can get through before it is held.
+    for _ in 0..10 {
+        match Box::pin(interrupt_topic_deletion()).await {
+            [200, _] => {}
+            statuses => return assert_eq!(statuses, [500, 503]),
+        }
+    }
+    panic!("no deletion was interrupted");
+}
+
+/// Returns the statuses of the deletion and of its retry.
+async fn interrupt_topic_deletion() -> [u16; 2] {
     let api = SqsTestApi::start(keys().with_any_key(true)).await;
     let topic = "TopicArn=arn:aws:sns:us-east-1:000000000000:t";
     let endpoint = "Protocol=sqs&Endpoint=arn:aws:sqs:us-east-1:000000000000:q";
@@ -509,7 +521,7 @@ async fn a_failed_topic_deletion_is_unknown_if_it_has_removed_a_subscription() {
     node.replica().stop().await;
     // The second attempt changes nothing.
     let (first, second) = tokio::join!(first, delete());
-    assert_eq!([first.status, second.status], [500, 503], "{first:?} {second:?}");
+    [first.status, second.status]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -548,7 +560,10 @@ async fn sns_refuses_what_it_would_not_honour() {
             format!("{set}&AttributeName=KmsMasterKeyId&AttributeValue="),
             "<SetTopicAttributesResponse",
         ),
-        (format!("Publish&{topic}&Message=m&MessageDeduplicationId=d"), "only for a FIFO topic"),
+        (
+            format!("Publish&{topic}&Message=m&MessageDeduplicationId=d"),
+            "not valid for this topic type",
+        ),
         (format!("Publish&{topic}&Message=m&MessageStructure=xml"), "only valid value is json"),
     ];
     for (form, expected) in table {

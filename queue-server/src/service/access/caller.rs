@@ -38,7 +38,7 @@ impl Origin {
 #[derive(Clone)]
 pub(crate) struct Caller {
     name: Arc<str>,
-    pub(in crate::service) origin: Origin,
+    pub(crate) origin: Origin,
     /// A caller without a key may do everything.
     key: Option<Arc<AuthenticatedKey>>,
 }

@@ -33,6 +33,7 @@ pub(crate) struct ClusterKeys(Vec<ClusterKey>);
 struct ClusterKey {
     fingerprint: String,
     cipher: LessSafeKey,
+    signing_seed: [u8; 32],
 }
 
 impl ClusterKey {
@@ -43,6 +44,7 @@ impl ClusterKey {
         Self {
             fingerprint: format!("{:.8x}", derive("fingerprint\n")),
             cipher: LessSafeKey::new(key),
+            signing_seed: derive("signing\n").into(),
         }
     }
 }
@@ -75,7 +77,7 @@ impl ClusterKeys {
 
     /// Refuses: `NoClusterKey`.
     pub(crate) fn encrypt(&self, secret: &str) -> ServiceResult<EncryptedSecret> {
-        let ClusterKey { fingerprint, cipher } =
+        let ClusterKey { fingerprint, cipher, .. } =
             self.0.first().ok_or(ServiceRefusal::NoClusterKey)?;
         let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), secret.as_bytes().to_vec());
         cipher
@@ -92,6 +94,11 @@ impl ClusterKeys {
         let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
         let plain = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest);
         str::from_utf8(plain.ok()?).ok().map(str::to_owned)
+    }
+
+    /// For each key, the secret from which the key for notifications of SNS is derived.
+    pub(crate) fn signing_seeds(&self) -> impl Iterator<Item = [u8; 32]> {
+        self.0.iter().map(|key| key.signing_seed)
     }
 
     /// Whether one of these keys has encrypted the secret.

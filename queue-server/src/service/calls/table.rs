@@ -39,7 +39,7 @@ use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesReques
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::queues::partitions::IsRepeatRequest;
 use crate::service::quotas::monitor::QUOTA_USAGE;
-use crate::service::topics::FencedCreateTopic;
+use crate::service::topics::{FencedCreateTopic, SubscriberRequest};
 use crate::service::{Caller, QueueService, ServiceError, ServiceResult};
 
 /// Passes the table to the macro `$consumer`.
@@ -129,6 +129,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
                 let has_waited = Duration::from_millis(waited_ms.into()) > LEADER_TIMEOUT;
                 let left_ms = call.wait_ms.map(|wait_ms| wait_ms.saturating_sub(waited_ms));
                 call.wait_ms = left_ms.or(has_waited.then_some(0));
+                call.first_attempt = false;
             }, idempotent |_| {
                 // A receive without a key is a new one. Nobody gets the messages of the lost answer; they
                 // become visible when their leases end, as they do if the client polls again.
@@ -376,6 +377,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
     FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
     FencedCreateTopic -> CreateTopicReply: create_topic_in;
+    SubscriberRequest -> String: answer_subscriber_in on Topic topic, idempotent |_| true;
 }}}
 
 pub(crate) use calls;

@@ -6,10 +6,11 @@ mod topic;
 
 pub(crate) use history::{event, filter, read_cursor, redrive, redrive_options, wire_state};
 pub(crate) use queue::{
-    blocked_text, changes, counters, delivered_message, new_message, peek_state, peeked_message,
-    receipt_result, settlement, wire_attributes,
+    blocked_text, changes, counters, delivered_message, message_attribute, new_message, peek_state,
+    peeked_message, receipt_result, settlement, wire_attributes,
 };
 pub(crate) use topic::{
-    ReplacedFields, filter_kind, publication, subscription, subscription_attributes,
-    subscription_changes, target_queues, topic, topic_changes, topic_summary,
+    ReplacedFields, filter_kind, filter_scope, publication, signature, subscription,
+    subscription_attributes, subscription_changes, target_queues, topic, topic_changes,
+    topic_summary,
 };

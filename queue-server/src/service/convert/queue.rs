@@ -8,19 +8,30 @@ use tercet_queue_core::limits::PRIORITY_DEFAULT;
 use tercet_queue_core::{
     AttributeChanges, Attributes, BlockedReason, DeadLetterCount, DeadLetterPolicy,
     DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
-    MessageId, MessageRow, MessageView, NewMessage, NotifyFormat, PeekState, QueueTotals, Refusal,
-    SettleAction, Settlement, TransactionPolicy, append_attributes,
+    MessageId, MessageRow, MessageView, NewMessage, PeekState, QueueTotals, Refusal, SettleAction,
+    Settlement, TransactionPolicy, append_attributes,
 };
+
+use super::topic::{wire_format, wire_signature};
+
+pub(crate) fn message_attribute(wire: wire::MessageAttribute) -> MessageAttribute {
+    let wire::MessageAttribute { name, data_type, value } = wire;
+    MessageAttribute { name, data_type, value }
+}
+
+/// Sets the keys of `set`, and removes the keys of `remove`.
+pub(crate) fn metadata_changes(
+    set: BTreeMap<String, String>,
+    remove: Vec<String>,
+) -> BTreeMap<String, Option<String>> {
+    let set = set.into_iter().map(|(key, value)| (key, Some(value)));
+    set.chain(remove.into_iter().map(|key| (key, None))).collect()
+}
 
 /// Appends the attributes to the body, because they are stored together. Returns the result, and
 /// how many of its bytes are attributes.
 pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) -> (Bytes, u32) {
-    let convert = |wire::MessageAttribute { name, data_type, value }| MessageAttribute {
-        name,
-        data_type,
-        value,
-    };
-    append_attributes(body, attributes.into_iter().map(convert))
+    append_attributes(body, attributes.into_iter().map(message_attribute))
 }
 
 /// Converts a settlement, which acknowledges a received message or changes its lease. Returns
@@ -87,7 +98,11 @@ fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -
         topic: published.topic,
         id: published.id.0,
         tags: published.tags,
-        json_format: published.format == NotifyFormat::Json,
+        format: wire_format(published.format).into(),
+        sequence: published.sequence,
+        topic_arn: published.topic_arn,
+        subscription: published.subscription,
+        signature: wire_signature(published.signature).into(),
     });
     wire::Message {
         id: stored.id.0,
@@ -237,11 +252,7 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         delay_s: wire.delay_s,
         group_batches: wire.group_batches,
         dedup_per_group: wire.dedup_per_group,
-        metadata: wire
-            .metadata
-            .iter()
-            .map(|(key, value)| (key.clone(), Some(value.clone())))
-            .collect(),
+        metadata: metadata_changes(wire.metadata.clone(), Vec::new()),
         expected_metadata: BTreeMap::new(),
     })
 }

@@ -1,17 +1,21 @@
 //! Converts topics and subscriptions between protobuf and the state machine's types.
 
+use sha2::{Digest as _, Sha256};
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::subscription::Endpoint as WireEndpoint;
 use tercet_proto::queue::v1::{
     self as wire, ContentFormat, FilterKind as WireFilter, RetryStrategy as WireStrategy,
 };
 use tercet_queue_core::{
-    EncryptedSecret, FilterKind, Header, NotifyFormat, Publication, QueueAddress, Refusal,
-    RetryStrategy, SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint,
-    SubscriptionStatus, TopicChanges, TopicStatus,
+    EncryptedSecret, FilterKind, FilterScope, Header, NotifyFormat, Publication, QueueAddress,
+    Refusal, RetryStrategy, SignatureVersion, SubscriptionAttributes, SubscriptionChanges,
+    SubscriptionEndpoint, SubscriptionState, SubscriptionStatus, TopicChanges, TopicStatus,
 };
 
-use super::queue::{blocked_text, counters, stored_body};
+use super::queue::{blocked_text, counters, metadata_changes, stored_body};
+
+/// One more than this is enough for the state machine to refuse a message.
+const MAX_PROTOCOL_BODIES: usize = 3;
 
 pub(crate) const fn filter_kind(kind: WireFilter) -> FilterKind {
     match kind {
@@ -27,11 +31,56 @@ const fn wire_filter(kind: FilterKind) -> WireFilter {
     }
 }
 
-pub(crate) const fn topic_changes(wire: &wire::TopicAttributes) -> TopicChanges {
+/// Returns `None` for an unknown value.
+pub(crate) const fn signature(wire: wire::SignatureVersion) -> Option<SignatureVersion> {
+    match wire {
+        wire::SignatureVersion::Unspecified => None,
+        wire::SignatureVersion::Sha1 => Some(SignatureVersion::Sha1),
+        wire::SignatureVersion::Sha256 => Some(SignatureVersion::Sha256),
+        wire::SignatureVersion::Unsigned => Some(SignatureVersion::Unsigned),
+    }
+}
+
+pub(super) const fn wire_signature(version: SignatureVersion) -> wire::SignatureVersion {
+    match version {
+        SignatureVersion::Sha1 => wire::SignatureVersion::Sha1,
+        SignatureVersion::Sha256 => wire::SignatureVersion::Sha256,
+        SignatureVersion::Unsigned => wire::SignatureVersion::Unsigned,
+    }
+}
+
+pub(super) const fn wire_format(format: NotifyFormat) -> ContentFormat {
+    match format {
+        NotifyFormat::Json => ContentFormat::Json,
+        NotifyFormat::Simplified => ContentFormat::Simplified,
+        NotifyFormat::Sns => ContentFormat::Sns,
+        NotifyFormat::SnsRaw => ContentFormat::SnsRaw,
+    }
+}
+
+/// Returns `None` if no scope is given.
+pub(crate) const fn filter_scope(wire: wire::FilterScope) -> Option<FilterScope> {
+    match wire {
+        wire::FilterScope::Unspecified => None,
+        wire::FilterScope::Attributes => Some(FilterScope::Attributes),
+        wire::FilterScope::Body => Some(FilterScope::Body),
+    }
+}
+
+pub(crate) fn topic_changes(
+    wire: wire::TopicAttributes,
+    remove_metadata: Vec<String>,
+) -> TopicChanges {
     TopicChanges {
         max_message_bytes: wire.max_message_bytes,
         retention_s: wire.retention_s,
         trace: wire.trace,
+        signature: signature(wire.signature()),
+        metadata: metadata_changes(wire.metadata, remove_metadata),
+        arn: wire.arn,
+        content_dedup: wire.content_dedup,
+        dedup_per_group: wire.dedup_per_group,
+        ..TopicChanges::default()
     }
 }
 
@@ -44,6 +93,11 @@ pub(crate) fn topic(status: TopicStatus, shard: ShardId) -> wire::GetTopicReply 
             max_message_bytes: Some(status.attributes.max_message_bytes),
             retention_s: Some(status.attributes.retention_s),
             trace: Some(status.attributes.trace),
+            metadata: status.attributes.metadata.entries().clone(),
+            arn: Some(status.attributes.arn),
+            signature: Some(wire_signature(status.attributes.signature).into()),
+            content_dedup: Some(status.attributes.content_dedup),
+            dedup_per_group: Some(status.attributes.dedup_per_group),
         }),
         filter: wire_filter(status.attributes.filter).into(),
         created_ms: status.created.0,
@@ -51,18 +105,34 @@ pub(crate) fn topic(status: TopicStatus, shard: ShardId) -> wire::GetTopicReply 
         subscriptions: u32::try_from(status.subscriptions).unwrap_or(u32::MAX),
         published: status.published,
         waiting: status.waiting,
+        pending: u32::try_from(status.pending).unwrap_or(u32::MAX),
+        cancelled: u32::try_from(status.cancelled).unwrap_or(u32::MAX),
     }
 }
 
 /// A topic in a list.
 pub(crate) fn topic_summary(status: TopicStatus, shard: ShardId) -> wire::TopicName {
-    let wire::GetTopicReply { topic, topic_id, shard, subscriptions, published, waiting, .. } =
-        topic(status, shard);
-    wire::TopicName { topic, topic_id, shard, subscriptions, published, waiting }
+    wire::TopicName {
+        topic: status.name,
+        topic_id: status.topic.0,
+        shard: shard.0,
+        subscriptions: u32::try_from(status.subscriptions).unwrap_or(u32::MAX),
+        published: status.published,
+        waiting: status.waiting,
+        arn: status.attributes.arn,
+    }
 }
 
-pub(crate) fn publication(message: wire::NewPublication) -> Publication {
+/// With `content_dedup`, a message without a deduplication id gets the hash of its body.
+pub(crate) fn publication(mut message: wire::NewPublication, content_dedup: bool) -> Publication {
+    if content_dedup && message.dedup_id.is_empty() {
+        message.dedup_id = format!("{:x}", Sha256::digest(&message.body));
+    }
     let header = |(name, value): (String, String)| Header { name, value };
+    let with_attributes =
+        |(protocol, body)| (protocol, stored_body(body, message.attributes.clone()).0);
+    let protocol_bodies = message.protocol_bodies.into_iter().take(MAX_PROTOCOL_BODIES + 1);
+    let protocol_bodies = protocol_bodies.map(with_attributes).collect();
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
     Publication {
         body,
@@ -70,6 +140,10 @@ pub(crate) fn publication(message: wire::NewPublication) -> Publication {
         headers: message.headers.into_iter().map(header).collect(),
         tags: message.tags,
         routing_key: message.routing_key,
+        tenant: message.tenant,
+        group: message.group,
+        dedup_id: message.dedup_id,
+        protocol_bodies,
     }
 }
 
@@ -90,27 +164,21 @@ pub(crate) fn subscription_attributes(
     queues: [Option<QueueAddress>; 2],
     secret: EncryptedSecret,
 ) -> Result<SubscriptionAttributes, Refusal> {
-    let replaced = ReplacedFields { filters: true, dead_letter: true, secret: None };
-    let is_queue = matches!(wire.endpoint, Some(WireEndpoint::Queue(_)));
-    let changes = subscription_changes(wire, queues, replaced);
-    let default_format = if is_queue { NotifyFormat::Simplified } else { NotifyFormat::Json };
-    Ok(SubscriptionAttributes {
-        endpoint: changes.endpoint.ok_or(Refusal::EndpointInvalid)?,
-        strategy: changes.strategy.unwrap_or_default(),
-        format: changes.format.unwrap_or(default_format),
-        filters: changes.filters.unwrap_or_default(),
-        dead_letter: changes.dead_letter.flatten(),
-        secret,
-    })
+    let replaced = ReplacedFields { filters: true, dead_letter: true, ..ReplacedFields::default() };
+    let mut changes = subscription_changes(wire, queues, replaced);
+    let endpoint = changes.endpoint.take().ok_or(Refusal::EndpointInvalid)?;
+    Ok(SubscriptionAttributes::new(endpoint, secret).changed(changes))
 }
 
 /// Selects the fields of a subscription that an update replaces. On the wire an empty field looks
 /// like an absent one, so a flag is needed to clear the filters or the dead-letter queue.
+#[derive(Default)]
 pub(crate) struct ReplacedFields {
     pub(crate) filters: bool,
     pub(crate) dead_letter: bool,
     /// A new secret.
     pub(crate) secret: Option<EncryptedSecret>,
+    pub(crate) remove_metadata: Vec<String>,
 }
 
 /// The changes to a subscription. Absent fields stay unchanged. The array has the addresses of the
@@ -124,12 +192,22 @@ pub(crate) fn subscription_changes(
         WireStrategy::Unspecified => None,
         WireStrategy::Backoff => Some(RetryStrategy::Backoff),
         WireStrategy::ExponentialDecay => Some(RetryStrategy::ExponentialDecay),
+        WireStrategy::DeliveryPolicy => Some(RetryStrategy::DeliveryPolicy),
     };
     let format = match wire.format() {
         ContentFormat::Unspecified => None,
         ContentFormat::Json => Some(NotifyFormat::Json),
         ContentFormat::Simplified => Some(NotifyFormat::Simplified),
+        ContentFormat::Sns => Some(NotifyFormat::Sns),
+        ContentFormat::SnsRaw => Some(NotifyFormat::SnsRaw),
     };
+    let state = match wire.state() {
+        wire::SubscriptionState::Unspecified => None,
+        wire::SubscriptionState::Confirmed => Some(SubscriptionState::Confirmed),
+        wire::SubscriptionState::Pending => Some(SubscriptionState::Pending),
+        wire::SubscriptionState::Cancelled => Some(SubscriptionState::Cancelled),
+    };
+    let filter_scope = filter_scope(wire.filter_scope());
     let endpoint = match wire.endpoint {
         Some(WireEndpoint::Url(url)) => Some(SubscriptionEndpoint::Http { url }),
         Some(WireEndpoint::Queue(_)) | None => endpoint.map(SubscriptionEndpoint::Queue),
@@ -141,6 +219,10 @@ pub(crate) fn subscription_changes(
         filters: replaced.filters.then_some(wire.filters),
         dead_letter: replaced.dead_letter.then_some(dead_letter),
         secret: replaced.secret,
+        filter_policy: wire.filter_policy,
+        filter_scope,
+        metadata: metadata_changes(wire.metadata, replaced.remove_metadata),
+        state,
     }
 }
 
@@ -149,10 +231,16 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
     let strategy = match attributes.strategy {
         RetryStrategy::Backoff => WireStrategy::Backoff,
         RetryStrategy::ExponentialDecay => WireStrategy::ExponentialDecay,
+        RetryStrategy::DeliveryPolicy => WireStrategy::DeliveryPolicy,
     };
-    let format = match attributes.format {
-        NotifyFormat::Json => ContentFormat::Json,
-        NotifyFormat::Simplified => ContentFormat::Simplified,
+    let filter_scope = match attributes.filter_scope {
+        FilterScope::Attributes => wire::FilterScope::Attributes,
+        FilterScope::Body => wire::FilterScope::Body,
+    };
+    let state = match attributes.state {
+        SubscriptionState::Confirmed => wire::SubscriptionState::Confirmed,
+        SubscriptionState::Pending => wire::SubscriptionState::Pending,
+        SubscriptionState::Cancelled => wire::SubscriptionState::Cancelled,
     };
     let endpoint = match attributes.endpoint {
         SubscriptionEndpoint::Queue(address) => WireEndpoint::Queue(address.queue),
@@ -173,12 +261,16 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
             endpoint: Some(endpoint),
             filters: attributes.filters,
             strategy: strategy.into(),
-            format: format.into(),
+            format: wire_format(attributes.format).into(),
             dead_letter_queue: attributes
                 .dead_letter
                 .map(|address| address.queue)
                 .unwrap_or_default(),
             secret: String::new(),
+            filter_policy: Some(attributes.filter_policy),
+            filter_scope: filter_scope.into(),
+            metadata: attributes.metadata.entries().clone(),
+            state: state.into(),
         }),
         subscription_id: status.queue.0,
         created_ms: status.created.0,

@@ -24,7 +24,7 @@ use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{Applied, Commit, ProposeError, RaftGroup, ReadError, View};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{check_refusal, request_id};
@@ -33,7 +33,7 @@ use crate::service::convert::delivered_message;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::messages::spans::record_receives;
 use crate::service::messages::waiters::{
-    MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult,
+    MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult, receive_command,
 };
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::queues::partitions::round_robin;
@@ -48,6 +48,11 @@ const CLOSING_GRACE: Duration = Duration::from_millis(250);
 /// The shortest lease of a standing receive. Its first messages wait for its last command, which a
 /// write pause can delay. Their leases must not end meanwhile.
 const MIN_STANDING_LEASE: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
+
+/// How long a receive waits for a tick. A tick is late only if very many leases end at once.
+const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
+/// One tick ends the last lease of a message, and one moves it after the receive has passed it over.
+const MAX_AWAITED_TICKS: u32 = 2;
 
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
@@ -141,7 +146,7 @@ struct QueueSource<'a> {
     request: RequestId,
     /// An invalid receive is proposed at once, so that the state machine refuses it.
     is_valid: bool,
-    has_key: bool,
+    key: &'a str,
     count: u32,
     lease_ms: u64,
 }
@@ -163,11 +168,9 @@ impl MessageSource for QueueSource<'_> {
     }
 
     fn standing_receive(&self) -> Option<StandingReceive> {
-        // A retry by request id or key gets the reply of one command, so such a receive cannot be
-        // split into several.
-        let can_split = self.request == RequestId::NONE && !self.has_key;
         let is_lease_long = Duration::from_millis(self.lease_ms) >= MIN_STANDING_LEASE;
-        (can_split && is_lease_long).then(|| StandingReceive::new(self.count, self.lease_ms))
+        (self.request == RequestId::NONE && is_lease_long)
+            .then(|| StandingReceive::new(self.count, self.lease_ms, self.key.to_owned()))
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -303,7 +306,7 @@ impl QueueService {
         call: &ReceiveRequest,
         partitions: u32,
     ) -> ServiceResult<Option<u32>> {
-        if call.idempotency_key.is_empty() {
+        if call.idempotency_key.is_empty() || call.first_attempt {
             return Ok(None);
         }
         for partition in 0..partitions {
@@ -337,7 +340,7 @@ impl QueueService {
         let cached = request_id(Some(request), shard)
             .ok()
             .and_then(|id| self.node().shard(shard)?.cached_reply(id));
-        if let Some(Reply::Received { deliveries }) = cached
+        if let Some(Reply::Received { deliveries, .. }) = cached
             && let Some(first) = deliveries.first()
         {
             return partition_of_receipt(first.receipt.0, partitions);
@@ -421,7 +424,7 @@ impl QueueService {
             |request| self.node().request_counters().count(shard.id(), queue.0, request);
         count_request(CountedRequest::receive(max_count));
         if request != RequestId::NONE
-            && let Some(Reply::Received { deliveries }) = shard.cached_reply(request)
+            && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
         {
             return read_messages(shard, queue, &deliveries).await;
         }
@@ -440,24 +443,22 @@ impl QueueService {
         } else {
             call.max_messages
         };
-        let mut is_repeat =
-            !key.is_empty() && is_repeated_receive(shard, queue, &key).boxed().await?;
+        let mut is_repeat = !key.is_empty()
+            && !call.first_attempt
+            && is_repeated_receive(shard, queue, &key).boxed().await?;
         let source = QueueSource {
             shard,
             queue,
             request,
             is_valid,
-            has_key: !key.is_empty(),
+            key: &key,
             count,
             lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
         };
-        let command = if key.is_empty() {
-            Command::Receive { queue, count, lease_ms }
-        } else {
-            Command::ReceiveWithKey { queue, key, count, lease_ms }
-        };
+        let command = receive_command(queue, key.clone(), count, lease_ms);
         self.waiters().listen_to(shard);
         let waiter = self.waiters().join(shard.id(), queue);
+        let mut ticks = 0..MAX_AWAITED_TICKS;
         loop {
             // A repeated receive gets the messages of its first attempt again, so it does not wait
             // for ready messages.
@@ -467,6 +468,11 @@ impl QueueService {
                 waiter.wait(&source, count, until, &mut cancelled).await?
             };
             let (receives, reservation) = match wait_result {
+                WaitResult::NoMessages
+                    if ticks.next().is_some() && wait_for_tick(shard, queue).await =>
+                {
+                    continue;
+                }
                 WaitResult::NoMessages => break,
                 WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
                 WaitResult::Propose(reservation) => {
@@ -475,7 +481,7 @@ impl QueueService {
                     (vec![ProposedReceive { reply, began }], reservation)
                 }
             };
-            let leases = collect_leases(shard, receives).await;
+            let leases = collect_leases(shard, queue, receives).await;
             drop(reservation);
             match leases? {
                 Some(GrantedLeases { deliveries, commit, began }) => {
@@ -487,7 +493,10 @@ impl QueueService {
                 // call without a request id waits again. A call with one ends here, because any
                 // reply uses up the id.
                 None if request == RequestId::NONE => {}
-                None => break,
+                None => {
+                    wait_for_tick(shard, queue).await;
+                    break;
+                }
             }
         }
         count_request(CountedRequest::empty_receive(max_count));
@@ -517,12 +526,18 @@ struct GrantedLeases {
 /// command has leased messages, they are returned, and the errors of the others are ignored.
 async fn collect_leases(
     shard: &RaftGroup<QueueMachine>,
+    queue: QueueId,
     receives: Vec<ProposedReceive>,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let (mut leases, mut failure) = (None, None);
     for ProposedReceive { reply, began } in receives {
         match shard.wait_for_reply(reply).await {
-            Ok(Applied { reply: Reply::Received { deliveries }, commit, .. }) => {
+            Ok(Applied {
+                reply: Reply::Received { deliveries, has_passed_over }, commit, ..
+            }) => {
+                if has_passed_over {
+                    wait_for_tick(shard, queue).await;
+                }
                 let first = GrantedLeases { deliveries: Vec::new(), commit, began };
                 leases.get_or_insert(first).deliveries.extend(deliveries);
             }
@@ -536,6 +551,24 @@ async fn collect_leases(
     match failure {
         Some(error) if leases.is_none() => Err(error),
         _ => Ok(leases),
+    }
+}
+
+/// Waits until ticks have handled the leases that have ended by now, and the dead letters that a
+/// receive has passed over. Returns whether there were any, and the wait was successful.
+async fn wait_for_tick(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> bool {
+    let due =
+        shard.read_stale(|view| view.machine.has_due_lease(queue, view.now).then_some(view.now));
+    let Ok(Some(now)) = due else { return false };
+    let (mut applied, until) = (shard.applied_index(), Instant::now() + MAX_TICK_WAIT);
+    loop {
+        applied.mark_unchanged();
+        if !shard.with_machine(|machine| machine.has_due_lease(queue, now)).unwrap_or(false) {
+            return true;
+        }
+        if !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
+            return false;
+        }
     }
 }
 
@@ -579,7 +612,7 @@ fn messages_to_lease(
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
     let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
     let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
-    Ok(requested.min(estimate.unwrap_or(guaranteed_count)).max(1))
+    Ok(requested.min(estimate.unwrap_or(requested)).max(1))
 }
 
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.

@@ -154,11 +154,12 @@ impl QueueService {
         );
         let applied = applied?;
         match applied.reply {
-            Reply::Sent { ids, duplicates, sequences, .. } => Ok(SendReply {
+            Reply::Sent { ids, duplicates, sequences, sent, .. } => Ok(SendReply {
                 ids: ids.into_iter().map(|id| id.0).collect(),
                 durability: Some(durability(applied.commit)),
                 duplicates,
                 sequences,
+                sent_ms: sent.into_iter().map(|time| time.0).collect(),
             }),
             other => Err(other.into()),
         }

@@ -112,16 +112,32 @@ pub(in crate::service) struct StandingReceive {
     /// How many more messages it may lease.
     remaining: u32,
     lease_ms: u64,
+    /// The idempotency key, or empty. A retry gets the reply of one command, so only one is proposed.
+    key: String,
     proposals: Vec<ProposedReceive>,
 }
 
 impl StandingReceive {
-    pub(in crate::service) const fn new(count: u32, lease_ms: u64) -> Self {
-        Self { remaining: count, lease_ms, proposals: Vec::new() }
+    pub(in crate::service) const fn new(count: u32, lease_ms: u64, key: String) -> Self {
+        Self { remaining: count, lease_ms, key, proposals: Vec::new() }
     }
 
     const fn has_proposals(&self) -> bool {
         !self.proposals.is_empty()
+    }
+}
+
+/// `key` is the idempotency key, or empty.
+pub(in crate::service) fn receive_command(
+    queue: QueueId,
+    key: String,
+    count: u32,
+    lease_ms: Option<u64>,
+) -> Command {
+    if key.is_empty() {
+        Command::Receive { queue, count, lease_ms }
+    } else {
+        Command::ReceiveWithKey { queue, key, count, lease_ms }
     }
 }
 
@@ -189,11 +205,12 @@ impl Waiters {
         };
         let mut standing = waiters.standing.lock();
         let Some(standing) = standing.as_mut() else { return };
-        let count = standing.remaining.min(u32::try_from(message_count).unwrap_or(u32::MAX));
+        let sent = u32::try_from(message_count).ok().filter(|_| standing.key.is_empty());
+        let count = standing.remaining.min(sent.unwrap_or(u32::MAX));
         if count == 0 {
             return;
         }
-        let command = Command::Receive { queue, count, lease_ms: Some(standing.lease_ms) };
+        let command = receive_command(queue, standing.key.clone(), count, Some(standing.lease_ms));
         // If this fails, the waiter proposes its own receive after the send is applied.
         let Ok(reply) = shard.start_proposal(RequestId::NONE, &command, None) else { return };
         standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });

@@ -11,12 +11,12 @@ use tercet_queue_core::{
 };
 use tercet_replica::RaftGroup;
 
-use crate::service::QueueService;
 use crate::service::calls::forwarding::request_id;
 use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::queues::partitions::{check_partitions, merge_queue};
+use crate::service::queues::partitions::{check_dedup_scope, check_partitions, merge_queue};
+use crate::service::{Caller, QueueService};
 
 /// The deduplication interval of FIFO queues in SQS.
 const FIFO_DEDUP_WINDOW_S: u32 = 300;
@@ -75,6 +75,7 @@ impl QueueService {
         let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
         let attributes = default_attributes(&queue).changed(changes);
         attributes.check().and_then(|()| attributes.check_policies())?;
+        check_dedup_scope(partitions, &wire_attributes(&attributes))?;
         self.check_partition_quota(&queue, partitions).await?;
         let policy =
             call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
@@ -94,6 +95,16 @@ impl QueueService {
             self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
         }
         Ok(created)
+    }
+
+    pub(crate) async fn create_default_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> ServiceResult<()> {
+        self.call(caller, CreateQueueRequest { queue: name.to_owned(), ..Default::default() })
+            .await
+            .map(drop)
     }
 
     pub(in crate::service) async fn create_queue_in(
@@ -133,7 +144,10 @@ impl QueueService {
     /// The shard of a target queue, such as a dead-letter queue. Returns `None` if there is no such
     /// queue. That is not an error here: the state machine refuses the command, and may have a more
     /// important reason to report than the missing queue.
-    async fn find_shard(&self, queue: &str) -> ServiceResult<Option<ShardId>> {
+    pub(in crate::service) async fn find_shard(
+        &self,
+        queue: &str,
+    ) -> ServiceResult<Option<ShardId>> {
         match self.at_leader(GetQueueRequest { queue: queue.to_owned() }).await {
             Ok(reply) => Ok(Some(ShardId(reply.shard))),
             Err(error) if error.is(ServiceRefusal::QueueNotFound) => Ok(None),
@@ -228,6 +242,13 @@ impl QueueService {
         &self,
         call: SetQueueAttributesRequest,
     ) -> ServiceResult<SetQueueAttributesReply> {
+        let partitions = self.partition_count(&call.queue)?;
+        if let Some(set) = call.attributes.as_ref().filter(|_| partitions > 1) {
+            let mut changed = self.queue_attributes(&call.queue).await?;
+            changed.dedup_window_s = set.dedup_window_s.or(changed.dedup_window_s);
+            changed.dedup_per_group = set.dedup_per_group.or(changed.dedup_per_group);
+            check_dedup_scope(partitions, &changed)?;
+        }
         Ok(self.call_each_partition(&call).await?.swap_remove(0))
     }
 

@@ -268,6 +268,7 @@ impl QueueService {
         let get_first_partition = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
         let first_partition = get_first_partition().await?;
         let attributes = with_explicit_defaults(first_partition.attributes);
+        check_dedup_scope(partitions, &attributes)?;
         let mut shards = vec![ShardId(first_partition.shard)];
         for partition in 1..partitions {
             shards.push(self.create_partition(queue, partition, &shards, &attributes).await?);
@@ -418,6 +419,16 @@ impl QueueService {
 pub(in crate::service) fn check_partitions(partitions: u32) -> ServiceResult<()> {
     let is_valid = (1..=MAX_PARTITIONS).contains(&partitions);
     if is_valid { Ok(()) } else { Err(ServiceRefusal::PartitionsOutOfRange.into()) }
+}
+
+/// The message group selects the partition, so equal ids of different groups would not meet.
+/// Refuses: `DedupAcrossPartitions`.
+pub(in crate::service) fn check_dedup_scope(
+    partitions: u32,
+    attributes: &QueueAttributes,
+) -> ServiceResult<()> {
+    let holds = partitions <= 1 || attributes.dedup_window_s() == 0 || attributes.dedup_per_group();
+    if holds { Ok(()) } else { Err(ServiceRefusal::DedupAcrossPartitions.into()) }
 }
 
 /// Fills in empty dead-letter and transaction policies, so that applying the attributes to a

@@ -108,12 +108,10 @@ impl QueueService {
     }
 
     /// Tells the directory that `queue` does not exist, so that its quotas have room for another one
-    /// at once. If this fails, they have it when the name is freed, a minute later.
+    /// and topics stop waiting for it. If this fails, that happens a minute later, with its name.
     /// `token` is that of the name before the call that has left it unused.
     pub(in crate::service) async fn report_unused(&self, queue: &str, token: u64) {
-        if self.node().quotas.has_quota(queue)
-            && self.check_queue_exists(queue).await.is_err_and(|error| error.is_missing())
-        {
+        if self.check_queue_exists(queue).await.is_err_and(|error| error.is_missing()) {
             let command = DirectoryCommand::ReportUnused { name: queue.to_owned(), token };
             let _ = self.router().propose(command).await;
         }

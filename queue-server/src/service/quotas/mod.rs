@@ -268,15 +268,17 @@ const fn is_creation(command: &Command) -> bool {
         command,
         Command::CreateQueue { .. }
             | Command::SetQueueAttributes { .. }
-            | Command::Topic(TopicCommand::Create { .. } | TopicCommand::Subscribe { .. })
+            | Command::Topic(
+                TopicCommand::Create { .. }
+                    | TopicCommand::Set { .. }
+                    | TopicCommand::Subscribe { .. }
+                    | TopicCommand::SetSubscription { .. }
+            )
     )
 }
 
 const fn is_publish(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Topic(TopicCommand::Publish { .. } | TopicCommand::PublishWithKey { .. })
-    )
+    matches!(command, Command::Topic(TopicCommand::Publish { .. }))
 }
 
 fn share_error(team: &str, refusal: Refusal) -> ServiceError {

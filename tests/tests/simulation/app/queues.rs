@@ -142,7 +142,7 @@ pub(crate) async fn receive(
     }
     let command = Command::Receive { queue, count: RECEIVE_BATCH, lease_ms: Some(LEASE_MS) };
     match client.call(env, &env.queues.harness, &command).await.map(|response| response.reply) {
-        Some(Reply::Received { deliveries }) => {
+        Some(Reply::Received { deliveries, .. }) => {
             // If no running replica has the body, the message is delivered again later.
             let work = |id, receipt| Some(LeasedWork { body: env.queues.body(id)?, receipt });
             deliveries

@@ -64,6 +64,7 @@ impl Model {
             DueWork::Migrate { .. } | DueWork::ResumeLanes { .. } => {
                 panic!("these histories have no migrations")
             }
+            DueWork::EndSubscription { .. } => panic!("no step removes a subscription"),
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
         }
     }
@@ -135,14 +136,11 @@ impl Model {
             self.log(id, message.id, &[EventKind::LeaseEnded]);
         }
         let Some(queue) = self.live(id) else { return };
-        if message.is_purged || message.is_expired || queue.is_past_retention(&message, now) {
+        if message.is_expired || queue.is_past_retention(&message, now) {
             queue.drop_at(at);
-            self.log(
-                id,
-                message.id,
-                &[if message.is_purged { EventKind::Purged } else { EventKind::Expired }],
-            );
-        } else if queue.has_exhausted_attempts(&message.attempts)
+            self.log(id, message.id, &[EventKind::Expired]);
+        } else if (queue.has_exhausted_attempts(&message.attempts)
+            && !(is_leased && queue.counts_receives()))
             || queue.is_dead_letter_by_age(&message, now)
         {
             self.move_dead_letter(id, at, now);
@@ -190,20 +188,23 @@ impl Model {
     fn arrive(&mut self, target: usize, message: Message, now: TimestampMs) {
         let target = &mut self.queues[target];
         target.totals.arrived += 1;
-        let (seq, state, attempts) =
-            (target.next_seq(&message.lane_key), State::Visible, DeliveryAttempts::default());
+        target.open(&message.lane_key);
+        let due = target.due(None, &message.lane_key, now);
+        let (seq, state, kinds): (_, _, &[EventKind]) = match due {
+            Some(until) => (0, State::Delayed { until }, &[EventKind::Arrived, EventKind::Delayed]),
+            None => (target.next_seq(&message.lane_key), State::Visible, &[EventKind::Arrived]),
+        };
         let (id, target_id) = (message.id, target.id);
-        let arrived = Message {
+        let (attempts, enqueued) = (DeliveryAttempts::default(), due.unwrap_or(now));
+        target.messages.push(Message {
             seq,
             state,
             attempts,
-            enqueued: now,
-            is_purged: false,
+            enqueued,
             is_expired: false,
             ..message
-        };
-        target.messages.push(arrived);
-        self.log(target_id, id, &[EventKind::Arrived]);
+        });
+        self.log(target_id, id, kinds);
     }
 
     /// The index of the queue `name`, if it exists and is not full.
@@ -214,7 +215,7 @@ impl Model {
         self.named(name).filter(has_capacity)
     }
 
-    fn forward(&mut self, source: QueueId, seq: u64, now: TimestampMs) {
+    pub(super) fn forward(&mut self, source: QueueId, seq: u64, now: TimestampMs) {
         let Some(queue) = self.live(source) else { return };
         let Role::Forwarded { to } = queue.role.clone() else { return };
         let is_wanted = |message: &Message| message.seq == seq && message.state == State::Visible;

@@ -1,4 +1,4 @@
-//! Filters: which subscriptions a published message matches.
+//! CMQ's filters: tags and binding keys.
 //!
 //! ```text
 //!  tags      at least one tag in common; case-sensitive
@@ -12,6 +12,8 @@
 //! A topic filters either by tags or by routing keys. A message has a *routing key*, and a
 //! subscription has *binding keys*, which are patterns for routing keys.
 
+use super::json::Json;
+use super::{Field, Filter, Rule};
 use crate::limits::{MAX_ROUTING_KEY_BYTES, MAX_ROUTING_KEY_DOTS, MAX_TAG_CHARS, MAX_TAGS};
 use crate::model::refusal::Refusal;
 
@@ -41,15 +43,18 @@ impl FilterKind {
         }
     }
 
-    /// Whether a message with these tags and this routing key matches a subscription with these
-    /// filters.
-    #[must_use]
-    pub fn matches(self, filters: &[String], tags: &[String], routing_key: &str) -> bool {
-        filters.is_empty()
-            || match self {
-                Self::Tags => filters.iter().any(|filter| tags.contains(filter)),
-                Self::Routing => filters.iter().any(|key| key_matches(key, routing_key)),
+    /// The filter of a subscription with these tags or binding keys.
+    pub(crate) fn compile(self, filters: &[String]) -> Filter {
+        let filters = filters.iter().cloned();
+        match self {
+            _ if filters.len() == 0 => Filter::All(Vec::new()),
+            Self::Tags => {
+                Filter::Condition(Field::Tags, filters.map(Json::Text).map(Rule::Equals).collect())
             }
+            Self::Routing => {
+                Filter::Condition(Field::RoutingKey, filters.map(Rule::BindingKey).collect())
+            }
+        }
     }
 }
 
@@ -71,7 +76,7 @@ fn words(key: &str) -> Vec<&str> {
 /// Matches a binding key word by word. After each word, `matched[n]` is true if the key so far
 /// matches the first `n` words of the routing key. This needs no backtracking: the cost is the
 /// number of words in the binding key times the number of words in the routing key.
-fn key_matches(binding: &str, routing: &str) -> bool {
+pub(super) fn key_matches(binding: &str, routing: &str) -> bool {
     let words = words(routing);
     let mut matched: Vec<bool> =
         core::iter::once(true).chain(words.iter().map(|_| false)).collect();
@@ -95,8 +100,19 @@ fn key_matches(binding: &str, routing: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
+    use super::super::{FilterBudget, FilterInput};
     use super::FilterKind;
     use crate::model::refusal::Refusal;
+
+    impl FilterKind {
+        fn matches(self, filters: &[String], tags: &[String], routing_key: &str) -> bool {
+            let body = Bytes::new();
+            let input = FilterInput::new(tags, routing_key, &body, 0);
+            self.compile(filters).matches(&input, &FilterBudget::new())
+        }
+    }
 
     fn texts(list: &str) -> Vec<String> {
         list.split_whitespace().map(str::to_owned).collect()

@@ -1,0 +1,444 @@
+//! The file of `apply` and `export`, and its conversions from and to the server's messages.
+//!
+//! A setting that the file omits has its default. The defaults repeat those of the server; a test
+//! exports a new queue and topic, and finds no setting.
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use tercet_client::{
+    ContentFormat, DeadLetterCount, DeadLetterPolicy, Endpoint, FilterKind, FilterScope,
+    GetQueueReply, GetTopicReply, QueueAttributes, RetryStrategy, SignatureVersion, Subscription,
+    TopicAttributes, TransactionPolicy,
+};
+
+use crate::units;
+
+pub(super) type Metadata = BTreeMap<String, String>;
+
+const TAG_PREFIX: &str = "tag:";
+const CONTENT_DEDUP_KEY: &str = "sqs:ContentBasedDeduplication";
+const DELIVERY_POLICY_KEY: &str = "sns:DeliveryPolicy";
+const FIFO_DEDUP_WINDOW: Seconds = Seconds(300);
+
+/// Queues and topics by their names.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Definitions {
+    pub(super) queues: BTreeMap<String, QueueDefinition>,
+    pub(super) topics: BTreeMap<String, TopicDefinition>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct QueueDefinition {
+    pub(super) partitions: u32,
+    visibility_timeout: Seconds,
+    delay: Seconds,
+    wait: Seconds,
+    retention: Seconds,
+    rewind: Seconds,
+    max_messages: u64,
+    max_message_bytes: u32,
+    pub(super) dead_letter_queue: Option<String>,
+    pub(super) dead_letter_after: Option<u32>,
+    dead_letter_count: Count,
+    /// This default and the next depend on the name; see [`Self::completed`].
+    dedup_window: Option<Seconds>,
+    group_batches: Option<bool>,
+    dedup_per_group: bool,
+    pub(super) content_dedup: bool,
+    transaction: Option<Transaction>,
+    trace: bool,
+    tags: Metadata,
+    pub(super) metadata: Metadata,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct Transaction {
+    first_check: Seconds,
+    max_checks: u32,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct TopicDefinition {
+    pub(super) routing: bool,
+    /// Without one in the file, the topic keeps its own.
+    pub(super) arn: Option<String>,
+    retention: Seconds,
+    max_message_bytes: u32,
+    signature: Signature,
+    dedup_per_group: bool,
+    content_dedup: bool,
+    delivery_policy: Option<Json>,
+    trace: bool,
+    tags: Metadata,
+    pub(super) metadata: Metadata,
+    #[serde(skip_serializing)]
+    pub(super) subscriptions: BTreeMap<String, SubscriptionDefinition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct SubscriptionDefinition {
+    pub(super) queue: Option<String>,
+    pub(super) url: Option<String>,
+    pub(super) format: Format,
+    filters: Vec<String>,
+    filter_policy: Option<Json>,
+    filter_scope: Scope,
+    /// The default depends on the format; see [`Self::completed`].
+    retries: Option<Retries>,
+    delivery_policy: Option<Json>,
+    pub(super) dead_letter_queue: Option<String>,
+    pub(super) metadata: Metadata,
+    /// Whether its subscriber has not confirmed it.
+    #[serde(skip)]
+    pub(super) is_unconfirmed: bool,
+}
+
+/// Declares the words for an enum of the server. The first is the default.
+macro_rules! words {
+    ($($(#[$about:meta])* $name:ident as $wire:ident { $($(#[$doc:meta])* $word:ident = $value:ident,)* })*) => {$(
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
+        #[serde(rename_all = "kebab-case")]
+        pub(crate) enum $name {
+            $($(#[$doc])* $word,)*
+        }
+
+        impl $name {
+            pub(crate) const fn wire(self) -> $wire {
+                match self {
+                    $(Self::$word => $wire::$value,)*
+                }
+            }
+
+            pub(crate) fn of(wire: $wire) -> Self {
+                Self::value_variants().iter().copied().find(|word| word.wire() == wire).unwrap_or_default()
+            }
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self::value_variants()[0]
+            }
+        }
+    )*};
+}
+
+words! {
+    /// What a dead-letter policy counts.
+    Count as DeadLetterCount { Receives = Received, Failures = Failed, Seconds = Age, }
+    /// How a failed push is repeated.
+    Retries as RetryStrategy { DeliveryPolicy = DeliveryPolicy, ExponentialDecay = ExponentialDecay, Backoff = Backoff, }
+    /// What a filter policy looks at.
+    Scope as FilterScope { Attributes = Attributes, Body = Body, }
+    /// How notifications of SNS are signed.
+    Signature as SignatureVersion { Sha1 = Sha1, Sha256 = Sha256, None = Unsigned, }
+    /// What a subscriber gets.
+    Format as ContentFormat {
+        /// The JSON notification of SNS.
+        Sns = Sns,
+        /// The body, as with SNS's RawMessageDelivery.
+        SnsRaw = SnsRaw,
+        /// The body. A webhook is signed with the subscription's secret.
+        Body = Simplified,
+        /// As `body`, but a URL gets CMQ's JSON.
+        Cmq = Json,
+    }
+}
+
+impl Format {
+    pub(crate) const fn is_of_sns(self) -> bool {
+        matches!(self, Self::Sns | Self::SnsRaw)
+    }
+
+    pub(crate) const fn default_retries(self) -> Retries {
+        if self.is_of_sns() { Retries::DeliveryPolicy } else { Retries::ExponentialDecay }
+    }
+}
+
+/// A duration, written as `30s` or `4d`.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(try_from = "toml::Value", into = "String")]
+struct Seconds(u32);
+
+impl TryFrom<toml::Value> for Seconds {
+    type Error = String;
+
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        units::seconds(value.as_str().ok_or("write a text with a unit, such as \"30s\"")?).map(Self)
+    }
+}
+
+impl From<Seconds> for String {
+    fn from(Seconds(seconds): Seconds) -> Self {
+        units::format_duration_ms(u64::from(seconds) * 1_000)
+    }
+}
+
+/// A policy, written as a table or as a text with JSON. Equal policies have the same text.
+#[derive(Clone, Debug, Serialize)]
+struct Json(String);
+
+impl Json {
+    /// Returns `None` for an empty text.
+    fn of(text: &str) -> Option<Self> {
+        serde_json::from_str::<serde_json::Value>(text).ok().map(|value| Self(value.to_string()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match serde_json::Value::deserialize(deserializer)? {
+            serde_json::Value::String(text) => {
+                Self::of(&text).ok_or_else(|| D::Error::custom("the text is not JSON"))
+            }
+            table => Ok(Self(table.to_string())),
+        }
+    }
+}
+
+impl Default for QueueDefinition {
+    fn default() -> Self {
+        Self {
+            partitions: 1,
+            visibility_timeout: Seconds(30),
+            delay: Seconds(0),
+            wait: Seconds(0),
+            retention: Seconds(4 * 86_400),
+            rewind: Seconds(0),
+            max_messages: 100_000_000,
+            max_message_bytes: 1 << 20,
+            dead_letter_queue: None,
+            dead_letter_after: None,
+            dead_letter_count: Count::Receives,
+            dedup_window: None,
+            group_batches: None,
+            dedup_per_group: false,
+            content_dedup: false,
+            transaction: None,
+            trace: false,
+            tags: Metadata::new(),
+            metadata: Metadata::new(),
+        }
+    }
+}
+
+impl QueueDefinition {
+    /// Fills in the defaults that depend on the name.
+    pub(super) fn completed(mut self, name: &str) -> Self {
+        let is_fifo = name.ends_with(".fifo");
+        self.dedup_window.get_or_insert(if is_fifo { FIFO_DEDUP_WINDOW } else { Seconds(0) });
+        self.group_batches.get_or_insert(is_fifo);
+        self
+    }
+
+    pub(super) fn of(reply: GetQueueReply) -> Self {
+        let mut queue = reply.attributes.unwrap_or_default();
+        let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
+        Self {
+            partitions: u32::try_from(reply.partitions.len()).unwrap_or(u32::MAX).max(1),
+            visibility_timeout: Seconds(queue.lease_s()),
+            delay: Seconds(queue.delay_s()),
+            wait: Seconds(queue.poll_wait_s()),
+            retention: Seconds(queue.retention_s()),
+            rewind: Seconds(queue.rewind_s()),
+            max_messages: queue.max_messages(),
+            max_message_bytes: queue.max_message_bytes(),
+            dead_letter_after: policy.as_ref().map(|policy| policy.max_times),
+            dead_letter_count: policy
+                .as_ref()
+                .map(|policy| Count::of(policy.count()))
+                .unwrap_or_default(),
+            dead_letter_queue: policy.map(|policy| policy.queue),
+            dedup_window: queue.dedup_window_s.map(Seconds),
+            group_batches: queue.group_batches,
+            dedup_per_group: queue.dedup_per_group(),
+            content_dedup: queue
+                .metadata
+                .remove(CONTENT_DEDUP_KEY)
+                .is_some_and(|text| text == "true"),
+            transaction: queue.transaction.map(|policy| Transaction {
+                first_check: Seconds(policy.first_check_s),
+                max_checks: policy.max_checks,
+            }),
+            trace: queue.trace(),
+            tags: take_tags(&mut queue.metadata),
+            metadata: queue.metadata,
+        }
+    }
+
+    /// An empty policy removes the present one.
+    pub(super) fn attributes(&self) -> QueueAttributes {
+        let transaction = self.transaction.map(|Transaction { first_check, max_checks }| {
+            TransactionPolicy { first_check_s: first_check.0, max_checks }
+        });
+        let content_dedup = self.content_dedup.then(|| (CONTENT_DEDUP_KEY, true.to_string()));
+        QueueAttributes {
+            lease_s: Some(self.visibility_timeout.0),
+            delay_s: Some(self.delay.0),
+            poll_wait_s: Some(self.wait.0),
+            retention_s: Some(self.retention.0),
+            rewind_s: Some(self.rewind.0),
+            max_messages: Some(self.max_messages),
+            max_message_bytes: Some(self.max_message_bytes),
+            dead_letter: Some(DeadLetterPolicy {
+                queue: self.dead_letter_queue.clone().unwrap_or_default(),
+                count: self.dead_letter_count.wire().into(),
+                max_times: self.dead_letter_after.unwrap_or_default(),
+            }),
+            dedup_window_s: self.dedup_window.map(|window| window.0),
+            group_batches: self.group_batches,
+            dedup_per_group: Some(self.dedup_per_group),
+            transaction: Some(transaction.unwrap_or_default()),
+            trace: Some(self.trace),
+            metadata: all_metadata(&self.metadata, &self.tags, content_dedup),
+        }
+    }
+}
+
+impl Default for TopicDefinition {
+    fn default() -> Self {
+        Self {
+            routing: false,
+            arn: None,
+            retention: Seconds(86_400),
+            max_message_bytes: 256 << 10,
+            signature: Signature::Sha1,
+            dedup_per_group: false,
+            content_dedup: false,
+            delivery_policy: None,
+            trace: false,
+            tags: Metadata::new(),
+            metadata: Metadata::new(),
+            subscriptions: BTreeMap::new(),
+        }
+    }
+}
+
+impl TopicDefinition {
+    pub(super) fn of(reply: GetTopicReply) -> Self {
+        let routing = reply.filter() == FilterKind::Routing;
+        let mut topic = reply.attributes.unwrap_or_default();
+        Self {
+            routing,
+            retention: Seconds(topic.retention_s()),
+            max_message_bytes: topic.max_message_bytes(),
+            signature: Signature::of(topic.signature()),
+            dedup_per_group: topic.dedup_per_group(),
+            content_dedup: topic.content_dedup(),
+            delivery_policy: topic
+                .metadata
+                .remove(DELIVERY_POLICY_KEY)
+                .and_then(|text| Json::of(&text)),
+            trace: topic.trace(),
+            arn: topic.arn.filter(|arn| !arn.is_empty()),
+            tags: take_tags(&mut topic.metadata),
+            metadata: topic.metadata,
+            subscriptions: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn attributes(&self) -> TopicAttributes {
+        let delivery_policy =
+            self.delivery_policy.clone().map(|Json(text)| (DELIVERY_POLICY_KEY, text));
+        TopicAttributes {
+            arn: self.arn.clone(),
+            retention_s: Some(self.retention.0),
+            max_message_bytes: Some(self.max_message_bytes),
+            signature: Some(self.signature.wire().into()),
+            dedup_per_group: Some(self.dedup_per_group),
+            content_dedup: Some(self.content_dedup),
+            trace: Some(self.trace),
+            metadata: all_metadata(&self.metadata, &self.tags, delivery_policy),
+        }
+    }
+}
+
+impl SubscriptionDefinition {
+    /// The defaults of a subscription with this format.
+    pub(super) fn defaults_for(format: Format) -> Self {
+        Self { retries: Some(format.default_retries()), ..Self::default() }
+    }
+
+    /// Fills in the default that depends on the format.
+    pub(super) fn completed(mut self) -> Self {
+        self.retries.get_or_insert(self.format.default_retries());
+        self
+    }
+
+    /// Whether SNS takes both for the same subscription, whatever their names.
+    pub(super) fn is_twin_of(&self, other: &Self) -> bool {
+        self.format.is_of_sns()
+            && other.format.is_of_sns()
+            && (&self.queue, &self.url) == (&other.queue, &other.url)
+    }
+
+    pub(super) fn of(mut wire: Subscription) -> Self {
+        let (queue, url) = match wire.endpoint.take() {
+            Some(Endpoint::Queue(queue)) => (Some(queue), None),
+            Some(Endpoint::Url(url)) => (None, Some(url)),
+            None => (None, None),
+        };
+        Self {
+            queue,
+            url,
+            format: Format::of(wire.format()),
+            filter_policy: Json::of(wire.filter_policy()),
+            filter_scope: Scope::of(wire.filter_scope()),
+            retries: Some(Retries::of(wire.strategy())),
+            is_unconfirmed: wire.state() != tercet_client::SubscriptionState::Confirmed,
+            delivery_policy: wire
+                .metadata
+                .remove(DELIVERY_POLICY_KEY)
+                .and_then(|text| Json::of(&text)),
+            filters: wire.filters,
+            dead_letter_queue: Some(wire.dead_letter_queue).filter(|queue| !queue.is_empty()),
+            metadata: wire.metadata,
+        }
+    }
+
+    pub(super) fn subscription(&self) -> Subscription {
+        let delivery_policy =
+            self.delivery_policy.clone().map(|Json(text)| (DELIVERY_POLICY_KEY, text));
+        Subscription {
+            endpoint: self
+                .queue
+                .clone()
+                .map(Endpoint::Queue)
+                .or(self.url.clone().map(Endpoint::Url)),
+            format: self.format.wire().into(),
+            filters: self.filters.clone(),
+            filter_policy: Some(
+                self.filter_policy.clone().map(|Json(text)| text).unwrap_or_default(),
+            ),
+            filter_scope: self.filter_scope.wire().into(),
+            strategy: self.retries.unwrap_or_default().wire().into(),
+            dead_letter_queue: self.dead_letter_queue.clone().unwrap_or_default(),
+            metadata: all_metadata(&self.metadata, &Metadata::new(), delivery_policy),
+            ..Subscription::default()
+        }
+    }
+}
+
+fn take_tags(metadata: &mut Metadata) -> Metadata {
+    let tags = metadata.extract_if(.., |key, _| key.starts_with(TAG_PREFIX));
+    tags.map(|(key, value)| (key[TAG_PREFIX.len()..].to_owned(), value)).collect()
+}
+
+/// The server's metadata also has the tags, and one `setting`.
+fn all_metadata(metadata: &Metadata, tags: &Metadata, setting: Option<(&str, String)>) -> Metadata {
+    let tags = tags.iter().map(|(key, value)| (format!("{TAG_PREFIX}{key}"), value.clone()));
+    metadata
+        .clone()
+        .into_iter()
+        .chain(tags)
+        .chain(setting.map(|(key, value)| (key.to_owned(), value)))
+        .collect()
+}

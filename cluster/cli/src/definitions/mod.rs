@@ -1,0 +1,302 @@
+//! `tercet apply` and `tercet export`: queues, topics and subscriptions in a file.
+//!
+//! ```text
+//!  file ───┐
+//!          ├─> plan ─> changes ─> the server
+//!  server ─┘
+//! ```
+//!
+//! The changes are separate calls. After a failure, the next `apply` makes the remaining ones.
+
+mod file;
+mod plan;
+
+use std::path::{Path, PathBuf};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde_json::json;
+use tercet_client::{Client, FilterKind, SubscriptionChange};
+use toml::Table;
+
+use self::file::{Definitions, Metadata, QueueDefinition, SubscriptionDefinition, TopicDefinition};
+pub(crate) use self::file::{Format, Scope, Signature};
+use self::plan::{Change, Transition, plan, settings};
+use crate::connection;
+use crate::error::Error;
+use crate::limits::LIST_PAGE_SIZE;
+use crate::output::{Confirmation, Output, Record, note, out, printable};
+use crate::target::{CommonOptions, all_pages};
+
+/// How many definitions are read at once.
+const CONCURRENT_READS: usize = 16;
+
+type ClientResult<T> = Result<T, tercet_client::Error>;
+
+/// Options of `tercet apply`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ApplyOptions {
+    /// The file, or - for standard input.
+    #[arg(long, short)]
+    file: PathBuf,
+    /// Only show the changes. Exits with 1 if there are any.
+    #[arg(long)]
+    dry_run: bool,
+    /// Also delete all queues, topics and subscriptions that the file does not name.
+    #[arg(long)]
+    prune: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+/// Runs `tercet apply`.
+pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Result<bool, Error> {
+    let wanted = read_file(&apply.file)?;
+    let client = options.cluster.queue_client().await?;
+    let changes = find_changes(&client, wanted, &apply.file, apply.prune).await?;
+    if options.output == Output::Json {
+        options.output.list(&changes.iter().map(record).collect::<Vec<_>>());
+    } else {
+        changes.iter().flat_map(diff).for_each(|line| out(&printable(&line)));
+    }
+    let deletions = changes.iter().filter(|change| change.verb() == "delete").count();
+    let count = match changes.len() {
+        0 => "no changes".to_owned(),
+        1 => "1 change".to_owned(),
+        count => format!("{count} changes"),
+    };
+    if apply.dry_run {
+        note(&format!("{count} to make"));
+        return Ok(changes.is_empty());
+    }
+    if deletions > 0 {
+        apply.confirmation.confirm(&format!(
+            "Delete {deletions} of them? The messages of a queue are deleted with it."
+        ))?;
+    }
+    make_changes(&client, &changes).await?;
+    note(&format!("{count} made"));
+    Ok(true)
+}
+
+/// Applies a file to the test server with this gRPC address, for `tercet dev --init`.
+pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> {
+    let wanted = read_file(file)?;
+    connection::configure_for_dev()?;
+    let client = Client::connect(connection::client_config([address]))
+        .await
+        .map_err(Error::call("connect"))?;
+    make_changes(&client, &find_changes(&client, wanted, file, false).await?).await
+}
+
+/// Runs `tercet export`. It omits the defaults, and subscriptions that are not confirmed.
+pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
+    let client = options.cluster.queue_client().await?;
+    let Definitions { queues, topics } =
+        read_server(&client, None).await.map_err(Error::call("export"))?;
+    let queues = queues.iter().map(|(name, queue)| {
+        (name.clone(), without_defaults(queue, &QueueDefinition::default().completed(name)).into())
+    });
+    let topics = topics.iter().map(|(name, topic)| {
+        let confirmed =
+            topic.subscriptions.iter().filter(|(_, subscription)| !subscription.is_unconfirmed);
+        let subscriptions = confirmed.map(|(name, own)| {
+            (
+                name.clone(),
+                without_defaults(own, &SubscriptionDefinition::defaults_for(own.format)).into(),
+            )
+        });
+        let mut table = without_defaults(topic, &TopicDefinition::default());
+        table.extend(section("subscriptions", subscriptions.collect()));
+        (name.clone(), table.into())
+    });
+    let file = Table::from_iter(
+        section("queues", queues.collect()).into_iter().chain(section("topics", topics.collect())),
+    );
+    let text =
+        if options.output == Output::Json { json!(file).to_string() } else { file.to_string() };
+    out(text.trim_end());
+    Ok(true)
+}
+
+fn section(name: &str, table: Table) -> Option<(String, toml::Value)> {
+    (!table.is_empty()).then(|| (name.to_owned(), table.into()))
+}
+
+fn without_defaults<T: Serialize>(definition: &T, defaults: &T) -> Table {
+    let defaults = settings(defaults);
+    settings(definition)
+        .into_iter()
+        .filter(|(name, value)| defaults.get(name) != Some(value))
+        .collect()
+}
+
+fn read_file(path: &Path) -> Result<Definitions, Error> {
+    let text = if path == "-" {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    toml::from_str(&text.map_err(Error::on(path))?).map_err(|error| invalid(path, error))
+}
+
+fn invalid(path: &Path, reason: impl std::fmt::Display) -> Error {
+    Error::InvalidArgument(format!("{}: {}", path.display(), reason.to_string().trim_end()))
+}
+
+async fn find_changes(
+    client: &Client,
+    wanted: Definitions,
+    path: &Path,
+    prunes: bool,
+) -> Result<Vec<Change>, Error> {
+    let current = read_server(client, Some(&wanted))
+        .await
+        .map_err(Error::call("reading the present definitions"))?;
+    plan(current, wanted, prunes).map_err(|reason| invalid(path, reason))
+}
+
+/// Reads all definitions. With `wanted`, a queue that it lacks is only listed.
+async fn read_server(client: &Client, wanted: Option<&Definitions>) -> ClientResult<Definitions> {
+    let queues = all_pages(|after| async move {
+        client.list_queues("", &after, LIST_PAGE_SIZE).await.map(|page| (page.queues, page.next))
+    });
+    let queues = stream::iter(queues.await?).map(|listed| async move {
+        if wanted.is_some_and(|wanted| !wanted.queues.contains_key(&listed.queue)) {
+            return Ok((listed.queue, QueueDefinition::default()));
+        }
+        client
+            .get_queue(&listed.queue)
+            .await
+            .map(|reply| (listed.queue, QueueDefinition::of(reply)))
+    });
+    let topics = all_pages(|after| async move {
+        client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
+    });
+    let topics = stream::iter(topics.await?).map(|listed| async move {
+        read_topic(client, &listed.topic).await.map(|topic| (listed.topic, topic))
+    });
+    Ok(Definitions {
+        queues: queues.buffered(CONCURRENT_READS).try_collect().await?,
+        topics: topics.buffered(CONCURRENT_READS).try_collect().await?,
+    })
+}
+
+async fn read_topic(client: &Client, name: &str) -> ClientResult<TopicDefinition> {
+    let mut topic = TopicDefinition::of(client.get_topic(name).await?);
+    let listed = all_pages(|after| async move {
+        client
+            .list_subscriptions(name, "", (&after, LIST_PAGE_SIZE))
+            .await
+            .map(|page| (page.subscriptions, page.next))
+    });
+    for listed in listed.await? {
+        let subscription = client.get_subscription(name, &listed.name).await?.subscription;
+        topic
+            .subscriptions
+            .insert(listed.name, SubscriptionDefinition::of(subscription.unwrap_or_default()));
+    }
+    Ok(topic)
+}
+
+async fn make_changes(client: &Client, changes: &[Change]) -> Result<(), Error> {
+    for (made, change) in changes.iter().enumerate() {
+        Box::pin(make_change(client, change)).await.map_err(|error| {
+            let reason = if let tercet_client::Error::Refused { text, .. } = error {
+                text
+            } else {
+                error.to_string()
+            };
+            Error::Other(format!(
+                "cannot {} {}: {reason}; {made} of {} changes were made",
+                change.verb(),
+                change.subject(),
+                changes.len()
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
+    let removed = |before: Metadata, after: &Metadata| {
+        before.into_keys().filter(|key| !after.contains_key(key)).collect()
+    };
+    match change {
+        Change::Queue(name, Transition { after: None, .. }) => client.delete_queue(name).await,
+        Change::Queue(name, Transition { before: None, after: Some(after) }) => client
+            .create_partitioned_queue(name, after.partitions, after.attributes())
+            .await
+            .map(drop),
+        Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
+            let attributes = after.attributes();
+            let removed = removed(before.attributes().metadata, &attributes.metadata);
+            client.update_queue(name, attributes, removed).await?;
+            if after.partitions > before.partitions {
+                client.scale_queue(name, after.partitions).await?;
+            }
+            Ok(())
+        }
+        Change::Topic(name, Transition { after: None, .. }) => client.delete_topic(name).await,
+        Change::Topic(name, Transition { before: None, after: Some(after) }) => {
+            let filter = if after.routing { FilterKind::Routing } else { FilterKind::Tags };
+            client.create_topic(name, filter, after.attributes()).await.map(drop)
+        }
+        Change::Topic(name, Transition { before: Some(before), after: Some(after) }) => {
+            let attributes = after.attributes();
+            let removed = removed(before.attributes().metadata, &attributes.metadata);
+            client.update_topic(name, attributes, removed).await
+        }
+        Change::Subscription { topic, name, transition: Transition { after: None, .. } } => {
+            client.unsubscribe(topic, name).await
+        }
+        Change::Subscription {
+            topic,
+            name,
+            transition: Transition { before: None, after: Some(after) },
+        } => {
+            client.subscribe(topic, name, after.subscription()).await?;
+            if after.url.is_some() && !after.format.is_of_sns() {
+                note(&format!(
+                    "get the secret of its webhooks with: tercet subscription rotate-secret {topic} {name}"
+                ));
+            }
+            Ok(())
+        }
+        Change::Subscription {
+            topic,
+            name,
+            transition: Transition { before: Some(before), after: Some(after) },
+        } => {
+            let subscription = after.subscription();
+            let change = SubscriptionChange {
+                filters: Some(subscription.filters.clone()),
+                dead_letter_queue: Some(subscription.dead_letter_queue.clone()),
+                remove_metadata: removed(before.subscription().metadata, &subscription.metadata),
+                subscription,
+            };
+            client.set_subscription(topic, name, change).await
+        }
+    }
+}
+
+/// The lines that show a change.
+fn diff(change: &Change) -> Vec<String> {
+    let mut lines = vec![format!("{} {}", change.verb(), change.subject())];
+    for (name, before, after) in change.differences() {
+        lines.extend(before.map(|value| format!("  - {name} = {value}")));
+        lines.extend(after.map(|value| format!("  + {name} = {value}")));
+    }
+    lines
+}
+
+fn record(change: &Change) -> Record {
+    let settings = change
+        .differences()
+        .into_iter()
+        .map(|(name, before, after)| (name, json!({"before": before, "after": after})));
+    Record::default()
+        .with("action", change.verb())
+        .with("subject", change.subject())
+        .with("settings", settings.collect::<serde_json::Map<_, _>>())
+}

@@ -1,0 +1,248 @@
+//! Filters: which subscriptions a published message matches.
+//!
+//! ```text
+//!  tags, binding keys (`keys`) ──┐                         ┌─ tags, routing key
+//!  a filter policy (`policy`) ───┴─> Filter: conditions on ┴─ attributes, the body (`json`)
+//! ```
+//!
+//! A condition holds if one of its rules accepts one of the values of its field.
+
+pub(crate) mod json;
+pub(crate) mod keys;
+pub(crate) mod policy;
+#[cfg(test)]
+mod tests;
+
+use core::cell::{Cell, OnceCell};
+use core::net::IpAddr;
+use core::ops::{Bound, RangeBounds as _};
+
+use bytes::Bytes;
+
+use self::json::{Decimal, Json};
+use crate::limits::{FILTER_BYTES_PER_STEP, MAX_FILTER_STEPS};
+use crate::model::message_attributes::{MessageAttribute, split_stored};
+
+/// The messages that a subscription wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Filter {
+    All(Vec<Self>),
+    Any(Vec<Self>),
+    Condition(Field, Vec<Rule>),
+}
+
+/// What a condition looks at.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Field {
+    Tags,
+    RoutingKey,
+    Attribute(String),
+    /// The keys that lead to a value of a JSON body, joined by dots.
+    Body(String),
+}
+
+/// The values that a condition accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    Equals(Json),
+    /// A text that consists of these parts, with anything between them.
+    Wildcard(Vec<String>),
+    /// The rule, for a text in lower case.
+    IgnoreCase(Box<Self>),
+    AnythingBut(Vec<Self>),
+    Range(Bound<Decimal>, Bound<Decimal>),
+    /// A network, and the number of bits that its addresses may differ in.
+    Cidr(IpAddr, u32),
+    Exists(bool),
+    BindingKey(String),
+}
+
+/// The work that the filters of one publish may still do.
+pub(crate) struct FilterBudget(Cell<Option<usize>>);
+
+impl FilterBudget {
+    pub(crate) const fn new() -> Self {
+        Self(Cell::new(Some(MAX_FILTER_STEPS)))
+    }
+
+    /// Counts a step that reads `bytes`. Returns false if it must not be made.
+    fn spend(&self, bytes: usize) -> bool {
+        let steps = (bytes / FILTER_BYTES_PER_STEP).saturating_add(1);
+        self.0.set(self.0.get().and_then(|left| left.checked_sub(steps)));
+        !self.is_exceeded()
+    }
+
+    /// If so, the results of the filters are not valid.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.0.get().is_none()
+    }
+}
+
+/// A message as filters see it. Each part is parsed once, when it is first needed.
+pub(crate) struct FilterInput<'a> {
+    tags: &'a [String],
+    routing_key: &'a str,
+    stored: &'a Bytes,
+    attribute_bytes: u32,
+    attributes: OnceCell<Option<Json>>,
+    body: OnceCell<Option<Json>>,
+}
+
+impl<'a> FilterInput<'a> {
+    /// `stored` is the body, followed by `attribute_bytes` of attributes.
+    pub(crate) fn new(
+        tags: &'a [String],
+        routing_key: &'a str,
+        stored: &'a Bytes,
+        attribute_bytes: u32,
+    ) -> Self {
+        let (attributes, body) = (OnceCell::new(), OnceCell::new());
+        Self { tags, routing_key, stored, attribute_bytes, attributes, body }
+    }
+
+    /// As at AWS, a message without attributes matches no policy.
+    fn attributes(&self) -> Option<&Json> {
+        let parse = || {
+            let (_, attributes) = split_stored(self.stored.clone(), self.attribute_bytes);
+            let members = attributes.iter().filter_map(attribute_member);
+            (!attributes.is_empty()).then(|| Json::Object(members.collect()))
+        };
+        self.attributes.get_or_init(parse).as_ref()
+    }
+
+    fn body(&self) -> Option<&Json> {
+        let parse = || {
+            let (body, _) = split_stored(self.stored.clone(), self.attribute_bytes);
+            Json::parse(&body).filter(|body| matches!(body, Json::Object(_)))
+        };
+        self.body.get_or_init(parse).as_ref()
+    }
+}
+
+/// Returns `None` for a binary or malformed attribute.
+fn attribute_member(attribute: &MessageAttribute) -> Option<(String, Json)> {
+    let text = || str::from_utf8(&attribute.value).ok();
+    let value = match attribute.data_type.split('.').next()? {
+        _ if attribute.data_type == "String.Array" => Json::parse(&attribute.value)?,
+        "String" => Json::Text(text()?.to_owned()),
+        "Number" => Json::Number(Decimal::parse(text()?)?),
+        _ => return None,
+    };
+    Some((attribute.name.clone(), value))
+}
+
+impl Filter {
+    pub(crate) fn matches(&self, input: &FilterInput, budget: &FilterBudget) -> bool {
+        match self {
+            Self::All(filters) => filters.iter().all(|filter| filter.matches(input, budget)),
+            Self::Any(filters) => filters.iter().any(|filter| filter.matches(input, budget)),
+            Self::Condition(field, rules) => {
+                let texts: Json;
+                let text = |text: &str| Json::Text(text.to_owned());
+                let (document, path) = match field {
+                    Field::Tags => {
+                        texts = Json::Array(input.tags.iter().map(|tag| text(tag)).collect());
+                        (Some(&texts), None)
+                    }
+                    Field::RoutingKey => {
+                        texts = text(input.routing_key);
+                        (Some(&texts), None)
+                    }
+                    Field::Attribute(name) => (input.attributes(), Some(name.as_str())),
+                    Field::Body(path) => (input.body(), Some(path.as_str())),
+                };
+                let Some(document) = document.filter(|_| budget.spend(0)) else { return false };
+                let mut values = Vec::new();
+                collect_values(document, path, budget, &mut values);
+                rules.iter().any(|rule| match rule {
+                    Rule::Exists(false) => values.is_empty(),
+                    rule => values.iter().any(|value| rule.accepts(value, budget)),
+                })
+            }
+        }
+    }
+}
+
+/// Collects the scalars at `path`, which is `None` at its end. Arrays are transparent, and a key
+/// with dots counts as several.
+fn collect_values<'a>(
+    value: &'a Json,
+    path: Option<&str>,
+    budget: &FilterBudget,
+    found: &mut Vec<&'a Json>,
+) {
+    match (value, path) {
+        (Json::Array(items), _) => {
+            for item in items.iter().take_while(|_| budget.spend(0)) {
+                collect_values(item, path, budget, found);
+            }
+        }
+        (Json::Object(members), Some(path)) => {
+            for (key, member) in members.iter().take_while(|(key, _)| budget.spend(key.len())) {
+                match path.strip_prefix(key.as_str()) {
+                    Some("") => collect_values(member, None, budget, found),
+                    Some(rest) if rest.starts_with('.') => {
+                        collect_values(member, rest.get(1..), budget, found);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (Json::Object(_), None) | (_, Some(_)) => {}
+        (scalar, None) => found.push(scalar),
+    }
+}
+
+impl Rule {
+    fn accepts(&self, value: &Json, budget: &FilterBudget) -> bool {
+        if !budget.spend(value.scalar_bytes()) {
+            return true;
+        }
+        match (self, value) {
+            (Self::Equals(wanted), value) => wanted == value,
+            (Self::Exists(exists), value) => *exists && *value != Json::Null,
+            (Self::AnythingBut(rules), value) => {
+                !rules.iter().any(|rule| rule.accepts(value, budget))
+            }
+            (Self::Range(from, to), Json::Number(number)) => {
+                (from.as_ref(), to.as_ref()).contains(number)
+            }
+            (Self::Wildcard(parts), Json::Text(text)) => has_parts(text, parts).is_some(),
+            (Self::IgnoreCase(rule), Json::Text(text)) => {
+                rule.accepts(&Json::Text(lower_case(text)), budget)
+            }
+            (Self::Cidr(network, free_bits), Json::Text(text)) => {
+                let difference = match (network, text.parse()) {
+                    (IpAddr::V4(a), Ok(IpAddr::V4(b))) => u128::from(a.to_bits() ^ b.to_bits()),
+                    (IpAddr::V6(a), Ok(IpAddr::V6(b))) => a.to_bits() ^ b.to_bits(),
+                    _ => return false,
+                };
+                difference.checked_shr(*free_bits).unwrap_or(0) == 0
+            }
+            (Self::BindingKey(key), Json::Text(text)) => keys::key_matches(key, text),
+            _ => false,
+        }
+    }
+}
+
+fn has_parts(text: &str, parts: &[String]) -> Option<()> {
+    let [first, middle @ .., last] = parts else {
+        return (parts.first()? == text).then_some(());
+    };
+    let mut rest = text.strip_prefix(first.as_str())?.strip_suffix(last.as_str())?;
+    for part in middle {
+        // The search prepares the whole part, even for a shorter text.
+        (_, rest) = (part.len() <= rest.len()).then(|| rest.split_once(part.as_str()))??;
+    }
+    Some(())
+}
+
+/// Latin, Greek and Cyrillic letters in lower case. For later blocks of Unicode the result could
+/// depend on the release of the compiler.
+fn lower_case(text: &str) -> String {
+    let lower = |character: char| match character {
+        '\0'..'\u{530}' => character.to_lowercase().next().unwrap_or(character),
+        _ => character,
+    };
+    text.chars().map(lower).collect()
+}

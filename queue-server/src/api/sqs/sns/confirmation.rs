@@ -1,0 +1,113 @@
+//! ConfirmSubscription, and the two links in notifications, which work without a signature.
+
+use axum::body::Body;
+use serde_json::{Value, json};
+use tercet_proto::queue::v1::UnsubscribeRequest;
+
+use super::{SnsParams, invalid};
+use crate::api::sqs::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
+use crate::api::sqs::errors::{SqsErrorKind, SqsResult};
+use crate::api::sqs::queue_attributes::parse_bool;
+use crate::api::sqs::request::{EncodedParams, FormPairs, query_tree};
+use crate::api::sqs::response::{EncodedResponse, SqsProtocol};
+use crate::api::sqs::{Exchange, Sqs};
+use crate::service::{
+    CallClass, Caller, DEV_CALLER, OVERLOADED, QueueService, ServiceRefusal, SubscriberRequest,
+};
+use crate::sns::{DEFAULT_REGION, links, topic_arn};
+
+const CONFIRM: &str = "ConfirmSubscription";
+const UNSUBSCRIBE: &str = "Unsubscribe";
+/// The name of all who follow a link, for the audit log and the load shedder.
+const SUBSCRIBER: &str = "subscriber";
+
+impl SqsCall<'_> {
+    pub(super) async fn confirm_subscription(&self, params: SnsParams) -> SqsResult<Value> {
+        let is_authenticated =
+            params.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true);
+        confirm(self.service, self.caller, &params, is_authenticated).await
+    }
+}
+
+impl Sqs {
+    /// Whether an unsigned request follows a link. The test server takes others as ordinary calls.
+    pub(in crate::api::sqs) fn is_link(&self, query: &FormPairs) -> bool {
+        matches!(parameter(query, "Action"), CONFIRM | UNSUBSCRIBE)
+            && (!self.keys.accepts_any_key() || parameter(query, "Version").is_empty())
+    }
+
+    pub(in crate::api::sqs) async fn follow_link(
+        &self,
+        exchange: &mut Exchange<'_>,
+        body: Body,
+    ) -> SqsResult<EncodedResponse> {
+        exchange.protocol = SqsProtocol::Sns;
+        exchange.is_body_read = self.buffers.discard(body).await;
+        let (action, shedder) = (parameter(exchange.query, "Action"), self.service.load_shedder());
+        if shedder.sheds(SUBSCRIBER, CallClass::of_action(action)) {
+            return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
+        }
+        // This caller has all permissions, so it must make no other call.
+        let caller = Caller::keyless(SUBSCRIBER, exchange.origin);
+        let _running = shedder.begin(&caller);
+        let params: SnsParams =
+            EncodedParams::Query(query_tree(exchange.query.clone())?).decode()?;
+        let result = match action {
+            CONFIRM
+                if params.authenticate_on_unsubscribe.get().and_then(parse_bool) == Some(true) =>
+            {
+                return Err(invalid("AuthenticateOnUnsubscribe Reason: it needs a signed request"));
+            }
+            CONFIRM => confirm(&self.service, &caller, &params, false).await?,
+            _ => self.cancel(&caller, &params).await.map(|()| Value::Null)?,
+        };
+        Ok(SqsProtocol::Sns.encode(action, &result, exchange.request_id))
+    }
+
+    async fn cancel(&self, caller: &Caller, params: &SnsParams) -> SqsResult<()> {
+        let (topic, name) = params.subscription()?;
+        let request =
+            SubscriberRequest { topic: topic.clone(), name: name.clone(), ..Default::default() };
+        match with_timeout(CALL_TIMEOUT, self.service.answer_subscriber(caller, request)).await {
+            Ok(_) => Ok(()),
+            Err(error) if !error.is(ServiceRefusal::LinkInvalid) => Err(error.into()),
+            Err(_) if self.keys.accepts_any_key() => {
+                let (caller, request) = (
+                    Caller::keyless(DEV_CALLER, caller.origin),
+                    UnsubscribeRequest { request: None, topic, name },
+                );
+                Ok(self.service.call(&caller, request).await.map(drop)?)
+            }
+            Err(_) => Err(SqsErrorKind::AccessDenied.because(
+                "This subscription does not exist, or only a signed request can remove it.",
+            )),
+        }
+    }
+}
+
+async fn confirm(
+    service: &QueueService,
+    caller: &Caller,
+    params: &SnsParams,
+    is_authenticated: bool,
+) -> SqsResult<Value> {
+    let (topic, token) = (params.topic()?, params.token.get().unwrap_or_default());
+    let name = links::name_in_token(token).ok_or_else(|| invalid("Token"))?;
+    let request = SubscriberRequest {
+        topic: topic.clone(),
+        name: name.clone(),
+        token: Some(token.to_owned()),
+        is_authenticated,
+    };
+    match with_timeout(CALL_TIMEOUT, service.answer_subscriber(caller, request)).await {
+        Ok(arn) => Ok(
+            json!({"SubscriptionArn": format!("{}:{name}", topic_arn(&arn, DEFAULT_REGION, &topic))}),
+        ),
+        Err(error) if error.is(ServiceRefusal::LinkInvalid) => Err(invalid("Token")),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn parameter<'a>(query: &'a FormPairs, wanted: &str) -> &'a str {
+    query.iter().find(|(name, _)| name == wanted).map_or("", |(_, value)| value)
+}

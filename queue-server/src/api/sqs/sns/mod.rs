@@ -1,0 +1,216 @@
+//! Dispatches the actions of SNS and STS, and has what they share.
+//!
+//! An attribute without a counterpart in the service is kept in the metadata of its topic or
+//! subscription, under `sns:NAME`.
+
+mod confirmation;
+mod publish;
+mod subscription_attributes;
+mod subscriptions;
+mod topic_attributes;
+mod topics;
+
+use std::collections::BTreeMap;
+
+use futures::TryFutureExt as _;
+use serde::Deserialize;
+use serde_json::json;
+use tercet_proto::queue::v1::{GetTopicReply, GetTopicRequest};
+use tercet_queue_core::{Refusal, is_queue_name, is_topic_name};
+
+use super::actions::{ActionFuture, SqsCall, action};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
+use super::ids::arn_resource;
+use super::params::{Entries, Scalar, Text, texts};
+use super::request::EncodedParams;
+use super::response::EncodedResponse;
+use crate::service::ServiceError;
+use crate::sns::{ACCOUNT, metadata_key, topic_arn};
+
+const PAGE_SIZE: u32 = 100;
+/// The largest page of the service. It holds all subscriptions of a topic.
+const SERVICE_PAGE_SIZE: u32 = 1_000;
+
+type Metadata = BTreeMap<String, String>;
+
+/// The parameters of the actions on topics and subscriptions.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct SnsParams {
+    name: Text,
+    topic_arn: Text,
+    resource_arn: Text,
+    subscription_arn: Text,
+    protocol: Text,
+    endpoint: Text,
+    return_subscription_arn: Text,
+    attributes: Entries<Scalar>,
+    /// SNS sends a single `AttributeName`, which the query decoder turns into SQS's list.
+    attribute_names: Option<Vec<String>>,
+    attribute_value: Text,
+    tags: Entries<Scalar>,
+    tag_keys: Option<Vec<String>>,
+    data_protection_policy: Text,
+    token: Text,
+    authenticate_on_unsubscribe: Text,
+    next_token: Text,
+}
+
+impl SnsParams {
+    fn topic(&self) -> SqsResult<String> {
+        parse_topic("TopicArn", self.topic_arn.get())
+    }
+
+    /// The topic and the name of a subscription.
+    fn subscription(&self) -> SqsResult<(String, String)> {
+        let resource = self.subscription_arn.get().and_then(|arn| arn_resource("sns", arn));
+        match resource.and_then(|resource| resource.split_once(':')) {
+            Some((topic, name)) if is_topic_name(topic) && is_queue_name(name) => {
+                Ok((topic.into(), name.into()))
+            }
+            _ => Err(invalid("SubscriptionArn Reason: not the ARN of a subscription")),
+        }
+    }
+
+    /// The name and the value of the attribute that is set.
+    fn attribute(&self) -> (&str, &str) {
+        (
+            texts(&self.attribute_names).pop().unwrap_or_default(),
+            self.attribute_value.get().unwrap_or_default(),
+        )
+    }
+}
+
+/// Why an attribute is refused.
+enum AttributeError {
+    Name,
+    Value(String),
+}
+
+impl<T: Into<String>> From<T> for AttributeError {
+    fn from(reason: T) -> Self {
+        Self::Value(reason.into())
+    }
+}
+
+impl AttributeError {
+    /// The error of a call that sets one attribute.
+    fn of_one(self, name: &str) -> SqsError {
+        match self {
+            Self::Name => invalid("AttributeName"),
+            Self::Value(reason) => invalid(&format!("{name}: {reason}")),
+        }
+    }
+
+    /// The error of a call with the parameter `Attributes`.
+    fn of_many(self, name: &str) -> SqsError {
+        match self {
+            Self::Name => invalid(&format!("Attributes Reason: Unknown attribute {name}")),
+            Self::Value(reason) => invalid(&format!("Attributes Reason: {name}: {reason}")),
+        }
+    }
+}
+
+impl SqsCall<'_> {
+    pub(super) fn run_sns(&self, params: EncodedParams) -> SqsResult<ActionFuture<'_>> {
+        let action: ActionFuture<'_> = match self.action {
+            "Publish" => action!(self.publish(params)),
+            "PublishBatch" => action!(self.publish_batch(params)),
+            "CreateTopic" => action!(self.create_topic(params)),
+            "DeleteTopic" => action!(self.delete_topic(params)),
+            "ListTopics" => action!(self.list_topics(params)),
+            "GetTopicAttributes" => action!(self.get_topic_attributes(params)),
+            "SetTopicAttributes" => action!(self.set_topic_attributes(params)),
+            "GetDataProtectionPolicy" => action!(self.get_data_protection_policy(params)),
+            "AddPermission" => action!(self.add_topic_permission(params)),
+            "RemovePermission" => action!(self.remove_topic_permission(params)),
+            "ListTagsForResource" => action!(self.list_topic_tags(params)),
+            "TagResource" => action!(self.tag_topic(params)),
+            "UntagResource" => action!(self.untag_topic(params)),
+            "Subscribe" => action!(self.subscribe(params)),
+            "ConfirmSubscription" => action!(self.confirm_subscription(params)),
+            "Unsubscribe" => action!(self.unsubscribe(params)),
+            "ListSubscriptions" => action!(self.list_all_subscriptions(params)),
+            "ListSubscriptionsByTopic" => action!(self.list_subscriptions(params)),
+            "GetSubscriptionAttributes" => action!(self.get_subscription_attributes(params)),
+            "SetSubscriptionAttributes" => action!(self.set_subscription_attributes(params)),
+            action => {
+                let SqsError { kind, message } = SqsError::invalid_action(action);
+                return Err(
+                    kind.because(message + " Tercet has no SMS, mobile push or data protection.")
+                );
+            }
+        };
+        // The service has one error for a missing queue and a missing topic.
+        let missing = move || match self.action.ends_with("Resource") {
+            true => SqsErrorKind::TaggedTopicNotFound.because("Resource does not exist"),
+            false if self.action.ends_with("SubscriptionAttributes") => SqsError::no_subscription(),
+            false => SqsErrorKind::ResourceNotFound.because("Topic does not exist"),
+        };
+        Ok(Box::pin(action.map_err(move |error| error.or_if_no_queue(missing))))
+    }
+
+    /// Clients ask STS for their account, to build ARNs.
+    pub(super) fn run_sts(&self) -> SqsResult<EncodedResponse> {
+        if self.action != "GetCallerIdentity" {
+            return Err(SqsError::invalid_action(self.action));
+        }
+        Ok(self.encode(&json!({"Account": ACCOUNT, "UserId": self.user(), "Arn": self.user_arn()})))
+    }
+
+    fn user(&self) -> &str {
+        Some(self.key_id).filter(|id| is_queue_name(id)).unwrap_or(self.caller.name())
+    }
+
+    fn user_arn(&self) -> String {
+        format!("arn:aws:iam::{ACCOUNT}:user/{}", self.user())
+    }
+
+    async fn read_topic(&self, topic: &str) -> SqsResult<GetTopicReply> {
+        Ok(self.call(GetTopicRequest { topic: topic.to_owned() }).await?)
+    }
+
+    fn arn_of(&self, topic: &GetTopicReply) -> String {
+        topic_arn(
+            topic.attributes.as_ref().map_or("", |attributes| attributes.arn()),
+            self.region,
+            &topic.topic,
+        )
+    }
+}
+
+fn parse_topic(parameter: &str, arn: Option<&str>) -> SqsResult<String> {
+    let topic = arn.and_then(|arn| arn_resource("sns", arn)).filter(|name| is_topic_name(name));
+    topic
+        .map(str::to_owned)
+        .ok_or_else(|| invalid(&format!("{parameter} Reason: not the ARN of a topic")))
+}
+
+/// An attribute from the metadata.
+fn stored<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
+    metadata.get(&metadata_key(name)).map(String::as_str)
+}
+
+/// Adds an attribute to a change of metadata. An empty value removes it.
+fn store((set, remove): (&mut Metadata, &mut Vec<String>), name: &str, value: &str) {
+    if value.is_empty() {
+        remove.push(metadata_key(name));
+    } else {
+        set.insert(metadata_key(name), value.to_owned());
+    }
+}
+
+/// Turns the refusal into `Ok(None)`.
+fn unless_refused<T>(
+    result: Result<T, ServiceError>,
+    refusal: Refusal,
+) -> Result<Option<T>, ServiceError> {
+    match result {
+        Err(error) if error == refusal.into() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn invalid(text: &str) -> SqsError {
+    SqsError::invalid(format!("Invalid parameter: {}", super::errors::echo(text)))
+}

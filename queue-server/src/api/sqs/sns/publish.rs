@@ -1,0 +1,225 @@
+//! Publish and PublishBatch, and the notification that a queue's consumer gets.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_MESSAGE_ATTRIBUTES;
+use tercet_queue_core::{Permission, Refusal, is_fifo};
+
+use super::{invalid, parse_topic};
+use crate::api::sqs::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
+use crate::api::sqs::batch::{BatchResult, EntryIds, check_batch_bytes, merge_results};
+use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult, echo};
+use crate::api::sqs::ids::sequence_number;
+use crate::api::sqs::message_attributes::{
+    AttributeValue, check_name, message_bytes, parse_attribute,
+};
+use crate::api::sqs::params::{Entries, Text};
+use crate::api::sqs::request::decode_json;
+use crate::api::sqs::send::{StoredMessage, parse_token};
+use crate::service::{ServiceError, convert};
+use crate::sns::{SUBJECT, SnsNotification, topic_arn};
+
+const MAX_SUBJECT_CHARS: usize = 100;
+
+/// The parameters of a publish, of a batch, or of one of its entries.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct PublishParams {
+    topic_arn: Text,
+    target_arn: Text,
+    phone_number: Text,
+    entries: Option<Vec<PublishParams>>,
+    id: Option<String>,
+    message: Text,
+    message_structure: Text,
+    message_group_id: Text,
+    message_deduplication_id: Text,
+    subject: Text,
+    message_attributes: Entries<AttributeValue>,
+}
+
+impl SqsCall<'_> {
+    pub(super) async fn publish(&self, params: PublishParams) -> SqsResult<StoredMessage> {
+        let topic = self.topic_to_publish(&params)?;
+        let message = self.parse_publication(params, &topic)??;
+        let stored = self.publish_all(topic, vec![message]).await?.pop();
+        Ok(stored.ok_or_else(|| ServiceError::unknown("the publish returned no id"))?)
+    }
+
+    pub(super) async fn publish_batch(&self, mut params: PublishParams) -> SqsResult<Value> {
+        let (topic, mut entries) =
+            (self.topic_to_publish(&params)?, params.entries.take().unwrap_or_default());
+        let max_bytes = with_timeout(CALL_TIMEOUT, self.service.topic_size_limit(&topic)).await?;
+        let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
+        let entries = entries.into_iter().map(|entry| self.parse_publication(entry, &topic));
+        let entries = entries.collect::<SqsResult<Vec<_>>>()?;
+        let messages: Vec<NewPublication> = entries.iter().flatten().cloned().collect();
+        check_batch_bytes(
+            messages.iter().map(|message| message_bytes(&message.body, &message.attributes)).sum(),
+            max_bytes,
+        )?;
+        let stored =
+            if messages.is_empty() { vec![] } else { self.publish_all(topic, messages).await? };
+        let results = merge_results(entries, stored, |_, stored| Ok(stored));
+        // Unlike SQS, SNS sends empty lists.
+        let BatchResult { failed, successful } = ids.result_with(results, SqsErrorKind::sns_code);
+        Ok(json!({"Failed": failed, "Successful": successful}))
+    }
+
+    fn topic_to_publish(&self, params: &PublishParams) -> SqsResult<String> {
+        if params.phone_number.non_empty().is_some() {
+            return Err(invalid("PhoneNumber Reason: Tercet sends no SMS"));
+        }
+        let topic =
+            parse_topic("TopicArn", params.topic_arn.non_empty().or(params.target_arn.get()))?;
+        self.authorize(Permission::Send, &topic).map(|()| topic)
+    }
+
+    /// As at AWS, messages without a subscriber are accepted and dropped.
+    async fn publish_all(
+        &self,
+        topic: String,
+        messages: Vec<NewPublication>,
+    ) -> SqsResult<Vec<StoredMessage>> {
+        let idempotency_key = self.idempotency_key();
+        let request = PublishRequest {
+            request: None,
+            topic,
+            messages,
+            idempotency_key,
+            allow_unmatched: true,
+        };
+        match self.call(request).await {
+            Ok(PublishReply { ids, sent_ms, sequences, .. }) => {
+                Ok(self.stored_messages(&ids, &sent_ms, &sequences))
+            }
+            Err(error) if error == Refusal::BodyTooLarge.into() => Err(invalid("Message too long")),
+            Err(error) if error == Refusal::DedupIdMissing.into() => Err(invalid(
+                "The topic should either have ContentBasedDeduplication enabled or \
+                 MessageDeduplicationId provided explicitly",
+            )),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The inner error fails only this entry of a batch, and the outer one the whole call.
+    fn parse_publication(
+        &self,
+        params: PublishParams,
+        topic: &str,
+    ) -> SqsResult<SqsResult<NewPublication>> {
+        let (body, protocol_bodies) =
+            parse_bodies(params.message.into_string(), &params.message_structure)?;
+        let group =
+            parse_token(&params.message_group_id, "MessageGroupId")?.unwrap_or_default().to_owned();
+        let dedup_id = parse_token(&params.message_deduplication_id, "MessageDeduplicationId")?
+            .unwrap_or_default()
+            .to_owned();
+        let (tenant, group) = match is_fifo(topic) {
+            true if group.is_empty() => {
+                return Err(invalid("The MessageGroupId parameter is required for FIFO topics"));
+            }
+            true => (String::new(), group),
+            false if dedup_id.is_empty() => (group, String::new()),
+            false => {
+                return Err(invalid(
+                    "MessageDeduplicationId Reason: The request includes MessageDeduplicationId \
+                     parameter that is not valid for this topic type",
+                ));
+            }
+        };
+        let attributes = parse_attributes(params.message_attributes)?;
+        let mut headers = BTreeMap::from_iter(self.trace_header(None)?);
+        if let Some(subject) = params.subject.get() {
+            if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count())
+                || subject.contains(char::is_control)
+            {
+                return Ok(Err(invalid(SUBJECT)));
+            }
+            headers.insert(SUBJECT.to_owned(), subject.to_owned());
+        }
+        Ok(Ok(NewPublication {
+            body,
+            protocol_bodies,
+            attributes,
+            headers,
+            tenant,
+            group,
+            dedup_id,
+            ..Default::default()
+        }))
+    }
+
+    /// The notification that replaces the body and the attributes of a message, which it takes.
+    /// Returns `None` unless the message comes from a subscription with that format.
+    pub(in crate::api::sqs) fn notification(
+        &self,
+        message: &mut Message,
+    ) -> Option<SnsNotification> {
+        let published =
+            message.published.take_if(|published| published.format() == ContentFormat::Sns)?;
+        Some(SnsNotification {
+            message_id: self.message_id(published.id, message.enqueued_ms),
+            topic_arn: topic_arn(&published.topic_arn, self.region, &published.topic),
+            subject: message.headers.remove(SUBJECT),
+            body: std::mem::take(&mut message.body),
+            attributes: message.attributes.drain(..).map(convert::message_attribute).collect(),
+            published_ms: message.enqueued_ms,
+            sequence: (published.sequence > 0).then(|| sequence_number(published.sequence)),
+            signature: convert::signature(published.signature()).unwrap_or_default(),
+            subscription: published.subscription,
+            announces: None,
+            server_url: Some(self.server_url()),
+        })
+    }
+}
+
+/// The body, and those for single protocols.
+fn parse_bodies(message: String, structure: &Text) -> SqsResult<(Bytes, BTreeMap<String, Bytes>)> {
+    match structure.non_empty() {
+        _ if message.is_empty() => return Err(invalid("Empty message")),
+        None => return Ok((message.into(), BTreeMap::new())),
+        Some("json") => {}
+        Some(_) => return Err(invalid("MessageStructure Reason: its only valid value is json")),
+    }
+    let unparsed = |_| invalid("Message Structure - JSON message body failed to parse");
+    let Entries(mut entries) =
+        decode_json::<Entries<Value>>(message.as_bytes()).map_err(unparsed)?;
+    let mut take = |protocol: &str| match entries.remove(protocol) {
+        Some(Value::String(text)) if !text.is_empty() => {
+            Some((protocol.to_owned(), Bytes::from(text)))
+        }
+        _ => None,
+    };
+    let (_, body) = take("default")
+        .ok_or_else(|| invalid("Message Structure - No default entry in JSON message body"))?;
+    Ok((body, ["sqs", "http", "https"].into_iter().filter_map(take).collect()))
+}
+
+/// The rules are those of SQS, but stricter for names and labels, and with other codes.
+fn parse_attributes(
+    Entries(attributes): Entries<AttributeValue>,
+) -> SqsResult<Vec<MessageAttribute>> {
+    let refuse = |text: String| SqsErrorKind::ParameterValueInvalid.because(text);
+    if attributes.len() > MAX_MESSAGE_ATTRIBUTES {
+        return Err(refuse(format!(
+            "A message can have at most {MAX_MESSAGE_ATTRIBUTES} attributes."
+        )));
+    }
+    let parse = |(name, value): (String, AttributeValue)| match &value.data_type {
+        None => Err(SqsErrorKind::Validation
+            .because(format!("The message attribute '{}' must have a DataType.", echo(&name)))),
+        Some(data_type) if !name.is_ascii() || data_type.ends_with('.') => Err(refuse(format!(
+            "The message attribute '{}' has an invalid name or type.",
+            echo(&name)
+        ))),
+        Some(_) => check_name(&name)
+            .and_then(|()| parse_attribute(&name, value))
+            .map_err(|SqsError { message, .. }| refuse(message)),
+    };
+    attributes.into_iter().map(parse).collect()
+}

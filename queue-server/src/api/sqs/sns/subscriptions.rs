@@ -1,0 +1,279 @@
+//! The actions that create, list and remove subscriptions. The name of a new one is a random UUID.
+
+use serde_json::{Value, json};
+use tercet_proto::queue::v1::subscription::Endpoint;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{Permission, Refusal, is_fifo};
+
+use super::subscription_attributes::{ENDPOINT, PRINCIPAL};
+use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, stored, unless_refused};
+use crate::api::sqs::actions::SqsCall;
+use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult};
+use crate::api::sqs::ids::{page_start, page_token, queue_in_arn};
+use crate::api::sqs::queue_attributes::{AttributeTexts, parse_bool};
+use crate::sns::{ACCOUNT, links, metadata_key, random_uuid, topic_arn};
+
+impl SqsCall<'_> {
+    /// Succeeds for an existing subscription of the endpoint if it has the given attributes.
+    pub(super) async fn subscribe(&self, params: SnsParams) -> SqsResult<Value> {
+        let topic = params.topic()?;
+        self.authorize(Permission::Manage, &topic)?;
+        let topic_arn = self.arn_of(&self.read_topic(&topic).await?);
+        let (given, mut subscription) =
+            (params.attributes.texts(), self.new_subscription(&params, &topic)?);
+        self.apply_subscription_attributes(&mut subscription, &given, |error, name| {
+            error.of_many(name)
+        })?;
+        let (mut name, mut state, endpoint) =
+            (random_uuid(), subscription.state(), subscription.endpoint.clone());
+        let request = SubscribeRequest {
+            request: None,
+            topic: topic.clone(),
+            name: name.clone(),
+            subscription: Some(subscription),
+        };
+        if unless_refused(self.call(request).await, Refusal::SubscriptionExists)?.is_none() {
+            (name, state) = self.subscribe_again(&topic, endpoint, &given).await?;
+        }
+        let wants_arn = params.return_subscription_arn.get().and_then(parse_bool) == Some(true);
+        let is_shown = wants_arn || state == SubscriptionState::Confirmed;
+        let arn = if is_shown {
+            format!("{topic_arn}:{name}")
+        } else {
+            "pending confirmation".to_owned()
+        };
+        Ok(json!({"SubscriptionArn": arn}))
+    }
+
+    /// A subscription with the defaults of SNS.
+    fn new_subscription(&self, params: &SnsParams, topic: &str) -> SqsResult<Subscription> {
+        let written = params.endpoint.get().unwrap_or_default();
+        let (endpoint, state, (key, value)) = match params.protocol.get().unwrap_or_default() {
+            "sqs" => {
+                let queue = queue_in_arn(written).ok_or_else(|| invalid("SQS endpoint ARN"))?;
+                if is_fifo(queue) && !is_fifo(topic) {
+                    return Err(invalid(
+                        "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics",
+                    ));
+                }
+                (
+                    Endpoint::Queue(queue.to_owned()),
+                    SubscriptionState::Confirmed,
+                    (ENDPOINT, written.to_owned()),
+                )
+            }
+            protocol @ ("http" | "https") => {
+                let uri = written.parse::<http::Uri>().unwrap_or_default();
+                if uri.scheme_str() != Some(protocol) {
+                    return Err(invalid("Endpoint must match the specified protocol"));
+                }
+                (
+                    Endpoint::Url(written.to_owned()),
+                    SubscriptionState::Pending,
+                    (links::SERVER_URL, self.server_url()),
+                )
+            }
+            other => {
+                return Err(invalid(&format!(
+                    "Protocol Reason: Tercet delivers to sqs, http and https, not to '{other}'"
+                )));
+            }
+        };
+        Ok(Subscription {
+            endpoint: Some(endpoint),
+            strategy: RetryStrategy::DeliveryPolicy.into(),
+            format: ContentFormat::Sns.into(),
+            state: state.into(),
+            metadata: [(metadata_key(key), value), (metadata_key(PRINCIPAL), self.user_arn())]
+                .into(),
+            ..Default::default()
+        })
+    }
+
+    /// Finds the subscription of an endpoint, and asks for its confirmation again if it has none.
+    /// Returns its name and state.
+    async fn subscribe_again(
+        &self,
+        topic: &str,
+        endpoint: Option<Endpoint>,
+        given: &AttributeTexts<'_>,
+    ) -> SqsResult<(String, SubscriptionState)> {
+        let topic = topic.to_owned();
+        let list = ListSubscriptionsRequest {
+            topic: topic.clone(),
+            limit: SERVICE_PAGE_SIZE,
+            ..Default::default()
+        };
+        let is_twin = |listed: &Subscription| {
+            listed.endpoint == endpoint
+                && matches!(listed.format(), ContentFormat::Sns | ContentFormat::SnsRaw)
+        };
+        let twin = self
+            .call(list)
+            .await?
+            .subscriptions
+            .into_iter()
+            .find(|entry| entry.subscription.as_ref().is_some_and(is_twin));
+        let removed = || {
+            SqsErrorKind::ServiceUnavailable
+                .because("The subscription was just removed. Try again.")
+        };
+        let name = twin.ok_or_else(removed)?.name;
+        let current = self.read_subscription(&topic, &name).await?;
+        if self.changes_subscription(&current, given)? {
+            return Err(invalid(
+                "Attributes Reason: Subscription already exists with different attributes",
+            ));
+        }
+        if current.state() != SubscriptionState::Confirmed {
+            let subscription = Some(Subscription {
+                state: SubscriptionState::Pending.into(),
+                ..Default::default()
+            });
+            let request = SetSubscriptionRequest {
+                topic,
+                name: name.clone(),
+                subscription,
+                ..Default::default()
+            };
+            unless_refused(self.call(request).await, Refusal::NotConfirmable)?;
+        }
+        Ok((name, current.state()))
+    }
+
+    /// Removing a subscription that does not exist succeeds.
+    pub(super) async fn unsubscribe(&self, params: SnsParams) -> SqsResult<()> {
+        let (topic, name) = params.subscription()?;
+        self.authorize(Permission::Manage, &topic)?;
+        let removal = async {
+            if self.read_subscription(&topic, &name).await?.state() == SubscriptionState::Pending {
+                return Err(invalid(
+                    "SubscriptionArn Reason: Cannot unsubscribe a subscription that is pending confirmation",
+                ));
+            }
+            Ok(self
+                .call(UnsubscribeRequest {
+                    request: None,
+                    topic: topic.clone(),
+                    name: name.clone(),
+                })
+                .await?)
+        };
+        match removal.await {
+            Err(SqsError {
+                kind: SqsErrorKind::QueueDoesNotExist | SqsErrorKind::ResourceNotFound,
+                ..
+            })
+            | Ok(_) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) async fn list_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
+        let (topic, after) = (params.topic()?, page_start(params.next_token.non_empty())?);
+        let (arn, mut page) = (self.arn_of(&self.read_topic(&topic).await?), Vec::new());
+        let next = self.fill_page(&mut page, (&topic, &arn), after).await?;
+        Ok(
+            json!({"Subscriptions": page, "NextToken": (!next.is_empty()).then(|| page_token(&next))}),
+        )
+    }
+
+    /// The token has the ARN of the last topic of a page, and the name after which it continues.
+    pub(super) async fn list_all_subscriptions(&self, params: SnsParams) -> SqsResult<Value> {
+        let start = page_start(params.next_token.non_empty())?;
+        let (arn, mut after) = start.rsplit_once(':').unwrap_or_default();
+        let last_topic = arn.rsplit(':').next().unwrap_or_default();
+        let mut topics =
+            Vec::from_iter((!after.is_empty()).then(|| (last_topic.to_owned(), arn.to_owned())));
+        let (mut page, mut cursor) = (Vec::new(), Some(last_topic.to_owned()));
+        loop {
+            for (topic, arn) in topics.drain(..) {
+                let next = match self
+                    .fill_page(&mut page, (&topic, &arn), std::mem::take(&mut after).to_owned())
+                    .await
+                {
+                    Err(error) if error.kind == SqsErrorKind::QueueDoesNotExist => continue,
+                    next => next?,
+                };
+                if page.len() == PAGE_SIZE as usize {
+                    return Ok(
+                        json!({"Subscriptions": page, "NextToken": page_token(&format!("{arn}:{next}"))}),
+                    );
+                }
+            }
+            let Some(after) = cursor else { return Ok(json!({"Subscriptions": page})) };
+            let reply = self
+                .call(ListTopicsRequest { after, limit: SERVICE_PAGE_SIZE, ..Default::default() })
+                .await?;
+            let subscribed = reply.topics.into_iter().filter(|topic| topic.subscriptions > 0);
+            topics.extend(subscribed.map(|topic| {
+                (topic.topic.clone(), topic_arn(&topic.arn, self.region, &topic.topic))
+            }));
+            cursor = Some(reply.next).filter(|next| !next.is_empty());
+        }
+    }
+
+    /// Adds subscriptions of a topic to a page that is not full. Returns the name after which the
+    /// topic has more, or an empty one.
+    async fn fill_page(
+        &self,
+        page: &mut Vec<AttributeTexts<'static>>,
+        (topic, arn): (&str, &str),
+        after: String,
+    ) -> SqsResult<String> {
+        let limit = PAGE_SIZE - u32::try_from(page.len()).unwrap_or(0);
+        let reply = self
+            .call(ListSubscriptionsRequest {
+                topic: topic.to_owned(),
+                after,
+                limit,
+                ..Default::default()
+            })
+            .await?;
+        for SubscriptionName { name, subscription, .. } in reply.subscriptions {
+            let subscription = subscription.unwrap_or_default();
+            let mut entry = self.subscription_summary(arn, &name, &subscription);
+            entry.extend(match subscription.state() {
+                SubscriptionState::Pending => {
+                    Some(("SubscriptionArn", "PendingConfirmation".to_owned()))
+                }
+                SubscriptionState::Cancelled => Some(("SubscriptionArn", "Deleted".to_owned())),
+                SubscriptionState::Confirmed | SubscriptionState::Unspecified => None,
+            });
+            page.push(entry);
+        }
+        Ok(reply.next)
+    }
+
+    pub(super) fn subscription_summary(
+        &self,
+        topic_arn: &str,
+        name: &str,
+        subscription: &Subscription,
+    ) -> AttributeTexts<'static> {
+        let (protocol, endpoint) = match &subscription.endpoint {
+            Some(Endpoint::Queue(queue)) => {
+                ("sqs", self.queue_arn_as(stored(&subscription.metadata, ENDPOINT), queue))
+            }
+            Some(Endpoint::Url(url)) if url.starts_with("https:") => ("https", url.clone()),
+            Some(Endpoint::Url(url)) => ("http", url.clone()),
+            None => ("", String::new()),
+        };
+        AttributeTexts::from([
+            ("SubscriptionArn", format!("{topic_arn}:{name}")),
+            ("TopicArn", topic_arn.to_owned()),
+            ("Owner", ACCOUNT.to_owned()),
+            ("Protocol", protocol.to_owned()),
+            (ENDPOINT, endpoint),
+        ])
+    }
+
+    pub(super) async fn read_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> SqsResult<Subscription> {
+        let request = GetSubscriptionRequest { topic: topic.to_owned(), name: name.to_owned() };
+        Ok(self.call(request).await?.subscription.unwrap_or_default())
+    }
+}

@@ -1,0 +1,18 @@
+//! What the API of SQS and SNS shares with pushes: identifiers in AWS's forms, and the notifications,
+//! links and delivery policies of SNS.
+
+pub(crate) mod delivery_policy;
+mod ids;
+pub(crate) mod links;
+mod notification;
+mod signer;
+
+pub(crate) use ids::{
+    ACCOUNT, DEFAULT_REGION, arn, is_random_uuid, message_uuid, random_uuid, topic_arn, uuid_of,
+};
+pub(crate) use notification::{Notifier, SUBJECT, SnsNotification, is_binary};
+
+/// The key under which the metadata of a topic or subscription has an attribute of SNS.
+pub(crate) fn metadata_key(attribute: &str) -> String {
+    format!("sns:{attribute}")
+}
