@@ -6,7 +6,7 @@ use tercet_tests::repository::{read, root};
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 12] = [
+const SCRIPTS: [&str; 14] = [
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
@@ -19,6 +19,8 @@ const SCRIPTS: [&str; 12] = [
     "tests/cmq/venv",
     "tests/deploy/install-guide",
     "tests/run",
+    "tests/sqs/tofu/install",
+    "tests/sqs/tofu/run",
 ];
 /// The variable that names a directory of schemas for kubeconform, which would otherwise download
 /// them.
