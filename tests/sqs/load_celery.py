@@ -77,7 +77,11 @@ def wait_for_tasks(expected):
 def produce():
     # A worker subscribes its queue when it starts to consume.
     sns = boto3.client("sns")
-    topic = sns.create_topic(Name=everyone.name)["TopicArn"]
+    # The workers create the topic. With other tags than theirs it would be refused to them.
+    topics = lambda: [topic["TopicArn"] for topic in sns.list_topics()["Topics"]]
+    own = lambda: [arn for arn in topics() if arn.endswith(f":{everyone.name}")]
+    wait_for("topics", lambda: 1 - len(own()))
+    (topic,) = own()
     subscribed = lambda: sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
     wait_for("subscriptions", lambda: len(WORKERS) - len(subscribed()))
     to_everyone = {"exchange": everyone, "routing_key": "all", "declare": [everyone]}

@@ -1,4 +1,4 @@
-"""Every action of SQS and SNS, through an unmodified boto3.
+"""Every action of SQS, and round trips through SNS, with an unmodified boto3 against a cluster.
 
 Run with the usual AWS_* variables, and SQS_PROTOCOL set to the protocol that this boto3 speaks.
 """
@@ -18,89 +18,11 @@ import boto3
 from botocore.auth import SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
-from botocore.exceptions import ClientError, ReadTimeoutError
+from botocore.exceptions import ReadTimeoutError
 
-ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
-DEADLINE_S = 60
-sqs = boto3.client("sqs", endpoint_url=ENDPOINT)
-sns = boto3.client("sns", endpoint_url=ENDPOINT)
-
-
-def unique(suffix=""):
-    return f"0{uuid.uuid4().hex}{suffix}"
-
-
-def create(**attributes):
-    name = unique(".fifo" if attributes.get("FifoQueue") else "")
-    texts = {key: v if isinstance(v, str) else json.dumps(v) for key, v in attributes.items()}
-    return sqs.create_queue(QueueName=name, Attributes=texts)["QueueUrl"]
-
-
-def create_fifo(**attributes):
-    return create(**{"FifoQueue": True, "ContentBasedDeduplication": True, **attributes})
-
-
-def attributes(url, *names):
-    reply = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=names or ["All"])
-    return reply.get("Attributes", {})
-
-
-def arn(url):
-    return attributes(url, "QueueArn")["QueueArn"]
-
-
-def counts(url):
-    """Visible, in flight, delayed."""
-    found = attributes(url)
-    states = ("", "NotVisible", "Delayed")
-    return [int(found[f"ApproximateNumberOfMessages{state}"]) for state in states]
-
-
-def send(url, body, **params):
-    return sqs.send_message(QueueUrl=url, MessageBody=body, **params)
-
-
-def receive(url, count=10, **params):
-    params = {"AttributeNames": ["All"], "MessageAttributeNames": ["All"], **params}
-    reply = sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=count, **params)
-    return reply.get("Messages", [])
-
-
-def receive_one(url, **params):
-    (message,) = receive(url, 1, WaitTimeSeconds=20, **params)
-    return message
-
-
-def bodies(messages):
-    return [message["Body"] for message in messages]
-
-
-def delete(url, message):
-    sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
-
-
-def change(url, message, seconds):
-    handle = message["ReceiptHandle"]
-    sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=handle, VisibilityTimeout=seconds)
-
-
-def text_attribute(value):
-    return {"DataType": "String", "StringValue": value}
-
-
-class Case(unittest.TestCase):
-    def refused(self, code, text, call, *args, **params):
-        with self.assertRaises(ClientError) as caught:
-            call(*args, **params)
-        error = caught.exception.response["Error"]
-        self.assertEqual(error["Code"].removeprefix("AWS.SimpleQueueService."), code, error)
-        self.assertIn(text, error["Message"])
-
-    def eventually(self, read, expected):
-        deadline = time.monotonic() + DEADLINE_S
-        while (found := read()) != expected and time.monotonic() < deadline:
-            time.sleep(0.05)
-        self.assertEqual(found, expected)
+from support import DEADLINE_S, ENDPOINT, Case, arn, attributes, bodies, change, counts, create
+from support import create_fifo, delete, receive, receive_one, send, sns, sqs, text_attribute
+from support import unique
 
 
 class Queues(Case):
@@ -287,7 +209,7 @@ class Messages(Case):
         send(url, "own delay", DelaySeconds=1)
         self.assertEqual(receive_one(url)["Body"], "own delay")
         sqs.purge_queue(QueueUrl=url)
-        self.assertEqual(counts(url)[::2], [0, 0])
+        self.assertEqual(counts(url), [0, 0, 0])
 
     def test_long_poll(self):
         url = create(ReceiveMessageWaitTimeSeconds=1)
@@ -380,6 +302,7 @@ class DeadLetters(Case):
         source = create(RedrivePolicy=policy)
         ids = [send(source, str(number))["MessageId"] for number in range(count)]
         self.assertEqual(len(receive(source, VisibilityTimeout=0)), count)
+        self.assertEqual(receive(source), [])
         self.eventually(lambda: counts(target), [count, 0, 0])
         return source, target, ids
 
@@ -446,65 +369,53 @@ class DeadLetters(Case):
 
 
 class Topics(Case):
-    def test_a_topic_delivers_raw_and_as_notification(self):
-        name = unique()
-        topic = sns.create_topic(Name=name)["TopicArn"]
-        self.assertEqual(sns.create_topic(Name=name)["TopicArn"], topic)
-        self.assertIn({"TopicArn": topic}, sns.list_topics()["Topics"])
-        sns.publish(TopicArn=topic, Message="no subscriber")
+    """A queue may be in another shard than its topic, so each receive waits. See test_sns.py."""
 
-        def subscribe(url, **given):
-            reply = sns.subscribe(
-                TopicArn=topic, Protocol="sqs", Endpoint=arn(url), Attributes=given
-            )
-            return reply["SubscriptionArn"]
+    def subscribe(self, topic, url, **given):
+        reply = sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn(url), Attributes=given)
+        return reply["SubscriptionArn"]
 
-        raw, wrapped = create(), create()
-        subscriptions = [subscribe(raw, RawMessageDelivery="true"), subscribe(wrapped)]
-        self.assertEqual(subscribe(wrapped), subscriptions[1])
-        self.refused("InvalidParameter", "FilterPolicy", subscribe, raw, FilterPolicy="{}")
-        listed = sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
-        self.assertCountEqual([entry["Endpoint"] for entry in listed], [arn(raw), arn(wrapped)])
-        found = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
-        self.assertEqual(found["SubscriptionsConfirmed"], "2")
-
+    def test_a_topic_delivers_raw_filtered_and_as_notification(self):
+        topic, raw, wrapped = sns.create_topic(Name=unique())["TopicArn"], create(), create()
+        self.subscribe(topic, raw, RawMessageDelivery="true", FilterPolicy='{"k": ["v"]}')
+        self.subscribe(topic, wrapped)
         given = {"k": text_attribute("v")}
-        sent = sns.publish(TopicArn=topic, Message="m", Subject="s", MessageAttributes=given)
+        for text, params in [("unmatched", {}), ("matched", {"MessageAttributes": given})]:
+            sent = sns.publish(TopicArn=topic, Message=text, **params)
+            notification = json.loads(receive_one(wrapped)["Body"])
+            found = [notification[name] for name in ("MessageId", "TopicArn", "Message")]
+            self.assertEqual(found, [sent["MessageId"], topic, text])
         message = receive_one(raw)
-        self.assertEqual((message["Body"], message["MessageAttributes"]), ("m", given))
-        notification = json.loads(receive_one(wrapped)["Body"])
-        self.assertRegex(notification.pop("Timestamp"), r"^\d{4}-.*\.\d{3}Z$")
-        self.assertEqual(
-            notification,
-            {
-                "Type": "Notification",
-                "MessageId": sent["MessageId"],
-                "TopicArn": topic,
-                "Subject": "s",
-                "Message": "m",
-                "MessageAttributes": {"k": {"Type": "String", "Value": "v"}},
-            },
-        )
+        self.assertEqual((message["Body"], message["MessageAttributes"]), ("matched", given))
 
-        sns.unsubscribe(SubscriptionArn=subscriptions[0])
-        sns.set_subscription_attributes(
-            SubscriptionArn=subscriptions[1],
-            AttributeName="RawMessageDelivery",
-            AttributeValue="true",
-        )
-        found = sns.get_subscription_attributes(SubscriptionArn=subscriptions[1])["Attributes"]
-        self.assertEqual(found["RawMessageDelivery"], "true")
-        entries = [{"Id": "1", "Message": ""}, {"Id": "2", "Message": "batch"}]
-        sent = sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
-        self.assertEqual([sent[kind][0]["Id"] for kind in ("Failed", "Successful")], ["1", "2"])
-        self.assertEqual((receive_one(wrapped)["Body"], receive(raw)), ("batch", []))
-        for _ in range(2):
+    def test_a_fifo_topic_deduplicates_and_keeps_the_order(self):
+        fifo = {"FifoTopic": "true", "ContentBasedDeduplication": "true"}
+        topic = sns.create_topic(Name=unique(".fifo"), Attributes=fifo)["TopicArn"]
+        url = create(FifoQueue=True)
+        self.subscribe(topic, url, RawMessageDelivery="true")
+        for text in "abac":
+            sns.publish(TopicArn=topic, Message=text, MessageGroupId="g")
+        for text in "abc":
+            message = receive_one(url)
+            self.assertEqual(message["Body"], text)
+            delete(url, message)
+
+    def test_a_publish_outlives_its_subscription_and_its_topic(self):
+        # Several queues, so that some are in another shard than their topic.
+        for _ in range(4):
+            topic, url = sns.create_topic(Name=unique())["TopicArn"], create()
+            subscription = self.subscribe(topic, url, RawMessageDelivery="true")
+            sns.publish(TopicArn=topic, Message="a")
+            sns.unsubscribe(SubscriptionArn=subscription)
+            self.assertEqual(receive_one(url)["Body"], "a")
+            self.subscribe(topic, url, RawMessageDelivery="true")
+            sns.publish(TopicArn=topic, Message="b")
             sns.delete_topic(TopicArn=topic)
-        self.refused("NotFound", "Topic", sns.publish, TopicArn=topic, Message="m")
+            self.assertEqual(receive_one(url)["Body"], "b")
 
     def test_a_retried_publish_is_delivered_once(self):
         topic, url = sns.create_topic(Name=unique())["TopicArn"], create()
-        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn(url))
+        self.subscribe(topic, url)
         retrying = boto3.client("sns", endpoint_url=ENDPOINT)
         retry_once = lambda attempts, **_: 0 if attempts == 1 else None
         retrying.meta.events.register_first("needs-retry.sns", retry_once)
@@ -514,17 +425,6 @@ class Topics(Case):
         for expected in (sent, last):
             notification = json.loads(receive_one(url)["Body"])
             self.assertEqual(notification["MessageId"], expected["MessageId"])
-
-    def test_a_topic_answers_the_calls_of_terraform(self):
-        topic = sns.create_topic(Name=unique())["TopicArn"]
-        setting = {"AttributeName": "SQSSuccessFeedbackSampleRate", "AttributeValue": "0"}
-        sns.set_topic_attributes(TopicArn=topic, **setting)
-        found = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
-        self.assertEqual(json.loads(found["Policy"])["Statement"], [])
-        self.assertEqual(sns.list_tags_for_resource(ResourceArn=topic)["Tags"], [])
-        sns.delete_topic(TopicArn=topic)
-        self.refused("NotFound", "Topic", sns.set_topic_attributes, TopicArn=topic, **setting)
-        self.refused("NotFound", "Topic", sns.list_tags_for_resource, ResourceArn=topic)
 
 
 if __name__ == "__main__":

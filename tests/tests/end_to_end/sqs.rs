@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 
 use crate::fixtures::KillOnDrop;
 
-const TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 /// The test's load balancer drops every nth reply to a send or a publish.
 const LOSS_INTERVAL: u64 = 20;
 /// `load_boto3.py` resolves this name to all nodes. A node on loopback refuses other host names.
@@ -27,7 +27,7 @@ const DNS_ENDPOINT: &str = "http://localhost:9324";
 const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// A client program. Its processes end with the test.
-struct ClientProcess {
+pub(crate) struct ClientProcess {
     child: Child,
     stdout: PathBuf,
     stderr: PathBuf,
@@ -35,24 +35,20 @@ struct ClientProcess {
 
 impl ClientProcess {
     fn start(cluster: &LocalCluster, name: &str, address: &str, command: &mut Command) -> Self {
-        Self::start_with_url(cluster, name, &format!("http://{address}"), command)
+        Self::start_with_url(cluster.path(), name, &format!("http://{address}"), command)
     }
 
-    fn start_with_url(
-        cluster: &LocalCluster,
-        name: &str,
-        url: &str,
-        command: &mut Command,
-    ) -> Self {
+    /// Starts the program in `dir`, which also gets the files with its output.
+    pub(crate) fn start_with_url(dir: &Path, name: &str, url: &str, command: &mut Command) -> Self {
         let [stdout, stderr] =
-            ["out", "err"].map(|extension| cluster.path().join(format!("{name}.{extension}")));
+            ["out", "err"].map(|extension| dir.join(format!("{name}.{extension}")));
         let child = command
             .env("AWS_ENDPOINT_URL", url)
             .envs([("AWS_ACCESS_KEY_ID", "AKIDlocal"), ("AWS_SECRET_ACCESS_KEY", "local")])
             .envs([("AWS_REGION", "eu-west-1"), ("AWS_DEFAULT_REGION", "eu-west-1")])
             .envs([("AWS_CONFIG_FILE", "/dev/null"), ("no_proxy", "127.0.0.1,localhost")])
             .env_remove("AWS_PROFILE")
-            .current_dir(cluster.path())
+            .current_dir(dir)
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(File::create(&stdout).expect("create a file"))
@@ -83,9 +79,13 @@ impl ClientProcess {
         self.child.stdin.take();
     }
 
+    fn finish(self) -> String {
+        self.finish_within(TIMEOUT)
+    }
+
     /// Waits for a successful exit, and returns the output.
-    fn finish(mut self) -> String {
-        let deadline = Instant::now() + TIMEOUT;
+    pub(crate) fn finish_within(mut self, timeout: Duration) -> String {
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(status) = self.child.try_wait().expect("poll the client") {
                 assert!(status.success(), "{}", self.stderr_text());
@@ -106,16 +106,21 @@ impl Drop for ClientProcess {
 
 /// Runs a script that installs test dependencies, and returns its output. The script has nothing
 /// left to do if `tests/run` has already run it.
-fn install(script: &str) -> String {
+pub(crate) fn install(script: &str) -> String {
     let output = Command::new(root().join(script)).output().expect("run the installer");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-fn program(interpreter: &str, file: &str) -> Command {
+pub(crate) fn program(interpreter: &str, file: &str) -> Command {
     let mut command = Command::new(interpreter);
     command.arg(root().join("tests/sqs").join(file));
     command
+}
+
+/// A folder of packages that `tests/sqs/venv` installs beside its Python, for `PYTHONPATH`.
+pub(crate) fn packages(python: &str, folder: &str) -> PathBuf {
+    Path::new(python).ancestors().nth(2).expect("the venv").join(folder)
 }
 
 /// The name and the HTTP address of each node.
@@ -187,7 +192,7 @@ async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>
 fn boto3_uses_every_action_with_both_protocols() {
     let python = install("tests/sqs/venv");
     // Only an old version of boto3 still uses the query protocol of SQS.
-    let old_boto3 = Path::new(&python).ancestors().nth(2).expect("the venv").join("query");
+    let old_boto3 = packages(&python, "query");
     let cluster = LocalCluster::start();
     let nodes = nodes(&cluster);
     let mut json = program(&python, "test_boto3.py");
@@ -218,7 +223,7 @@ fn boto3_uses_every_action_with_both_protocols() {
         "Messages.test_presigned_get_at_the_queue_url",
     ]);
     let url = format!("https://{}", tls_node.http);
-    ClientProcess::start_with_url(&cluster, "tls", &url, &mut tls).finish();
+    ClientProcess::start_with_url(cluster.path(), "tls", &url, &mut tls).finish();
     json.finish();
     query.finish();
 }
@@ -244,7 +249,7 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
     let mut by_name = program(python, "load_boto3.py");
     by_name.args(&addresses);
     let mut clients = Vec::from(balanced);
-    clients.push(ClientProcess::start_with_url(&cluster, "dns", DNS_ENDPOINT, &mut by_name));
+    clients.push(ClientProcess::start_with_url(cluster.path(), "dns", DNS_ENDPOINT, &mut by_name));
     let mut wait_for_progress =
         || clients.iter_mut().for_each(|client| client.wait_for_progress(3));
     wait_for_progress();
