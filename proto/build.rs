@@ -9,10 +9,11 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const CONTRACTS: [&str; 10] = [
+const CONTRACTS: [&str; 11] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
+    "tercet/queue/v1/schedule.proto",
     "tercet/queue/v1/migration.proto",
     "tercet/queue/v1/partitions.proto",
     "tercet/admin/v1/admin.proto",

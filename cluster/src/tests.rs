@@ -9,9 +9,14 @@ const SCRIPT_COMMAND_LINES: &str = "
     queue list or -o json
     queue describe orders --server H:1 --server H:2
     queue update orders --no-trace --dedup-window 0s
+    queue update orders --max-in-flight 5 --max-rate 10/s --backoff 1s..10m --tenant-limits a:paused
+    queue update orders --tenant-max-in-flight none --tenant-max-rate none
+    queue inspect orders
+    queue pause orders --tenant acme
+    queue resume orders
     queue delete orders --yes
     queue send orders a b --delay 10s --group g --priority 9 --header a=b
-    queue send orders a --dedup-id d
+    queue send orders a --dedup-id d --message-group-id g --attribute a=b
     queue send orders --lines --file F
     queue receive orders -n 10 --wait 20s --visibility-timeout 1m --ack --raw
     queue ack orders 7 8
@@ -20,7 +25,7 @@ const SCRIPT_COMMAND_LINES: &str = "
     queue purge orders -y
     queue rewind orders --to 2026-01-01T00:00:00Z
     queue rewind orders --to -1h
-    queue redrive start dead --to orders --from paid --max 5 --rate 10 --dry-run
+    queue redrive start dead --to orders --from paid --attribute a=b --max 5 --rate 10 --dry-run
     queue redrive status dead
     queue redrive cancel dead
     queue scale orders --partitions 3
@@ -43,7 +48,15 @@ const SCRIPT_COMMAND_LINES: &str = "
     subscription create t s --queue q --format sns-raw --filter-policy {} --filter-scope body
     apply -f F --dry-run --prune --yes
     export
-    message trace orders 7
+    message search orders --attribute a=b --body x --since -1h --state delayed --state half -n 0 --ids
+    message show orders 7
+    message delete orders 7 8
+    message retry dead -
+    message move orders 7 8 --to dead
+    schedule create jobs s --cron @daily --time-zone Europe/Berlin --body b --attribute a=b --group g
+    schedule list
+    schedule list jobs
+    schedule delete jobs s
     cluster status --watch --context prod
     cluster health
     cluster top --interval 5s --sort in --filter orders --once
@@ -125,7 +138,11 @@ fn contradictions_and_missing_values_are_refused() {
         "queue create q --group-batches --no-group-batches",
         "queue send q body --lines",
         "queue send q --lines --dedup-id d",
+        "queue send q body --message-group-id g --tenant t",
         "queue rewind q --to 0",
+        "message delete q",
+        "message move q 7",
+        "schedule create q s --cron @daily",
         "subscription create t s",
         "subscription create t s --queue q --url u",
         "subscription update t s",

@@ -1,10 +1,13 @@
 //! The gRPC contracts of the queue, and their generated code. The modules define what protobuf cannot
-//! express: limits, credentials, outcomes, trace headers, and the choice of a partition.
+//! express: limits, credentials, outcomes, trace headers, the choice of a partition, and the text
+//! forms of message ids and of the settings that control delivery.
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 
 pub mod codec;
+pub mod controls;
 pub mod credentials;
+pub mod ids;
 pub mod limits;
 pub mod outcome;
 pub mod partitions;

@@ -5,6 +5,7 @@
 //! | | partition |
 //! |---|---|
 //! | message with a message group or deduplication id | by hash |
+//! | other message with a unique key | the first, which also takes the messages of topics |
 //! | other message | round-robin |
 //! | receipt | encoded in the receipt |
 //!
@@ -14,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use crate::admin::v1::QueueOverview;
+use crate::controls::UNIQUE_KEY;
 use crate::queue::v1::NewMessage;
 
 /// The name of a partition in calls.
@@ -23,7 +25,8 @@ pub fn partition_address(queue: &str, partition: u32) -> String {
 }
 
 /// The queue that a partition belongs to.
-fn queue_of(name: &str) -> &str {
+#[must_use]
+pub fn queue_of(name: &str) -> &str {
     let partition = name.rsplit_once('.').filter(|(_, number)| number.parse::<u32>().is_ok());
     partition.map_or(name, |(queue, _)| queue)
 }
@@ -40,8 +43,10 @@ pub fn partition_of_receipt(receipt: u64, partitions: u32) -> u32 {
 /// precedence over the deduplication id, since the messages of a group must stay together.
 #[must_use]
 pub fn partition_of_message(message: &NewMessage, partitions: u32) -> Option<u32> {
-    let key = [&message.group, &message.dedup_id].into_iter().find(|key| !key.is_empty())?;
-    partition_of_key(key, partitions)
+    match [&message.group, &message.dedup_id].into_iter().find(|key| !key.is_empty()) {
+        Some(key) => partition_of_key(key, partitions),
+        None => message.attributes.iter().any(|it| it.name == UNIQUE_KEY).then_some(0),
+    }
 }
 
 /// The partition of a message group, a deduplication id or an idempotency key.
@@ -61,7 +66,7 @@ pub fn partition_of_key(key: &str, partitions: u32) -> Option<u32> {
 }
 
 /// Mixes all bits. Source: the final steps of SplitMix64.
-const fn mix_bits(bits: u64) -> u64 {
+pub(crate) const fn mix_bits(bits: u64) -> u64 {
     let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ bits >> 31
@@ -134,6 +139,9 @@ pub fn sum_partitions(overviews: Vec<QueueOverview>) -> Vec<QueueOverview> {
         sum.acked += overview.acked;
         sum.redelivered += overview.redelivered;
         sum.dead_lettered += overview.dead_lettered;
+        sum.blocked_groups += overview.blocked_groups;
+        sum.consumers = sum.consumers.max(overview.consumers);
+        sum.backlog_growth += overview.backlog_growth;
     }
     sums
 }

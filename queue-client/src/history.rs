@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{
-    ConfirmHalfRequest, ExplainReply, ExplainRequest, GetRedriveReply, GetRedriveRequest,
-    HalfResult, ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, Message,
-    RewindRequest, SearchReply, SearchRequest, StartRedriveRequest, StopRedriveRequest,
-    TakeTransactionChecksRequest,
+    ChangeMessagesRequest, ConfirmHalfRequest, ExplainReply, ExplainRequest, GetRedriveReply,
+    GetRedriveRequest, HalfResult, InspectQueueReply, InspectQueueRequest,
+    ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, LocateRequest, Message,
+    MessageResult, RewindRequest, SearchReply, SearchRequest, StartRedriveRequest,
+    StopRedriveRequest, TakeTransactionChecksRequest,
 };
 use tokio::time::Instant;
 
@@ -70,6 +71,32 @@ impl Client {
     /// The location and the history of a message.
     pub async fn explain(&self, queue: &str, id: u64) -> Result<ExplainReply, Error> {
         self.run(ExplainRequest { queue: queue.to_owned(), id }, CallTarget::Queue(queue)).await
+    }
+
+    /// Why the messages of a queue wait, its consumers and tenants, and its last 24 hours.
+    pub async fn inspect_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
+        self.run(InspectQueueRequest { queue: queue.to_owned() }, CallTarget::Queue(queue)).await
+    }
+
+    /// Deletes, retries or moves up to 128 messages by their ids. One result for each, in order.
+    pub async fn change_messages(
+        &self,
+        request: ChangeMessagesRequest,
+    ) -> Result<Vec<MessageResult>, Error> {
+        let queue = request.queue.clone();
+        Ok(self.run(request, CallTarget::Queue(&queue)).await?.results)
+    }
+
+    /// The id of the cluster that has this queue, for [`tercet_proto::ids::message_uuid`].
+    pub async fn cluster_id(&self, queue: &str) -> Result<u64, Error> {
+        let request = LocateRequest { queue: queue.to_owned(), topic: String::new() };
+        Ok(self.run(request, CallTarget::Queue(queue)).await?.cluster_id)
+    }
+
+    /// As [`Self::cluster_id`], for a topic.
+    pub async fn cluster_id_of_topic(&self, topic: &str) -> Result<u64, Error> {
+        let request = LocateRequest { queue: String::new(), topic: topic.to_owned() };
+        Ok(self.run(request, CallTarget::Topic(topic)).await?.cluster_id)
     }
 
     /// A page of the events of a traced queue.

@@ -27,6 +27,7 @@ mod producer;
 mod queues;
 mod requests;
 mod retry_loop;
+mod schedules;
 mod session;
 mod state;
 mod topics;
@@ -44,12 +45,14 @@ pub use tercet_tls::{CertReloader, TlsError};
 pub use topics::SubscriptionChange;
 
 pub use tercet_proto::queue::v1::{
-    ContentFormat, DeadLetterCount, DeadLetterPolicy, Durability, ExplainReply, FilterKind,
-    FilterScope, GetMigrationReply, GetQueueReply, GetRedriveReply, GetSubscriptionReply,
-    GetTopicReply, HalfResult, ListEventsReply, ListEventsRequest, ListQueuesReply,
-    ListSubscriptionsReply, ListTopicsReply, Message, MessageEvent, MessageFilter, MessageState,
-    MigrationPhase, NewMessage, NewPublication, PeekReply, PublishReply, QueueAttributes,
-    ReceiptResult, RequestId, RetryStrategy, SearchReply, SearchRequest, SendReply,
-    SignatureVersion, StartRedriveRequest, Subscription, SubscriptionState, TopicAttributes,
-    TransactionPolicy, subscription::Endpoint,
+    Backoff as QueueBackoff, ChangeMessagesRequest, ContentFormat, DeadLetterCount,
+    DeadLetterPolicy, Durability, ExplainReply, FilterKind, FilterScope, GetMigrationReply,
+    GetQueueReply, GetRedriveReply, GetSubscriptionReply, GetTopicReply, HalfResult,
+    InspectQueueReply, ListEventsReply, ListEventsRequest, ListQueuesReply, ListSubscriptionsReply,
+    ListTopicsReply, Message, MessageAttribute, MessageChange, MessageEvent, MessageFilter,
+    MessageResult, MessageState, MigrationPhase, NewMessage, NewPublication, PeekReply,
+    PublishReply, QueueAttributes, Rate, ReceiptResult, RequestId, RetryStrategy, Schedule,
+    ScheduleStatus, SearchReply, SearchRequest, SendReply, SignatureVersion, StartRedriveRequest,
+    Subscription, SubscriptionState, TenantLimits, TopicAttributes, TransactionPolicy, Wait,
+    WaitReason, subscription::Endpoint,
 };

@@ -13,6 +13,7 @@ use tercet_proto::queue::v1::history_client::HistoryClient;
 use tercet_proto::queue::v1::migrations_client::MigrationsClient;
 use tercet_proto::queue::v1::partitions_client::PartitionsClient;
 use tercet_proto::queue::v1::queue_client::QueueClient;
+use tercet_proto::queue::v1::schedules_client::SchedulesClient;
 use tercet_proto::queue::v1::topics_client::TopicsClient;
 use tercet_tls::Connector;
 use tokio::sync::Mutex;
@@ -35,6 +36,7 @@ pub(crate) struct Node {
     pub(crate) history: HistoryClient<Authorized>,
     pub(crate) migrations: MigrationsClient<Authorized>,
     pub(crate) partitions: PartitionsClient<Authorized>,
+    pub(crate) schedules: SchedulesClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
 
@@ -71,6 +73,8 @@ impl Node {
         let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
         let migrations = MigrationsClient::new(channel.clone());
         let partitions = PartitionsClient::new(channel.clone());
+        let schedules =
+            SchedulesClient::new(channel.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
         let history = HistoryClient::new(channel).max_decoding_message_size(MAX_WIRE_BYTES);
         Ok(Self {
             address: address.to_owned(),
@@ -79,6 +83,7 @@ impl Node {
             history,
             migrations,
             partitions,
+            schedules,
             stream: Mutex::new(None),
         })
     }

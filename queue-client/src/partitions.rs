@@ -87,6 +87,13 @@ impl Client {
                 combined.sequences.resize(count, 0);
                 scatter(&mut combined.sequences, &indexes, sent.sequences);
             }
+            // A single time stands for all messages of its reply.
+            if let Some(first) = sent.sent_ms.first().copied() {
+                let mut sent_ms = sent.sent_ms;
+                sent_ms.resize(indexes.len(), first);
+                combined.sent_ms.resize(count, 0);
+                scatter(&mut combined.sent_ms, &indexes, sent_ms);
+            }
             combined.durability = combined.durability.or(sent.durability);
         }
         combined.duplicates.sort_unstable();

@@ -36,8 +36,13 @@ impl Client {
     ) -> Result<CreateQueueReply, Error> {
         let (queue, attributes) = (queue.to_owned(), Some(attributes));
         self.state().invalidate_queue_route(&queue);
-        self.run(CreateQueueRequest { request: None, queue, attributes, partitions }, DIRECTORY)
-            .await
+        Box::pin(
+            self.run(
+                CreateQueueRequest { request: None, queue, attributes, partitions },
+                DIRECTORY,
+            ),
+        )
+        .await
     }
 
     /// Lists the queues that have `search` in their name, sorted by name. `after` is the `next`
@@ -83,7 +88,7 @@ impl Client {
             remove_metadata,
             ..SetQueueAttributesRequest::default()
         };
-        Ok(self.run(call, CallTarget::Queue(queue)).await?.attributes.unwrap_or_default())
+        Ok(Box::pin(self.run(call, CallTarget::Queue(queue))).await?.attributes.unwrap_or_default())
     }
 
     /// Deletes a queue with all its messages.

@@ -112,6 +112,8 @@ unary!(ListEventsRequest, history.list_events, ListEventsReply);
 unary!(ListDeadLetterSourcesRequest, history.list_dead_letter_sources, ListDeadLetterSourcesReply);
 unary!(GetMigrationRequest, migrations.get_migration, GetMigrationReply);
 unary!(GetRedriveRequest, history.get_redrive, GetRedriveReply);
+unary!(InspectQueueRequest, history.inspect_queue, InspectQueueReply);
+unary!(ListSchedulesRequest, schedules.list_schedules, ListSchedulesReply);
 
 unary!(ListTopicsRequest, topics.list_topics, ListTopicsReply);
 unary!(GetTopicRequest, topics.get_topic, GetTopicReply);
@@ -175,6 +177,16 @@ unary!(FindReadyRequest, partitions.find_ready, FindReadyReply, {
 // Scaling is idempotent, so it needs no request id. It is still a write: without a reply, its
 // outcome is unknown.
 unary!(ScaleQueueRequest, partitions.scale_queue, ScaleQueueReply, {
+    const IS_WRITE: bool = true;
+});
+
+unary!(ChangeMessagesRequest, history.change_messages, ChangeMessagesReply, {
+    const IS_WRITE: bool = true;
+});
+unary!(PutScheduleRequest, schedules.put_schedule, PutScheduleReply, {
+    const IS_WRITE: bool = true;
+});
+unary!(DeleteScheduleRequest, schedules.delete_schedule, DeleteScheduleReply, {
     const IS_WRITE: bool = true;
 });
 

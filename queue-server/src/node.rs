@@ -14,7 +14,9 @@ use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartErro
 use tokio::time::sleep;
 
 use crate::config::{Config, Protection};
+use crate::service::metrics::consumers::Consumers;
 use crate::service::metrics::request_counters::RequestCounters;
+use crate::service::metrics::samples::QueueSamples;
 use crate::service::{ClusterKeys, Quotas};
 use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
@@ -33,6 +35,8 @@ pub(crate) struct Node {
     cluster_id: OnceLock<u64>,
     pub(crate) quotas: Quotas,
     request_counters: Arc<RequestCounters>,
+    pub(crate) consumers: Consumers,
+    pub(crate) samples: QueueSamples,
     tls_listeners: Arc<TlsListeners>,
     shutdown: Shutdown,
     directory: OnceLock<RaftGroup<DirectoryMachine>>,
@@ -57,6 +61,8 @@ impl Node {
             cluster_keys,
             quotas: Quotas::default(),
             request_counters: Arc::default(),
+            consumers: Consumers::default(),
+            samples: QueueSamples::default(),
             tls_listeners,
             shutdown: Shutdown::default(),
             directory: OnceLock::new(),
@@ -81,10 +87,12 @@ impl Node {
         self.queue_shards.get()
     }
 
-    /// Periodically removes the request counters of deleted queues and topics.
+    /// Periodically removes the request counters of deleted queues and topics, and consumers that
+    /// have gone.
     pub(crate) async fn prune_request_counters(self: Arc<Self>) {
         loop {
             sleep(PRUNE_INTERVAL).await;
+            self.consumers.prune(|shard| self.shard(shard));
             self.request_counters.retain(|shard, id| {
                 let exists = |shard: RaftGroup<QueueMachine>| {
                     shard.with_machine(|machine| machine.has_id(id)).ok()

@@ -25,6 +25,7 @@ use crate::node::Node;
 use crate::node_replacement;
 use crate::push;
 use crate::restore::restore;
+use crate::service::metrics::samples::sample_queues;
 use crate::service::{
     ClusterKeys, ForwardedCalls, KeyFileError, KeyRing, QueueService, read_operator_key,
 };
@@ -175,14 +176,9 @@ pub(crate) async fn serve(
     let serve = async {
         node.open_shards(&config).await?;
         tokio::spawn(Arc::clone(&node).prune_request_counters());
-        let count = node.undecryptable_secrets();
-        if count > 0 {
-            tracing::warn!(
-                count,
-                "secrets cannot be decrypted: their key pairs are refused, and their subscriptions \
-                 keep their messages. Start with the --cluster-key that encrypted them, or rotate them"
-            );
-        }
+        tokio::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
+        tokio::spawn(service.clone().run_schedules());
+        warn_of_foreign_secrets(&node);
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());
         tokio::spawn(node_replacement::run(service.clone(), replace_after));
@@ -209,6 +205,17 @@ pub(crate) async fn serve(
         Ok(Ok(result)) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
+    }
+}
+
+fn warn_of_foreign_secrets(node: &Node) {
+    let count = node.undecryptable_secrets();
+    if count > 0 {
+        tracing::warn!(
+            count,
+            "secrets cannot be decrypted: their key pairs are refused, and their subscriptions keep \
+             their messages. Start with the --cluster-key that encrypted them, or rotate them"
+        );
     }
 }
 

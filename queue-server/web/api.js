@@ -134,3 +134,19 @@ export function usePolling(load, intervalMs, dependencies = []) {
   }, dependencies);
   return state;
 }
+
+/** A rate is the mean over this time. */
+const RATE_WINDOW_MS = 5000;
+
+/** Returns a function that takes each polled value of a named counter, and returns its rate. */
+export function useRates() {
+  const counters = useRef(new Map()).current;
+  return (name, count) => {
+    const now = performance.now();
+    // A counter decreases when its queue was deleted and created again.
+    const isRecent = (earlier) => now - earlier.time <= RATE_WINDOW_MS && earlier.count <= count;
+    const values = [...(counters.get(name) ?? []).filter(isRecent), { time: now, count }];
+    counters.set(name, values);
+    return ((count - values[0].count) * 1000) / Math.max(1, now - values[0].time);
+  };
+}

@@ -1,29 +1,21 @@
 // The cluster: its diagram, health, shards and nodes.
 
 import { html } from "../../vendor/preact.js";
-import {
-  Badge,
-  Card,
-  ShardDot,
-  HealthCard,
-  PageHeader,
-  Table,
-  countColumn,
-  shardColor,
-} from "./components.js";
+import { Badge, Card, ShardDot, HealthCard, PageHeader } from "./components.js";
 import { Diagram } from "./diagram.js";
-import { NONE, formatBytes, formatCount, formatDuration, plural } from "./format.js";
-import { RateChart } from "./rates.js";
+import { NONE, formatBytes, formatCount, formatDuration, formatRate, plural } from "./format.js";
+import { Table, countColumn, numberColumn, textColumn } from "./table.js";
 
 /** The target of outbox records that leave the cluster, such as pushes. */
 const EXTERNAL_TARGET = 2 ** 32 - 1;
 
 /** A column that has a value only while the node is up. */
-const liveColumn = (title, cell) => ({
-  title,
-  class: "number",
-  cell: (node) => (node.is_up ? cell(node) : NONE),
-});
+const liveColumn = (title, value, format) =>
+  numberColumn(
+    title,
+    (node) => (node.is_up ? value(node) : -1),
+    (number, node) => (node.is_up ? format(number, node) : NONE),
+  );
 
 function nodeState(node) {
   if (!node.is_up) return html`<${Badge} kind="bad">down<//>`;
@@ -33,31 +25,35 @@ function nodeState(node) {
 }
 
 const NODE_COLUMNS = [
-  { title: "Node", cell: (node) => `node ${node.node}` },
+  textColumn("Node", (node) => `node ${node.node}`),
   { title: "State", cell: nodeState },
   { title: "Address", cell: (node) => html`<code>${node.grpc}</code>` },
-  liveColumn("Uptime", (node) => formatDuration(node.uptime_ms)),
-  liveColumn("fsync p50", (node) => formatDuration(node.fsync.p50_us / 1000)),
-  liveColumn("fsync p99", (node) => formatDuration(node.fsync.p99_us / 1000)),
+  liveColumn("Uptime", (node) => node.uptime_ms, formatDuration),
+  liveColumn("fsync p50", (node) => node.fsync.p50_us / 1000, formatDuration),
+  liveColumn("fsync p99", (node) => node.fsync.p99_us / 1000, formatDuration),
   liveColumn(
     "Disk free",
-    (node) => `${formatBytes(node.disk_free_bytes)} of ${formatBytes(node.disk_bytes)}`,
+    (node) => node.disk_free_bytes,
+    (free, node) => `${formatBytes(free)} of ${formatBytes(node.disk_bytes)}`,
   ),
-  liveColumn("Version", (node) => node.version),
+  textColumn("Version", (node) => node.version ?? NONE),
 ];
 
 const SHARD_COLUMNS = [
   {
     title: "Shard",
+    value: ({ shard }) => shard,
     cell: ({ shard, kind }) => html`<${ShardDot} shard=${shard} />${shard} ${kind}`,
   },
   {
     title: "Leader",
+    value: ({ leader }) => leader ?? "",
     cell: ({ leader }) =>
       html`<${Badge} kind=${leader ? "good" : "bad"}>${leader ? `node ${leader}` : "none"}<//>`,
   },
   countColumn("Term", "term"),
   countColumn("Committed", "committed"),
+  countColumn("Entries", "rate", formatRate),
 ];
 
 /** The state of a node's replica of a shard. */
@@ -88,12 +84,6 @@ export function ClusterPage({ cluster }) {
     title: `Node ${node.node}`,
     cell: (shard) => replicaState(shard, node),
   }));
-  const chart = ({ shard }) =>
-    html`<${RateChart}
-      title="Shard ${shard}"
-      counter="entries ${shard}"
-      color=${shardColor(shard)}
-    />`;
   return html`
     <${PageHeader} title="Cluster" summary=${summary} />
     <div class="columns">
@@ -105,7 +95,6 @@ export function ClusterPage({ cluster }) {
       <//>
       <div class="stack">
         <${HealthCard} cluster=${cluster} />
-        <${Card} title="Log entries">${shards.map(chart)}<//>
         <${Card} title="Outbox"
           ><p class="muted">
             ${outbox.map(describeBacklog).join("; ") || "No records wait for another shard."}

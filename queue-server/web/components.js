@@ -1,7 +1,7 @@
 // Components that several pages use.
 
 import { html } from "../../vendor/preact.js";
-import { formatBody, formatCount, route } from "./format.js";
+import { formatBody, route } from "./format.js";
 
 /** A page's heading, with the link to its parent page and its buttons. */
 export function PageHeader({ title, parent, summary, children }) {
@@ -30,13 +30,13 @@ export function QueueLink({ name }) {
   return html`<a class="name" href=${route("queue", name)}>${name}</a>`;
 }
 
-export function MessageBody({ body }) {
-  return html`<pre class="body" tabindex="0">${formatBody(body)}</pre>`;
+export function MessageLink({ queue, id, isShort }) {
+  const href = route("message", queue, id);
+  return html`<a class="message-id ${isShort ? "short" : ""}" href=${href}>${id}</a>`;
 }
 
-/** A count that is highlighted unless it is zero. */
-export function FailureCount({ count }) {
-  return html`<span class=${count ? "text-bad" : ""}>${formatCount(count)}</span>`;
+export function MessageBody({ body }) {
+  return html`<pre class="body" tabindex="0">${formatBody(body)}</pre>`;
 }
 
 /** The CSS class with the colour of a shard. @param {number} shard */
@@ -46,41 +46,13 @@ export function ShardDot({ shard }) {
   return html`<span class="dot ${shardColor(shard)}" aria-hidden="true"></span>`;
 }
 
-/**
- * @typedef {{title: string, cell: (row: any) => unknown, class?: string}} Column
- * @param {{label: string, columns: Column[], rows?: any[], rowKey: (row: any) => unknown, empty?: string}} props
- */
-export function Table({ label, columns, rows, rowKey, empty }) {
-  if (!rows) return html`<p class="empty">Loading …</p>`;
-  if (rows.length === 0) return html`<p class="empty">${empty}</p>`;
-  const header = (column) => html`<th scope="col" class=${column.class}>${column.title}</th>`;
-  const cells = (row) =>
-    columns.map((column) => html`<td class=${column.class}>${column.cell(row)}</td>`);
-  // A region that scrolls must be reachable by the keyboard.
-  return html`
-    <div class="scroll" role="region" aria-label=${label} tabindex="0">
-      <table>
-        <thead>
-          <tr>
-            ${columns.map(header)}
-          </tr>
-        </thead>
-        <tbody>
-          ${rows.map(
-            (row) =>
-              html`<tr key=${rowKey(row)}>
-                ${cells(row)}
-              </tr>`,
-          )}
-        </tbody>
-      </table>
-    </div>
-  `;
-}
-
-/** A column with a number. @param {string} title @param {string} field */
-export function countColumn(title, field) {
-  return { title, class: "number", cell: (row) => formatCount(row[field]) };
+/** Buttons of which one is pressed. `choices` are pairs of a value and a label. */
+export function Segmented({ label, choices, value, onChange }) {
+  const button = ([choice, title]) =>
+    html`<button type="button" aria-pressed=${choice === value} onClick=${() => onChange(choice)}>
+      ${title}
+    </button>`;
+  return html`<div class="segmented" role="group" aria-label=${label}>${choices.map(button)}</div>`;
 }
 
 /** Pairs of a name and a value. Pairs without a value are left out. */
@@ -100,7 +72,9 @@ export function Properties({ pairs, class: className = "properties" }) {
 /** The reasons why the cluster is not healthy. */
 export function HealthCard({ cluster }) {
   const kind = { healthy: "good", degraded: "" }[cluster.health] ?? "bad";
-  const lines = cluster.reasons.length ? cluster.reasons : ["All nodes are up and caught up."];
+  const lines = cluster.reasons.length
+    ? cluster.reasons
+    : ["All queue nodes are up and caught up."];
   return html`<${Card} title="Health">
     <ul class="reasons">
       ${lines.map((line) => html`<li class=${kind}>${line}</li>`)}

@@ -4,7 +4,6 @@
 import { html } from "../../vendor/preact.js";
 import { shardColor } from "./components.js";
 import { formatDuration } from "./format.js";
-import { currentRate } from "./rates.js";
 
 const HEIGHT = 470;
 const NODE_RADIUS = 62;
@@ -82,14 +81,14 @@ function NodeCircle({ node, center, shards }) {
 export function Diagram({ cluster: { nodes, shards } }) {
   const centers = nodes.map((_, index) => nodeCenter(index, nodes.length));
   const centerIfUp = (name) => centers[nodes.findIndex((node) => node.node === name && node.is_up)];
-  const links = shards.flatMap(({ shard, leader, replicas }, index) =>
+  const links = shards.flatMap(({ shard, leader, replicas, rate }, index) =>
     replicas.map((replica) => {
       const [from, to] = [centerIfUp(leader), centerIfUp(replica.node)];
       if (!from || !to || from === to) return null;
       const path = linkPath(from, to, index, shards.length);
       return html`<g key="${shard} ${replica.node}" class=${shardColor(shard)}>
         <path class="link" d=${path} />
-        <path class="flow ${currentRate(`entries ${shard}`) > 0 ? "active" : ""}" d=${path} />
+        <path class="flow ${rate > 0 ? "active" : ""}" d=${path} />
       </g>`;
     }),
   );

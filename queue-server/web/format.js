@@ -10,6 +10,7 @@ const TIME = new Intl.DateTimeFormat("en-GB", {
   fractionalSecondDigits: 3,
 });
 const DATE = new Intl.DateTimeFormat("en-GB", { year: "numeric", month: "short", day: "numeric" });
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const MINUTE = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 
 /** Shown in place of a missing value. */
@@ -50,6 +51,12 @@ export const formatDateTime = (ms) => (ms ? `${DATE.format(ms)}, ${TIME.format(m
 
 /** The date and the time, without seconds. @param {number} ms Unix time; 0 is none */
 export const formatMinute = (ms) => (ms ? MINUTE.format(ms) : NONE);
+
+/** The time of day, without seconds. @param {number} ms Unix time */
+export const formatClock = (ms) => CLOCK.format(ms);
+
+/** @param {string} text */
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** @param {number} count @param {string} noun */
 export const plural = (count, noun) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;

@@ -4,7 +4,7 @@ import { html, useId, useLayoutEffect, useRef, useState } from "../../vendor/pre
 import { ErrorNote } from "./components.js";
 
 /** A button that opens a dialog. `dialog` is its component, and gets the other properties. */
-export function DialogButton({ dialog, label, description, class: className, ...props }) {
+export function DialogButton({ dialog, label, description, class: className, disabled, ...props }) {
   const [isOpen, setOpen] = useState(false);
   return html`
     <button
@@ -12,11 +12,26 @@ export function DialogButton({ dialog, label, description, class: className, ...
       class=${className}
       aria-haspopup="dialog"
       aria-label=${description}
-      onClick=${() => setOpen(true)}
+      aria-disabled=${disabled}
+      onClick=${() => setOpen(!disabled)}
     >
       ${label}
     </button>
     ${isOpen && html`<${dialog} ...${props} onClose=${() => setOpen(false)} />`}
+  `;
+}
+
+/** A button for a change that needs no confirmation. A failure is shown beside it. */
+export function ActionButton({ label, description, action }) {
+  const [error, setError] = useState("");
+  const run = () =>
+    action().then(
+      () => setError(""),
+      (error) => setError(error.message),
+    );
+  return html`
+    <button type="button" aria-label=${description} onClick=${run}>${label}</button>
+    <${ErrorNote} error=${error} />
   `;
 }
 
@@ -118,3 +133,18 @@ export function BodyField() {
 export function Checkbox({ label, ...attributes }) {
   return html`<label class="checkbox"><input type="checkbox" ...${attributes} /> ${label}</label>`;
 }
+
+/** The conditions that both a search and a redrive know. */
+export function FilterFields() {
+  return html`
+    <${Field} label="Attributes" name="attributes" placeholder="name=value, …" />
+    <${Field} label="Header" name="header" placeholder="name=value" />
+    <${Field} label="Dead letters of queue" name="origin" />
+  `;
+}
+
+/** The values of `FilterFields`, with a line for each attribute. A value may contain commas. */
+export const withAttributeLines = ({ attributes = "", ...others }) => ({
+  ...others,
+  attributes: attributes.replace(/,\s*(?=[^,=]+=)/g, "\n"),
+});

@@ -2,9 +2,10 @@
 
 import { html, useState } from "../../vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
-import { Badge, Card, ErrorNote, PageHeader, Pager, Properties, Table } from "./components.js";
+import { Badge, Card, ErrorNote, PageHeader, Pager, Properties } from "./components.js";
 import { formatMinute } from "./format.js";
 import { Checkbox, DialogButton, Field, FormDialog } from "./forms.js";
+import { Table } from "./table.js";
 
 const PERMISSIONS = ["read", "send", "receive", "manage"];
 
@@ -136,6 +137,7 @@ function SecretStatus({ undecryptable, rotated_ms, created_ms }) {
 const COLUMNS = [
   {
     title: "Key pair",
+    value: ({ id, name }) => name || id,
     cell: ({ id, name }) => html`${name && html`<div>${name}</div>`}<code>${id}</code>`,
   },
   {
@@ -143,10 +145,19 @@ const COLUMNS = [
     class: "wrap",
     cell: ({ grants }) => grants.map(formatGrant).join(" ") || "none",
   },
-  { title: "Secret created", cell: (key) => html`<${SecretStatus} ...${key} />` },
-  { title: "Expires", cell: (key) => html`<${Expiry} ms=${key.expires_ms} />` },
+  {
+    title: "Secret created",
+    value: (key) => key.rotated_ms || key.created_ms,
+    cell: (key) => html`<${SecretStatus} ...${key} />`,
+  },
+  {
+    title: "Expires",
+    value: (key) => key.expires_ms || Number.MAX_VALUE,
+    cell: (key) => html`<${Expiry} ms=${key.expires_ms} />`,
+  },
   {
     title: "Last used",
+    value: (key) => key.last_used_ms,
     cell: (key) => (key.last_used_ms ? formatMinute(key.last_used_ms) : "never"),
   },
   { title: "Actions", cell: ({ id }) => html`<${Actions} id=${id} />` },

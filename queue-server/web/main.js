@@ -1,7 +1,8 @@
 // The frame of the console: navigation, routing by the URL's fragment, and the cluster's health.
 
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
-import { get, onSessionEnd, usePolling } from "./api.js";
+import { get, onSessionEnd, usePolling, useRates } from "./api.js";
+import { AttentionPage } from "./attention.js";
 import { AuditPage } from "./audit.js";
 import { ClusterPage } from "./cluster.js";
 import { ErrorNote } from "./components.js";
@@ -11,7 +12,6 @@ import { MessagePage } from "./message.js";
 import { QueuePage } from "./queue.js";
 import { QueuesPage } from "./queues.js";
 import { QuotasPage } from "./quotas.js";
-import { recordCounter } from "./rates.js";
 import { SignedInKey, SignInPage } from "./sign-in.js";
 import { TopicPage, TopicsPage } from "./topics.js";
 
@@ -22,12 +22,13 @@ const THEME_KEY = "tercet-theme";
 
 /** Pages by the first segment of their route. Those without a `tab` are tabs themselves. */
 const PAGES = new Map([
-  ["", { title: "Cluster", component: ClusterPage }],
+  ["", { title: "Overview", component: AttentionPage }],
   ["queues", { title: "Queues", component: QueuesPage }],
   ["queue", { title: "Queue", component: QueuePage, tab: "queues" }],
   ["message", { title: "Message", component: MessagePage, tab: "queues" }],
   ["topics", { title: "Topics", component: TopicsPage }],
   ["topic", { title: "Topic", component: TopicPage, tab: "topics" }],
+  ["cluster", { title: "Cluster", component: ClusterPage }],
   ["quotas", { title: "Quotas", component: QuotasPage }],
   ["keys", { title: "Keys", component: KeysPage, needsAdmin: true }],
   ["audit", { title: "Audit", component: AuditPage, needsAdmin: true }],
@@ -43,10 +44,10 @@ function parseRoute(hash) {
   }
 }
 
-async function loadCluster() {
+async function loadCluster(rateOf) {
   const cluster = await get("cluster", {}, POLL_TIMEOUT_MS);
-  for (const { shard, committed } of cluster.shards) {
-    if (committed) recordCounter(`entries ${shard}`, committed);
+  for (const shard of cluster.shards) {
+    shard.rate = shard.committed && rateOf(shard.shard, shard.committed);
   }
   return cluster;
 }
@@ -106,7 +107,8 @@ function Console() {
       .join(" · ");
   }, [hash]);
 
-  const { data, error } = usePolling(loadCluster, POLL_INTERVAL_MS);
+  const rateOf = useRates();
+  const { data, error } = usePolling(() => loadCluster(rateOf), POLL_INTERVAL_MS);
   const cluster = data && error ? withOwnNodeDown(data) : data;
   const health = error ? "disconnected" : (cluster?.health ?? "loading");
   const tabs = [...PAGES]

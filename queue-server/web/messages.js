@@ -2,69 +2,121 @@
 
 import { html, useState } from "../../vendor/preact.js";
 import { get, usePolling } from "./api.js";
-import { Card, ErrorNote, FailureCount, Pager, Table, countColumn } from "./components.js";
+import { Card, ErrorNote, MessageLink, Pager, Segmented } from "./components.js";
 import { NONE, formatBody, formatDuration, route } from "./format.js";
-import { Field, formValues } from "./forms.js";
+import { Checkbox, Field, FilterFields, formValues, withAttributeLines } from "./forms.js";
+import { WaitBadge } from "./inspection.js";
+import { ChangeButtons } from "./message-dialogs.js";
+import { Table, countColumn, numberColumn, textColumn } from "./table.js";
 
 const PAGE_SIZE = 20;
-const STATES = {
-  visible: "Visible",
-  leased: "In flight",
-  delayed: "Delayed",
-  half: "Uncommitted",
-  rewindable: "Rewindable",
-};
+const STATES = [
+  ["visible", "Visible"],
+  ["leased", "In flight"],
+  ["delayed", "Delayed"],
+  ["half", "Uncommitted"],
+  ["rewindable", "Rewindable"],
+];
+
+/** Opens a message by its id. Without `queue`, it asks for that too. */
+export function MessageLookup({ queue }) {
+  function open(event) {
+    event.preventDefault();
+    const values = formValues(event.target);
+    location.hash = route("message", queue ?? values.queue, values.id);
+  }
+  const input = (name, label) =>
+    html`<input
+      name=${name}
+      aria-label=${label}
+      placeholder=${label}
+      autocomplete="off"
+      required
+    />`;
+  return html`<form class="lookup" onSubmit=${open}>
+    ${!queue && input("queue", "Queue")} ${input("id", "MessageId")}
+    <button type="submit">Find</button>
+  </form>`;
+}
 
 function source({ origin, published }) {
   if (origin) return `${origin.queue}, ${origin.reason}`;
   return published ? `topic ${published.topic}` : NONE;
 }
 
-/** @param {string} queue @param {number} now */
-const columns = (queue, now) => [
-  {
-    title: "Message",
-    cell: ({ id }) => html`<a class="name" href=${route("message", queue, id)}>${id}</a>`,
-  },
-  {
-    title: "Body",
-    class: "wrap",
-    cell: ({ body }) => html`<span class="excerpt">${formatBody(body)}</span>`,
-  },
-  { title: "Age", class: "number", cell: (message) => formatDuration(now - message.enqueued_ms) },
-  {
-    title: "Due in",
-    class: "number",
-    cell: ({ due_ms: due }) => (due ? formatDuration(due - now) : NONE),
-  },
-  countColumn("Receives", "times_received"),
-  {
-    title: "Failures",
-    class: "number",
-    cell: (message) => html`<${FailureCount} count=${message.times_failed} />`,
-  },
-  { title: "Source", cell: source },
-];
+function Wait({ message: { queue, state, wait, due_ms: due }, now }) {
+  if (wait?.behind) return html`behind <${MessageLink} queue=${queue} id=${wait.behind} isShort />`;
+  const until = wait?.until_ms || due;
+  const left = until > 0 && html` <span class="muted">for ${formatDuration(until - now)}</span>`;
+  if (wait) return html`<${WaitBadge} wait=${wait} />${left}`;
+  return state === "leased" ? html`in flight${left}` : NONE;
+}
+
+/** A dead letter shows the receives in its source queue. */
+const receives = ({ origin, times_received: count }) =>
+  count + (origin?.is_dead_letter ? origin.times_received : 0);
+
+/** @param {{now_ms: number, messages: any[]}} page @param {(id: string) => unknown} checkbox */
+function columns({ now_ms: now, messages }, checkbox) {
+  const hasSource = messages.some((message) => message.origin || message.published);
+  return [
+    {
+      title: "MessageId",
+      cell: ({ queue, id }) =>
+        html`<div class="checkbox">${checkbox(id)}<${MessageLink} queue=${queue} id=${id} /></div>`,
+    },
+    {
+      title: "Body",
+      class: "wrap",
+      cell: ({ body }) => html`<span class="excerpt">${formatBody(body)}</span>`,
+    },
+    textColumn("Group", (message) => message.message_group || message.tenant || NONE),
+    textColumn(
+      "Waits",
+      (message) => message.wait?.text ?? "",
+      (message) => html`<${Wait} message=${message} now=${now} />`,
+    ),
+    numberColumn("Age", (message) => now - message.enqueued_ms, formatDuration),
+    numberColumn("Receives", receives, String),
+    hasSource
+      ? { ...textColumn("Source", source), class: "wrap" }
+      : countColumn("Failures", "times_failed"),
+  ];
+}
 
 export function MessageList({ queue }) {
   const [query, setQuery] = useState({ state: "visible", after: "" });
+  // A message stays selected when it changes its state, and with that leaves the list.
+  const [selected, setSelected] = useState(/** @type {string[]} */ ([]));
+  const [outcome, setOutcome] = useState(/** @type {unknown} */ (null));
   const { data, error } = usePolling(
     () => get("messages", { queue, limit: PAGE_SIZE, ...query }),
     1500,
-    [query],
+    [query, outcome],
   );
-  const stateButton = ([state, title]) =>
-    html`<button
-      type="button"
-      aria-pressed=${state === query.state}
-      onClick=${() => setQuery({ ...query, state, after: "" })}
-    >
-      ${title}
-    </button>`;
+  const listed = data?.messages.map((message) => message.id) ?? [];
+  function show(changed) {
+    setQuery(changed);
+    setSelected([]);
+  }
   function search(event) {
     event.preventDefault();
-    setQuery({ ...formValues(event.target), state: query.state, after: "" });
+    show({ ...withAttributeLines(formValues(event.target)), state: query.state, after: "" });
   }
+  function finish(result) {
+    setOutcome(result);
+    setSelected([]);
+  }
+  const checkbox = (id) =>
+    html`<input
+      type="checkbox"
+      aria-label="Select ${id}"
+      checked=${selected.includes(id)}
+      onChange=${({ target }) =>
+        setSelected(target.checked ? [...selected, id] : selected.filter((other) => other !== id))}
+    />`;
+  // Messages move in the order of their ids in the request.
+  const ids = [...selected].sort((a, b) => listed.indexOf(a) - listed.indexOf(b));
   // A search scans a limited number of messages for each page.
   const empty = data?.next
     ? "No match so far. The next page continues the search."
@@ -73,21 +125,35 @@ export function MessageList({ queue }) {
     <${Card}>
       <div class="toolbar">
         <h2 class="grow">Messages</h2>
-        <div class="segmented" role="group" aria-label="State">
-          ${Object.entries(STATES).map(stateButton)}
-        </div>
+        <${MessageLookup} queue=${queue} />
+        <${Segmented}
+          label="State"
+          choices=${STATES}
+          value=${query.state}
+          onChange=${(state) => show({ ...query, state, after: "" })}
+        />
       </div>
       <form class="filter" onSubmit=${search}>
-        <${Field} label="Body contains" name="body" type="search" maxlength="256" />
-        <${Field} label="Header name" name="header_name" type="search" />
-        <${Field} label="Header value" name="header_value" type="search" />
-        <${Field} label="Dead letters of queue" name="origin" type="search" />
+        <${Field} label="Body contains" name="body" maxlength="256" />
+        <${Field} label="Message group" name="group" />
+        ${!queue.endsWith(".fifo") && html`<${Field} label="Tenant" name="tenant" />`}
+        <${FilterFields} />
         <button type="submit">Search</button>
       </form>
       <${ErrorNote} error=${error} />
+      <div class="toolbar selection">
+        <${Checkbox}
+          label="Select all"
+          checked=${listed.length > 0 && listed.every((id) => selected.includes(id))}
+          onChange=${({ target }) => setSelected(target.checked ? listed : [])}
+        />
+        <span class="grow muted">${ids.length > 0 && `${ids.length} selected`}</span>
+        <${ChangeButtons} queue=${queue} ids=${ids} suffix="selected" onDone=${finish} />
+      </div>
+      <div role="status">${outcome}</div>
       <${Table}
         label="Messages"
-        columns=${columns(queue, data?.now_ms)}
+        columns=${data && columns(data, checkbox)}
         rows=${data?.messages}
         rowKey=${(row) => row.id}
         empty=${empty}
@@ -95,7 +161,7 @@ export function MessageList({ queue }) {
       <${Pager}
         after=${query.after}
         next=${data?.next}
-        onChange=${(after) => setQuery({ ...query, after })}
+        onChange=${(after) => show({ ...query, after })}
       />
     <//>
   `;

@@ -4,40 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
 import { MessageBody } from "./components.js";
 import { plural, route } from "./format.js";
-import { BodyField, Checkbox, Field, FormDialog } from "./forms.js";
-
-export function CreateQueueDialog({ onClose }) {
-  async function create(values) {
-    await post("queue/create", values);
-    location.hash = route("queue", values.queue);
-  }
-  return html`
-    <${FormDialog} title="Create a queue" actions=${[["Create", create]]} onClose=${onClose}>
-      <p class="muted">
-        A name that ends in .fifo makes a FIFO queue. The dead-letter queue must exist.
-      </p>
-      <div class="fields">
-        <${Field} label="Name" name="queue" required />
-        <${Field}
-          label="Visibility timeout in seconds"
-          name="lease_s"
-          type="number"
-          min="0"
-          placeholder="30"
-        />
-        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="none" />
-        <${Field}
-          label="Receives before dead-lettering"
-          name="max_receives"
-          type="number"
-          min="1"
-          defaultValue="3"
-        />
-        <${Checkbox} label="Record message timelines" name="trace" />
-      </div>
-    <//>
-  `;
-}
+import { BodyField, Field, FilterFields, FormDialog, withAttributeLines } from "./forms.js";
 
 export function SendDialog({ queue, onClose }) {
   const send = async (values) =>
@@ -61,7 +28,7 @@ export function ReceiveDialog({ queue, onClose }) {
   const [lease, setLease] = useState(/** @type {any} */ (null));
   async function receive() {
     const received = await post("message/receive", { queue });
-    if (!received.message) return "The queue has no visible message.";
+    if (!received.message) return "No message can be received now.";
     setLease(received);
     return `Message ${received.message.id} was received (receive count: ${received.message.times_received}).`;
   }
@@ -76,7 +43,7 @@ export function ReceiveDialog({ queue, onClose }) {
     ? [
         ["Release", settle("message/release", "was released")],
         ["Fail", settle("message/release", "was released as failed", true)],
-        ["Acknowledge", settle("message/ack", "was acknowledged")],
+        ["Delete", settle("message/ack", "was deleted")],
       ]
     : [["Receive", receive]];
   return html`
@@ -122,7 +89,7 @@ export function RedriveDialog({ queue, onClose }) {
         target,
         max_messages,
         rate,
-        filter,
+        filter: withAttributeLines(filter),
         is_dry_run: isDryRun,
       });
       return html`<${RedriveProgress} key=${performance.now()} queue=${queue} />`;
@@ -139,9 +106,7 @@ export function RedriveDialog({ queue, onClose }) {
       </p>
       <div class="fields">
         <${Field} label="Target queue" name="target" />
-        <${Field} label="Only dead letters of queue" name="origin" />
-        <${Field} label="Header name" name="header_name" />
-        <${Field} label="Header value" name="header_value" />
+        <${FilterFields} />
         <${Field} label="Minimum failures" name="min_failed" type="number" min="0" />
         <${Field} label="Minimum receives" name="min_received" type="number" min="0" />
         <${Field}

@@ -1,10 +1,12 @@
-// One queue: its counters, messages and settings.
+// One queue: its counters, why its messages wait, its history, messages, consumers and settings.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html } from "../../vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
-import { Card, ErrorNote, PageHeader, Properties, QueueLink } from "./components.js";
-import { NONE, formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";
-import { DialogButton } from "./forms.js";
+import { Card, ErrorNote, PageHeader, Properties } from "./components.js";
+import { NONE, formatCount, formatDuration, plural, route } from "./format.js";
+import { ActionButton, DialogButton } from "./forms.js";
+import { Graphs } from "./graphs.js";
+import { Consumers, Schedules, Tenants, Waits } from "./inspection.js";
 import { MessageList } from "./messages.js";
 import {
   DeleteQueueDialog,
@@ -14,103 +16,94 @@ import {
   SendDialog,
   describeRedrive,
 } from "./queue-dialogs.js";
-import { recordQueueCounters } from "./queues.js";
-import { RateChart } from "./rates.js";
+import { EditQueueDialog, Settings } from "./settings.js";
 
-function Counters({ details: { counters, now_ms: now, oldest_visible_ms: oldest } }) {
+function Counters({ details: { counters, now_ms: now, oldest_unconsumed_ms: oldest } }) {
   const pairs = [
     ["Visible", formatCount(counters.visible)],
     ["In flight", formatCount(counters.leased)],
     ["Delayed", formatCount(counters.delayed)],
     ["Oldest", oldest ? formatDuration(now - oldest) : NONE],
     ["Sent", formatCount(counters.sent)],
-    ["Acknowledged", formatCount(counters.acked)],
+    ["Moved in", formatCount(counters.arrived)],
+    ["Deleted", formatCount(counters.acked)],
     ["Redelivered", formatCount(counters.redelivered)],
     ["Dead letters", formatCount(counters.dead_lettered)],
-    ["Moved in", formatCount(counters.arrived)],
   ];
   return html`<${Properties} class="counters" pairs=${pairs} />`;
 }
 
-function Settings({ details }) {
-  const {
-    attributes,
-    partitions,
-    dead_letter_sources: sources,
-    dead_letter_blocked: blocked,
-  } = details;
-  const policy = attributes.dead_letter;
-  const partition = ({ shard, counters }) =>
-    `shard ${shard}: ${formatCount(counters.visible)} visible`;
-  const pairs = [
-    partitions.length
-      ? ["Partitions", partitions.map(partition).join(", ")]
-      : ["Shard", String(details.shard)],
-    ["Created", formatDateTime(details.created_ms)],
-    ["Visibility timeout", `${attributes.lease_s} s`],
-    ["Retention", formatDuration(attributes.retention_s * 1000)],
-    ["Rewind", attributes.rewind_s ? formatDuration(attributes.rewind_s * 1000) : "off"],
-    ["Maximum message size", formatBytes(attributes.max_message_bytes)],
-    ["Bytes sent", formatBytes(details.counters.sent_bytes)],
-    ["Timelines", attributes.trace ? "on" : "off"],
-    [
-      "Dead-letter queue",
-      policy
-        ? html`<${QueueLink} name=${policy.queue} /> (${policy.unit}: ${policy.max_times})`
-        : "none",
-    ],
-    [
-      "Dead letters from",
-      sources.length &&
-        sources.map((name, index) => html`${index ? ", " : ""}<${QueueLink} name=${name} />`),
-    ],
-    ["Blocked dead letters", blocked && `${details.dead_letters_waiting}: ${blocked}`],
-  ];
-  return html`<${Properties} pairs=${pairs} />`;
+/** States of the whole queue that an operator must not overlook. */
+function Notes({ queue, details }) {
+  const { attributes, redrive, dead_letter_blocked: blocked } = details;
+  const stop = () => post("redrive/stop", { queue });
+  const waiting = plural(details.dead_letters_waiting, "dead letter");
+  return html`
+    ${attributes.paused && html`<p class="note info">The queue is paused: sends go on, and receives return nothing.</p>`}
+    ${blocked && html`<p class="note bad">${`${waiting} cannot be moved: ${blocked}`}</p>`}
+    ${
+      redrive?.is_ended === false &&
+      html`<div class="note toolbar">
+        <span class="grow">${describeRedrive(redrive)}</span>
+        <${ActionButton} label="Stop" action=${stop} />
+      </div>`
+    }
+  `;
 }
 
-function RunningRedrive({ queue, redrive }) {
-  const [error, setError] = useState("");
-  const stop = () => post("redrive/stop", { queue }).catch((error) => setError(error.message));
+function Buttons({ queue, details: { attributes, may_manage: mayManage } }) {
+  const button = (label, dialog, className = "") =>
+    html`<${DialogButton} ...${{ label, dialog, queue, attributes }} class=${className} />`;
+  const tests = [button("Send", SendDialog), button("Receive", ReceiveDialog)];
+  if (!mayManage) return tests;
+  const toggle = () => post("queue/update", { queue, attributes: { paused: !attributes.paused } });
+  return [
+    html`<${ActionButton} label=${attributes.paused ? "Resume" : "Pause"} action=${toggle} />`,
+    button("Edit", EditQueueDialog),
+    ...tests,
+    button("Redrive", RedriveDialog),
+    button("Purge", PurgeDialog, "danger"),
+    button("Delete", DeleteQueueDialog, "danger"),
+  ];
+}
+
+/** The parts that need the permission to manage the queue. */
+function Inspection({ queue, details }) {
+  const { data, error } = usePolling(() => get("queue/inspect", { queue }), 2000);
   return html`
-    <div class="note toolbar">
-      <span class="grow">${describeRedrive(redrive)}</span>
-      <button type="button" onClick=${stop}>Stop</button>
-    </div>
     <${ErrorNote} error=${error} />
+    ${data && html`<${Waits} queue=${queue} inspection=${data} /><${Graphs} samples=${data.samples} />`}
+    ${
+      data &&
+      html`<div class="columns even">
+        <${Consumers} inspection=${data} />
+        <${Tenants} queue=${queue} limits=${details.attributes.tenants} inspection=${data} />
+      </div>`
+    }
+    <${MessageList} queue=${queue} />
+    ${data && html`<${Schedules} inspection=${data} />`}
   `;
 }
 
 export function QueuePage({ params: [queue = ""] }) {
-  async function load() {
-    const details = await get("queue", { queue });
-    recordQueueCounters(queue, details.counters);
-    return details;
-  }
-  const { data, error } = usePolling(load, 1000);
-  const redrive = data?.redrive;
+  const { data, error } = usePolling(() => get("queue", { queue }), 1000);
+  const hidden = html`<${Card}>
+    <p class="muted">
+      Messages, consumers and graphs are shown to key pairs that may manage this queue.
+    </p>
+  <//>`;
   return html`
     <${PageHeader} title=${queue} parent=${{ title: "Queues", href: route("queues") }}>
-      <${DialogButton} label="Send" dialog=${SendDialog} queue=${queue} />
-      <${DialogButton} label="Receive" dialog=${ReceiveDialog} queue=${queue} />
-      <${DialogButton} label="Redrive" dialog=${RedriveDialog} queue=${queue} />
-      <${DialogButton} label="Purge" class="danger" dialog=${PurgeDialog} queue=${queue} />
-      <${DialogButton} label="Delete" class="danger" dialog=${DeleteQueueDialog} queue=${queue} />
+      ${data && html`<${Buttons} queue=${queue} details=${data} />`}
     <//>
     <${ErrorNote} error=${error} />
-    ${redrive && !redrive.is_ended && html`<${RunningRedrive} queue=${queue} redrive=${redrive} />`}
     ${
       data &&
       html`
+        <${Notes} queue=${queue} details=${data} />
         <${Counters} details=${data} />
-        <${MessageList} queue=${queue} />
-        <div class="columns">
-          <${Card} title="Settings"><${Settings} details=${data} /><//>
-          <${Card} title="Last two minutes">
-            <${RateChart} title="Sent" counter="sent ${queue}" />
-            <${RateChart} title="Acknowledged" counter="acked ${queue}" color="color-2" />
-          <//>
-        </div>
+        ${data.may_manage ? html`<${Inspection} queue=${queue} details=${data} />` : hidden}
+        <${Settings} details=${data} />
       `
     }
   `;

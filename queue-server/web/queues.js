@@ -1,67 +1,60 @@
 // The list of queues.
 
 import { html, useState } from "../../vendor/preact.js";
-import { get, usePolling } from "./api.js";
-import {
-  Card,
-  ErrorNote,
-  FailureCount,
-  PageHeader,
-  QueueLink,
-  Table,
-  countColumn,
-} from "./components.js";
-import { NONE, formatDuration, formatTotal } from "./format.js";
+import { get, usePolling, useRates } from "./api.js";
+import { Badge, Card, ErrorNote, PageHeader, QueueLink } from "./components.js";
+import { NONE, formatDuration, formatRate, formatTotal } from "./format.js";
 import { DialogButton, Field } from "./forms.js";
-import { CreateQueueDialog } from "./queue-dialogs.js";
-import { InlineRate, recordCounter } from "./rates.js";
+import { CreateQueueDialog } from "./settings.js";
+import { Table, countColumn, failureColumn, textColumn } from "./table.js";
 
 /** The age of the oldest message is highlighted above this. */
 const OLD_MS = 60_000;
 
-const COLUMNS = [
-  { title: "Queue", cell: ({ queue }) => html`<${QueueLink} name=${queue} />` },
+function name({ queue, paused, blocked_groups: blocked }) {
+  const badge = (kind, text) => html` <${Badge} kind=${kind}>${text}<//>`;
+  return html`<${QueueLink}
+      name=${queue}
+    />${paused && badge("info", "paused")}${blocked > 0 && badge("bad", "blocked")}`;
+}
+
+const age = (ms) =>
+  html`<span class=${ms > OLD_MS ? "text-warn" : ""}>${ms ? formatDuration(ms) : NONE}</span>`;
+
+export const BACKLOG_COLUMNS = [
+  textColumn("Queue", (row) => row.queue, name),
   countColumn("Visible", "visible"),
   countColumn("In flight", "leased"),
   countColumn("Delayed", "delayed"),
-  {
-    title: "Oldest",
-    class: "number",
-    cell: ({ oldest_ms: ms }) =>
-      html`<span class=${ms > OLD_MS ? "text-warn" : ""}>${ms ? formatDuration(ms) : NONE}</span>`,
-  },
-  { title: "Sent", cell: ({ queue }) => html`<${InlineRate} counter="sent ${queue}" />` },
-  {
-    title: "Acknowledged",
-    cell: ({ queue }) => html`<${InlineRate} counter="acked ${queue}" color="color-2" />`,
-  },
-  countColumn("Redelivered", "redelivered"),
-  {
-    title: "Dead letters",
-    class: "number",
-    cell: (queue) => html`<${FailureCount} count=${queue.dead_lettered} />`,
-  },
-  {
-    title: "Shard",
-    class: "number",
-    cell: ({ partitions, shard }) => (partitions > 1 ? `${partitions} partitions` : shard),
-  },
+  countColumn("Oldest", "oldest_ms", age),
+  countColumn("Consumers", "consumers"),
 ];
 
-/** Records the counters whose rates are shown. @param {string} queue */
-export function recordQueueCounters(queue, { sent, acked }) {
-  recordCounter(`sent ${queue}`, sent);
-  recordCounter(`acked ${queue}`, acked);
-}
+const COLUMNS = [
+  ...BACKLOG_COLUMNS,
+  countColumn("Sent", "sent_rate", formatRate),
+  countColumn("Deleted", "deleted_rate", formatRate),
+  countColumn("Redelivered", "redelivered"),
+  failureColumn("Dead letters", "dead_lettered"),
+  countColumn("Shard", "shard", (shard, { partitions }) =>
+    partitions > 1 ? `${partitions} partitions` : shard,
+  ),
+];
 
 export function QueuesPage() {
   const [search, setSearch] = useState("");
+  // A long list is cut, so the server has to know by which count it is sorted.
+  const [largest, setLargest] = useState("");
+  const rateOf = useRates();
   async function load() {
-    const list = await get("queues", { search });
-    for (const queue of list.queues) recordQueueCounters(queue.queue, queue);
+    const list = await get("queues", { search, largest });
+    for (const queue of list.queues) {
+      queue.sent_rate = rateOf(`sent ${queue.queue}`, queue.sent);
+      queue.deleted_rate = rateOf(`deleted ${queue.queue}`, queue.acked);
+    }
     return list;
   }
-  const { data, error } = usePolling(load, 1000, [search]);
+  const { data, error } = usePolling(load, 1000, [search, largest]);
   return html`
     <${PageHeader}
       title="Queues"
@@ -77,6 +70,7 @@ export function QueuesPage() {
         columns=${COLUMNS}
         rows=${data?.queues}
         rowKey=${(row) => row.queue}
+        onSort=${(column) => setLargest(column.field ?? "")}
         empty=${search ? "No queue matches the search." : "There are no queues yet."}
       />
     <//>

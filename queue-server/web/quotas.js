@@ -2,8 +2,9 @@
 
 import { html } from "../../vendor/preact.js";
 import { get, usePolling } from "./api.js";
-import { Card, ErrorNote, PageHeader, Table } from "./components.js";
+import { Card, ErrorNote, PageHeader } from "./components.js";
 import { formatBytes, formatCount, formatRate } from "./format.js";
+import { Table } from "./table.js";
 
 /** The use is highlighted from this share of its limit on. */
 const WARNING_SHARE = 0.8;
@@ -16,11 +17,15 @@ function limitColumn(title, field, format) {
     const kind = used >= max ? "text-bad" : used >= max * WARNING_SHARE ? "text-warn" : "";
     return html`<span class=${kind}>${format(used)} of ${format(max)}</span>`;
   }
-  return { title, class: "number", cell };
+  return { title, class: "number", cell, value: (quota) => quota[field] };
 }
 
 const COLUMNS = [
-  { title: "Pattern", cell: ({ pattern }) => html`<code>${pattern}</code>` },
+  {
+    title: "Pattern",
+    value: ({ pattern }) => pattern,
+    cell: ({ pattern }) => html`<code>${pattern}</code>`,
+  },
   limitColumn("Queues", "queues", formatCount),
   limitColumn("Stored", "stored_bytes", formatBytes),
   limitColumn("Sends", "sends_per_s", formatRate),

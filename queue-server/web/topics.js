@@ -1,28 +1,20 @@
 // The list of topics, and one topic with its subscriptions.
 
 import { html, useState } from "../../vendor/preact.js";
-import { get, post, usePolling } from "./api.js";
-import {
-  Card,
-  ErrorNote,
-  FailureCount,
-  PageHeader,
-  Properties,
-  QueueLink,
-  Table,
-  countColumn,
-} from "./components.js";
-import { NONE, formatCount, formatTotal, route } from "./format.js";
+import { get, post, usePolling, useRates } from "./api.js";
+import { Card, ErrorNote, PageHeader, Properties, QueueLink } from "./components.js";
+import { NONE, formatCount, formatRate, formatTotal, route } from "./format.js";
 import { BodyField, DialogButton, Field, FormDialog, splitList } from "./forms.js";
-import { InlineRate, recordCounter } from "./rates.js";
+import { Table, countColumn, failureColumn, textColumn } from "./table.js";
 
 const TOPIC_COLUMNS = [
-  {
-    title: "Topic",
-    cell: ({ topic }) => html`<a class="name" href=${route("topic", topic)}>${topic}</a>`,
-  },
+  textColumn(
+    "Topic",
+    (row) => row.topic,
+    ({ topic }) => html`<a class="name" href=${route("topic", topic)}>${topic}</a>`,
+  ),
   countColumn("Published", "published"),
-  { title: "Rate", cell: ({ topic }) => html`<${InlineRate} counter="published ${topic}" />` },
+  countColumn("Rate", "rate", formatRate),
   countColumn("Undelivered", "waiting"),
   countColumn("Subscriptions", "subscriptions"),
   countColumn("Shard", "shard"),
@@ -44,9 +36,10 @@ function CreateTopicDialog({ onClose }) {
 
 export function TopicsPage() {
   const [search, setSearch] = useState("");
+  const rateOf = useRates();
   async function load() {
     const list = await get("topics", { search });
-    for (const { topic, published } of list.topics) recordCounter(`published ${topic}`, published);
+    for (const row of list.topics) row.rate = rateOf(row.topic, row.published);
     return list;
   }
   const { data, error } = usePolling(load, 1000, [search]);
@@ -144,7 +137,7 @@ function DeleteTopicDialog({ topic, onClose }) {
 
 /** @param {string} topic */
 const subscriptionColumns = (topic) => [
-  { title: "Subscription", cell: (row) => row.name },
+  textColumn("Subscription", (row) => row.name),
   {
     title: "Delivers to",
     class: "wrap",
@@ -153,11 +146,7 @@ const subscriptionColumns = (topic) => [
   },
   { title: "Filters", cell: (row) => row.filters.join(", ") || "all messages" },
   countColumn("Undelivered", "waiting"),
-  {
-    title: "Failed",
-    class: "number",
-    cell: (row) => html`<${FailureCount} count=${row.given_up} />`,
-  },
+  failureColumn("Failed", "given_up"),
   {
     title: "Dead-letter queue",
     cell: ({ dead_letter_queue: name }) => (name ? html`<${QueueLink} name=${name} />` : NONE),

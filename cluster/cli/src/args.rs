@@ -13,10 +13,12 @@ use crate::definitions::{self, ApplyOptions};
 use crate::dev::{self, DevCommand};
 use crate::error::Error;
 use crate::key::{self, KeyCommand};
+use crate::message::{self, MessageCommand};
 use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
 use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, RecoverCommand};
+use crate::schedule::{self, ScheduleCommand};
 use crate::status;
 use crate::support_bundle;
 use crate::target::CommonOptions;
@@ -55,23 +57,28 @@ pub(crate) enum TercetCommand {
     /// Queues and their messages.
     #[command(subcommand)]
     Queue(QueueCommand),
+    /// Single messages: find, show, delete, retry, move.
+    #[command(subcommand)]
+    Message(MessageCommand),
+    /// Schedules, which send messages at the times of cron expressions.
+    #[command(subcommand)]
+    Schedule(ScheduleCommand),
     /// Topics.
     #[command(subcommand)]
     Topic(TopicCommand),
     /// Subscriptions of topics.
     #[command(subcommand)]
     Subscription(SubscriptionCommand),
-    /// Create and change queues, topics and subscriptions until they are as a file defines them.
+    /// Create and change queues, schedules, topics and subscriptions until they are as a file defines
+    /// them.
     #[command(after_help = "Examples:
   tercet apply -f queues.toml --dry-run
   tercet apply -f queues.toml --prune")]
     Apply(ApplyOptions),
-    /// Print the definitions of all queues, topics and subscriptions, as `apply` reads them.
+    /// Print the definitions of all queues, schedules, topics and subscriptions, as `apply` reads
+    /// them.
     #[command(after_help = "Example: tercet export")]
     Export,
-    /// Single messages.
-    #[command(subcommand)]
-    Message(MessageCommand),
     /// Health and state of the whole cluster.
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -122,19 +129,6 @@ pub(crate) enum TercetCommand {
     },
 }
 
-/// Commands of `tercet message`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum MessageCommand {
-    /// Show where a message is and what happened to it. Exits with 1 if nothing is known.
-    #[command(after_help = "Example: tercet message trace orders 7")]
-    Trace {
-        /// Name of the queue.
-        queue: String,
-        /// Id of the message.
-        id: u64,
-    },
-}
-
 /// Commands of `tercet cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -172,9 +166,8 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Subscription(command) => topic::run_subscription(options, command).await,
         TercetCommand::Apply(apply) => Box::pin(definitions::apply(options, apply)).await,
         TercetCommand::Export => Box::pin(definitions::export(options)).await,
-        TercetCommand::Message(MessageCommand::Trace { queue, id }) => {
-            queue::trace(&options.cluster.queue_client().await?, options.output, &queue, id).await
-        }
+        TercetCommand::Message(command) => Box::pin(message::run(options, command)).await,
+        TercetCommand::Schedule(command) => Box::pin(schedule::run(options, command)).await,
         TercetCommand::Cluster(ClusterCommand::Status { watch }) => {
             status::status(options, watch).await
         }

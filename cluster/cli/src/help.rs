@@ -18,13 +18,10 @@ pub fn faults_of_help(program: &Command) -> Vec<String> {
             faults.push(format!("{path} has no description or no example"));
         }
         for example in examples.into_iter().filter(|_| !command.has_subcommands()) {
-            // Removes what a shell would handle: redirections, and quotes with the spaces in them.
-            let line = example.split(" > ").next().unwrap_or_default().replace(": ", ":");
-            let parsed =
-                program.clone().try_get_matches_from(line.replace('\'', "").split_whitespace());
+            let parsed = program.clone().try_get_matches_from(shell_words(example));
             // The file can have what is required.
             let has_file = |error: &clap::Error| {
-                error.kind() == ErrorKind::MissingRequiredArgument && line.contains("--config")
+                error.kind() == ErrorKind::MissingRequiredArgument && example.contains("--config")
             };
             faults.extend(
                 parsed
@@ -35,4 +32,15 @@ pub fn faults_of_help(program: &Command) -> Vec<String> {
         }
     }
     faults
+}
+
+/// The arguments that a shell passes. A text in single quotes is one word, and a redirection is none.
+fn shell_words(line: &str) -> Vec<String> {
+    let command = line.split(" > ").next().unwrap_or_default();
+    let mut is_quoted = false;
+    let words = command.split(|character: char| {
+        is_quoted ^= character == '\'';
+        character.is_whitespace() && !is_quoted
+    });
+    words.filter(|word| !word.is_empty()).map(|word| word.replace('\'', "")).collect()
 }

@@ -2,7 +2,8 @@
 //! its connections, local clusters and output too. The modules, by the commands that they implement:
 //!
 //! ```text
-//!  args ──> queue, topic                     queues, topics, subscriptions, messages
+//!  args ──> queue, topic, schedule           queues, topics, subscriptions, schedules
+//!      ├──> message                          single messages: find, show, delete, retry, move
 //!      ├──> definitions                      apply, export
 //!      ├──> status, top, node                health, nodes, shards
 //!      ├──> backup, recover, check           operation
@@ -28,11 +29,13 @@ pub mod interrupt;
 mod key;
 pub mod limits;
 pub mod local;
+mod message;
 pub mod node;
 pub mod output;
 mod queue;
 mod quota;
 mod recover;
+mod schedule;
 mod status;
 mod support_bundle;
 pub mod target;

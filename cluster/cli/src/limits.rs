@@ -61,7 +61,11 @@ pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
 pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Items per page of a list.
 pub(crate) const LIST_PAGE_SIZE: u32 = 50;
-/// Maximum number of messages in one send or receive.
+/// How many queues or topics are read at once.
+pub(crate) const CONCURRENT_READS: usize = 16;
+/// `queue list` shows no counts for a queue that does not respond within this time.
+pub(crate) const COUNTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of messages in one send, receive or change by ids.
 pub(crate) const MAX_MESSAGES_PER_CALL: usize = tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 /// A table shows at most this many characters of a message body.
 pub(crate) const BODY_CHARS_SHOWN: usize = 120;

@@ -2,8 +2,10 @@
 //!
 //! A command describes its result once, as [`Record`]s, and this module prints them as a table, as
 //! a detailed view or as JSON. Each field has a name that ends with its unit (`oldest_ms`), a JSON
-//! value for scripts and a text for people.
+//! value for scripts and a text for people. Ids and receipts are strings in JSON, because JavaScript
+//! rounds numbers above 2^53.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
 use anstyle::{AnsiColor, Style};
@@ -206,6 +208,17 @@ impl Output {
     }
 }
 
+/// Marks the columns that are empty in all records, so that a table shows them only with `-o wide`.
+pub(crate) fn without_empty_columns(mut records: Vec<Record>) -> Vec<Record> {
+    let fields = records.iter().flat_map(|record| &record.0);
+    let used: BTreeSet<&'static str> =
+        fields.filter(|field| field.text != "-").map(|field| field.name).collect();
+    for field in records.iter_mut().flat_map(|record| &mut record.0) {
+        field.is_wide |= !used.contains(field.name);
+    }
+    records
+}
+
 /// The header of a column: its name without the unit.
 fn header(name: &str) -> String {
     let name = name.replace("_per_s", "/s");
@@ -370,6 +383,15 @@ orders            7   1m 1s
             record.json(),
             json!({"queue": "orders", "visible": 7, "oldest_ms": 61_000, "acked": 9})
         );
+    }
+
+    #[test]
+    fn a_column_is_hidden_if_it_is_empty_in_all_rows() {
+        let record = |group: &str| Record::default().with("id", "a").with("group", group);
+        for (groups, is_shown) in [(["", ""], false), (["", "g"], true)] {
+            let table = Output::Text.table(&without_empty_columns(groups.map(record).into()));
+            assert_eq!(table.contains("GROUP"), is_shown, "{table}");
+        }
     }
 
     #[test]

@@ -87,6 +87,11 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The time since `time_ms`, by the clock of this machine.
+pub(crate) fn age_ms(time_ms: u64) -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis).saturating_sub(time_ms)
+}
+
 /// Formats a duration; above one second it is rounded down to seconds.
 pub(crate) fn format_duration_ms(duration_ms: u64) -> String {
     let rounded_ms = if duration_ms < 1000 { duration_ms } else { duration_ms / 1000 * 1000 };

@@ -43,6 +43,7 @@ mod transfer;
 pub use commands::command::{Command, NewMessage, SettleAction, Settlement};
 pub use commands::reply::{LeasedMessage, Reply, TransactionCheck};
 pub use commands::topic_command::{Publication, PublishOptions, TopicCommand};
+pub use delivery::throttle::ReachedLimit;
 pub use directory::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
     QueueLocation,
@@ -51,11 +52,13 @@ pub use directory::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permissio
 pub use directory::machine::DirectoryMachine;
 pub use directory::partition_counts::SetPartitions;
 pub use directory::quotas::Quota;
+pub use history::change_message::{MessageAction, MessageChange, PreparedChange};
 pub use history::find_message::{LocatedMessage, MessageLookup};
 pub use history::message_trace::{EventPage, MessageTrace};
 pub use history::peek::{MessageView, PeekState};
 pub use history::rewind::RewindRound;
 pub use history::search::{SearchCandidates, SearchCursor, SearchFilter, SearchPage};
+pub use history::waits::{BlockedGroup, QueueInspection, TenantLoad, Wait};
 pub use migration::batch::{MigratingMessage, MigrationBatch};
 pub use migration::state::{IncomingMigration, MigrationPhase, OutgoingMigration};
 pub use model::address::{BlockedReason, QueueAddress};
@@ -63,6 +66,7 @@ pub use model::attempts::DeliveryAttempts;
 pub use model::attributes::{
     AttributeChanges, Attributes, DeadLetterCount, DeadLetterPolicy, TransactionPolicy,
 };
+pub use model::controls::{Backoff, Rate, TenantLimits};
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
@@ -89,4 +93,5 @@ pub use queue::usage::{Measurement, MessageVolume, StoredMessages};
 pub use queue_machine::QueueMachine;
 pub use storage::keys::queue_of_key;
 pub use timers::due_work::{DedupLookup, DueWork, RedriveBatch, RedriveCandidate};
+pub use timers::schedules::{Schedule, ScheduleRun};
 pub use topic::read::{EndpointQueue, PushBacklog, SubscriptionStatus, TopicStatus};

@@ -62,7 +62,7 @@ pub const LANE_BITS: u32 = 25;
 pub const LANE_NUMBER_BITS: u32 = 39;
 /// Lanes of all queues of a shard together, besides their default lanes: 40 to 70 bytes
 /// of memory each. Each combination of priority, tenant and message group that has messages needs
-/// one. A queue leaves as many lanes free as it has, so a single one gets half of them.
+/// one, and a unique key counts as one. A queue leaves as many lanes free as it has, so a single one gets half of them.
 pub const MAX_LANES: u64 = 32_000_000;
 /// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
 /// and resuming after a migration.
@@ -75,7 +75,7 @@ pub const PRIORITY_DEFAULT: u8 = 4;
 pub const MAX_TENANT_BYTES: usize = 128;
 /// Bytes of a message group's name.
 pub const MAX_MESSAGE_GROUP_BYTES: usize = 128;
-/// Bytes of a deduplication id, an idempotency key, or the id of a redrive.
+/// Bytes of a deduplication id, a unique key, an idempotency key, or the id of a redrive.
 pub const MAX_DEDUP_ID_BYTES: usize = 128;
 /// Maximum of `dedup_window_s`.
 pub const MAX_DEDUP_WINDOW_S: u32 = 86_400;
@@ -143,6 +143,37 @@ pub const MIN_FIRST_CHECK_S: u32 = 1;
 pub const MAX_FIRST_CHECK_S: u32 = 3_600;
 /// Maximum of `max_checks`.
 pub const MAX_TRANSACTION_CHECKS: u32 = 100;
+
+/// Deliveries in one period of a rate.
+pub const MAX_RATE_COUNT: u32 = 1_000_000;
+/// Longest period of a rate. Units: seconds.
+pub const MAX_RATE_PERIOD_S: u32 = 86_400;
+/// The parts into which a rate's period is divided. A delivery counts for up to one part too long.
+pub const RATE_SLOTS: u64 = 16;
+/// Longest wait of a backoff.
+pub const MAX_BACKOFF_MS: u32 = 86_400_000;
+/// Tenants of one queue that have limits of their own.
+pub const MAX_TENANT_OVERRIDES: usize = 100;
+/// What the limits of such a tenant count as metadata, besides its name.
+pub const TENANT_OVERRIDE_BYTES: usize = 128;
+/// Lanes whose ready messages are counted for waiting receives, if tenants have limits.
+pub const READY_LANES_COUNTED: usize = 32;
+/// Schedules of one queue.
+pub const MAX_SCHEDULES_PER_QUEUE: usize = 1_000;
+/// Bytes of the body and the attributes of a schedule, which are held in memory.
+pub const MAX_SCHEDULE_BYTES: usize = 8 * 1024;
+/// What a schedule counts as metadata, besides its texts.
+pub const SCHEDULE_OVERHEAD_BYTES: usize = 256;
+/// Schedules that one step of a migration sends.
+pub const MAX_MIGRATION_SCHEDULES: usize = 32;
+/// Receives after which the first message of a group counts as blocking it.
+pub const BLOCKING_RECEIVES: u32 = 3;
+/// Lanes, and leases, that an inspection looks at for the tenants of a queue.
+pub const MAX_INSPECTED_LANES: usize = 10_000;
+/// Tenants, and blocked groups, that an inspection lists.
+pub const MAX_INSPECTION_ITEMS: usize = 10;
+/// Attributes in the filter of a search or a redrive.
+pub const MAX_FILTER_ATTRIBUTES: usize = 10;
 
 /// Tags of a message, and tags or binding keys of a subscription.
 pub const MAX_TAGS: usize = 5;
@@ -240,7 +271,8 @@ pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
 /// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
 pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
-/// Messages of one queue that were received and are not acked: leased, or ready again.
+/// Messages of one queue that were received and are not acked: leased, or ready again. Each tenant
+/// with a delivery in the current period of its rate counts as one more.
 pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
 /// Unsettled messages of all queues of a shard together: about 150 bytes of memory
 /// each.
@@ -263,7 +295,7 @@ pub const EVENT_RETENTION_MS: u64 = 3 * 86_400_000;
 pub const MAX_ERASED_EVENTS: u64 = 1_024;
 /// Events that a message trace contains: of the message, and of its queue.
 pub const MAX_TRACE_EVENTS: usize = 1_000;
-/// Rows that one search, or the lookup of one message, reads.
+/// Rows that one search reads.
 pub const MAX_SEARCH_ROWS: usize = 1_000;
 /// Bytes of bodies that one search reads.
 pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;

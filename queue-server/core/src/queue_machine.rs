@@ -120,12 +120,12 @@ impl QueueMachine {
         change: impl FnOnce(&mut Queue) -> R,
     ) -> Option<R> {
         let queue = self.queues.get_mut(&id)?;
-        let (unsettled_before, lanes_before) = (queue.unsettled(), queue.lanes.count());
+        let (unsettled_before, lanes_before) = (queue.unsettled(), queue.used_lanes());
         let result = change(queue);
         queue.update_group_batches();
         self.unsettled =
             self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled_before);
-        self.lanes = self.lanes.saturating_add(queue.lanes.count()).saturating_sub(lanes_before);
+        self.lanes = self.lanes.saturating_add(queue.used_lanes()).saturating_sub(lanes_before);
         self.dirty.insert(id);
         Some(result)
     }

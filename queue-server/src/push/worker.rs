@@ -435,7 +435,8 @@ impl Pusher {
             announces: published
                 .announces
                 .zip(secrets.first())
-                .map(|(state, secret)| (state, links::token(name, secret))),
+                .map(|(state, secret)| (state, links::token(name, secret, false))),
+            cancel_token: secrets.first().map(|secret| links::token(name, secret, true)),
             server_url: settings
                 .metadata
                 .entries()

@@ -16,6 +16,8 @@ use tercet_queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
 use tercet_replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
 
+use crate::service::convert::InvalidControl;
+
 /// A new leader is usually elected within tens of milliseconds.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
@@ -117,6 +119,15 @@ pub(crate) enum ServiceRefusal {
     DedupAcrossPartitions = 43,
     #[error("the link is invalid, or its subscription no longer exists")]
     LinkInvalid = 44,
+    #[error("an attribute whose name begins with \"tercet.\" is invalid")]
+    ControlInvalid = 45,
+    #[error(
+        "a partitioned queue cannot limit its messages in flight or its rate, because each \
+         partition delivers by itself; use a queue with one partition"
+    )]
+    LimitAcrossPartitions = 46,
+    #[error("the cron expression or the time zone is invalid")]
+    ScheduleInvalid = 47,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -217,6 +228,12 @@ impl From<ServiceRefusal> for ServiceError {
 impl From<Refusal> for ServiceError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused { number: refusal.number(), text: refusal.to_string() }
+    }
+}
+
+impl From<InvalidControl> for ServiceError {
+    fn from(InvalidControl(text): InvalidControl) -> Self {
+        ServiceRefusal::ControlInvalid.because(text)
     }
 }
 

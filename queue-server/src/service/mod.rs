@@ -64,6 +64,7 @@ pub(crate) use self::calls::operations::ServiceOperation;
 use self::calls::router::Router;
 pub(crate) use self::calls::table::calls;
 pub(crate) use self::cluster::nodes::ClusterPlacement;
+pub(crate) use self::convert::MessageControls;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
 pub(crate) use self::messages::receive::Undelivered;
 use self::messages::waiters::Waiters;
@@ -160,6 +161,7 @@ impl QueueService {
     fn admit<O: ServiceOperation>(caller: &Caller, operation: &mut O) -> ServiceResult<()> {
         caller.authorize(O::NAME, &operation.permission())?;
         operation.set_request_owner(caller.session_owner());
+        operation.identify(caller);
         Ok(())
     }
 }

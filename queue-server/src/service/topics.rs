@@ -47,12 +47,14 @@ pub(crate) struct SubscriberRequest {
     /// The name of the subscription.
     #[prost(string, tag = "2")]
     pub(crate) name: String,
-    /// The token of a confirmation.
-    #[prost(string, optional, tag = "3")]
-    pub(crate) token: Option<String>,
+    /// The token in its link.
+    #[prost(string, tag = "3")]
+    pub(crate) token: String,
     /// Whether a confirmation forbids later cancellations.
     #[prost(bool, tag = "4")]
     pub(crate) is_authenticated: bool,
+    #[prost(bool, tag = "5")]
+    pub(crate) cancels: bool,
 }
 
 impl QueueService {
@@ -221,8 +223,7 @@ impl QueueService {
         self.router()
             .resolve_locally(NameKind::Topic, &call.topic)?
             .ok_or(ServiceRefusal::LinkInvalid)?;
-        let action =
-            if call.token.is_some() { "ConfirmSubscription" } else { "CancelSubscription" };
+        let action = if call.cancels { "CancelSubscription" } else { "ConfirmSubscription" };
         let subject = format!("{} of {}", call.name, call.topic);
         let answer = self.at_leader(call).await;
         if answer.is_ok() {
@@ -236,7 +237,7 @@ impl QueueService {
     pub(super) async fn answer_subscriber_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
-        SubscriberRequest { topic, name, token, is_authenticated }: SubscriberRequest,
+        SubscriberRequest { topic, name, token, is_authenticated, cancels }: SubscriberRequest,
     ) -> ServiceResult<String> {
         let lookup = shard.read(|view| {
             let status = find_subscription(view.machine, &topic, &name)?;
@@ -245,19 +246,15 @@ impl QueueService {
         let (arn, current) = lookup.await?.ok_or(ServiceRefusal::LinkInvalid)?;
         let key = sns::metadata_key(links::AUTHENTICATED);
         let is_protected = current.metadata.entries().contains_key(&key);
-        let (state, is_entitled) = if let Some(token) = token {
-            let secret = self.node().cluster_keys.decrypt(&current.secret);
-            let is_right = |secret: String| {
-                links::token(&name, &secret).as_bytes().ct_eq(token.as_bytes()).into()
-            };
-            (State::Confirmed, secret.is_some_and(is_right))
-        } else {
-            // A name that cannot be guessed is the credential.
-            (
-                State::Cancelled,
-                sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending,
-            )
+        let state = if cancels { State::Cancelled } else { State::Confirmed };
+        let is_right = |secret: String| {
+            links::token(&name, &secret, cancels).as_bytes().ct_eq(token.as_bytes()).into()
         };
+        // A subscription that an operator has named stays until an operator removes it.
+        let may_cancel =
+            sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending;
+        let is_entitled = self.node().cluster_keys.decrypt(&current.secret).is_some_and(is_right)
+            && (!cancels || may_cancel);
         if !(is_entitled
             && current.is_of_sns()
             && matches!(current.endpoint, SubscriptionEndpoint::Http { .. }))
@@ -394,9 +391,13 @@ impl QueueService {
             allows_unmatched: call.allow_unmatched,
             ..self.publish_options(shard, topic, call.messages.len()).await?
         };
-        let messages =
-            call.messages.into_iter().map(|message| convert::publication(message, content_dedup));
-        let command = TopicCommand::Publish { topic, messages: messages.collect(), options };
+        let is_fifo = is_fifo(&call.topic);
+        let messages = call
+            .messages
+            .into_iter()
+            .map(|message| convert::publication(message, content_dedup, is_fifo));
+        let command =
+            TopicCommand::Publish { topic, messages: messages.collect::<Result<_, _>>()?, options };
         let applied = self.propose(shard, request, &Command::Topic(command)).await?;
         match applied.reply {
             Reply::Published { ids, sequences, sent } => Ok(PublishReply {

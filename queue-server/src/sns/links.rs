@@ -10,10 +10,11 @@ pub(crate) const AUTHENTICATED: &str = "ConfirmationWasAuthenticated";
 pub(crate) const SERVER_URL: &str = "ServerUrl";
 const MAC_DIGITS: usize = 64;
 
-/// The token that confirms the subscription `name`: that name and a MAC, in hexadecimal.
-pub(crate) fn token(name: &str, secret: &str) -> String {
+/// The token that confirms or cancels the subscription `name`: that name and a MAC, in hexadecimal.
+pub(crate) fn token(name: &str, secret: &str, cancels: bool) -> String {
+    let purpose = if cancels { "cancel" } else { "confirm" };
     let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts any key");
-    format!("{}{:x}", const_hex::encode(name), mac.chain_update("confirm").finalize().into_bytes())
+    format!("{}{:x}", const_hex::encode(name), mac.chain_update(purpose).finalize().into_bytes())
 }
 
 /// The name of the subscription in a token, which may be forged.

@@ -8,9 +8,10 @@ mod notification;
 mod signer;
 
 pub(crate) use ids::{
-    ACCOUNT, DEFAULT_REGION, arn, is_random_uuid, message_uuid, random_uuid, topic_arn, uuid_of,
+    ACCOUNT, DEFAULT_REGION, arn, is_random_uuid, random_uuid, topic_arn, uuid_of,
 };
 pub(crate) use notification::{Notifier, SUBJECT, SnsNotification, is_binary};
+pub(crate) use tercet_proto::ids::message_uuid;
 
 /// The key under which the metadata of a topic or subscription has an attribute of SNS.
 pub(crate) fn metadata_key(attribute: &str) -> String {

@@ -39,6 +39,8 @@ pub(crate) struct SnsNotification {
     pub(crate) signature: SignatureVersion,
     /// For a message about the subscription itself: its state, and the token that confirms it.
     pub(crate) announces: Option<(SubscriptionState, String)>,
+    /// For an HTTP subscriber: the token that cancels the subscription.
+    pub(crate) cancel_token: Option<String>,
     /// The URL of the server as the subscriber may know it.
     pub(crate) server_url: Option<String>,
 }
@@ -110,7 +112,9 @@ impl Notifier {
             format!("{url}/?Action=ConfirmSubscription&TopicArn={topic_arn}&Token={token}")
         });
         let unsubscribe_url = token.is_none().then(|| {
-            format!("{url}/?Action=Unsubscribe&SubscriptionArn={}", notification.subscription_arn())
+            let token = notification.cancel_token.as_ref().map(|token| format!("&Token={token}"));
+            let (arn, token) = (notification.subscription_arn(), token.unwrap_or_default());
+            format!("{url}/?Action=Unsubscribe&SubscriptionArn={arn}{token}")
         });
         let fields = [
             ("Type", Some(notification.kind().to_owned())),

@@ -19,13 +19,13 @@ fn round_trip<M: Message + Default>(bytes: &Bytes) -> Option<M> {
 pub(crate) fn queue(bytes: Bytes) {
     use queue::v1::*;
     if let Some(send) = round_trip::<SendRequest>(&bytes) {
-        send.messages.into_iter().for_each(|message| drop(convert::new_message(message)));
+        send.messages.into_iter().for_each(|message| drop(convert::new_message(message, false)));
     }
     if let Some(create) = round_trip::<CreateQueueRequest>(&bytes) {
         let _ = create.attributes.as_ref().map(|attributes| convert::changes(attributes).is_ok());
     }
     if let Some(publish) = round_trip::<PublishRequest>(&bytes) {
-        publish.messages.into_iter().for_each(|message| drop(convert::publication(message)));
+        publish.messages.into_iter().for_each(|message| drop(convert::publication(message, true, false)));
     }
     if let Some(filter) = round_trip::<MessageFilter>(&bytes) {
         let _ = convert::filter(&filter);

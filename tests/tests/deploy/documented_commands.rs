@@ -10,7 +10,7 @@ use tercet_tests::repository::{read, root};
 /// The paths of the Markdown files for users, relative to the root.
 fn documents() -> Vec<String> {
     let mut paths = vec![];
-    for dir in [".", "docs", "docs/decisions", "proto"] {
+    for dir in [".", "docs", "docs/decisions", "docs/guides", "proto"] {
         let entries = std::fs::read_dir(root().join(dir)).expect("list the directory");
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let names = names.filter(|name| name.ends_with(".md") && name != "CHANGELOG.md");

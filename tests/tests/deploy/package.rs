@@ -51,6 +51,7 @@ fn check_licences(prefix: &Path) {
         "The LevelDB Authors",
         ": jemalloc/COPYING\n",
         "preact: preact.LICENSE\n",
+        "uplot: uplot.LICENSE\n",
     ] {
         assert!(text.contains(expected), "THIRD-PARTY lacks {expected:?}");
     }

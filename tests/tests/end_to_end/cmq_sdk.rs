@@ -200,6 +200,8 @@ fn partitioned_cluster() -> LocalCluster {
         "3",
         "--visibility-timeout",
         "20s",
+        "--max-message-bytes",
+        "65536",
     ]);
     cluster
 }

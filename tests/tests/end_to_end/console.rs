@@ -17,17 +17,26 @@ use crate::placement::console_api;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_BODY: &str = r#"{"queue": "q", "confirmation": "q"}"#;
 
-/// The steps and their checks are in `tests/console/console.js`.
-#[test]
-fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
+/// Runs a script of `tests/console` against a new cluster.
+fn run_in_browser(script: &str) {
     let installed =
         Command::new(root().join("tests/web/install")).output().expect("run the install script");
     assert!(installed.status.success(), "{}", output_text(&installed));
     let cluster = LocalCluster::start();
     let mut node = Command::new("node");
-    node.arg(root().join("tests/console/console.js")).arg(binary("tercet")).arg(cluster.path());
+    node.arg(root().join("tests/console").join(script)).arg(binary("tercet")).arg(cluster.path());
     let output = node.output().expect("run Node.js");
     assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[test]
+fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
+    run_in_browser("console.js");
+}
+
+#[test]
+fn an_operator_finds_and_frees_a_poison_message_in_a_browser() {
+    run_in_browser("on-call.js");
 }
 
 #[tokio::test(flavor = "multi_thread")]

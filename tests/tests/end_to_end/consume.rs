@@ -53,8 +53,8 @@ async fn stream_delivers_no_more_than_its_credits() {
     loop {
         let counters =
             client.get_queue("stream").await.expect("get the queue").counters.expect("counters");
-        // The 35 messages without an ack stay leased. The last message must be visible.
-        if (counters.visible, counters.leased) == (1, 35) {
+        // The purge has taken the 35 messages without an ack. The last message must be visible.
+        if (counters.visible, counters.leased) == (1, 0) {
             break;
         }
         assert!(

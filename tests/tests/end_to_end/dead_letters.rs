@@ -108,7 +108,7 @@ async fn invalid_requests_are_refused_and_change_nothing() {
     assert_refused(client.send("none", message_of_size(1)).await.map(drop), "an unknown queue");
     assert_refused(client.send("q", message_of_size(0)).await.map(drop), "an empty body");
     assert_refused(
-        client.send("q", message_of_size(65_537)).await.map(drop),
+        client.send("q", message_of_size(1_048_577)).await.map(drop),
         "a body that is too large",
     );
     assert_refused(client.send("q", Vec::new()).await.map(drop), "an empty batch");

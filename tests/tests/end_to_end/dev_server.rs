@@ -39,8 +39,15 @@ impl DevServer {
         self.banner[name].as_str().expect("the banner has the field")
     }
 
-    fn run(&self, args: &[&str]) -> Output {
-        tercet(args).args(["--server", self.banner_field("grpc")]).output().expect("tercet runs")
+    /// `tercet` as a client of this server.
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
+        let mut command = tercet(args);
+        command.args(["--server", self.banner_field("grpc")]);
+        command
+    }
+
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
+        self.command(args).output().expect("tercet runs")
     }
 
     /// Makes an HTTP request with curl, and returns the body and the status code.
@@ -53,7 +60,7 @@ impl DevServer {
     }
 
     /// Calls an action of SQS, signed with `key`, which is `ID:SECRET`.
-    fn sqs(&self, key: &str, action: &str, body: &str) -> String {
+    pub(crate) fn sqs(&self, key: &str, action: &str, body: &str) -> String {
         let target = format!("X-Amz-Target: AmazonSQS.{action}");
         let headers = ["-H", "Content-Type: application/x-amz-json-1.0", "-H", &target];
         let signing_args = ["--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", key, "--data", body];

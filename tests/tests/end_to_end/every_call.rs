@@ -80,13 +80,15 @@ impl Builder<'_> {
                 ("queue", Type::String) => bytes_field(tag, "evil-dead"),
                 ("topic", Type::String) if self.method != "Locate" => bytes_field(tag, "evil-t"),
                 ("name" | "body", Type::String | Type::Bytes) => bytes_field(tag, "s"),
-                ("messages" | "settlements" | "subscription", Type::Message) => {
+                ("messages" | "settlements" | "subscription" | "schedule", Type::Message) => {
                     bytes_field(tag, self.valid(field.type_name()))
                 }
+                ("ids", Type::String) => bytes_field(tag, "1"),
+                ("cron", _) => bytes_field(tag, "@yearly"),
                 ("max_messages" | "credits" | "receipts" | "ids", _) if is_request => {
                     number_field(tag, 1)
                 }
-                ("state" | "action" | "count", Type::Enum) => number_field(tag, 1),
+                ("state" | "action" | "count" | "change", Type::Enum) => number_field(tag, 1),
                 _ => Vec::new(),
             }
         };

@@ -58,7 +58,8 @@ pub(crate) fn sign_cmq(host: &str, pairs: &str) -> String {
 async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let client = node.client().await;
     // This fails if an earlier call has already created the queue.
-    let _ = client.create_queue("fine", QueueAttributes::default()).await;
+    let attributes = QueueAttributes { max_message_bytes: Some(65_536), ..Default::default() };
+    let _ = client.create_queue("fine", attributes).await;
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
     client.send("fine", vec![message]).await.expect("send");
     let received = client.receive("fine", Receive::default()).await.expect("receive");

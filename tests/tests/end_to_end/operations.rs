@@ -267,7 +267,7 @@ async fn queue_topic_and_cluster_commands_work() {
     assert!(cluster.run_ok(&["queue", "list"]).contains("orders"));
     assert!(cluster.run_ok(&["queue", "peek", "orders"]).contains("look at me"));
     let id = sent.ids[0].to_string();
-    assert!(cluster.run_ok(&["message", "trace", "orders", &id]).contains("sent"));
+    assert!(cluster.run_ok(&["message", "show", "orders", &id]).contains("sent"));
     assert!(
         cluster
             .run_ok(&["queue", "update", "orders", "--visibility-timeout", "77s"])

@@ -99,6 +99,14 @@ fn queue_methods() -> Vec<MethodCase> {
         "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "srmv" GetRedriveRequest { queue: name() };
 
+        "InspectQueue" "m" InspectQueueRequest { queue: name() };
+        "ChangeMessages" "m" ChangeMessagesRequest { queue: name(), ..Default::default() };
+
+        ["queue.v1.Schedules"]
+        "PutSchedule" "" PutScheduleRequest { queue: name(), schedule: None };
+        "ListSchedules" "m" ListSchedulesRequest { queue: name() };
+        "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name() };
+
         ["queue.v1.Migrations"]
         "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
         "CancelMigration" "" CancelMigrationRequest { queue: name(), ..Default::default() };
@@ -254,7 +262,7 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
 /// The audit log has exactly the management calls that change something, each with its caller.
 async fn check_audit_log(node: &SingleNode, methods: &[MethodCase], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
-    let read_only_prefixes = ["Get", "List", "Audit", "StateHash"];
+    let read_only_prefixes = ["Get", "List", "Inspect", "Audit", "StateHash"];
     let management_methods = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
     let operations = management_methods.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
     let expected: BTreeSet<&str> = operations
@@ -384,6 +392,44 @@ async fn manager_of_one_queue_cannot_trace_messages_of_another() {
             "{timeline:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_moves_by_id_only_to_a_queue_to_which_the_key_may_send() {
+    let node = SingleNode::with_keys(&[]).wait_until_ready();
+    let admin = Client::connect(config(&node, &operator())).await.expect("connect");
+    admin.create_queue("dead", QueueAttributes::default()).await.expect("create the queue");
+    let count = DeadLetterCount::Failed.into();
+    let dead_letter = Some(DeadLetterPolicy { queue: "dead".into(), count, max_times: 1 });
+    let attributes = QueueAttributes { dead_letter, ..QueueAttributes::default() };
+    admin.create_queue("bills", attributes).await.expect("create the queue");
+    let id = admin.send("bills", vec![crate::fixtures::message("x")]).await.expect("send").ids[0];
+    let receive = async |queue| {
+        let wait = Receive { wait: Duration::from_secs(30), ..Receive::default() };
+        admin.receive(queue, wait).await.expect("receive").pop().expect("a message")
+    };
+    let failed = tercet_client::Release { failed: true, ..Default::default() };
+    admin.release("bills", &[receive("bills").await.receipt], failed).await.expect("release");
+    receive("dead").await;
+
+    let change = async |grant, change: MessageChange, target: &str| {
+        let key = create_key(&node, grant);
+        let client = Client::connect(config(&node, &key)).await.expect("connect");
+        let (queue, ids, target) = ("dead".to_owned(), vec![id.to_string()], target.to_owned());
+        let request =
+            ChangeMessagesRequest { queue, ids, change: change.into(), target, scope: None };
+        match client.change_messages(request).await {
+            Ok(results) => results[0].refusal,
+            Err(Error::Refused { number, .. }) => number.into(),
+            Err(error) => panic!("{error}"),
+        }
+    };
+    let denied = u32::from(PERMISSION_DENIED);
+    assert_eq!(change("dead=manage,send", MessageChange::Retry, "").await, denied);
+    assert_eq!(change("dead=manage,send", MessageChange::Move, "bills").await, denied);
+    assert_eq!(change("*=manage", MessageChange::Retry, "").await, denied);
+    assert_eq!(change("*=manage,send", MessageChange::Retry, "").await, 0);
+    assert_eq!(receive("bills").await.id, id);
 }
 
 /// Makes calls with one key pair, under the request ids of a session that may belong to another key

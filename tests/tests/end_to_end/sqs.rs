@@ -65,7 +65,7 @@ impl ClientProcess {
 
     /// Waits until the program has finished `rounds` more rounds of sends. It prints one line for
     /// each round.
-    fn wait_for_progress(&mut self, rounds: usize) {
+    pub(crate) fn wait_for_progress(&mut self, rounds: usize) {
         let lines = || fs::read_to_string(&self.stdout).unwrap_or_default().lines().count();
         let (target, deadline) = (lines() + rounds, Instant::now() + TIMEOUT);
         while lines() < target {
@@ -75,7 +75,7 @@ impl ClientProcess {
         }
     }
 
-    fn close_stdin(&mut self) {
+    pub(crate) fn close_stdin(&mut self) {
         self.child.stdin.take();
     }
 
@@ -124,7 +124,7 @@ pub(crate) fn packages(python: &str, folder: &str) -> PathBuf {
 }
 
 /// The name and the HTTP address of each node.
-fn nodes(cluster: &LocalCluster) -> Vec<(String, String)> {
+pub(crate) fn nodes(cluster: &LocalCluster) -> Vec<(String, String)> {
     let file = cluster.cluster_file();
     let nodes = file["queue"].as_array().expect("nodes in cluster.json");
     let text = |value: &serde_json::Value| value.as_str().expect("a text").to_owned();
@@ -151,7 +151,11 @@ fn start_tls_node(dir: &Path) -> (SingleNode, PathBuf) {
 
 /// A TCP load balancer that uses the first of `addresses` that accepts a connection. `sends` counts
 /// the replies to sends and publishes.
-async fn run_load_balancer(listener: TcpListener, addresses: Vec<String>, sends: Arc<AtomicU64>) {
+pub(crate) async fn run_load_balancer(
+    listener: TcpListener,
+    addresses: Vec<String>,
+    sends: Arc<AtomicU64>,
+) {
     while let Ok((client, _)) = listener.accept().await {
         for address in &addresses {
             if let Ok(node) = TcpStream::connect(address).await {

@@ -293,11 +293,12 @@ async fn a_quota_counts_partitions_and_copies_and_follows_messages_that_move() {
     assert_counted_in("bill-1").await;
     let queue = "bill-1".to_owned();
     let receive = ReceiveRequest { queue: queue.clone(), max_messages: 1, ..Default::default() };
-    let reply = call!(client.clone(), "Receive", receive).await.expect("receive");
+    let reply = call!(client.clone(), "Receive", receive.clone()).await.expect("receive");
     let receipts =
         vec![ReceiveReply::decode(reply.unwrap_or_default()).expect("a reply").messages[0].receipt];
     let release = ReleaseRequest { queue, receipts, failed: true, ..Default::default() };
     call!(client.clone(), "Release", release).await.expect("release");
+    call!(client.clone(), "Receive", receive).await.expect("pass the dead letter over");
     assert_counted_in("bill-dead").await;
     run("queue redrive start bill-dead");
     assert_counted_in("bill-1").await;
@@ -352,10 +353,20 @@ async fn a_reading_key_changes_nothing_and_gets_no_body_in_any_api() {
     let form = json!({
         "queue": "evil-q", "confirmation": "evil-q", "body": "x", "receipt": "1", "topic": "evil-t",
         "name": "s", "endpoint": "evil-q", "tags": [], "filters": [], "is_dry_run": false, "id": key.id(),
+        "ids": ["1"], "change": "delete",
     });
     let topic_form = json!({"topic": "evil-t", "confirmation": "evil-t"});
-    let reads =
-        ["/sign-in", "/sign-out", "/quotas", "/cluster", "/queues", "/queue", "/topics", "/topic"];
+    let reads = [
+        "/sign-in",
+        "/sign-out",
+        "/quotas",
+        "/attention",
+        "/cluster",
+        "/queues",
+        "/queue",
+        "/topics",
+        "/topic",
+    ];
     let posts = names_in("console/mod.rs", r#"route\("([a-z/-]+)", post"#);
     for path in names_in("console/mod.rs", r#"route\("([a-z/-]+)", (?:post|get\(\w+::)"#) {
         let form = posts.contains(&path).then_some(if path == "/topic/delete" {

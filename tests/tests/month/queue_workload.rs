@@ -1,15 +1,16 @@
 //! A month of queues: sends with keys, FIFO deduplication, delays, dead letters, half messages,
-//! expiry, temporary queues and topics.
+//! expiry, temporary queues, topics, limits, unique keys and schedules.
 
 use bytes::Bytes;
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber, EncryptedSecret,
-    NewMessage, PeekState, Publication, PublishOptions, QueueAddress, QueueId, QueueMachine, Reply,
-    SearchFilter, SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicAttributes,
-    TopicCommand, TopicId, TransactionPolicy,
+    Attributes, Backoff, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
+    EncryptedSecret, MessageAction, NewMessage, PeekState, Publication, PublishOptions,
+    QueueAddress, QueueId, QueueMachine, Rate, Reply, Schedule, ScheduleRun, SearchFilter,
+    SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicAttributes, TopicCommand,
+    TopicId, TransactionPolicy,
 };
 
-use crate::{Run, is_level, scatter};
+use crate::{Run, SHARD, is_level, scatter};
 
 /// Messages of each kind in a round.
 const MESSAGES: u64 = 16;
@@ -22,6 +23,7 @@ struct Queues {
     dead: QueueId,
     transactional: QueueId,
     unread: QueueId,
+    limited: QueueId,
     topic: TopicId,
     fifo_topic: TopicId,
 }
@@ -98,7 +100,23 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     let dead_letter = Some(DeadLetterPolicy { shard: None, queue, count, limit: 1 });
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
     let fifo = run.create("orders.fifo", Attributes { dedup_window_s: 600, ..default() });
+    let tenant_max_rate = Rate { count: 2, period_s: 90 };
+    let backoff = Backoff { min_ms: 1_000, max_ms: 1_000 };
+    let limited = run.create("limited", Attributes { tenant_max_rate, backoff, ..default() });
+    let schedule = Schedule {
+        name: "each-round".to_owned(),
+        cron: String::new(),
+        time_zone: String::new(),
+        body: message().body,
+        attribute_bytes: 0,
+        group: String::new(),
+        next: Some(run.now),
+        last: None,
+        revision: 0,
+    };
+    run.accept("manage", &Command::PutSchedule { queue: limited, schedule });
     Queues {
+        limited,
         standard,
         fifo,
         failing: run.create("failing", Attributes { dead_letter, ..default() }),
@@ -110,9 +128,29 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
     }
 }
 
+/// Each tenant and each unique key is new. The messages fail once.
+fn limited_round(run: &mut Run<QueueMachine>, queue: QueueId) {
+    let of_tenant =
+        |number| NewMessage { tenant: run.key(number), unique_key: run.key(number), ..message() };
+    let mut messages: Vec<_> = (0..=MESSAGES).map(of_tenant).collect();
+    messages[0].deliver_at = run.now.plus(86_400_000);
+    let Reply::Sent { ids, .. } = run.send(queue, 0, messages) else { panic!("{queue:?}") };
+    let found = run.read("find", |machine, rows| {
+        machine.prepare_change(rows, (SHARD, queue), ids[0], &MessageAction::Delete)
+    });
+    let change = found.expect("the rows can be read").expect("it is delayed").change;
+    run.accept("manage", &Command::ChangeMessage { queue, change });
+    let schedule = run.stored.machine().schedules(queue).next().expect("it was created");
+    let (name, revision, next) = (schedule.name.clone(), schedule.revision, Some(run.now.plus(1)));
+    let due = ScheduleRun { name, revision, next, message: message() };
+    run.accept("send", &Command::RunSchedule { queue, run: due });
+    run.receive(queue);
+}
+
 fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
-    let Queues { standard, fifo, failing, dead, transactional, unread, topic, fifo_topic } =
+    let Queues { standard, fifo, failing, dead, transactional, unread, topic, fifo_topic, .. } =
         *queues;
+    limited_round(run, queues.limited);
     let name = format!("reply-{}", run.round);
     let temporary = run.create(&name, Attributes { trace: true, ..Attributes::default() });
     for number in 0..MESSAGES {
@@ -156,6 +194,7 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
     run.accept("ack", &Command::Confirm { queue: transactional, ids, is_commit: true });
     run.consume(standard, 2 * MESSAGES + 1);
     run.consume(fifo, MESSAGES + 1);
+    run.consume(queues.limited, MESSAGES + 1);
     for queue in [dead, transactional] {
         run.consume(queue, MESSAGES);
     }

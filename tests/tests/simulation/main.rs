@@ -6,8 +6,8 @@
 //! 1. The `workload` sends requests and records the replies in the `history`, while the `nemesis`
 //!    injects faults into the cluster (`harness`).
 //! 2. All faults are healed. Every client must make progress, and the replicas must converge.
-//! 3. The `invariants` are checked against the history. `topic` has a workload and an invariant
-//!    of its own.
+//! 3. The `invariants` are checked against the history. `topic` and `controls` have workloads
+//!    and invariants of their own.
 //!
 //! `planted_bugs` shows that the invariants detect bugs in the state machine (`queue_machine`).
 //!
@@ -17,6 +17,7 @@
 
 mod app;
 mod client;
+mod controls;
 mod harness;
 mod history;
 mod invariants;

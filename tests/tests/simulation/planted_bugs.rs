@@ -53,6 +53,14 @@ detects! {
     detects_lost_publishes: LosesPublishes, "topic loss";
     detects_duplicated_publishes: ForgetsPublishes, "topic duplicate";
     detects_reordered_publishes: ReversesPublishes, "topic order";
+    detects_too_many_in_flight: RaisesMaxInFlight, "max in flight";
+    detects_too_many_in_flight_for_a_tenant: RaisesTenantMaxInFlight, "tenant max in flight";
+    detects_an_exceeded_rate: RaisesRate, "rate";
+    detects_an_exceeded_rate_of_a_tenant: RaisesTenantRate, "tenant rate";
+    detects_ignored_pauses: IgnoresPauses, "pause";
+    detects_a_shortened_backoff: HalvesBackoff, "backoff";
+    detects_repeated_due_times: RepeatsDueTimes, "schedule duplicate";
+    detects_skipped_due_times: SkipsDueTimes, "schedule loss";
 }
 
 /// Checks that all invariants hold despite a bug that panics in `apply`. The shard recovers because

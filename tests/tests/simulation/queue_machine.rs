@@ -11,6 +11,7 @@ use tercet_queue_core::{
     Command, DeliveryNumber, MessageId, QueueId, QueueMachine, Reply, SettleAction, TopicCommand,
 };
 
+use crate::controls::SCHEDULE_PERIOD_MS;
 use crate::harness::ClusterHarness;
 
 /// A bug that an invariant must detect, or that the cluster must survive.
@@ -44,6 +45,22 @@ pub(crate) enum QueueBug {
     ForgetsPublishes,
     /// Reverses the messages of each publish.
     ReversesPublishes,
+    /// Allows one more message in flight than the queue does.
+    RaisesMaxInFlight,
+    /// The same for each tenant.
+    RaisesTenantMaxInFlight,
+    /// Allows one more delivery in a period than the queue does.
+    RaisesRate,
+    /// The same for each tenant.
+    RaisesTenantRate,
+    /// Confirms a pause without applying it.
+    IgnoresPauses,
+    /// Halves the first wait of a backoff.
+    HalvesBackoff,
+    /// Sends some messages of schedules although their due time is done.
+    RepeatsDueTimes,
+    /// Leaves out some due times of schedules.
+    SkipsDueTimes,
     /// Panics in the middle of some sends, on every replica.
     Panics,
     /// Panics on at most two replicas; the others apply the send.
@@ -151,6 +168,9 @@ impl QueueUnderTest {
             {
                 Some(Reply::Settled { results: vec![None; settlements.len()] })
             }
+            Command::SetQueueAttributes { .. } if is_planted(QueueBug::IgnoresPauses) => {
+                Some(Reply::Done)
+            }
             _ => None,
         }
     }
@@ -170,6 +190,27 @@ impl QueueUnderTest {
                     }
                 }
                 Command::Send { queue, messages }
+            }
+            Command::CreateQueue { name, mut attributes, token } => {
+                let raise = |limit: &mut u32| *limit += u32::from(*limit > 0);
+                match BUG.get() {
+                    QueueBug::RaisesMaxInFlight => raise(&mut attributes.max_in_flight),
+                    QueueBug::RaisesTenantMaxInFlight => {
+                        raise(&mut attributes.tenant_max_in_flight);
+                    }
+                    QueueBug::RaisesRate => raise(&mut attributes.max_rate.count),
+                    QueueBug::RaisesTenantRate => raise(&mut attributes.tenant_max_rate.count),
+                    QueueBug::HalvesBackoff => attributes.backoff.min_ms /= 2,
+                    _ => {}
+                }
+                Command::CreateQueue { name, attributes, token }
+            }
+            Command::RunSchedule { queue, mut run }
+                if is_planted(QueueBug::SkipsDueTimes)
+                    && context.index.0.is_multiple_of(TRIGGER_INTERVAL) =>
+            {
+                run.next = run.next.map(|next| next.plus(SCHEDULE_PERIOD_MS));
+                Command::RunSchedule { queue, run }
             }
             Command::Topic(mut command) => {
                 match &mut command {
@@ -232,6 +273,12 @@ impl Machine for QueueUnderTest {
                     .queue_id("dead")
                     .filter(|dead| dead != queue)
                     .map(|queue| Command::Purge { queue })
+            }
+            Command::RunSchedule { queue, run }
+                if is_planted(QueueBug::RepeatsDueTimes)
+                    && context.index.0.is_multiple_of(TRIGGER_INTERVAL) =>
+            {
+                Some(Command::Send { queue: *queue, messages: vec![run.message.clone()] })
             }
             _ => None,
         };

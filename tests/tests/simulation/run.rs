@@ -21,6 +21,7 @@ use tercet_replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
 use crate::client::SessionClient;
+use crate::controls::Controls;
 use crate::harness::ClusterHarness;
 use crate::history::{History, MessageNumber, TestQueue};
 use crate::invariants;
@@ -261,6 +262,8 @@ pub(crate) async fn run_seed(
     let mut admin = SessionClient::persistent(seed);
     run.create_queues(&mut admin).await;
     let topic = TestTopic::create(&run, &mut admin).await;
+    let controls = Controls::create(&run, &mut admin).await;
+    let mut control_clients = controls.start(&run, seed);
     let new_client = |number: u64| SessionClient::unreliable(seed ^ (number << 40));
     let mut clients = Vec::new();
     for client_id in 1..=PRODUCERS {
@@ -280,11 +283,15 @@ pub(crate) async fn run_seed(
     for client in clients {
         client.await.map_err(|error| format!("a client panicked: {error}"))?;
     }
+    while let Some(client) = control_clients.join_next().await {
+        client.map_err(|error| format!("a client panicked: {error}"))?;
+    }
     let mut published = Published::new();
     for publisher in publishers {
         published.extend(publisher.await.map_err(|error| format!("a client panicked: {error}"))?);
     }
     topic.check(&run, &published).await;
+    controls.check(&run, &mut admin).await;
     run.drain(&mut admin).await;
     let deadline = run.deadline.lock().unwrap_or_else(Instant::now);
     if let Err(violation) = run.harness.wait_for_equal_replicas(deadline).await {

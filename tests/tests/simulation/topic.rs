@@ -73,7 +73,12 @@ fn publication(number: MessageNumber, group: u64) -> Publication {
     Publication { body, attribute_bytes, group, dedup_id, ..Publication::default() }
 }
 
-async fn manage(run: &QueueRun, client: &mut SessionClient, command: Command) -> Option<Reply> {
+/// Calls a command that must not be refused.
+pub(crate) async fn manage(
+    run: &QueueRun,
+    client: &mut SessionClient,
+    command: Command,
+) -> Option<Reply> {
     let reply = client.call(run, &command).await?.reply;
     if let Reply::Refused(refusal) = reply {
         run.report(format!("{command:?} is refused: {refusal:?}"));
@@ -174,7 +179,7 @@ impl TestTopic {
 }
 
 /// The visible messages of a queue. Those of a message group are in the order of delivery.
-fn numbers_in(
+pub(crate) fn numbers_in(
     machine: &QueueMachine,
     rows: &dyn RowSource,
     queue: QueueId,

@@ -19,6 +19,7 @@ fn descriptor_set_holds_every_service() {
         "tercet.queue.v1.Queue",
         "tercet.queue.v1.Topics",
         "tercet.queue.v1.History",
+        "tercet.queue.v1.Schedules",
         "tercet.queue.v1.Migrations",
         "tercet.queue.v1.Partitions",
         "tercet.admin.v1.Admin",

@@ -4,21 +4,29 @@
 //! exports a new queue and topic, and finds no setting.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
 
 use clap::ValueEnum;
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tercet_client::{
     ContentFormat, DeadLetterCount, DeadLetterPolicy, Endpoint, FilterKind, FilterScope,
-    GetQueueReply, GetTopicReply, QueueAttributes, RetryStrategy, SignatureVersion, Subscription,
-    TopicAttributes, TransactionPolicy,
+    GetQueueReply, GetTopicReply, MessageAttribute, QueueAttributes, QueueBackoff, Rate,
+    RetryStrategy, Schedule, SignatureVersion, Subscription, TenantLimits, TopicAttributes,
+    TransactionPolicy,
 };
+use tercet_proto::controls::parse_count;
 
+use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, SPELLING_PREFIX, attribute};
 use crate::units;
 
 pub(super) type Metadata = BTreeMap<String, String>;
 
 const TAG_PREFIX: &str = "tag:";
+/// Through SQS, these settings are the tags `tercet:NAME`.
+const CONTROL_SETTINGS: [&str; 6] =
+    ["max-in-flight", "max-rate", "tenant-max-in-flight", "tenant-max-rate", "backoff", "paused"];
 const CONTENT_DEDUP_KEY: &str = "sqs:ContentBasedDeduplication";
 const DELIVERY_POLICY_KEY: &str = "sns:DeliveryPolicy";
 const FIFO_DEDUP_WINDOW: Seconds = Seconds(300);
@@ -51,9 +59,30 @@ pub(super) struct QueueDefinition {
     dedup_per_group: bool,
     pub(super) content_dedup: bool,
     transaction: Option<Transaction>,
+    max_in_flight: InFlightLimit,
+    max_rate: Text<Rate>,
+    tenant_max_in_flight: InFlightLimit,
+    tenant_max_rate: Text<Rate>,
+    tenants: BTreeMap<String, Text<TenantLimits>>,
+    backoff: Text<QueueBackoff>,
+    /// Without one in the file, the queue keeps its own; see [`Self::keep_pauses`].
+    paused: Option<bool>,
     trace: bool,
     tags: Metadata,
     pub(super) metadata: Metadata,
+    #[serde(skip_serializing)]
+    pub(super) schedules: BTreeMap<String, ScheduleDefinition>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct ScheduleDefinition {
+    pub(super) cron: String,
+    time_zone: String,
+    pub(super) body: String,
+    /// By `NAME` or `NAME:TYPE`.
+    attributes: BTreeMap<String, String>,
+    group: String,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -96,8 +125,12 @@ pub(super) struct SubscriptionDefinition {
     delivery_policy: Option<Json>,
     pub(super) dead_letter_queue: Option<String>,
     pub(super) metadata: Metadata,
-    /// Whether its subscriber has not confirmed it.
-    #[serde(skip)]
+    /// Whether its subscriber has not confirmed it. `apply` confirms it.
+    #[serde(
+        rename = "unconfirmed",
+        skip_deserializing,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub(super) is_unconfirmed: bool,
 }
 
@@ -182,6 +215,41 @@ impl From<Seconds> for String {
     }
 }
 
+/// A limit on messages in flight, written as a number or as `"none"`.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(try_from = "toml::Value", into = "toml::Value")]
+struct InFlightLimit(u32);
+
+impl TryFrom<toml::Value> for InFlightLimit {
+    type Error = String;
+
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        parse_count(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)).map(Self)
+    }
+}
+
+impl From<InFlightLimit> for toml::Value {
+    fn from(InFlightLimit(count): InFlightLimit) -> Self {
+        if count == 0 { "none".into() } else { count.into() }
+    }
+}
+
+/// A setting in its form of [`tercet_proto::controls`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Text<T>(T);
+
+impl<T: Display> Serialize for Text<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Text<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map(Self).map_err(D::Error::custom)
+    }
+}
+
 /// A policy, written as a table or as a text with JSON. Equal policies have the same text.
 #[derive(Clone, Debug, Serialize)]
 struct Json(String);
@@ -223,25 +291,63 @@ impl Default for QueueDefinition {
             dedup_per_group: false,
             content_dedup: false,
             transaction: None,
+            max_in_flight: InFlightLimit::default(),
+            max_rate: Text::default(),
+            tenant_max_in_flight: InFlightLimit::default(),
+            tenant_max_rate: Text::default(),
+            tenants: BTreeMap::new(),
+            backoff: Text::default(),
+            paused: None,
             trace: false,
             tags: Metadata::new(),
             metadata: Metadata::new(),
+            schedules: BTreeMap::new(),
         }
     }
 }
 
 impl QueueDefinition {
-    /// Fills in the defaults that depend on the name.
+    /// Fills in the defaults that the fields cannot have, and drops tenants without limits.
     pub(super) fn completed(mut self, name: &str) -> Self {
         let is_fifo = name.ends_with(".fifo");
         self.dedup_window.get_or_insert(if is_fifo { FIFO_DEDUP_WINDOW } else { Seconds(0) });
         self.group_batches.get_or_insert(is_fifo);
+        self.paused.get_or_insert(false);
+        self.tenants.retain(|_, Text(limits)| *limits != TenantLimits::default());
         self
+    }
+
+    /// Takes over the pauses of `before`, so that a deployment does not undo what an operator did in
+    /// an incident. Only `paused = false` ends the pause of a queue.
+    pub(super) fn keep_pauses(&mut self, before: &Self) {
+        self.paused = self.paused.or(before.paused);
+        for (tenant, _) in before.tenants.iter().filter(|(_, Text(limits))| limits.paused) {
+            let Text(limits) = self.tenants.entry(tenant.clone()).or_default();
+            limits.paused = true;
+        }
+    }
+
+    /// Fails with the reason if a tag or a key of the metadata is reserved.
+    pub(super) fn check_keys(&self) -> Result<(), String> {
+        if let Some(key) = self.metadata.keys().find(|key| key.starts_with(SPELLING_PREFIX)) {
+            return Err(format!("the metadata {key}, which is the server's own; remove it"));
+        }
+        self.tags.keys().try_for_each(|tag| {
+            let Some((prefix, name)) = tag.split_once(':') else { return Ok(()) };
+            let setting = match name.strip_prefix("tenant:") {
+                _ if !prefix.eq_ignore_ascii_case("tercet") => return Ok(()),
+                Some(tenant) => format!("the setting tenants.{tenant:?}"),
+                None if CONTROL_SETTINGS.contains(&name) => format!("the setting {name}"),
+                None => format!("one of {} and tenants", CONTROL_SETTINGS.join(", ")),
+            };
+            Err(format!("the tag {tag}; in a file, use {setting}"))
+        })
     }
 
     pub(super) fn of(reply: GetQueueReply) -> Self {
         let mut queue = reply.attributes.unwrap_or_default();
         let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
+        queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
         Self {
             partitions: u32::try_from(reply.partitions.len()).unwrap_or(u32::MAX).max(1),
             visibility_timeout: Seconds(queue.lease_s()),
@@ -268,9 +374,17 @@ impl QueueDefinition {
                 first_check: Seconds(policy.first_check_s),
                 max_checks: policy.max_checks,
             }),
+            max_in_flight: InFlightLimit(queue.max_in_flight()),
+            max_rate: Text(queue.max_rate.unwrap_or_default()),
+            tenant_max_in_flight: InFlightLimit(queue.tenant_max_in_flight()),
+            tenant_max_rate: Text(queue.tenant_max_rate.unwrap_or_default()),
+            tenants: queue.tenants.iter().map(|(name, it)| (name.clone(), Text(*it))).collect(),
+            backoff: Text(queue.backoff.unwrap_or_default()),
+            paused: Some(queue.paused()),
             trace: queue.trace(),
             tags: take_tags(&mut queue.metadata),
             metadata: queue.metadata,
+            schedules: BTreeMap::new(),
         }
     }
 
@@ -299,7 +413,65 @@ impl QueueDefinition {
             transaction: Some(transaction.unwrap_or_default()),
             trace: Some(self.trace),
             metadata: all_metadata(&self.metadata, &self.tags, content_dedup),
+            max_in_flight: Some(self.max_in_flight.0),
+            max_rate: Some(self.max_rate.0),
+            tenant_max_in_flight: Some(self.tenant_max_in_flight.0),
+            tenant_max_rate: Some(self.tenant_max_rate.0),
+            tenants: self.tenants.iter().map(|(name, Text(it))| (name.clone(), *it)).collect(),
+            backoff: Some(self.backoff.0),
+            paused: self.paused,
         }
+    }
+
+    /// The attributes for an update of `before`. They omit a pause and a tenant that stay the same,
+    /// because an operator may have changed these since they were read.
+    pub(super) fn update_of(&self, before: &Self) -> QueueAttributes {
+        let (mut update, before) = (self.attributes(), before.attributes());
+        update.paused = update.paused.filter(|paused| Some(*paused) != before.paused);
+        for tenant in before.tenants.keys() {
+            // An empty entry removes its tenant.
+            update.tenants.entry(tenant.clone()).or_default();
+        }
+        update.tenants.retain(|tenant, limits| before.tenants.get(tenant) != Some(&*limits));
+        update
+    }
+}
+
+impl Default for ScheduleDefinition {
+    fn default() -> Self {
+        Self {
+            cron: String::new(),
+            time_zone: "UTC".to_owned(),
+            body: String::new(),
+            attributes: BTreeMap::new(),
+            group: String::new(),
+        }
+    }
+}
+
+impl ScheduleDefinition {
+    /// The name and the definition of a schedule.
+    pub(super) fn of(schedule: Schedule) -> (String, Self) {
+        let Schedule { name, cron, time_zone, body, attributes, group } = schedule;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let entry = |MessageAttribute { name, data_type, value }| {
+            let is_default = data_type == DEFAULT_ATTRIBUTE_TYPE;
+            (if is_default { name } else { format!("{name}:{data_type}") }, text(&value))
+        };
+        let attributes = attributes.into_iter().map(entry).collect();
+        (name, Self { cron, time_zone, body: text(&body), attributes, group })
+    }
+
+    pub(super) fn schedule(&self, name: &str) -> Schedule {
+        let Self { cron, time_zone, body, attributes, group } = self.clone();
+        let attributes = attributes.into_iter().map(|(name, value)| attribute(&name, value));
+        let (name, attributes) = (name.to_owned(), attributes.collect());
+        Schedule { name, cron, time_zone, body: body.into(), attributes, group }
+    }
+
+    /// Writes the attributes as the server returns them: `NAME:String` is `NAME`.
+    pub(super) fn completed(&self) -> Self {
+        Self::of(self.schedule("")).1
     }
 }
 
@@ -404,6 +576,11 @@ impl SubscriptionDefinition {
         }
     }
 
+    /// Whether the server has left out most of its URL, because the key pair may not manage the topic.
+    pub(super) fn is_redacted(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.ends_with("/***"))
+    }
+
     pub(super) fn subscription(&self) -> Subscription {
         let delivery_policy =
             self.delivery_policy.clone().map(|Json(text)| (DELIVERY_POLICY_KEY, text));
@@ -422,6 +599,7 @@ impl SubscriptionDefinition {
             strategy: self.retries.unwrap_or_default().wire().into(),
             dead_letter_queue: self.dead_letter_queue.clone().unwrap_or_default(),
             metadata: all_metadata(&self.metadata, &Metadata::new(), delivery_policy),
+            state: tercet_client::SubscriptionState::Confirmed.into(),
             ..Subscription::default()
         }
     }

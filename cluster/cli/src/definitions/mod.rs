@@ -1,4 +1,4 @@
-//! `tercet apply` and `tercet export`: queues, topics and subscriptions in a file.
+//! `tercet apply` and `tercet export`: queues, schedules, topics and subscriptions in a file.
 //!
 //! ```text
 //!  file ───┐
@@ -19,17 +19,19 @@ use serde_json::json;
 use tercet_client::{Client, FilterKind, SubscriptionChange};
 use toml::Table;
 
-use self::file::{Definitions, Metadata, QueueDefinition, SubscriptionDefinition, TopicDefinition};
+use self::file::{
+    Definitions, Metadata, QueueDefinition, ScheduleDefinition, SubscriptionDefinition,
+    TopicDefinition,
+};
 pub(crate) use self::file::{Format, Scope, Signature};
 use self::plan::{Change, Transition, plan, settings};
 use crate::connection;
 use crate::error::Error;
-use crate::limits::LIST_PAGE_SIZE;
+use crate::limits::{CONCURRENT_READS, LIST_PAGE_SIZE};
 use crate::output::{Confirmation, Output, Record, note, out, printable};
+use crate::queue::all_queues;
+use crate::schedule::readable_schedules;
 use crate::target::{CommonOptions, all_pages};
-
-/// How many definitions are read at once.
-const CONCURRENT_READS: usize = 16;
 
 type ClientResult<T> = Result<T, tercet_client::Error>;
 
@@ -42,7 +44,7 @@ pub(crate) struct ApplyOptions {
     /// Only show the changes. Exits with 1 if there are any.
     #[arg(long)]
     dry_run: bool,
-    /// Also delete all queues, topics and subscriptions that the file does not name.
+    /// Also delete all queues, schedules, topics and subscriptions that the file does not name.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
@@ -94,8 +96,21 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
     let Definitions { queues, topics } =
         read_server(&client, None).await.map_err(Error::call("export"))?;
+    let is_redacted = |topic: &TopicDefinition| {
+        topic.subscriptions.values().any(SubscriptionDefinition::is_redacted)
+    };
+    if let Some((name, _)) = topics.iter().find(|(_, topic)| is_redacted(topic)) {
+        return Err(Error::Other(format!(
+            "the URLs of topic {name} are hidden; export with a key pair that may manage it"
+        )));
+    }
     let queues = queues.iter().map(|(name, queue)| {
-        (name.clone(), without_defaults(queue, &QueueDefinition::default().completed(name)).into())
+        let schedules = queue.schedules.iter().map(|(name, schedule)| {
+            (name.clone(), without_defaults(schedule, &ScheduleDefinition::default()).into())
+        });
+        let mut table = without_defaults(queue, &QueueDefinition::default().completed(name));
+        table.extend(section("schedules", schedules.collect()));
+        (name.clone(), table.into())
     });
     let topics = topics.iter().map(|(name, topic)| {
         let confirmed =
@@ -158,17 +173,11 @@ async fn find_changes(
 
 /// Reads all definitions. With `wanted`, a queue that it lacks is only listed.
 async fn read_server(client: &Client, wanted: Option<&Definitions>) -> ClientResult<Definitions> {
-    let queues = all_pages(|after| async move {
-        client.list_queues("", &after, LIST_PAGE_SIZE).await.map(|page| (page.queues, page.next))
-    });
-    let queues = stream::iter(queues.await?).map(|listed| async move {
+    let queues = stream::iter(all_queues(client, "").await?).map(|listed| async move {
         if wanted.is_some_and(|wanted| !wanted.queues.contains_key(&listed.queue)) {
             return Ok((listed.queue, QueueDefinition::default()));
         }
-        client
-            .get_queue(&listed.queue)
-            .await
-            .map(|reply| (listed.queue, QueueDefinition::of(reply)))
+        read_queue(client, &listed.queue).await.map(|queue| (listed.queue, queue))
     });
     let topics = all_pages(|after| async move {
         client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
@@ -180,6 +189,13 @@ async fn read_server(client: &Client, wanted: Option<&Definitions>) -> ClientRes
         queues: queues.buffered(CONCURRENT_READS).try_collect().await?,
         topics: topics.buffered(CONCURRENT_READS).try_collect().await?,
     })
+}
+
+async fn read_queue(client: &Client, name: &str) -> ClientResult<QueueDefinition> {
+    let mut queue = QueueDefinition::of(client.get_queue(name).await?);
+    let schedules = readable_schedules(client, name).await?.into_iter();
+    queue.schedules = schedules.filter_map(|it| it.schedule).map(ScheduleDefinition::of).collect();
+    Ok(queue)
 }
 
 async fn read_topic(client: &Client, name: &str) -> ClientResult<TopicDefinition> {
@@ -229,13 +245,19 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
             .await
             .map(drop),
         Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
-            let attributes = after.attributes();
+            let attributes = after.update_of(before);
             let removed = removed(before.attributes().metadata, &attributes.metadata);
             client.update_queue(name, attributes, removed).await?;
             if after.partitions > before.partitions {
                 client.scale_queue(name, after.partitions).await?;
             }
             Ok(())
+        }
+        Change::Schedule { queue, name, transition: Transition { after: None, .. } } => {
+            client.delete_schedule(queue, name).await
+        }
+        Change::Schedule { queue, name, transition: Transition { after: Some(after), .. } } => {
+            client.put_schedule(queue, after.schedule(name)).await.map(drop)
         }
         Change::Topic(name, Transition { after: None, .. }) => client.delete_topic(name).await,
         Change::Topic(name, Transition { before: None, after: Some(after) }) => {

@@ -7,7 +7,8 @@ use serde::Serialize;
 use toml::Table;
 
 use super::file::{
-    Definitions, Metadata, QueueDefinition, SubscriptionDefinition, TopicDefinition,
+    Definitions, Metadata, QueueDefinition, ScheduleDefinition, SubscriptionDefinition,
+    TopicDefinition,
 };
 
 /// A definition before and after a change. One that is created has none before.
@@ -17,10 +18,11 @@ pub(super) struct Transition<T> {
     pub(super) after: Option<T>,
 }
 
-/// A change of one queue, topic or subscription.
+/// A change of one queue, schedule, topic or subscription.
 #[derive(Debug)]
 pub(super) enum Change {
     Queue(String, Transition<QueueDefinition>),
+    Schedule { queue: String, name: String, transition: Transition<ScheduleDefinition> },
     Topic(String, Transition<TopicDefinition>),
     Subscription { topic: String, name: String, transition: Transition<SubscriptionDefinition> },
 }
@@ -49,7 +51,24 @@ impl<T: Serialize> Transition<T> {
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
         let old = |name: &String| before.get(name).filter(|_| self.before.is_some()).cloned();
-        changed.map(|name| (name.clone(), old(name), after.get(name).cloned())).collect()
+        let shown = |name: &str, value: Option<toml::Value>| match value {
+            Some(toml::Value::String(url)) if name == "url" => Some(without_secrets(&url).into()),
+            value => value,
+        };
+        changed
+            .map(|it| (it.clone(), shown(it, old(it)), shown(it, after.get(it).cloned())))
+            .collect()
+    }
+}
+
+/// Hides the user, the password and the query of a URL, because a plan ends up in the logs of CI.
+fn without_secrets(url: &str) -> String {
+    let (url, query) = url.split_once('?').map_or((url, ""), |(url, _)| (url, "?***"));
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let user = rest.split('/').next().and_then(|authority| authority.rfind('@'));
+    match user {
+        Some(at) => format!("{scheme}://***{}{query}", &rest[at..]),
+        None => format!("{url}{query}"),
     }
 }
 
@@ -58,6 +77,7 @@ impl Change {
     pub(super) const fn verb(&self) -> &'static str {
         match self {
             Self::Queue(_, transition) => transition.verb(),
+            Self::Schedule { transition, .. } => transition.verb(),
             Self::Topic(_, transition) => transition.verb(),
             Self::Subscription { transition, .. } => transition.verb(),
         }
@@ -66,6 +86,7 @@ impl Change {
     pub(super) fn subject(&self) -> String {
         match self {
             Self::Queue(name, _) => format!("queue {name}"),
+            Self::Schedule { queue, name, .. } => format!("schedule {name} of queue {queue}"),
             Self::Topic(name, _) => format!("topic {name}"),
             Self::Subscription { topic, name, .. } => {
                 format!("subscription {name} of topic {topic}")
@@ -77,6 +98,9 @@ impl Change {
         match self {
             Self::Queue(name, transition) => {
                 transition.differences(&QueueDefinition::default().completed(name))
+            }
+            Self::Schedule { transition, .. } => {
+                transition.differences(&ScheduleDefinition::default())
             }
             Self::Topic(_, transition) => transition.differences(&TopicDefinition::default()),
             Self::Subscription { transition, .. } => {
@@ -144,7 +168,14 @@ pub(super) fn plan(
             if after.queue.is_some() == after.url.is_some() {
                 return Err(format!("{subject} needs either a queue or a url"));
             }
-            check_queue(&subject, &after.queue)
+            if after.is_redacted() {
+                return Err(format!(
+                    "{subject} has a url whose path is hidden; give the whole one"
+                ));
+            }
+            // SNS allows a subscription to outlive its queue, and an export has it.
+            let is_kept = present.get(name).is_some_and(|before| before.queue == after.queue);
+            check_queue(&subject, &after.queue.clone().filter(|_| !is_kept))
                 .and(check_queue(&subject, &after.dead_letter_queue))?;
             // A subscription that a program has made through SNS has a random name.
             let twin = present.iter().find(|(other, before)| {
@@ -197,7 +228,10 @@ fn plan_queues(
     names.sort_by_cached_key(|name| depth(name));
     let (mut changes, mut later) = (Vec::new(), Vec::new());
     for name in names {
-        let (before, mut after) = (current.remove(name), wanted[name].clone().completed(name));
+        let (mut before, mut after) = (current.remove(name), wanted[name].clone());
+        before.iter().for_each(|before| after.keep_pauses(before));
+        after = after.completed(name);
+        after.check_keys().map_err(|reason| format!("queue {name} has {reason}"))?;
         if after.dead_letter_queue.is_some() != after.dead_letter_after.is_some() {
             return Err(format!("queue {name} needs both dead-letter-queue and dead-letter-after"));
         }
@@ -211,6 +245,8 @@ fn plan_queues(
             ));
         }
         before.iter().for_each(|before| keep_metadata(&before.metadata, &mut after.metadata));
+        let present = before.as_mut().map(|before| std::mem::take(&mut before.schedules));
+        later.extend(plan_schedules(name, present.unwrap_or_default(), &after.schedules)?);
         // Queues that are each other's dead-letter queues get the last policy afterwards.
         if after.dead_letter_queue.as_ref().is_some_and(|queue| !existing.contains(queue)) {
             let complete = after.clone();
@@ -224,6 +260,27 @@ fn plan_queues(
         changes.push(Change::Queue(name.clone(), Transition::new(before, Some(after))));
     }
     changes.append(&mut later);
+    Ok(changes)
+}
+
+fn plan_schedules(
+    queue: &str,
+    mut present: BTreeMap<String, ScheduleDefinition>,
+    wanted: &BTreeMap<String, ScheduleDefinition>,
+) -> Result<Vec<Change>, String> {
+    let change = |name, before, after| Change::Schedule {
+        queue: queue.to_owned(),
+        name,
+        transition: Transition::new(before, after),
+    };
+    let mut changes = Vec::new();
+    for (name, after) in wanted {
+        if after.cron.is_empty() || after.body.is_empty() {
+            return Err(format!("schedule {name} of queue {queue} needs a cron and a body"));
+        }
+        changes.push(change(name.clone(), present.remove(name), Some(after.completed())));
+    }
+    changes.extend(present.into_iter().map(|(name, before)| change(name, Some(before), None)));
     Ok(changes)
 }
 
@@ -321,14 +378,75 @@ mod tests {
     }
 
     #[test]
+    fn limits_and_schedules_follow_the_file_but_pauses_stay() {
+        let daily = "schedules.s = {cron = '@daily', body = 'b', attributes.k = 'v'}";
+        let created = "create schedule s of queue a +attributes.k +body +cron";
+        for (current, wanted, prunes, expected) in [
+            ("max-rate = '60/m'", "max-rate = '60/60s'\nmax-in-flight = 'none'", true, ""),
+            (
+                "max-in-flight = 5",
+                "backoff = '1s..1m'",
+                false,
+                "update queue a +backoff +max-in-flight",
+            ),
+            ("paused = true", "", true, ""),
+            ("paused = true", "paused = false", false, "update queue a +paused"),
+            ("tenants.t = 'paused'", "tenants.u = 'default'", true, ""),
+            ("tenants.t = 'paused max-rate=1/s'", "tenants.t = 'max-rate=1/s'", true, ""),
+            ("tenants.t = 'max-rate=1/s'", "", false, "update queue a +tenants.t"),
+            ("", daily, false, created),
+            (daily, &daily.replace(".k", ".'k:String'"), true, ""),
+            (
+                daily,
+                &daily.replace("@daily", "@hourly"),
+                false,
+                "update schedule s of queue a +cron",
+            ),
+            (daily, "", false, ""),
+            (daily, "", true, "delete schedule s of queue a"),
+        ] {
+            let [current, wanted] = [current, wanted].map(|text| format!("[queues.a]\n{text}"));
+            assert_eq!(changes(&current, &wanted, prunes).as_deref(), Ok(expected), "{wanted}");
+        }
+    }
+
+    #[test]
+    fn an_update_names_only_the_pause_and_the_tenants_that_change() {
+        let parse = |text| toml::from_str::<QueueDefinition>(text).expect("a valid definition");
+        let before = parse("paused = false\ntenants = {same = 'paused', gone = 'max-rate=1/s'}");
+        let after = parse("paused = false\ntenants = {same = 'paused', new = 'paused'}");
+        let update = after.update_of(&before);
+        let tenants: Vec<_> =
+            update.tenants.iter().map(|(name, it)| format!("{name} {it}")).collect();
+        assert_eq!(
+            (update.paused, tenants.join(", ").as_str()),
+            (None, "gone default, new paused")
+        );
+    }
+
+    #[test]
+    fn a_plan_shows_no_password_and_no_query() {
+        assert_eq!(without_secrets("https://u:pw@host/a@b?token=1"), "https://***@host/a@b?***");
+        assert_eq!(without_secrets("http://host/a@b"), "http://host/a@b");
+    }
+
+    #[test]
     fn a_file_that_cannot_be_applied_is_refused_before_any_change() {
         for (current, wanted, expected) in [
             ("", "queues.a.visibility = '1s'", "unknown field `visibility`"),
             ("", "queues.a.delay = 5", "a text with a unit"),
             ("", "queues.a.dead-letter-after = 5", "needs both"),
             ("", "queues.a.content-dedup = true", ".fifo"),
+            ("", "queues.a.max-in-flight = 0", "is not a limit"),
+            ("", "queues.a.max-rate = '10'", "is not a rate"),
+            ("", "queues.a.tags.'tercet:max-rate' = '1/s'", "use the setting max-rate"),
+            ("", "queues.a.tags.'Tercet:tenant:t' = 'paused'", r#"use the setting tenants."t""#),
+            ("", "queues.a.tags.'tercet:rate' = '1/s'", "use one of max-in-flight, "),
+            ("", "queues.a.metadata.'spelling:x' = '1'", "the server's own"),
+            ("", "queues.a.schedules.s.cron = '@daily'", "needs a cron and a body"),
             ("queues.b = {}", "topics.t.subscriptions.s.queue = 'b'", "needs the queue b"),
             ("", "topics.t.subscriptions.s = {}", "either a queue or a url"),
+            ("", "topics.t.subscriptions.s.url = 'http://host/***'", "is hidden"),
             ("queues.a.partitions = 2", "queues.a = {}", "cannot lose"),
             ("topics.t = {}", "topics.t.routing = true", "cannot be changed"),
         ] {

@@ -1,5 +1,5 @@
 //! The commands of `tercet queue` that send and receive messages, and those that show messages
-//! without receiving them: `peek`, `tail`, and `tercet message trace`.
+//! without receiving them: `peek` and `tail`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,21 +7,19 @@ use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use clap::ValueEnum;
-use serde_json::{Value, json};
-use tercet_client::{
-    Client, Message, MessageFilter, MessageState, NewMessage, Receive, SearchRequest,
-};
-use tercet_proto::queue::v1::{MessageAttribute, PeekedMessage};
+use tercet_client::{Client, Message, MessageAttribute, MessageFilter, NewMessage, Receive};
+use tercet_proto::ids::message_uuid;
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
-use crate::limits::{BODY_CHARS_SHOWN, LIST_PAGE_SIZE, MAX_MESSAGES_PER_CALL, TAIL_INTERVAL};
-use crate::output::{Output, Record, out};
+use crate::limits::{MAX_MESSAGES_PER_CALL, TAIL_INTERVAL};
+use crate::message::{StateOption, message_ids, peeked_records, search, with_message};
+use crate::output::{Output, Record, note};
 use crate::units::{self, millis};
+
+/// The type of an attribute for which none is given.
+pub(crate) const DEFAULT_ATTRIBUTE_TYPE: &str = "String";
 
 /// Bodies of new messages.
 #[derive(Debug, clap::Args)]
@@ -47,9 +45,9 @@ impl Bodies {
     }
 
     /// Passes all bodies to `send`, up to 128 at a time, and returns the ids of the messages.
-    pub(crate) async fn send<F>(self, send: impl Fn(Vec<Bytes>) -> F) -> Result<Vec<u64>, Error>
+    pub(crate) async fn send<F>(self, send: impl Fn(Vec<Bytes>) -> F) -> Result<Vec<String>, Error>
     where
-        F: Future<Output = Result<Vec<u64>, Error>>,
+        F: Future<Output = Result<Vec<String>, Error>>,
     {
         let mut ids = Vec::new();
         if !self.bodies.is_empty() {
@@ -109,14 +107,14 @@ pub(crate) fn parse_name_value(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses an attribute, `NAME=VALUE` or `NAME:TYPE=VALUE`.
-fn parse_attribute(text: &str) -> Result<MessageAttribute, String> {
-    let (name, value) = parse_name_value(text)?;
-    let (name, data_type) = name.split_once(':').unwrap_or((&name, "String"));
-    Ok(MessageAttribute {
-        name: name.to_owned(),
-        data_type: data_type.to_owned(),
-        value: value.into(),
-    })
+pub(crate) fn parse_attribute(text: &str) -> Result<MessageAttribute, String> {
+    parse_name_value(text).map(|(name, value)| attribute(&name, value))
+}
+
+/// The attribute `NAME` or `NAME:TYPE` with this value.
+pub(crate) fn attribute(name: &str, value: String) -> MessageAttribute {
+    let (name, data_type) = name.split_once(':').unwrap_or((name, DEFAULT_ATTRIBUTE_TYPE));
+    MessageAttribute { name: name.to_owned(), data_type: data_type.to_owned(), value: value.into() }
 }
 
 /// Arguments of `tercet queue send`.
@@ -133,9 +131,13 @@ pub(crate) struct SendOptions {
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     headers: Vec<(String, String)>,
     /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
-    /// Repeatable.
+    /// tercet.priority, tercet.deliver-at and tercet.unique-key control the delivery. Repeatable.
     #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = parse_attribute)]
     attributes: Vec<MessageAttribute>,
+    /// MessageGroupId of the messages, as in SQS: it means --group in a FIFO queue, and --tenant in a
+    /// standard queue.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["group", "tenant"])]
+    message_group_id: Option<String>,
     /// Tenant of the messages. Tenants with the same priority are served round-robin.
     #[arg(long, default_value = "", hide_default_value = true)]
     tenant: String,
@@ -162,11 +164,17 @@ pub(super) async fn send(
         delay,
         headers,
         attributes,
+        message_group_id,
         tenant,
         priority,
         group,
         dedup_id,
     } = options;
+    let (group, tenant) = match message_group_id {
+        Some(id) if queue.ends_with(".fifo") => (id, tenant),
+        Some(id) => (group, id),
+        None => (group, tenant),
+    };
     bodies.check_dedup_id(&dedup_id)?;
     if !dedup_id.is_empty() {
         let attributes = client.get_queue(&queue).await.map_err(Error::queue(&queue))?.attributes;
@@ -187,17 +195,25 @@ pub(super) async fn send(
         dedup_id,
         ..NewMessage::default()
     };
+    let cluster_id = client.cluster_id(&queue).await.map_err(Error::queue(&queue))?;
     let ids = bodies.send(|batch| {
         let message = |body| NewMessage { body, ..template.clone() };
         let sent = client.send(&queue, batch.into_iter().map(message).collect());
-        async { Ok(sent.await.map_err(Error::queue(&queue))?.ids) }
+        async {
+            let sent = sent.await.map_err(Error::queue(&queue))?;
+            let ids = message_ids(cluster_id, &sent.ids, &sent.sent_ms);
+            for id in sent.duplicates.iter().filter_map(|index| ids.get(*index as usize)) {
+                note(&format!("a duplicate of message {id} was not stored again"));
+            }
+            Ok(ids)
+        }
     });
     print_sent(output, "queue", &queue, &ids.await?);
     Ok(())
 }
 
 /// Prints what was sent to a queue or a topic.
-pub(crate) fn print_sent(output: Output, kind: &'static str, name: &str, ids: &[u64]) {
+pub(crate) fn print_sent(output: Output, kind: &'static str, name: &str, ids: &[String]) {
     let text = match ids {
         [id] => format!("message {id} sent to {kind} {name}"),
         ids => format!("{} messages sent to {kind} {name}", ids.len()),
@@ -236,8 +252,9 @@ pub(super) async fn receive(
     if options.raw && output == Output::Json {
         return Err(Error::InvalidArgument("--raw prints no JSON; leave out -o json".to_owned()));
     }
-    let (queue, until) = (&options.queue, Instant::now() + options.wait);
-    let mut received = 0;
+    let queue = &options.queue;
+    let cluster_id = client.cluster_id(queue).await.map_err(Error::queue(queue))?;
+    let (mut received, until) = (0, Instant::now() + options.wait);
     while received < options.count {
         let wait =
             if received == 0 { until.duration_since(Instant::now()) } else { Duration::ZERO };
@@ -259,8 +276,9 @@ pub(super) async fn receive(
             print_bodies(&messages)
         } else {
             let record = |message: &Message| {
-                let record = Record::default().with("id", message.id);
-                let record = record.with("receipt_handle", message.receipt);
+                let record = Record::default()
+                    .with("id", message_uuid(cluster_id, message.enqueued_ms, message.id))
+                    .with("receipt_handle", message.receipt.to_string());
                 with_message(record, message)
                     .with_time("invisible_until_ms", message.lease_until_ms)
                     .wide()
@@ -287,68 +305,6 @@ fn print_bodies(messages: &[Message]) -> io::Result<()> {
     stdout.flush()
 }
 
-/// Adds the metadata and the body of a message to a record.
-fn with_message(record: Record, message: &Message) -> Record {
-    let record = record
-        .with_time("sent_ms", message.enqueued_ms)
-        .with("received", message.times_received)
-        .with("failed", message.times_failed)
-        .with("priority", message.priority)
-        .wide()
-        .with("group", message.group.as_str())
-        .wide()
-        .with("headers", json!(message.headers))
-        .wide()
-        .with("attributes", message.attributes.iter().map(attribute_json).collect::<Vec<_>>())
-        .wide();
-    let text = String::from_utf8_lossy(&message.body);
-    let mut body_preview: String = text.chars().take(BODY_CHARS_SHOWN).collect();
-    if body_preview.len() < text.len() {
-        body_preview += &format!("… ({} bytes)", message.body.len());
-    }
-    match std::str::from_utf8(&message.body) {
-        Ok(body) => record.with_text("body", body, body_preview),
-        Err(_) => record.with_text("body_base64", STANDARD.encode(&message.body), body_preview),
-    }
-}
-
-fn attribute_json(MessageAttribute { name, data_type, value }: &MessageAttribute) -> Value {
-    match std::str::from_utf8(value) {
-        Ok(value) => json!({ "name": name, "type": data_type, "value": value }),
-        Err(_) => {
-            json!({ "name": name, "type": data_type, "value_base64": STANDARD.encode(value) })
-        }
-    }
-}
-
-/// State of the messages to show.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum StateOption {
-    /// Can be received.
-    #[default]
-    Visible,
-    /// Received and not acknowledged yet.
-    InFlight,
-    /// Waiting for the end of their delay.
-    Delayed,
-    /// Sent in a transaction that is not committed.
-    Half,
-    /// Acknowledged, and kept for a rewind.
-    Rewindable,
-}
-
-impl From<StateOption> for MessageState {
-    fn from(state: StateOption) -> Self {
-        match state {
-            StateOption::Visible => Self::Visible,
-            StateOption::InFlight => Self::Leased,
-            StateOption::Delayed => Self::Delayed,
-            StateOption::Half => Self::Half,
-            StateOption::Rewindable => Self::Rewindable,
-        }
-    }
-}
-
 /// Arguments of `tercet queue peek`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PeekOptions {
@@ -370,14 +326,8 @@ pub(super) async fn peek(
 ) -> Result<(), Error> {
     let page = client.peek(&options.queue, options.state.into(), &[], options.count).await;
     let page = page.map_err(Error::queue(&options.queue))?;
-    output.list(&page.messages.iter().map(peeked_record).collect::<Vec<_>>());
+    output.list(&peeked_records(&page.messages));
     Ok(())
-}
-
-fn peeked_record(peeked: &PeekedMessage) -> Record {
-    let message = peeked.message.clone().unwrap_or_default();
-    let state = peeked.state().as_str_name().trim_start_matches("MESSAGE_STATE_").to_lowercase();
-    with_message(Record::default().with("id", message.id).with("state", state), &message)
 }
 
 /// Arguments of `tercet queue tail`.
@@ -389,7 +339,7 @@ pub(crate) struct TailOptions {
     #[arg(long, default_value = "-10m", value_name = "TIME", allow_hyphen_values = true)]
     #[arg(value_parser = units::time_ms)]
     since: u64,
-    /// Keep printing new messages. Those that are acknowledged within a second can be missed.
+    /// Keep printing new messages. Those that are consumed within a second can be missed.
     #[arg(short, long)]
     follow: bool,
 }
@@ -406,18 +356,23 @@ pub(super) async fn tail(
     // Ids of the printed messages that the next search finds again, with the time they were sent.
     let mut printed: BTreeMap<u64, u64> = BTreeMap::new();
     let mut is_first = true;
+    if options.follow {
+        note("warning: messages that are consumed within a second can be missed");
+    }
     loop {
+        let filter = MessageFilter { sent_from_ms: since, ..MessageFilter::default() };
+        let states = [StateOption::Visible, StateOption::InFlight];
         let mut new_messages = BTreeMap::new();
-        for state in [MessageState::Visible, MessageState::Leased] {
-            for message in search(client, queue, state, since).await? {
-                if !printed.contains_key(&message.id) {
-                    new_messages.insert((message.enqueued_ms, message.id), message);
-                }
+        for peeked in search(client, queue, &states, &filter, usize::MAX).await? {
+            let message = peeked.message.unwrap_or_default();
+            if !printed.contains_key(&message.id) {
+                let record =
+                    with_message(Record::default().with("id", peeked.message_id), &message);
+                new_messages.insert((message.enqueued_ms, message.id), record);
             }
         }
-        let record =
-            |message: &Message| with_message(Record::default().with("id", message.id), message);
-        let records: Vec<Record> = new_messages.values().map(record).collect();
+        printed.extend(new_messages.keys().map(|(sent_ms, id)| (*id, *sent_ms)));
+        let records: Vec<Record> = new_messages.into_values().collect();
         if !records.is_empty() {
             match output.stream(&records, is_first) {
                 // The reader has ended, as `head` does.
@@ -429,81 +384,10 @@ pub(super) async fn tail(
         if !options.follow {
             return Ok(());
         }
-        printed.extend(new_messages.keys().map(|(sent_ms, id)| (*id, *sent_ms)));
         since = printed.values().copied().max().unwrap_or(since).max(since);
         printed.retain(|_, sent_ms| *sent_ms >= since);
         sleep(TAIL_INTERVAL).await;
     }
-}
-
-/// All messages in a state that were sent at a time or later.
-async fn search(
-    client: &Client,
-    queue: &str,
-    state: MessageState,
-    sent_from_ms: u64,
-) -> Result<Vec<Message>, Error> {
-    let filter = Some(MessageFilter { sent_from_ms, ..MessageFilter::default() });
-    let (mut messages, mut after) = (Vec::new(), Bytes::new());
-    loop {
-        let request = SearchRequest {
-            queue: queue.to_owned(),
-            state: state.into(),
-            filter: filter.clone(),
-            after,
-            limit: LIST_PAGE_SIZE,
-        };
-        let page = client.search(request).await.map_err(Error::queue(queue))?;
-        messages.extend(page.messages.into_iter().filter_map(|peeked| peeked.message));
-        if page.next.is_empty() {
-            return Ok(messages);
-        }
-        after = page.next;
-    }
-}
-
-/// Prints where a message is and what happened to it. Returns `false` if nothing is known about it.
-pub(crate) async fn trace(
-    client: &Client,
-    output: Output,
-    queue: &str,
-    id: u64,
-) -> Result<bool, Error> {
-    let reply = client.explain(queue, id).await.map_err(Error::queue(queue))?;
-    let message = reply.message.as_ref().map(peeked_record);
-    let events = reply.events.iter().map(|event| {
-        Record::default()
-            .with_time("at_ms", event.at_ms)
-            .with("event", event.kind.as_str())
-            .with("detail", event.detail)
-            .with("queue", event.queue.as_str())
-            .with("other_queue", event.other_queue.as_str())
-    });
-    let events: Vec<Record> = events.collect();
-    let is_known = message.is_some() || !events.is_empty();
-    if output == Output::Json {
-        out(&json!({
-            "message": message.map(|message| message.json()),
-            "events": events.iter().map(Record::json).collect::<Vec<_>>(),
-            "complete": reply.complete,
-        })
-        .to_string());
-        return Ok(is_known);
-    }
-    match message {
-        Some(message) => output.details(&message),
-        None => out(&format!("message {id} is not in queue {queue}")),
-    }
-    if events.is_empty() {
-        out(&format!("no timeline; trace new messages with: tercet queue update {queue} --trace"));
-    } else {
-        out("");
-        output.list(&events);
-    }
-    if !reply.complete {
-        out("the search was not complete: the message may be delayed, or have more events");
-    }
-    Ok(is_known)
 }
 
 #[cfg(test)]
@@ -528,37 +412,13 @@ mod tests {
             let sent = RefCell::new(Vec::new());
             let ids = bodies.send(|batch| {
                 assert!(batch.len() <= MAX_MESSAGES_PER_CALL);
-                let ids = (0..batch.len() as u64).collect();
+                let ids = vec![String::new(); batch.len()];
                 sent.borrow_mut().extend(batch);
                 std::future::ready(Ok(ids))
             });
             assert_eq!(ids.await.expect("they are sent").len(), expected);
             assert!(sent.borrow().iter().all(|body| !body.is_empty()));
         }
-    }
-
-    #[test]
-    fn bodies_are_complete_in_json_and_truncated_in_tables() {
-        let record = |body: &[u8]| {
-            let body = Bytes::copy_from_slice(body);
-            with_message(Record::default(), &Message { body, ..Message::default() })
-        };
-        assert_eq!(record(b"plain").json()["body"], "plain");
-        assert_eq!(record(b"\xff\x00").json()["body_base64"], "/wA=");
-        let long = record(&[b'x'; 5000]);
-        assert_eq!(long.json()["body"].as_str().map(str::len), Some(5000));
-        assert!(Output::Text.table(&[long]).ends_with("… (5000 bytes)"));
-    }
-
-    #[test]
-    fn an_attribute_is_shown_as_it_was_given() {
-        for (text, expected) in [
-            ("n=a:b=c", json!({ "name": "n", "type": "String", "value": "a:b=c" })),
-            ("n:Number.int=4", json!({ "name": "n", "type": "Number.int", "value": "4" })),
-        ] {
-            assert_eq!(parse_attribute(text).map(|parsed| attribute_json(&parsed)), Ok(expected));
-        }
-        assert!(parse_attribute("n").is_err());
     }
 
     #[test]

@@ -2,21 +2,28 @@
 //! calls as any other program. Each queue, or each of its partitions, is stored in one shard.
 
 mod attributes;
+mod inspect;
 mod messages;
 mod transfers;
 
 use clap::Subcommand;
+use futures::{StreamExt as _, stream};
 use serde_json::json;
-use tercet_client::{Client, GetQueueReply};
+use tercet_client::{Client, GetQueueReply, QueueAttributes};
+use tercet_proto::queue::v1::QueueName;
+use tokio::time::timeout;
 
 use self::attributes::{AttributeOptions, with_attributes};
-pub(crate) use self::attributes::{TraceOption, resolve_flag_pair};
-pub(crate) use self::messages::{Bodies, parse_name_value, print_sent, trace};
+pub(crate) use self::attributes::{SPELLING_PREFIX, TraceOption, resolve_flag_pair};
+use self::inspect::with_counts;
+pub(crate) use self::messages::{
+    Bodies, DEFAULT_ATTRIBUTE_TYPE, attribute, parse_attribute, parse_name_value, print_sent,
+};
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
 use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
-use crate::limits::LIST_PAGE_SIZE;
-use crate::output::{Confirmation, Record, note};
+use crate::limits::{CONCURRENT_READS, COUNTS_TIMEOUT, LIST_PAGE_SIZE};
+use crate::output::{Confirmation, Output, Record, note};
 use crate::target::{CommonOptions, all_pages};
 use crate::units;
 
@@ -34,7 +41,7 @@ pub(crate) enum QueueCommand {
         #[command(flatten)]
         attributes: AttributeOptions,
     },
-    /// List queues.
+    /// List queues with their counts and the age of their oldest messages.
     #[command(after_help = "Example: tercet queue list order")]
     List {
         /// Only queues with this text in their names.
@@ -47,16 +54,30 @@ pub(crate) enum QueueCommand {
         /// Name of the queue.
         queue: String,
     },
+    /// Show why the messages of a queue wait, its blocked message groups, its consumers and its
+    /// busiest tenants.
+    #[command(after_help = "Example: tercet queue inspect orders")]
+    Inspect {
+        /// Name of the queue.
+        queue: String,
+    },
     /// Change attributes of a queue. The others keep their values.
-    #[command(
-        after_help = "Example: tercet queue update orders --visibility-timeout 2m --no-trace"
-    )]
+    #[command(after_help = "Examples:
+  tercet queue update orders --visibility-timeout 2m --no-trace
+  tercet queue update orders --max-rate 10/s --tenant-max-in-flight 5 --backoff 1s..10m
+  tercet queue update orders --tenant-limits 'acme: max-in-flight=20 max-rate=5/s'")]
     Update {
         /// Name of the queue.
         queue: String,
         #[command(flatten)]
         attributes: AttributeOptions,
     },
+    /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention.
+    #[command(after_help = "Example: tercet queue pause orders --tenant acme")]
+    Pause(PauseOptions),
+    /// Deliver the messages of a paused queue or tenant again.
+    #[command(after_help = "Example: tercet queue resume orders")]
+    Resume(PauseOptions),
     /// Delete a queue with all its messages.
     #[command(after_help = "Example: tercet queue delete orders")]
     Delete {
@@ -68,6 +89,7 @@ pub(crate) enum QueueCommand {
     /// Send messages from arguments, files or standard input.
     #[command(after_help = "Examples:
   tercet queue send orders '{\"order\": 7}'
+  tercet queue send orders urgent --message-group-id acme --attribute tercet.priority=9
   tercet queue send orders --lines --file orders.jsonl")]
     Send(SendOptions),
     /// Receive messages. Without --ack they return to the queue after the visibility timeout. Exits with 1
@@ -88,7 +110,7 @@ pub(crate) enum QueueCommand {
     /// Print messages in the order they were sent, without receiving them.
     #[command(after_help = "Example: tercet queue tail orders --since -1h -f")]
     Tail(TailOptions),
-    /// Print the next messages of a queue without receiving them.
+    /// Print the next messages of a queue and why they wait, without receiving them.
     #[command(after_help = "Example: tercet queue peek orders --state in-flight -n 5")]
     Peek(PeekOptions),
     /// Delete all messages of a queue, including those in flight.
@@ -126,6 +148,16 @@ pub(crate) enum QueueCommand {
     Migrate(MigrateCommand),
 }
 
+/// Arguments of `tercet queue pause` and `resume`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PauseOptions {
+    /// Name of the queue.
+    queue: String,
+    /// Only the messages with this MessageGroupId. The tenant keeps its other limits.
+    #[arg(long)]
+    tenant: Option<String>,
+}
+
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Result<bool, Error> {
     let (client, output) = (options.cluster.queue_client().await?, options.output);
@@ -138,10 +170,13 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             let text = format!("queue {queue} created in {}", describe_shards(&shards));
             output.result(&text, &Record::default().with("queue", queue).with("shard_ids", shards));
         }
-        QueueCommand::List { search } => list(options, &client, &search).await?,
+        QueueCommand::List { search } => list(&client, output, &search).await?,
         QueueCommand::Describe { queue } => {
             output.details(&describe(&client, &queue).await?);
         }
+        QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
+        QueueCommand::Pause(pause) => set_paused(&client, output, pause, true).await?,
+        QueueCommand::Resume(pause) => set_paused(&client, output, pause, false).await?,
         QueueCommand::Update { queue, attributes } => {
             let updated = client.set_queue_attributes(&queue, attributes.into()).await;
             let updated = updated.map_err(Error::queue(&queue))?;
@@ -196,19 +231,65 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     Ok(true)
 }
 
-async fn list(options: &CommonOptions, client: &Client, search: &str) -> Result<(), Error> {
-    let queues = all_pages(|after| async move {
-        let page = client.list_queues(search, &after, LIST_PAGE_SIZE).await?;
-        Ok::<_, tercet_client::Error>((page.queues, page.next))
+/// The queues that the key pair may read, and that have `search` in their names.
+pub(crate) async fn all_queues(
+    client: &Client,
+    search: &str,
+) -> Result<Vec<QueueName>, tercet_client::Error> {
+    let page = |after: String| async move {
+        client.list_queues(search, &after, LIST_PAGE_SIZE).await.map(|it| (it.queues, it.next))
+    };
+    all_pages(page).await
+}
+
+/// Asks each queue for its counts, because the overview of a node needs the permission to read all
+/// queues. A queue whose shard is down is listed without counts.
+async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error> {
+    let queues = all_queues(client, search).await.map_err(Error::call("queue list"))?;
+    let records = stream::iter(queues).map(|listed| async move {
+        let reply = timeout(COUNTS_TIMEOUT, client.get_queue(&listed.queue)).await;
+        let reply = reply.ok().and_then(Result::ok);
+        if reply.is_none() {
+            note(&format!("warning: the counts of queue {} cannot be read", listed.queue));
+        }
+        with_counts(Record::default().with("queue", listed.queue), reply.as_ref())
+            .with("paused", reply.and_then(|reply| reply.attributes?.paused))
+            .with("shard", listed.shard)
+            .with("partitions", listed.partitions.max(1))
     });
-    let records = queues.await.map_err(Error::call("queue list"))?.into_iter().map(|queue| {
-        let partitions = queue.partitions.max(1);
-        Record::default()
-            .with("queue", queue.queue)
-            .with("shard", queue.shard)
-            .with("partitions", partitions)
-    });
-    options.output.list(&records.collect::<Vec<_>>());
+    output.list(&records.buffered(CONCURRENT_READS).collect::<Vec<_>>().await);
+    Ok(())
+}
+
+async fn set_paused(
+    client: &Client,
+    output: Output,
+    PauseOptions { queue, tenant }: PauseOptions,
+    is_paused: bool,
+) -> Result<(), Error> {
+    let (mut change, mut subject) = (QueueAttributes::default(), format!("queue {queue}"));
+    if let Some(tenant) = &tenant {
+        let reply = client.get_queue(&queue).await.map_err(Error::queue(&queue))?;
+        let present = reply.attributes.and_then(|mut present| present.tenants.remove(tenant));
+        let mut limits = present.unwrap_or_default();
+        limits.paused = is_paused;
+        change.tenants.insert(tenant.clone(), limits);
+        subject = format!("tenant {tenant} of {subject}");
+    } else {
+        change.paused = Some(is_paused);
+    }
+    let now = client.set_queue_attributes(&queue, change).await.map_err(Error::queue(&queue))?;
+    let text = format!("{subject} {}", if is_paused { "paused" } else { "resumed" });
+    let record = Record::default().with("queue", queue.as_str()).with("tenant", tenant.clone());
+    output.result(&text, &record.with("paused", is_paused));
+    if !is_paused && now.paused() {
+        note(&format!("the queue is still paused; resume it with: tercet queue resume {queue}"));
+    }
+    if !is_paused && tenant.is_none() {
+        for (tenant, _) in now.tenants.iter().filter(|(_, limits)| limits.paused) {
+            note(&format!("tenant {tenant:?} is still paused; resume it with --tenant"));
+        }
+    }
     Ok(())
 }
 
@@ -245,14 +326,12 @@ async fn describe(client: &Client, queue: &str) -> Result<Record, Error> {
 
 fn queue_record(queue: &GetQueueReply) -> Record {
     let counters = queue.counters.unwrap_or_default();
-    let mut record = Record::default()
+    let record = Record::default()
         .with("queue", queue.queue.as_str())
         .with("shard_ids", shards(queue))
         .with_time("created_ms", queue.created_ms);
+    let mut record = with_counts(record, Some(queue));
     for (name, value) in [
-        ("visible", counters.visible),
-        ("in_flight", counters.leased),
-        ("delayed", counters.delayed),
         ("arriving", counters.arriving),
         ("half", counters.half),
         ("rewindable", counters.rewindable),
@@ -283,8 +362,6 @@ fn queue_record(queue: &GetQueueReply) -> Record {
 
 #[cfg(test)]
 mod tests {
-    use tercet_client::QueueAttributes;
-
     use super::*;
 
     #[test]
@@ -294,6 +371,7 @@ mod tests {
             queue: "orders".to_owned(),
             shard: 2,
             attributes: Some(attributes),
+            counters: Some(tercet_proto::queue::v1::QueueCounters::default()),
             ..GetQueueReply::default()
         };
         let json = queue_record(&queue).json();

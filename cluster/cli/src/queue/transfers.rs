@@ -10,8 +10,9 @@ use tercet_client::{
     Client, GetMigrationReply, GetRedriveReply, MessageFilter, MigrationPhase, StartRedriveRequest,
 };
 
+use super::messages::parse_name_value;
 use crate::error::Error;
-use crate::output::{Output, Record};
+use crate::output::{Output, Record, note};
 
 const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -22,6 +23,7 @@ pub(crate) enum RedriveCommand {
     /// one queue.
     #[command(after_help = "Examples:
   tercet queue redrive start dead --dry-run
+  tercet queue redrive start dead --attribute customer=acme
   tercet queue redrive start dead --to orders --rate 10")]
     Start {
         /// The queue that the messages leave.
@@ -32,6 +34,9 @@ pub(crate) enum RedriveCommand {
         /// Only dead letters of this queue.
         #[arg(long, value_name = "QUEUE")]
         from: Option<String>,
+        /// Only messages with this attribute. Repeatable.
+        #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = parse_name_value)]
+        attributes: Vec<(String, String)>,
         /// Maximum number of messages; 0 = all.
         #[arg(long, default_value_t = 0, value_name = "MESSAGES")]
         max: u64,
@@ -63,12 +68,19 @@ pub(super) async fn redrive(
     command: RedriveCommand,
 ) -> Result<(), Error> {
     let queue = match command {
-        RedriveCommand::Start { queue, to, from, max, rate, dry_run } => {
-            let origin_queue = from.unwrap_or_default();
+        RedriveCommand::Start { queue, to, from, attributes, max, rate, dry_run } => {
+            if to.is_none() {
+                warn_unless_dead_letter_queue(client, &queue).await?;
+            }
+            let filter = MessageFilter {
+                origin_queue: from.unwrap_or_default(),
+                attributes: attributes.into_iter().collect(),
+                ..MessageFilter::default()
+            };
             let request = StartRedriveRequest {
                 queue: queue.clone(),
                 target: to.unwrap_or_default(),
-                filter: Some(MessageFilter { origin_queue, ..MessageFilter::default() }),
+                filter: Some(filter),
                 max_messages: max,
                 rate,
                 dry_run,
@@ -85,6 +97,22 @@ pub(super) async fn redrive(
     };
     let progress = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
     output.details(&redrive_record(&progress));
+    Ok(())
+}
+
+/// It is no error, because the queue can still have dead letters: those of a subscription, or from
+/// before a policy was changed.
+async fn warn_unless_dead_letter_queue(client: &Client, queue: &str) -> Result<(), Error> {
+    if !client.dead_letter_sources(queue).await.map_err(Error::queue(queue))?.is_empty() {
+        return Ok(());
+    }
+    let attributes = client.get_queue(queue).await.map_err(Error::queue(queue))?.attributes;
+    let policy = attributes.and_then(|attributes| attributes.dead_letter);
+    let hint = match policy.map(|policy| policy.queue).filter(|dead| !dead.is_empty()) {
+        Some(dead) => format!("return its dead letters with: tercet queue redrive start {dead}"),
+        None => "move its messages with --to QUEUE".to_owned(),
+    };
+    note(&format!("warning: {queue} is not the dead-letter queue of any queue; {hint}"));
     Ok(())
 }
 

@@ -287,6 +287,7 @@ impl Queue for Fake {
         let partitions =
             if call.into_inner().queue.contains('.') { 1 } else { *self.state.partitions.lock() };
         Ok(Response::new(LocateReply {
+            cluster_id: 1,
             shard,
             revision: shard.into(),
             leader: String::new(),

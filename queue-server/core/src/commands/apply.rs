@@ -44,7 +44,7 @@ impl QueueMachine {
         self.change_queue(id, apply).unwrap_or(Err(Refusal::QueueMissing))
     }
 
-    fn send(
+    pub(crate) fn send(
         &mut self,
         context: &Context,
         queue: QueueId,
@@ -137,6 +137,16 @@ impl QueueMachine {
             }
             Command::MigrateQueue { name, to } => self.start_migration(context, &name, to, rows),
             Command::CancelMigration { name } => self.cancel_migration(context, &name, rows),
+            Command::ChangeMessage { queue, change } => {
+                self.change_message(context, queue, &change, rows)
+            }
+            Command::PutSchedule { queue, schedule } => {
+                self.put_schedule(context, queue, schedule, rows)
+            }
+            Command::DeleteSchedule { queue, name } => {
+                self.apply_to(queue, |queue| queue.delete_schedule(&name, rows))
+            }
+            Command::RunSchedule { queue, run } => self.run_schedule(context, queue, run, rows),
             Command::Topic(command) => self.apply_topic_command(context, command, rows),
         }
     }
@@ -163,6 +173,11 @@ impl Machine for QueueMachine {
             }
             Command::Confirm { queue, ids, .. } => {
                 keys.extend(ids.iter().take(MAX_BATCH).map(|id| keys::half(*queue, *id)));
+            }
+            Command::ChangeMessage { queue, change } => change.keys(*queue, keys),
+            Command::RunSchedule { queue, run } => {
+                let messages = std::slice::from_ref(&run.message);
+                self.queues.get(queue).inspect(|queue| queue.prefetch_dedup_ids(messages, keys));
             }
             Command::Send { queue, messages } => {
                 self.queues.get(queue).inspect(|queue| queue.prefetch_dedup_ids(messages, keys));
@@ -204,6 +219,7 @@ impl Machine for QueueMachine {
                 ids.iter().for_each(|id| queue.prefetch_entry(&id.key, keys));
             }
             Ok(OutboxRecord::Transfer(record)) => self.prefetch_transfer(&record, keys),
+            Ok(OutboxRecord::Rejected { source, .. }) => source.keys(keys),
             _ => {}
         }
     }

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::commands::topic_command::TopicCommand;
+use crate::history::change_message::MessageChange;
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::Header;
 use crate::timers::due_work::DueWork;
+use crate::timers::schedules::{Schedule, ScheduleRun};
 
 /// A command. Each variant documents its reply, and its refusals in order of precedence. Those
 /// of [`Command::check_sizes`] come first.
@@ -60,7 +62,8 @@ pub enum Command {
     /// Sends messages to a queue, all or none. Duplicates get the ids of the messages that they
     /// repeat. Reply: `Sent`.
     ///
-    /// Refuses: `QueueMissing`, `DelayOutOfRange`, `BodyTooLarge`, `QueueFull`, `NumbersExhausted`,
+    /// Refuses: `QueueMissing`, `DelayOutOfRange`, `BodyTooLarge`, `QueueMigrating` (for a unique
+    /// key), `QueueFull`, `NumbersExhausted`,
     /// `TooManyLanes`, `DelayInTransaction`, `NotTransactional`,
     /// `TooManyHalfMessages`.
     #[bilrost(tag(4), message)]
@@ -223,6 +226,51 @@ pub enum Command {
         /// As for `Receive`.
         lease_ms: Option<u64>,
     },
+    /// Deletes, retries or moves a message by its id. Reply: `Done`, or `InTransit` if it moves to
+    /// another shard.
+    ///
+    /// Refuses: `QueueMissing`, `MessageMissing`, `MessageInTransit`, `MessageUncommitted`, and for
+    /// a move `QueueMigrating`, `TooManyLeased`, `RedriveToItself`, `RedriveTargetMissing`,
+    /// `TargetFull`, `NumbersExhausted`.
+    #[bilrost(tag(22), message)]
+    ChangeMessage {
+        /// The queue.
+        queue: QueueId,
+        /// The message, and what to do with it.
+        change: MessageChange,
+    },
+    /// Adds a schedule, or replaces the one with its name. The next due time stays if the expression
+    /// and the time zone do. Reply: `Done`.
+    ///
+    /// Refuses: `NameInvalid`, `QueueMissing`, `BodyEmpty`, `BodyTooLarge`, `ScheduleOutOfRange`,
+    /// `TooMuchMetadata`.
+    #[bilrost(tag(23), message)]
+    PutSchedule {
+        /// The queue.
+        queue: QueueId,
+        /// The schedule, with its first due time.
+        schedule: Schedule,
+    },
+    /// Deletes a schedule. Reply: `Done`.
+    ///
+    /// Refuses: `QueueMissing`, `ScheduleMissing`.
+    #[bilrost(tag(24), message)]
+    DeleteSchedule {
+        /// The queue.
+        queue: QueueId,
+        /// The schedule's name.
+        name: String,
+    },
+    /// Sends the message of a schedule that is due, and stores its next due time. Reply: `Sent`.
+    ///
+    /// Refuses: `QueueMissing`, `ScheduleNotDue`, and as `Send`.
+    #[bilrost(tag(25), message)]
+    RunSchedule {
+        /// The queue.
+        queue: QueueId,
+        /// The schedule and its message.
+        run: ScheduleRun,
+    },
 }
 
 tercet_machine::tagged_enum!(Command::DeleteQueue { name });
@@ -315,12 +363,22 @@ pub struct NewMessage {
     pub dedup_id: String,
     /// Whether it stays invisible until it is committed.
     pub is_half: bool,
+    /// It stays invisible at least until this time; 0 is no time.
+    pub deliver_at: TimestampMs,
+    /// At most 128 bytes, or empty. While a message with this key is in the queue, this one is a
+    /// duplicate of it.
+    pub unique_key: String,
 }
 
 impl NewMessage {
     /// Whether it does not belong to the default lane.
     pub(crate) fn needs_own_lane(&self) -> bool {
         self.priority != PRIORITY_DEFAULT || !self.tenant.is_empty() || !self.group.is_empty()
+    }
+
+    /// The most that it adds towards the limit on lanes.
+    pub(crate) fn lanes(&self) -> u8 {
+        u8::from(self.needs_own_lane()).saturating_add((!self.unique_key.is_empty()).into())
     }
 }
 
@@ -336,6 +394,8 @@ impl Default for NewMessage {
             group: String::new(),
             dedup_id: String::new(),
             is_half: false,
+            deliver_at: TimestampMs(0),
+            unique_key: String::new(),
         }
     }
 }

@@ -114,6 +114,9 @@ pub enum Reply {
         /// As for `Sent`.
         sent: Vec<TimestampMs>,
     },
+    /// The message is on its way to another shard, which may still reject it.
+    #[bilrost(tag(15), message)]
+    InTransit,
 }
 
 tercet_machine::tagged_enum!(Reply::Done);

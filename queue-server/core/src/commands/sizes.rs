@@ -11,9 +11,10 @@ use crate::limits::{
     MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_FILTER_POLICY_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND,
     MAX_MESSAGE_GROUP_BYTES, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES_PER_SUBSCRIPTION,
     MAX_METADATA_KEYS, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_REWIND_POSITIONS, MAX_SEND_BYTES,
-    MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TENANT_BYTES, MAX_TICK_ITEMS,
+    MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES,
+    MAX_TICK_ITEMS,
 };
-use crate::model::attributes::{AttributeChanges, Attributes};
+use crate::model::attributes::AttributeChanges;
 use crate::model::filter::keys::{check_tags, is_routing_key};
 use crate::model::message::{Header, headers_fit, size};
 use crate::model::message_attributes::check_body;
@@ -54,8 +55,26 @@ impl Command {
                 Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)
             }
             Self::Tick { items } => Refusal::CountOutOfRange.unless(items.len() <= MAX_TICK_ITEMS),
-            Self::CreateQueue { attributes: Attributes { metadata, .. }, .. }
-            | Self::Topic(TopicCommand::Create {
+            Self::ChangeMessage { change, .. } => {
+                let body_bytes = change.body_bytes().min(MAX_MESSAGE_BYTES_UPPER_BOUND as usize);
+                Refusal::CommandTooLarge
+                    .unless(fits(body_bytes.saturating_add(MAX_SMALL_COMMAND_BYTES)))?;
+                change.check()
+            }
+            Self::PutSchedule { schedule, .. } => {
+                schedule.check()?;
+                check_labels("", &schedule.group, "")?;
+                Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES))
+            }
+            Self::RunSchedule { run, .. } => check_send(std::slice::from_ref(&run.message)),
+            Self::CreateQueue { attributes, .. } => {
+                Refusal::MetadataOutOfRange.unless(attributes.metadata.is_valid())?;
+                Refusal::TenantLimitsOutOfRange
+                    .unless(attributes.tenants.len() <= MAX_TENANT_OVERRIDES)?;
+                let bytes = attributes.metadata_bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
+                Refusal::CommandTooLarge.unless(fits(bytes.min(MAX_CHANGE_BYTES)))
+            }
+            Self::Topic(TopicCommand::Create {
                 attributes: TopicAttributes { metadata, .. },
                 ..
             }) => {
@@ -84,6 +103,7 @@ impl Command {
             }
             Self::DeleteQueue { .. }
             | Self::Purge { .. }
+            | Self::DeleteSchedule { .. }
             | Self::MigrateQueue { .. }
             | Self::CancelMigration { .. }
             | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),
@@ -136,6 +156,7 @@ fn check_send(messages: &[NewMessage]) -> Result<(), Refusal> {
     let check = |message: &NewMessage| {
         check_content(&message.body, message.attribute_bytes, &message.headers)?;
         Refusal::PriorityOutOfRange.unless(message.priority <= MAX_PRIORITY)?;
+        check_id(&message.unique_key)?;
         check_labels(&message.tenant, &message.group, &message.dedup_id)
     };
     check_batch(messages, check, |message| size(&message.body, &message.headers))
@@ -149,6 +170,8 @@ fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
             check_content(body, message.attribute_bytes, &message.headers)?;
         }
         check_labels(&message.tenant, &message.group, &message.dedup_id)?;
+        Refusal::PriorityOutOfRange.unless(message.priority <= Some(MAX_PRIORITY))?;
+        check_id(&message.unique_key)?;
         check_tags(&message.tags)?;
         Refusal::RoutingKeyOutOfRange.unless(is_routing_key(&message.routing_key))
     };

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tercet_machine::TimestampMs;
 
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{Header, size};
@@ -85,7 +86,7 @@ pub enum TopicCommand {
         notice: Bytes,
     },
     /// Removes a subscription from its topic. Reply: `Done`. Its waiting messages are still
-    /// delivered, unless its deliveries fail for a minute.
+    /// delivered, unless it has no dead-letter queue and its deliveries fail for a minute.
     ///
     /// Refuses: `NameInvalid`, `TopicMissing`, `SubscriptionMissing`.
     #[bilrost(tag(25), message)]
@@ -159,6 +160,13 @@ pub struct Publication {
     /// Other bodies for the subscribers of `sqs`, `http` or `https`, each followed by the same
     /// attributes.
     pub protocol_bodies: BTreeMap<String, Bytes>,
+    /// See [`crate::NewMessage::priority`]. `None` is the default priority.
+    #[bilrost(encoding(varint))]
+    pub priority: Option<u8>,
+    /// See [`crate::NewMessage::deliver_at`].
+    pub deliver_at: TimestampMs,
+    /// See [`crate::NewMessage::unique_key`]. Each subscribed queue checks it for itself.
+    pub unique_key: String,
 }
 
 /// How messages are published. The leader fills the lists, see
@@ -194,8 +202,9 @@ impl Publication {
         self.protocol_bodies.get(protocol).unwrap_or(&self.body)
     }
 
-    /// Whether its copies may not belong to the default lane.
-    pub(crate) const fn needs_own_lane(&self) -> bool {
-        !self.tenant.is_empty() || !self.group.is_empty()
+    /// The most that each of its copies adds towards the limit on lanes.
+    pub(crate) fn lanes(&self) -> usize {
+        let has_lane = self.priority.is_some() || !self.tenant.is_empty() || !self.group.is_empty();
+        usize::from(has_lane).saturating_add((!self.unique_key.is_empty()).into())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A *lease* keeps a message invisible until a deadline. Normally a consumer holds it, and the
 //! number of the delivery is the consumer's receipt. A lease without a consumer is *parked*, and
-//! its receipt is not valid. A lease is parked if its message was released with a delay, is a dead
+//! its receipt is not valid. A lease is parked if its message is in backoff or was released with a delay, is a dead
 //! letter that cannot move yet, or is in transit to a queue of another shard (see
 //! `transfer::remote`).
 //!
@@ -99,14 +99,14 @@ impl Leases {
         self.get(receipt).filter(|lease| !lease.is_parked && now < lease.deadline)
     }
 
-    /// Adds a lease, or replaces that of the same delivery.
-    pub(crate) fn put(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        if let Some(previous) = self.by_delivery.insert(delivery, lease) {
-            self.unindex(delivery, &previous);
-        }
+    /// Adds a lease, or replaces and returns that of the same delivery.
+    pub(crate) fn put(&mut self, delivery: DeliveryNumber, lease: Lease) -> Option<Lease> {
+        let previous = self.by_delivery.insert(delivery, lease);
+        previous.inspect(|previous| self.unindex(delivery, previous));
         self.by_deadline.insert((lease.deadline, delivery));
         self.parked = self.parked.saturating_add(u64::from(lease.is_parked));
         self.dirty_packs.insert(pack_of(delivery.0));
+        previous
     }
 
     pub(crate) fn remove(&mut self, delivery: DeliveryNumber) -> Option<Lease> {

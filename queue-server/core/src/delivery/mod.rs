@@ -7,4 +7,6 @@ pub(crate) mod leases;
 pub(crate) mod receive;
 pub(crate) mod send;
 pub(crate) mod settle;
+pub(crate) mod throttle;
 pub(crate) mod transactions;
+pub(crate) mod unique_keys;

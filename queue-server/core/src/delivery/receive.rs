@@ -1,7 +1,8 @@
 //! Applies a receive: takes ready messages and gives the consumer a lease on each.
 //!
 //! The messages of a queue are in *lanes*, one for each priority, tenant and message group (see
-//! `lanes`), and `fair_scheduler` decides which lane is served next. A message that was received
+//! `lanes`), and `fair_scheduler` decides which lane is served next, within the limits of
+//! `throttle`. A message that was received
 //! and not acked is *unsettled*. The number of unsettled messages is limited, because each needs
 //! memory.
 
@@ -60,6 +61,10 @@ impl Queue {
             let max_lanes = if deliveries.is_empty() { usize::MAX } else { MAX_BATCH };
             let Some(lane) = self.next_lane(capacity, max_lanes) else { break };
             let wanted = options.count.saturating_sub(deliveries.len());
+            let wanted = self.allowed(lane.lane, wanted, context.now);
+            if wanted == 0 {
+                break;
+            }
             let seqs = match self.take_positions(lane, wanted, &mut capacity) {
                 Ok(seqs) => seqs,
                 // Return what was received so far. The next call is refused.
@@ -260,6 +265,7 @@ impl Queue {
         totals.redelivered = totals.redelivered.saturating_add(u64::from(attempts.received > 1));
         let lease = Lease::new(seq, attempts, context.now, lease_ms);
         self.start_lease(receipt, lease);
+        self.count_delivery(seq, context.now);
         let message = self.leased_message(receipt, lease);
         self.record_event(
             NewEvent::new(context.now, message.id, EventKind::Received, receipt.0),

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tercet_machine::{Context, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Rows, TimestampMs};
 
 use crate::commands::command::NewMessage;
 use crate::commands::reply::Reply;
@@ -18,10 +18,10 @@ use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
 use crate::model::message::MessageRow;
 use crate::model::message_attributes::check_body;
+use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::order::lane::LaneName;
 use crate::queue::state::Queue;
-use crate::storage::keys;
 
 /// The remaining capacity of the state machine, over all queues.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +87,8 @@ impl Queue {
             return reply;
         }
         let keys = messages.iter().map(|message| self.dedup_key(&message.group, &message.dedup_id));
-        let duplicate_checks = self.find_duplicates(context.now, keys, rows);
+        let mut duplicate_checks = self.find_duplicates(context.now, keys, rows);
+        self.find_taken_keys(&messages, &mut duplicate_checks);
         let is_new = |index: &usize| {
             duplicate_checks.get(*index).is_none_or(|check| *check == Duplicate::No)
         };
@@ -177,10 +178,13 @@ impl Queue {
             dedup_id: if message.group.is_empty() { String::new() } else { message.dedup_id },
             group: message.group,
             sequence,
+            deliver_at: message.deliver_at,
+            unique_key: message.unique_key,
             ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body))
         };
         rows.keep_body(id.body(), message.body);
         if message.is_half {
+            self.claim_unique_key(&row, rows);
             self.add_half_message(&row, rows);
             return 0;
         }
@@ -200,7 +204,15 @@ impl Queue {
         rows: &mut Rows,
     ) -> u64 {
         row.enqueued = event.time;
-        if let Some(due) = self.due_time(&row, self.delay_ms(delay_ms)) {
+        let mut delay_ms = self.delay_ms(delay_ms);
+        // What a subscription only forwards takes effect in its endpoint.
+        if self.kind != QueueKind::Forwarded {
+            self.claim_unique_key(&row, rows);
+            if row.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none()) {
+                delay_ms = delay_ms.max(row.deliver_at.since(event.time));
+            }
+        }
+        if let Some(due) = self.due_time(&row, delay_ms) {
             self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
             self.record_event(event, rows);
             self.record_event(NewEvent::new(event.time, event.id, EventKind::Delayed, due.0), rows);
@@ -229,15 +241,6 @@ impl Queue {
         (delay_ms > 0 || last_due.0 > 0).then(|| row.enqueued.plus(delay_ms).max(last_due))
     }
 
-    /// Stores a message that becomes visible at `row.enqueued`.
-    pub(crate) fn add_delayed(&mut self, row: &MessageRow, rows: &mut Rows) {
-        let key = keys::delayed(self.id, self.counters.delay_generation, row.enqueued, row.id);
-        rows.put(key, row.to_bytes());
-        self.delays.add(row.enqueued);
-        let lane = self.get_or_create_lane_for(row);
-        self.lanes.reserve_for_delayed(lane, row.enqueued);
-    }
-
     /// Checks the sizes of the messages and the capacity of the queue. `new_messages` are those of
     /// `messages` that are not duplicates.
     fn check_send(
@@ -246,8 +249,12 @@ impl Queue {
         messages: &[NewMessage],
         new_messages: &[&NewMessage],
     ) -> Result<(), Refusal> {
-        let refusals = messages.iter().filter_map(|message| self.check_message(message).err());
+        let refusals =
+            messages.iter().filter_map(|message| self.check_message(context.now, message).err());
         refusals.min().map_or(Ok(()), Err)?;
+        // The key may belong to a message that has not arrived yet.
+        let needs_keys = new_messages.iter().any(|message| !message.unique_key.is_empty());
+        Refusal::QueueMigrating.unless(!(needs_keys && self.lanes.is_arriving))?;
         let count = u64::try_from(new_messages.len()).unwrap_or(u64::MAX);
         let total = self.count().saturating_add(count);
         Refusal::QueueFull
@@ -271,27 +278,27 @@ impl Queue {
             self.lanes.lane_for_new(name)
         });
         let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
-        Refusal::TooManyLanes
-            .unless(new_lanes.is_empty() || self.has_lane_capacity(new_lanes.len(), free_lanes))
+        let new_keys = new_messages.iter().filter(|message| !message.unique_key.is_empty());
+        let count = new_lanes.len().saturating_add(new_keys.count());
+        Refusal::TooManyLanes.unless(count == 0 || self.has_lane_capacity(count, free_lanes))
     }
 
     fn check_half_messages(&self, messages: &[&NewMessage], capacity: u64) -> Result<(), Refusal> {
         let is_transactional = self.definition.attributes.transaction.is_some();
         let half_count = messages.iter().filter(|message| message.is_half).count();
         let half_count = u64::try_from(half_count).unwrap_or(u64::MAX);
-        Refusal::DelayInTransaction.unless(
-            !is_transactional
-                || messages.iter().all(|message| self.delay_ms(message.delay_ms) == 0),
-        )?;
+        let is_prompt = |it: &&NewMessage| self.delay_ms(it.delay_ms) == 0 && it.deliver_at.0 == 0;
+        Refusal::DelayInTransaction.unless(!is_transactional || messages.iter().all(is_prompt))?;
         Refusal::NotTransactional.unless(half_count == 0 || is_transactional)?;
         let capacity =
             capacity.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.half_messages.len()));
         Refusal::TooManyHalfMessages.unless(half_count <= capacity)
     }
 
-    fn check_message(&self, message: &NewMessage) -> Result<(), Refusal> {
+    fn check_message(&self, now: TimestampMs, message: &NewMessage) -> Result<(), Refusal> {
         let max_bytes = self.definition.attributes.max_message_bytes;
-        Refusal::DelayOutOfRange.unless(self.delay_ms(message.delay_ms) <= MAX_DELAY_MS)?;
+        let delay_ms = self.delay_ms(message.delay_ms).max(message.deliver_at.since(now));
+        Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
         check_body(&message.body, message.attribute_bytes, max_bytes)
     }
 }

@@ -24,7 +24,9 @@ impl Queue {
     fn finish_ack(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
         let id = self.index.id(seq);
         let is_retained = self.try_retain(seq);
-        if !is_retained {
+        if is_retained {
+            self.release_unique_key(id, rows);
+        } else {
             self.erase(seq, rows);
         }
         let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
@@ -51,7 +53,7 @@ impl Queue {
         lease: Lease,
         rows: &mut Rows,
     ) {
-        self.leases.put(receipt, lease);
+        self.put_lease(receipt, lease);
         let id = self.index.id(lease.seq);
         self.record_event(
             NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0),
@@ -71,12 +73,25 @@ impl Queue {
         if failed {
             self.record_push_failure(context.now);
         }
+        let lease = Lease { attempts, ..lease };
+        // A consumer's own delay takes precedence.
+        let delay_ms =
+            if failed && delay_ms == 0 { self.backoff_ms(context, &lease) } else { delay_ms };
         let kind = if failed { EventKind::Failed } else { EventKind::Released };
         self.record_event(
             NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
             rows,
         );
-        self.requeue(context, receipt, Lease { attempts, ..lease }, delay_ms, rows);
+        self.requeue(context, receipt, lease, delay_ms, rows);
+    }
+
+    /// How long the message of a failed delivery waits. One that has used up its attempts does not.
+    /// Units: milliseconds.
+    pub(crate) fn backoff_ms(&self, context: &Context, lease: &Lease) -> u64 {
+        if self.has_exhausted_attempts(&lease.attempts) {
+            return 0;
+        }
+        self.definition.attributes.backoff.wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
     }
 
     /// Ends a lease of zero duration, as a tick would.
@@ -90,11 +105,11 @@ impl Queue {
         let id = self.index.id(lease.seq);
         self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
         let lease = Lease { attempts: lease.attempts.fail(), ..lease };
-        self.requeue(context, receipt, lease, 0, rows);
+        self.requeue(context, receipt, lease, self.backoff_ms(context, &lease), rows);
         // A dead letter has to stay until the leader has read it for the reply to the receive.
         if let Some(lease) = self.leases.get(receipt).copied() {
-            let deadline = context.now.plus(MIN_LAST_LEASE_MS);
-            self.leases.put(receipt, Lease { deadline, ..lease });
+            let deadline = lease.deadline.max(context.now.plus(MIN_LAST_LEASE_MS));
+            self.put_lease(receipt, Lease { deadline, ..lease });
         }
     }
 
@@ -116,7 +131,7 @@ impl Queue {
         if !self.is_dropped(lease.seq) && (has_exhausted_attempts || delay_ms > 0) {
             let deadline =
                 if has_exhausted_attempts { context.now } else { context.now.plus(delay_ms) };
-            self.leases.put(receipt, Lease { deadline, is_parked: true, ..lease });
+            self.put_lease(receipt, Lease { deadline, is_parked: true, ..lease });
         } else {
             self.end_lease(receipt);
             self.make_visible(lease.seq, lease.attempts, None, context.now, rows);

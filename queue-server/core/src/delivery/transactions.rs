@@ -110,7 +110,7 @@ impl Queue {
             self.record_event(NewEvent::new(context.now, id, EventKind::Committed, seq), rows);
         } else {
             totals.half_rolled_back = totals.half_rolled_back.saturating_add(1);
-            rows.drop_body(id.body());
+            self.discard(id, rows);
             self.record_event(NewEvent::new(context.now, id, EventKind::RolledBack, 0), rows);
         }
         self.remove_half(id, rows);
@@ -166,7 +166,7 @@ impl Queue {
         let is_unanswered = half.has_exhausted_checks && half.deadline <= now;
         self.remove_half(id, rows);
         self.remember_outcome(TransactionOutcome { id, is_commit: false }, rows);
-        rows.drop_body(id.body());
+        self.discard(id, rows);
         let totals = &mut self.counters.totals;
         let total = if is_unanswered { &mut totals.half_expired } else { &mut totals.expired };
         *total = total.saturating_add(1);
@@ -181,7 +181,7 @@ impl Queue {
             self.half_messages.iter_from(MessageId(0)).map(|(id, _)| id).collect();
         for id in &ids {
             self.remove_half(*id, rows);
-            rows.drop_body(id.body());
+            self.discard(*id, rows);
         }
         u64::try_from(ids.len()).unwrap_or(u64::MAX)
     }

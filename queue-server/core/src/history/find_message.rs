@@ -2,31 +2,26 @@
 //!
 //! There is no index by id, so this scans the ranges of ids that each queue has in memory (see
 //! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
-//! lease of its queue. Delayed messages are on disk, sorted by due time; only the first 1,000 are
-//! read, from the queue that assigned the id and then from those that may have been migrated here.
+//! lease of its queue. Delayed messages have an index on disk.
 
-use tercet_machine::{RowSource, ShardId, StoreFailure};
+use tercet_machine::{Layout as _, RowSource, ShardId, StoreFailure};
 
 use crate::history::peek::{MessageView, PeekState, read_delayed_from};
 use crate::history::search::MessageState;
-use crate::limits::MAX_SEARCH_ROWS;
 use crate::model::address::BlockedReason;
 use crate::model::event::QueueEvent;
-use crate::model::ids::{MessageId, QueueId, is_pooled};
-use crate::model::partition::has_prefix;
+use crate::model::ids::{MessageId, QueueId};
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
+use crate::storage::load::row_error;
+use crate::timers::delays::DelayedIdRow;
 
 /// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageLookup {
-    /// The message, or `None` if it was not found in this shard. See also
-    /// `is_complete`.
+    /// The message, or `None` if it was not found in this shard.
     pub found: Option<LocatedMessage>,
-    /// Whether everything was searched. If not, the message may be a delayed one beyond the read
-    /// limit.
-    pub is_complete: bool,
 }
 
 /// A message and its location.
@@ -36,9 +31,6 @@ pub struct LocatedMessage {
     pub queue: QueueId,
     /// Its state.
     pub state: PeekState,
-    /// Its position in the queue. Messages that were sent with a delay or in a transaction have
-    /// none until they become visible.
-    pub position: Option<u64>,
     /// The message. Its origin shows where it came from.
     pub message: MessageView,
     /// Set if the dead-letter queue of its queue is missing or full.
@@ -84,37 +76,15 @@ impl QueueMachine {
         let others = self.queues.keys().copied().filter(|queue| *queue != origin);
         let queues =
             std::iter::once(origin).chain(others).filter_map(|queue| self.live_queue(queue));
-        for queue in queues.clone() {
-            if let Some(found) = self.find_in_queue(rows, queue, id)? {
-                return Ok(MessageLookup { found: Some(found), is_complete: true });
+        for queue in queues {
+            if let found @ Some(_) = self.find_in_queue(rows, queue, id)? {
+                return Ok(MessageLookup { found });
             }
         }
-        // A delayed message is in another queue than the one that assigned its id only after a
-        // transfer, or after a migration, which gives the delivery count a prefix.
-        let may_have_message = |queue: &&Queue| {
-            queue.delays.count() > 0
-                && (queue.id == origin
-                    || queue.counters.totals.arrived > 0
-                    || is_pooled(queue.counters.next_message)
-                    || has_prefix(queue.counters.next_delivery))
-        };
-        let mut remaining_rows = MAX_SEARCH_ROWS;
-        for queue in queues.filter(may_have_message) {
-            let from = keys::delayed_generation(queue.id, queue.counters.delay_generation);
-            let delayed = read_delayed_from(rows, queue, &from, remaining_rows)?;
-            remaining_rows = remaining_rows.saturating_sub(delayed.len());
-            if let Some(message) = delayed.into_iter().find(|delayed| delayed.message.id == id) {
-                let found = Some(locate(queue, PeekState::Delayed, None, message));
-                return Ok(MessageLookup { found, is_complete: true });
-            }
-            if remaining_rows == 0 {
-                break;
-            }
-        }
-        Ok(MessageLookup { found: None, is_complete: remaining_rows > 0 })
+        Ok(MessageLookup::default())
     }
 
-    fn find_in_queue(
+    pub(crate) fn find_in_queue(
         &self,
         rows: &dyn RowSource,
         queue: &Queue,
@@ -123,28 +93,33 @@ impl QueueMachine {
         if let Some(half) = queue.half_messages.get(id) {
             let half = std::iter::once((id, half.deadline));
             let message = self.read_half_messages(rows, queue.id, half)?.pop();
-            return Ok(message.map(|message| locate(queue, PeekState::Half, None, message)));
+            return Ok(message.map(|message| locate(queue, PeekState::Half, message)));
         }
         for seq in queue.index.positions_of(id) {
             let Some(current_state) = state_at(queue, seq) else { continue };
             if let Some((state, Some(message))) =
                 self.read_views(rows, queue.id, vec![current_state])?.pop()
             {
-                return Ok(Some(locate(queue, state, Some(seq), message)));
+                return Ok(Some(locate(queue, state, message)));
             }
         }
-        Ok(None)
+        let key = keys::delayed_by_id(queue.id, id.0);
+        let row = if queue.delays.count() > 0 { rows.get(&key)? } else { None };
+        let Some(row) = row else { return Ok(None) };
+        let DelayedIdRow { generation, due } =
+            DelayedIdRow::from_bytes(&row).map_err(|error| row_error(&key, error))?;
+        if generation < queue.counters.delay_generation {
+            return Ok(None);
+        }
+        let message =
+            read_delayed_from(rows, queue, &keys::delayed(queue.id, generation, due, id), 1)?;
+        Ok(message.into_iter().next().map(|message| locate(queue, PeekState::Delayed, message)))
     }
 }
 
-fn locate(
-    queue: &Queue,
-    state: PeekState,
-    position: Option<u64>,
-    message: MessageView,
-) -> LocatedMessage {
+fn locate(queue: &Queue, state: PeekState, message: MessageView) -> LocatedMessage {
     let dead_letter_blocked = queue.counters.dead_letter_blocked;
-    LocatedMessage { queue: queue.id, state, position, message, dead_letter_blocked }
+    LocatedMessage { queue: queue.id, state, message, dead_letter_blocked }
 }
 
 /// The state of the message at the position `seq`, or `None` if it was removed.
@@ -155,7 +130,7 @@ fn state_at(queue: &Queue, seq: u64) -> Option<(PeekState, MessageState)> {
     if queue.retained.contains(seq) {
         return Some((PeekState::Rewindable, MessageState::without_lease(queue, seq)));
     }
-    let lease = queue.leases.iter().map(|(_, lease)| lease).find(|lease| lease.seq == seq)?;
+    let (_, lease) = queue.lease_at(seq)?;
     let state = if lease.is_parked { PeekState::Delayed } else { PeekState::Leased };
-    Some((state, MessageState::of_lease(lease)))
+    Some((state, MessageState::of_lease(&lease)))
 }

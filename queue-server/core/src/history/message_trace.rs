@@ -214,6 +214,8 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
         (
             Kind::DeadLettered
             | Kind::Redriven
+            | Kind::Deleted
+            | Kind::Moved
             | Kind::Purged
             | Kind::Expired
             | Kind::RolledBack
@@ -280,7 +282,9 @@ fn join_queues(mut queues: BTreeMap<QueueId, VecDeque<QueueEvent>>) -> Vec<Queue
         };
         match event.kind {
             EventKind::Duplicate => {}
-            EventKind::DeadLettered | EventKind::Redriven => current_queue = event.other,
+            EventKind::DeadLettered | EventKind::Redriven | EventKind::Moved => {
+                current_queue = event.other;
+            }
             _ => current_queue = Some(queue),
         }
         events.push(event);

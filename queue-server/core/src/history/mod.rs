@@ -1,5 +1,6 @@
 //! Looking at messages without receiving them, their events, and rewinds.
 
+pub(crate) mod change_message;
 pub(crate) mod event_log;
 pub(crate) mod find_message;
 pub(crate) mod message_trace;
@@ -7,3 +8,4 @@ pub(crate) mod peek;
 pub(crate) mod retained;
 pub(crate) mod rewind;
 pub(crate) mod search;
+pub(crate) mod waits;

@@ -39,6 +39,9 @@ pub struct MessageView {
     /// When its lease or delay ends, or the next transaction check is due. It is `None` for a
     /// visible or retained message.
     pub until: Option<TimestampMs>,
+    /// Its position in the queue. Messages that were sent with a delay or in a transaction have
+    /// none until they become visible.
+    pub position: Option<u64>,
 }
 
 impl QueueMachine {
@@ -66,7 +69,7 @@ impl QueueMachine {
             let Some(value) = rows.get(&key)? else { continue };
             let message = MessageRow::from_bytes(&value).map_err(|error| row_error(&key, error))?;
             let attempts = DeliveryAttempts::default();
-            views.push(MessageView { message, attempts, until: Some(next_check) });
+            views.push(MessageView { message, attempts, until: Some(next_check), position: None });
         }
         Ok(views)
     }
@@ -89,7 +92,7 @@ pub(crate) fn read_delayed_from(
             Ok(message) => {
                 let until = Some(message.enqueued);
                 let attempts = DeliveryAttempts::default();
-                delayed.push(MessageView { message, attempts, until });
+                delayed.push(MessageView { message, attempts, until, position: None });
             }
             Err(error) => failure = Some(row_error(key, error)),
         }

@@ -49,6 +49,8 @@ pub struct SearchFilter {
     pub group: Option<String>,
     /// Its body contains these bytes, at most 256. A longer value matches nothing.
     pub body_contains: Option<Bytes>,
+    /// It has attributes with these names and values.
+    pub attributes: Vec<Header>,
 }
 
 /// The last message that a search looked at.
@@ -137,9 +139,12 @@ impl SearchCandidates {
             // of each result.
             let body_bytes = usize::try_from(view.message.body_bytes).unwrap_or(usize::MAX);
             bytes = bytes.saturating_add(body_bytes);
-            if let Some(wanted) = &filter.body_contains {
+            if filter.body_contains.is_some() || !filter.attributes.is_empty() {
                 let body = rows.body(view.message.id.body())?.unwrap_or_default();
-                if !contains(&view.message.split_body(body).0, wanted) {
+                let wanted = filter.body_contains.as_deref().unwrap_or_default();
+                if !view.message.has_attributes(&body, &filter.attributes)
+                    || !contains(&view.message.split_body(body).0, wanted)
+                {
                     continue;
                 }
             }
@@ -278,8 +283,16 @@ impl QueueMachine {
         let seqs: Vec<u64> = states.iter().map(|(_, state)| state.seq).collect();
         let messages = self.messages(rows, queue, &seqs)?;
         let view = |((tag, state), message): ((T, MessageState), Option<_>)| {
-            let MessageState { attempts, until, .. } = state;
-            (tag, message.map(|message| MessageView { message, attempts, until }))
+            let MessageState { attempts, until, seq } = state;
+            (
+                tag,
+                message.map(|message| MessageView {
+                    message,
+                    attempts,
+                    until,
+                    position: Some(seq),
+                }),
+            )
         };
         Ok(states.into_iter().zip(messages).map(view).collect())
     }
@@ -303,7 +316,7 @@ fn list_leases(
 }
 
 impl SearchFilter {
-    /// Whether a message matches all conditions except `body_contains`.
+    /// Whether a message matches all conditions except those on its body and attributes.
     fn matches(&self, view: &MessageView) -> bool {
         let (message, attempts) = (&view.message, &view.attempts);
         let origin = message.origin.as_ref();

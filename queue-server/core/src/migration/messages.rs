@@ -16,6 +16,7 @@ use bytes::Bytes;
 use tercet_machine::TimestampMs;
 
 use crate::delivery::dedup::DedupEntry;
+use crate::delivery::throttle::RateWindow;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::Attributes;
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -23,6 +24,7 @@ use crate::model::message::MessageRow;
 use crate::model::refusal::Refusal;
 use crate::model::totals::QueueTotals;
 use crate::storage::rows::DedupSummary;
+use crate::timers::schedules::Schedule;
 
 /// A record between the two shards. Tags 1 and 10 to 12 are used by
 /// [`crate::commands::outbox_record::OutboxRecord`].
@@ -52,6 +54,9 @@ pub(crate) enum MigrationMessage {
     /// All messages were sent.
     #[bilrost(tag(9), message)]
     Done { target: QueueId },
+    /// Some of the queue's rate windows and schedules. All arrive before the queue is opened.
+    #[bilrost(tag(13), message)]
+    Controls { target: QueueId, windows: Vec<RateWindow>, schedules: Vec<Schedule> },
 }
 
 tercet_machine::tagged_enum!(MigrationMessage::Cancel { target });
@@ -70,6 +75,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) lanes: u64,
     /// The number of unacked deliveries and half messages that the target must have capacity for.
     pub(crate) unsettled: u64,
+    /// See [`crate::order::lane::NameHash`]. The rate windows have only the hashes of their tenants.
+    pub(crate) hash_key: u64,
 }
 
 /// The counters with which the target continues.

@@ -13,7 +13,9 @@ use crate::commands::outbox_record::OutboxRecord;
 use crate::commands::reply::Reply;
 use crate::delivery::dedup::DedupCopyTarget;
 use crate::delivery::dedup_store::{DedupPack, entries};
-use crate::limits::{MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS};
+use crate::limits::{
+    MAX_LANES_PER_STEP, MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS,
+};
 use crate::migration::batch::{MigratingMessage, MigrationBatch};
 use crate::migration::messages::{
     MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
@@ -79,7 +81,8 @@ impl QueueMachine {
             attributes,
             created: queue.definition.created,
             revision: migration.revision,
-            lanes: queue.lanes.count(),
+            lanes: queue.used_lanes(),
+            hash_key: queue.lanes.hash_key,
             unsettled: queue.unsettled(),
         };
         send(&migration, MigrationMessage::Create(request), rows);
@@ -228,6 +231,20 @@ impl QueueMachine {
                 migration.sent_messages = migration.sent_messages.saturating_add(1);
             }
         }
+        if migration.phase == MigrationPhase::Leases {
+            self.change_queue(id, |queue| {
+                let windows = queue.take_windows(MAX_LANES_PER_STEP);
+                let schedules = queue.take_schedules(MAX_MIGRATION_SCHEDULES, rows);
+                if !windows.is_empty() || !schedules.is_empty() {
+                    let target = migration.target;
+                    send(
+                        &migration,
+                        MigrationMessage::Controls { target, windows, schedules },
+                        rows,
+                    );
+                }
+            });
+        }
         self.advance_phase(context, &mut migration, batch.is_last_pack, rows);
         self.put_outgoing(migration, rows);
         WorkOutcome::Done
@@ -254,7 +271,11 @@ impl QueueMachine {
         }
         let Some(queue) = self.queues.get(&id) else { return };
         let target = migration.target;
-        if migration.phase == MigrationPhase::Leases && !queue.has_messages_to_settle() {
+        let has_controls = queue.throttle.windows() > 0 || !queue.schedules.is_empty();
+        if migration.phase == MigrationPhase::Leases
+            && !queue.has_messages_to_settle()
+            && !has_controls
+        {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
             let dedup_ids = queue.counters.dedup_ids;
@@ -339,7 +360,7 @@ impl Queue {
             MigratingMessage::Half { id, .. } => {
                 let half = self.half_messages.get(id).copied()?;
                 self.remove_half(id, rows);
-                rows.drop_body(id.body());
+                self.discard(id, rows);
                 MigratedState::Half {
                     next: half.deadline,
                     checks: half.checks,
@@ -355,15 +376,11 @@ impl Queue {
                 self.erase(seq, rows);
                 MigratedState::Ready { attempts }
             }
-            MigratingMessage::Delayed { generation, due, id, .. } => {
+            MigratingMessage::Delayed { generation, .. } => {
                 if generation < self.counters.delay_generation {
                     return None;
                 }
-                rows.delete(keys::delayed(self.id, generation, due, id));
-                rows.drop_body(id.body());
-                self.delays.remove(due);
-                let lane = self.get_or_create_lane_for(&row);
-                self.lanes.release_reservation(lane);
+                self.erase_delayed(&row, rows);
                 MigratedState::Delayed
             }
         };

@@ -68,6 +68,14 @@ impl QueueMachine {
             MigrationMessage::Message(message) => {
                 return self.add_migrated(context, *message, rows);
             }
+            MigrationMessage::Controls { target, windows, schedules } => {
+                if self.incoming.contains_key(&target) {
+                    self.change_queue(target, |queue| {
+                        windows.into_iter().for_each(|window| queue.add_window(window));
+                        schedules.into_iter().for_each(|it| queue.store_schedule(it, rows));
+                    });
+                }
+            }
             MigrationMessage::Open(request) => self.open_target(context, &request, rows),
             MigrationMessage::Done { target } => {
                 self.forget_incoming(target, rows);
@@ -106,6 +114,9 @@ impl QueueMachine {
             queue.definition.created = request.created;
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
+            queue.lanes.hash_key = request.hash_key;
+            // The tenants of the former key are forgotten here.
+            queue.apply_limits();
         });
         let revision = request.revision;
         let migration =
@@ -267,6 +278,7 @@ impl Queue {
         rows: &mut Rows,
     ) {
         let id = row.id;
+        self.claim_unique_key(&row, rows);
         // Delayed and half messages have no position yet, and their event records 0.
         let seq = match state {
             MigratedState::Ready { attempts } => {

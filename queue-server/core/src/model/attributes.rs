@@ -17,8 +17,10 @@ use crate::limits::{
     MAX_VISIBILITY_TIMEOUT_S, MIN_DEAD_LETTER_AGE_S, MIN_FIRST_CHECK_S, MIN_RETENTION_S,
     RETENTION_S_DEFAULT, VISIBILITY_TIMEOUT_S_DEFAULT,
 };
+use crate::limits::{MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES, TENANT_OVERRIDE_BYTES};
 use crate::model::address::{QueueAddress, check_shard};
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::controls::{Backoff, Rate, TenantLimits};
 use crate::model::metadata::Metadata;
 use crate::model::refusal::Refusal;
 
@@ -32,6 +34,9 @@ macro_rules! attributes {
             /// Key-value pairs that clients store with the queue.
             pub metadata: Metadata,
             $($(#[$doc])* pub $name: $type,)+
+            /// The tenants that have limits of their own.
+            #[bilrost(tag(100))]
+            pub tenants: BTreeMap<String, TenantLimits>,
         }
 
         /// Changes to the attributes of a queue. `None` leaves an attribute unchanged, and
@@ -45,11 +50,14 @@ macro_rules! attributes {
             /// An empty value matches a missing key.
             pub expected_metadata: BTreeMap<String, String>,
             $($(#[$doc])* $(#[bilrost(encoding($encoding))])? pub $name: Option<$type>,)+
+            /// Entries of [`Attributes::tenants`] to set; the default limits remove an entry.
+            #[bilrost(tag(100))]
+            pub tenants: BTreeMap<String, TenantLimits>,
         }
 
         impl Default for Attributes {
             fn default() -> Self {
-                Self { metadata: Metadata::default(), $($name: $default,)+ }
+                Self { metadata: Metadata::default(), tenants: BTreeMap::new(), $($name: $default,)+ }
             }
         }
 
@@ -57,7 +65,11 @@ macro_rules! attributes {
             /// These attributes with `changes` applied.
             #[must_use]
             pub fn changed(&self, changes: AttributeChanges) -> Self {
+                let mut tenants = self.tenants.clone();
+                tenants.extend(changes.tenants);
+                tenants.retain(|_, limits| *limits != TenantLimits::default());
                 Self {
+                    tenants,
                     metadata: self.metadata.changed(changes.metadata),
                     $($name: changes.$name.unwrap_or_else(|| Clone::clone(&self.$name)),)+
                 }
@@ -97,6 +109,19 @@ attributes! {
     group_batches: bool = false;
     /// Whether a deduplication id is compared only within its message group.
     dedup_per_group: bool = false;
+    /// The most messages that consumers hold at a time, or 0 for no limit.
+    max_in_flight: u32 = 0;
+    /// The most deliveries in a period.
+    max_rate: Rate = Rate::default();
+    /// As `max_in_flight`, for each tenant. A message without a tenant counts for its message group,
+    /// and one without either has no such limit.
+    tenant_max_in_flight: u32 = 0;
+    /// As `max_rate`, for each tenant.
+    tenant_max_rate: Rate = Rate::default();
+    /// How long a message waits after its lease has expired, or after it was released as failed.
+    backoff: Backoff = Backoff::default();
+    /// Whether nothing is delivered.
+    is_paused: bool = false;
 }
 
 /// When undecided half messages are checked with their producers.
@@ -177,7 +202,8 @@ impl Attributes {
     /// refusals take precedence over these.
     ///
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
-    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `ShardOutOfRange`.
+    /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `ShardOutOfRange`, `RateLimitOutOfRange`,
+    /// `BackoffOutOfRange`, `TenantLimitsOutOfRange`.
     pub fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
         let is_valid = |policy: &TransactionPolicy| {
@@ -189,7 +215,43 @@ impl Attributes {
         Refusal::DelayInTransaction.unless(self.transaction.is_none() || self.delay_s == 0)?;
         Refusal::DefaultDelayOutOfRange.unless(self.delay_s <= MAX_DELAY_S)?;
         Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
-        check_shard(self.dead_letter.as_ref().and_then(|policy| policy.shard))
+        check_shard(self.dead_letter.as_ref().and_then(|policy| policy.shard))?;
+        let own_rates = self.tenants.values().filter_map(|limits| limits.max_rate);
+        Refusal::RateLimitOutOfRange
+            .unless(own_rates.chain([self.max_rate, self.tenant_max_rate]).all(Rate::is_valid))?;
+        Refusal::BackoffOutOfRange.unless(self.backoff.is_valid())?;
+        let is_name = |name: &String| (1..=MAX_TENANT_BYTES).contains(&name.len());
+        Refusal::TenantLimitsOutOfRange
+            .unless(self.tenants.len() <= MAX_TENANT_OVERRIDES && self.tenants.keys().all(is_name))
+    }
+
+    /// What counts towards the metadata of a shard. Units: bytes.
+    pub(crate) fn metadata_bytes(&self) -> usize {
+        let tenants =
+            self.tenants.keys().map(|name| name.len().saturating_add(TENANT_OVERRIDE_BYTES));
+        tenants.fold(self.metadata.bytes(), usize::saturating_add)
+    }
+
+    pub(crate) fn has_tenant_limits(&self) -> bool {
+        self.tenant_max_in_flight > 0 || self.tenant_max_rate.count > 0 || !self.tenants.is_empty()
+    }
+
+    /// Whether a count or a rate limits the deliveries of the queue or of a tenant.
+    #[must_use]
+    pub fn limits_deliveries(&self) -> bool {
+        let own = self.tenants.values();
+        let own = own.map(|it| (it.max_in_flight.unwrap_or(0), it.max_rate.unwrap_or_default()));
+        own.chain([
+            (self.max_in_flight, self.max_rate),
+            (self.tenant_max_in_flight, self.tenant_max_rate),
+        ])
+        .any(|(in_flight, rate)| in_flight > 0 || rate.count > 0)
+    }
+
+    /// Whether the state of `throttle` is the same for both.
+    pub(crate) fn has_same_limits(&self, other: &Self) -> bool {
+        let limits = |it: &Self| (it.max_rate, it.tenant_max_in_flight, it.tenant_max_rate);
+        limits(self) == limits(other) && self.tenants == other.tenants
     }
 
     /// The same attributes, without the shard of the dead-letter queue if that shard is `home`.

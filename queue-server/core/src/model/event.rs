@@ -58,6 +58,12 @@ pub enum EventKind {
     Duplicate = 21,
     /// Could not move to its dead-letter queue. Detail: when it is tried again.
     DeadLetterBlocked = 22,
+    /// Deleted by its id.
+    Deleted = 23,
+    /// Retried by its id.
+    Retried = 24,
+    /// Moved by its id. Other queue: where it went.
+    Moved = 25,
 }
 
 bilrost::empty_state_via_for_overwrite!(EventKind);

@@ -47,6 +47,10 @@ pub struct MessageRow {
     /// The FIFO sequence number that clients see, or 0 if the message has no message group. It
     /// counts the messages that have entered its first queue, including this one.
     pub sequence: u64,
+    /// It is not delivered before this time, also in a queue to which it moves. 0 is no time.
+    pub deliver_at: TimestampMs,
+    /// Its unique key, or empty; see `unique_keys`.
+    pub unique_key: String,
 }
 
 impl Tagged for MessageRow {}
@@ -73,7 +77,7 @@ pub struct Origin {
     pub enqueued: TimestampMs,
     /// Its delivery attempts in that queue.
     pub attempts: DeliveryAttempts,
-    /// Why it became a dead letter, or `None` if it never was one and a redrive moved it.
+    /// Why it became a dead letter, or `None` if it was moved by a redrive or by its id.
     pub reason: Option<DeadLetterCount>,
     /// How often it was redriven.
     pub redriven: u32,
@@ -129,7 +133,19 @@ impl MessageRow {
             group: String::new(),
             dedup_id: String::new(),
             sequence: 0,
+            deliver_at: TimestampMs(0),
+            unique_key: String::new(),
         }
+    }
+
+    /// Whether it was moved aside, by a policy or by its id, and has not been redriven since.
+    pub(crate) fn is_dead_letter(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| !origin.is_redriven)
+    }
+
+    /// Whether a queue has to look up its unique key before it takes it from a topic.
+    pub(crate) const fn is_checked_for_uniqueness(&self) -> bool {
+        !self.unique_key.is_empty() && self.origin.is_none()
     }
 
     /// Whether it equals what [`Self::plain`] returns.
@@ -139,6 +155,11 @@ impl MessageRow {
 }
 
 impl Origin {
+    /// The same origin after one more redrive.
+    pub(crate) fn redriven_again(self) -> Self {
+        Self { redriven: self.redriven.saturating_add(1), is_redriven: true, ..self }
+    }
+
     /// Whether the message left the queue `name`, or a partition of it.
     pub(crate) fn is_from_queue(&self, name: &str) -> bool {
         let name = stored_name(name);

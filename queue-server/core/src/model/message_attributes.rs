@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tercet_machine::{Layout, Writer};
 
 use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES};
-use crate::model::message::MessageRow;
+use crate::model::message::{Header, MessageRow};
 use crate::model::refusal::Refusal;
 
 /// A typed value of a message.
@@ -98,6 +98,14 @@ pub(crate) fn split_stored(
 }
 
 impl MessageRow {
+    /// Whether the stored body of this message has all the attributes `wanted`, by name and value.
+    pub(crate) fn has_attributes(&self, stored: &Bytes, wanted: &[Header]) -> bool {
+        let attributes = decode(stored, self.attribute_bytes).1.unwrap_or_default();
+        wanted.iter().all(|wanted| {
+            attributes.iter().any(|it| it.name == wanted.name && it.value == wanted.value)
+        })
+    }
+
     /// Splits the stored body of this message into its own body and its attributes.
     #[must_use]
     pub fn split_body(&self, stored: Bytes) -> (Bytes, Vec<MessageAttribute>) {

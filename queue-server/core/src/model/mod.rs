@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod attempts;
 pub(crate) mod attributes;
+pub(crate) mod controls;
 pub(crate) mod event;
 pub(crate) mod filter;
 pub(crate) mod ids;

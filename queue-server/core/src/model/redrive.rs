@@ -14,7 +14,7 @@
 
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
-use crate::limits::MAX_REDRIVE_RATE;
+use crate::limits::{MAX_FILTER_ATTRIBUTES, MAX_REDRIVE_RATE};
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::DeadLetterCount;
 use crate::model::ids::DeliveryNumber;
@@ -64,6 +64,9 @@ pub struct RedriveFilter {
     pub min_failed: u32,
     /// Minimum number of receives, counted in the same queue as `min_failed`.
     pub min_received: u32,
+    /// It has attributes with these names and values. They are stored with the body, so only the
+    /// leader checks them.
+    pub attributes: Vec<Header>,
 }
 
 /// The state of a redrive.
@@ -130,6 +133,7 @@ impl RedriveOptions {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let fits = |header: &Header| headers_fit(core::slice::from_ref(header));
         Refusal::HeadersOutOfRange.unless(self.filter.header.as_ref().is_none_or(fits))?;
+        Refusal::HeadersOutOfRange.unless(self.filter.attributes.len() <= MAX_FILTER_ATTRIBUTES)?;
         check_shard(self.to.as_ref().and_then(|address| address.shard))
     }
 

@@ -19,7 +19,7 @@ tercet_machine::refusals! {
     DeadLetterQueueIsItself = 12, "a queue cannot be its own dead-letter queue";
     DeadLetterQueueMissing = 13, "the dead-letter queue does not exist";
     TooManyQueues = 14, "the maximum number of queues is reached";
-    DelayOutOfRange = 15, "the delay exceeds the limit";
+    DelayOutOfRange = 15, "the delay exceeds the limit of 400 days";
     LeaseOutOfRange = 16, "the visibility timeout is out of range";
     BodyEmpty = 17, "the message has no body";
     BodyTooLarge = 18, "the body and the attributes of the message exceed the limit of the queue";
@@ -32,9 +32,9 @@ tercet_machine::refusals! {
     PriorityOutOfRange = 26, "the priority must be 0 to 9";
     TenantOutOfRange = 27, "the tenant name is longer than 128 bytes";
     MessageGroupOutOfRange = 28, "the message group name is longer than 128 bytes";
-    DedupIdOutOfRange = 29, "the deduplication id or the idempotency key is longer than 128 bytes";
+    DedupIdOutOfRange = 29, "the deduplication id, the unique key or the idempotency key is longer than 128 bytes";
     DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
-    TooManyLanes = 31, "the queues of this shard hold too many message groups and tenants: consume messages, or move a queue to another shard";
+    TooManyLanes = 31, "the queues of this shard hold too many message groups, tenants and unique keys: consume messages, or move a queue to another shard";
     IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
@@ -72,8 +72,8 @@ tercet_machine::refusals! {
     RedriveRunning = 70, "the queue is already being redriven";
     RedriveMissing = 71, "the queue is not being redriven";
     RateOutOfRange = 72, "the redrive rate is out of range, or max_messages is 0";
-    RedriveToItself = 73, "a queue cannot be redriven to itself";
-    RedriveTargetMissing = 74, "the target of the redrive does not exist";
+    RedriveToItself = 73, "messages cannot be moved to their own queue";
+    RedriveTargetMissing = 74, "the target queue does not exist";
     FilterUnusable = 75, "a redrive does not support this filter";
     RedriveIdOutOfRange = 76, "the id of the redrive is longer than 128 bytes";
     QueueMigrated = 80, "the queue was migrated to another shard";
@@ -82,16 +82,25 @@ tercet_machine::refusals! {
     MigrationMissing = 83, "the queue is not being migrated";
     MigrationCutOver = 84, "the migration cannot be cancelled after the cutover";
     TokenFenced = 85, "the creation took too long, and the name was freed meanwhile: try again";
-    ArnInvalid = 90, "the ARN of a topic must end with a colon and its name";
+    ArnInvalid = 90, "the ARN of a topic must have the form arn:PARTITION:sns:REGION:ACCOUNT:NAME, with its own name";
     FilterPolicyInvalid = 91, "the filter policy is invalid";
     TooManyFilterPolicies = 92, "a topic has at most 200 filter policies";
     FiltersTooCostly = 93, "the messages have too many values for the filter policies of the topic: publish fewer at once";
-    EndpointNotFifo = 94, "a FIFO topic delivers only to queues, and a FIFO queue takes only FIFO topics";
+    EndpointNotFifo = 94, "a FIFO topic delivers only to queues, and a FIFO queue takes only FIFO topics and the dead letters of FIFO queues";
     MessageGroupMissing = 95, "a message of a FIFO topic needs a message group";
     DedupIdMissing = 96, "a message of a FIFO topic needs a deduplication id, unless the topic derives it from the body";
     TopicNotFifo = 97, "only a FIFO topic has message groups and deduplication";
     ProtocolUnknown = 98, "a message can have other bodies only for sqs, http and https";
     NotConfirmable = 99, "only a subscription of a URL with a format of SNS is confirmed, and only once";
+    RateLimitOutOfRange = 100, "a rate is 1 to 1,000,000 deliveries in a period of one second to one day";
+    BackoffOutOfRange = 101, "a backoff starts at 1 ms or more, and ends between that and one day";
+    TenantLimitsOutOfRange = 102, "at most 100 tenants have limits of their own, and each has a name of 1 to 128 bytes";
+    ScheduleOutOfRange = 103, "a queue has at most 1,000 schedules, each with at most 8 KiB of body and attributes";
+    ScheduleMissing = 104, "the queue has no schedule with this name";
+    ScheduleNotDue = 105, "the schedule is not due, or was changed";
+    MessageInTransit = 106, "the message is on its way to another queue: look for it there";
+    MessageUncommitted = 107, "a half message can only be deleted, committed or rolled back";
+    TargetFull = 108, "the target queue is full";
 }
 
 impl Refusal {

@@ -237,7 +237,12 @@ impl SubscriptionAttributes {
             SubscriptionEndpoint::Http { url } => (is_url(url), !is_fifo_topic, self.is_of_sns()),
         };
         Refusal::EndpointInvalid.unless(is_valid)?;
-        Refusal::EndpointNotFifo.unless(fits_topic)?;
+        // Only the copies for a FIFO queue have a message group.
+        let is_ordered =
+            matches!(&self.endpoint, SubscriptionEndpoint::Queue(to) if is_fifo(&to.queue));
+        let fits_endpoint =
+            is_ordered || self.dead_letter.as_ref().is_none_or(|it| !is_fifo(&it.queue));
+        Refusal::EndpointNotFifo.unless(fits_topic && fits_endpoint)?;
         Refusal::NotConfirmable
             .unless(is_confirmable || self.state == SubscriptionState::Confirmed)?;
         Refusal::MetadataOutOfRange.unless(

@@ -132,8 +132,11 @@ impl TopicAttributes {
             .unless((MIN_RETENTION_S..=MAX_TOPIC_RETENTION_S).contains(&self.retention_s))?;
         Refusal::MetadataOutOfRange.unless(self.metadata.is_valid())?;
         // The cluster signs the ARN, so it must not name another topic.
-        let is_own = self.arn.rsplit_once(':').is_some_and(|(_, resource)| resource == name);
-        let is_text = self.arn.bytes().all(|byte| byte.is_ascii_graphic());
+        let fields: Vec<&str> = self.arn.splitn(6, ':').collect();
+        let is_own = matches!(fields[..], ["arn", _, "sns", _, _, resource] if resource == name);
+        // It is also part of links.
+        let is_text =
+            self.arn.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":-_.".contains(&byte));
         Refusal::ArnInvalid.unless(
             self.arn.is_empty() || (is_own && is_text && self.arn.len() <= MAX_ARN_BYTES),
         )?;

@@ -37,7 +37,7 @@ totals! {
     acked,
     /// Outlived the retention.
     expired,
-    /// Dropped by a purge.
+    /// Dropped by a purge, or deleted by their ids.
     purged,
     /// Moved to the dead-letter queue.
     dead_lettered,
@@ -57,6 +57,6 @@ totals! {
     forwarded,
     /// Dropped by a subscription that could not deliver them.
     given_up,
-    /// Moved by a redrive.
+    /// Moved by a redrive, or by their ids.
     redriven,
 }

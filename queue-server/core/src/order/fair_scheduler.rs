@@ -12,9 +12,11 @@
 //! A tenant has no state of its own, because in a fair queue most tenants have a single lane. Its
 //! service time is in its first lane (see `lane_table`).
 
+use std::collections::BTreeSet;
+
 use crate::collections::packed_map::{PackedSet, narrow};
 use crate::limits::MAX_PRIORITY;
-use crate::order::lane::QueueLane;
+use crate::order::lane::{LaneName, NameHash, QueueLane};
 use crate::order::lane_table::LaneTable;
 
 /// The sort key of a tenant in the order of service: the reverse of its priority, its service time,
@@ -35,18 +37,69 @@ pub(crate) struct FairScheduler {
     groups: PackedSet<5>,
     /// The number of lanes that can be served now, over all tenants.
     ready_lanes: u64,
-}
-
-/// The key of a lane in [`FairScheduler::groups`], if it belongs there.
-fn group_key(lane: u32, state: &QueueLane) -> Option<[u64; 5]> {
-    let [priority, high, low] = state.name.tenant_key();
-    let served = state.turn().filter(|_| state.name.has_group())?;
-    Some([priority, high, low, served, lane.into()])
+    /// The tenants that are left out, see `throttle`. Their lanes still count in `ready_lanes`.
+    throttled: BTreeSet<NameHash>,
 }
 
 impl FairScheduler {
     pub(crate) const fn has_ready(&self) -> bool {
-        self.ready_lanes > 0
+        self.tenants.len() > 0
+    }
+
+    pub(crate) fn throttled(&self) -> impl Iterator<Item = &NameHash> {
+        self.throttled.iter()
+    }
+
+    /// Forgets all lanes, for a purge.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { throttled: std::mem::take(&mut self.throttled), ..Self::default() };
+    }
+
+    /// Whether a lane is left out because its message group counts as a throttled tenant. A tenant
+    /// of its own is left out as a whole, however many lanes it has.
+    fn is_throttled_group(&self, name: &LaneName) -> bool {
+        name.tenant == NameHash::default() && self.throttled.contains(&name.group)
+    }
+
+    /// The key of a lane in [`Self::groups`], if it belongs there.
+    fn group_key(&self, lane: u32, state: &QueueLane) -> Option<[u64; 5]> {
+        let [priority, high, low] = state.name.tenant_key();
+        let is_listed = state.name.has_group() && !self.is_throttled_group(&state.name);
+        Some([priority, high, low, state.turn().filter(|_| is_listed)?, lane.into()])
+    }
+
+    /// Leaves a tenant out of the order of service, or takes it in again at its former place.
+    pub(crate) fn set_throttled(
+        &mut self,
+        table: &LaneTable,
+        tenant: NameHash,
+        is_throttled: bool,
+    ) {
+        if self.throttled.contains(&tenant) == is_throttled {
+            return;
+        }
+        let lanes = (0..=MAX_PRIORITY).flat_map(|priority| {
+            let name = LaneName { priority, ..LaneName::default() };
+            let as_group = LaneName { group: tenant, ..name };
+            let first = table.lanes_of_tenant(&LaneName { tenant, ..name }).next();
+            [first, table.find(&as_group), table.find(&as_group.to_deferred())]
+        });
+        let lanes: Vec<_> = lanes.flatten().filter_map(|it| Some((it, table.get(it)?))).collect();
+        let keys_of = |scheduler: &Self, (lane, state): &(u32, QueueLane)| {
+            let first = table.first_of_tenant(*lane, state);
+            (scheduler.group_key(*lane, state), scheduler.tenant_key(first))
+        };
+        let before: Vec<_> = lanes.iter().map(|lane| keys_of(self, lane)).collect();
+        match is_throttled {
+            true => self.throttled.insert(tenant),
+            false => self.throttled.remove(&tenant),
+        };
+        for ((lane, state), (group_key, _)) in lanes.iter().zip(&before) {
+            self.groups.replace(*group_key, self.group_key(*lane, state));
+        }
+        for (lane, (_, tenant_key)) in lanes.iter().zip(before) {
+            self.tenants.replace(tenant_key, keys_of(self, lane).1);
+        }
     }
 
     /// The next lane, and whether it is the only one that can be served.
@@ -64,7 +117,7 @@ impl FairScheduler {
 
     /// The sort key of a lane. Returns `None` if the lane has nothing to deliver.
     pub(crate) fn service_key(&self, table: &LaneTable, lane: u32) -> Option<ServiceKey> {
-        let state = table.get(lane)?;
+        let state = table.get(lane).filter(|state| !self.is_throttled_group(&state.name))?;
         Some((self.tenant_key(table.first_of_tenant(lane, &state))?, state.turn()?, lane))
     }
 
@@ -87,7 +140,8 @@ impl FairScheduler {
     /// deliver.
     fn tenant_key(&self, first: (u32, QueueLane)) -> Option<TenantKey> {
         let rank = MAX_PRIORITY.saturating_sub(first.1.name.priority);
-        let next = self.lanes_in_order(first).next()?;
+        let is_served = !self.throttled.contains(&first.1.name.tenant);
+        let next = self.lanes_in_order(first).next().filter(|_| is_served)?;
         Some([rank.into(), first.1.served.tenant, next.into()])
     }
 
@@ -104,7 +158,7 @@ impl FairScheduler {
         }
         let first = table.first_of_tenant(lane, before);
         let tenant_before = self.tenant_key(first);
-        self.groups.replace(group_key(lane, before), group_key(lane, after));
+        self.groups.replace(self.group_key(lane, before), self.group_key(lane, after));
         let tenant_after = self.tenant_key(if first.0 == lane { (lane, *after) } else { first });
         self.tenants.replace(tenant_before, tenant_after);
         let (removed, added) = (before.turn().is_some(), after.turn().is_some());
@@ -114,7 +168,7 @@ impl FairScheduler {
 
     /// Adds a loaded lane. Call [`Self::load_tenant`] for its tenant afterwards.
     pub(crate) fn load_lane(&mut self, lane: u32, state: &QueueLane) {
-        self.groups.replace(None, group_key(lane, state));
+        self.groups.replace(None, self.group_key(lane, state));
         self.ready_lanes = self.ready_lanes.saturating_add(state.turn().is_some().into());
     }
 

@@ -59,6 +59,11 @@ impl LaneName {
         !self.group.is_empty()
     }
 
+    /// The tenant for limits: its own, or else the message group.
+    pub(crate) const fn tenant_or_group(&self) -> NameHash {
+        if self.tenant.is_empty() { self.group } else { self.tenant }
+    }
+
     /// The priority and the tenant, as the start of a key.
     pub(crate) fn tenant_key(&self) -> [u64; 3] {
         [self.priority.into(), self.tenant.high.into(), self.tenant.low]

@@ -72,7 +72,7 @@ impl LaneTable {
 
     /// The lanes with the priority and the tenant of `name`. The first of them holds the service
     /// time of the tenant. If one has no message group, that is the first.
-    pub(crate) fn lanes_of_tenant(&self, name: &LaneName) -> impl Iterator<Item = u32> {
+    pub(crate) fn lanes_of_tenant(&self, name: &LaneName) -> impl Iterator<Item = u32> + use<'_> {
         let tenant @ [priority, high, low] = name.tenant_key();
         let lanes = self.by_name.iter_from([priority, high, low, 0, 0, 0]);
         lanes.take_while(move |(name, _)| name.starts_with(&tenant)).map(|(_, [lane])| narrow(lane))

@@ -163,6 +163,15 @@ impl Lanes {
         self.active.scheduler.service_key(&self.table, lane)
     }
 
+    /// The tenants that are left out of the order of service, see `throttle`.
+    pub(crate) fn throttled(&self) -> impl Iterator<Item = &NameHash> {
+        self.active.scheduler.throttled()
+    }
+
+    pub(crate) fn set_throttled(&mut self, tenant: NameHash, is_throttled: bool) {
+        self.active.scheduler.set_throttled(&self.table, tenant, is_throttled);
+    }
+
     /// The watermarks and the service time of the default lane.
     pub(crate) fn default_lane(&self) -> (Watermarks, ServiceTime) {
         let lane = self.get(DEFAULT_LANE);
@@ -422,7 +431,10 @@ impl Lanes {
     /// Drops every visible message, and releases all reservations for delayed and half messages.
     pub(crate) fn purge(&mut self) {
         self.table.start_generation(self.generation().wrapping_add(1));
-        self.stale = self.stale.saturating_add(std::mem::take(&mut self.active).visible);
+        let ActiveLanes { visible, mut scheduler, .. } = std::mem::take(&mut self.active);
+        scheduler.clear();
+        self.active.scheduler = scheduler;
+        self.stale = self.stale.saturating_add(visible);
         self.stale_lanes = self.table.numbers().clone();
         // This is the first step; ticks visit the remaining lanes. It includes the default lane,
         // whose generation is therefore not stored.

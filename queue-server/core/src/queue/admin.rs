@@ -18,6 +18,7 @@ use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 use crate::storage::rows::QueueDefinition;
+use crate::timers::schedules::Schedule;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::Command::CreateQueue`].
@@ -38,7 +39,7 @@ impl QueueMachine {
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_capacity)?;
         attributes.check_policies()?;
-        self.check_metadata_capacity(0, attributes.metadata.bytes())?;
+        self.check_metadata_capacity(0, attributes.metadata_bytes())?;
         Refusal::QueueMigrated.unless(self.redirect(&name).is_none())?;
         self.check_token(token)?;
         let id = self.assign_id(rows);
@@ -68,6 +69,7 @@ impl QueueMachine {
         queue.counters.next_message = self.first_message_count(rows);
         queue.lanes.hash_key = context.seed;
         queue.apply_group_batches();
+        queue.apply_limits();
         self.queues.insert(id, queue);
         self.dirty.insert(id);
     }
@@ -93,13 +95,20 @@ impl QueueMachine {
         }
         attributes.check_policies()?;
         Refusal::MetadataChanged.unless(is_metadata_as_expected)?;
-        self.check_metadata_capacity(metadata.bytes(), attributes.metadata.bytes())?;
+        self.check_metadata_capacity(
+            definition.attributes.metadata_bytes(),
+            attributes.metadata_bytes(),
+        )?;
         Refusal::QueueMigrating.unless(!self.is_migrating_away(id))?;
         self.change_queue(id, |queue| {
             if attributes.rewind_s == 0 {
                 queue.retained.drop_all();
             }
+            let has_same_limits = attributes.has_same_limits(&queue.definition.attributes);
             queue.definition.attributes = attributes;
+            if !has_same_limits {
+                queue.apply_limits();
+            }
             queue.apply_group_batches();
             queue.definition.modified = context.now;
             // Clear the blocked state: the new dead-letter queue may accept messages.
@@ -136,6 +145,8 @@ impl QueueMachine {
             queue.purge(now, rows);
             queue.lanes.is_arriving = false;
             queue.forget_outcomes(rows);
+            queue.take_windows(usize::MAX);
+            queue.take_schedules(usize::MAX, rows);
             queue.events.drop_all(id, rows);
             queue.definition.is_deleted = true;
             rows.put(keys::definition(id), queue.definition.to_bytes());
@@ -187,9 +198,11 @@ impl QueueMachine {
         if let Some(subscription) = self.topics.subscriptions.get(&queue.id) {
             return subscription.attributes.metadata_bytes();
         }
-        let topic = self.topics.by_id.get(&TopicId(queue.id.0));
-        let own = &queue.definition.attributes.metadata;
-        topic.map_or(own, |topic| &topic.definition.attributes.metadata).bytes()
+        if let Some(topic) = self.topics.by_id.get(&TopicId(queue.id.0)) {
+            return topic.definition.attributes.metadata.bytes();
+        }
+        let schedules = queue.schedules.values().map(Schedule::bytes);
+        schedules.fold(queue.definition.attributes.metadata_bytes(), usize::saturating_add)
     }
 
     /// Checks the dead-letter queue of the queue `name`. For a queue in another shard,

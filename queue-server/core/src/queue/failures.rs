@@ -44,6 +44,10 @@ impl Queue {
         match self.end? {
             SubscriptionEnd::At(time) => Some(time),
             SubscriptionEnd::WhenDrained if self.count() == 0 => Some(TimestampMs(0)),
+            // Its failed messages become dead letters. The retention ends those that cannot.
+            SubscriptionEnd::WhenDrained if self.definition.attributes.dead_letter.is_some() => {
+                None
+            }
             SubscriptionEnd::WhenDrained => {
                 Some(self.counters.failing?.since.plus(REMOVED_SUBSCRIPTION_FAILURE_MS))
             }

@@ -68,7 +68,7 @@ pub struct MessageCounts {
     pub visible: u64,
     /// Leased. An expired lease counts until the next tick.
     pub leased: u64,
-    /// Sent or released with a delay, or waiting for the dead-letter queue.
+    /// Sent or released with a delay, in backoff, or waiting for the dead-letter queue.
     pub delayed: u64,
     /// Undecided half messages.
     pub half: u64,
@@ -179,7 +179,7 @@ impl QueueMachine {
     /// Whether a receive would return something. If not, the caller need not propose the receive.
     #[must_use]
     pub fn has_ready(&self, queue: QueueId) -> bool {
-        self.live_queue(queue).is_some_and(|queue| queue.lanes.has_ready())
+        self.live_queue(queue).is_some_and(|queue| queue.ready() > 0)
     }
 
     /// Whether a lease has ended by `now`, and no tick has handled its message yet.
@@ -193,7 +193,7 @@ impl QueueMachine {
     /// migrated.
     #[must_use]
     pub fn ready(&self, queue: QueueId) -> Option<u64> {
-        self.live_queue(queue).map(|queue| queue.lanes.ready())
+        self.live_queue(queue).map(Queue::ready)
     }
 
     /// When [`tercet_machine::Machine::due`] has to be called next. `TimestampMs(0)` means now, and `None`

@@ -20,6 +20,8 @@ use crate::delivery::dedup::DedupCopyTarget;
 use crate::delivery::dedup_store::DedupIndex;
 use crate::delivery::half_messages::HalfMessages;
 use crate::delivery::leases::{Lease, Leases};
+use crate::delivery::throttle::Throttle;
+use crate::delivery::unique_keys::UniqueKeys;
 use crate::history::event_log::EventLog;
 use crate::history::retained::RetainedMessages;
 use crate::model::attempts::{AttemptsRow, DeliveryAttempts};
@@ -35,6 +37,7 @@ use crate::storage::keys::{self, pack_of};
 use crate::storage::packed_messages::{MessagePack, OpenPack};
 use crate::storage::rows::{CountersRow, QueueCounters, QueueDefinition};
 use crate::timers::delays::DelayedCounts;
+use crate::timers::schedules::Schedule;
 
 /// A queue, live or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,9 @@ pub(crate) struct Queue {
     pub(crate) half_messages: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
+    pub(crate) throttle: Throttle,
+    pub(crate) unique_keys: UniqueKeys,
+    pub(crate) schedules: BTreeMap<String, Schedule>,
     /// Whether a migration has handed the queue over to another shard. The remaining
     /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
@@ -95,6 +101,9 @@ impl Queue {
             half_messages: HalfMessages::default(),
             retained: RetainedMessages::default(),
             events: EventLog::default(),
+            throttle: Throttle::default(),
+            unique_keys: UniqueKeys::default(),
+            schedules: BTreeMap::new(),
             is_cut_over: false,
             dedup_index: DedupIndex::default(),
             dedup_copy_target: None,
@@ -108,11 +117,17 @@ impl Queue {
         self.lanes.visible().saturating_add(self.leases.len()).saturating_add(delayed_and_half)
     }
 
-    /// Messages that were received and not acked, and half messages. Each of them needs memory of
-    /// its own.
+    /// Messages that were received and not acked, half messages, and the windows of rates. Each of
+    /// them needs memory of its own.
     pub(crate) fn unsettled(&self) -> u64 {
         let ready_again = u64::try_from(self.attempts.len()).unwrap_or(u64::MAX);
-        self.leases.len().saturating_add(ready_again).saturating_add(self.half_messages.len())
+        let others = self.half_messages.len().saturating_add(self.throttle.windows());
+        self.leases.len().saturating_add(ready_again).saturating_add(others)
+    }
+
+    /// What counts towards the limit on lanes: lanes and unique keys.
+    pub(crate) const fn used_lanes(&self) -> u64 {
+        self.lanes.count().saturating_add(self.unique_keys.len())
     }
 
     /// Messages that were dropped and have not been erased yet.
@@ -125,7 +140,7 @@ impl Queue {
     pub(crate) fn is_erased(&self) -> bool {
         self.count() == 0
             && self.stale() == 0
-            && self.lanes.count() == 0
+            && self.used_lanes() == 0
             && self.counters.dedup_ids.packs == 0
             && self.events.is_erased()
     }
@@ -208,14 +223,16 @@ impl Queue {
     /// other queues from creating any.
     pub(crate) fn has_lane_capacity(&self, count: usize, free_lanes: u64) -> bool {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        self.lanes.count().saturating_add(count) <= free_lanes.saturating_sub(count)
+        self.used_lanes().saturating_add(count) <= free_lanes.saturating_sub(count)
     }
 
     /// Whether there is a lane for a message from another queue, or one can be created.
     pub(crate) fn has_lane_for(&self, row: &MessageRow, free_lanes: u64) -> bool {
         let name = self.lanes.lane_for_new(self.lanes.name_of(row));
+        let needs = [!self.lanes.exists(&name), !row.unique_key.is_empty()];
+        let count = needs.into_iter().filter(|is_needed| *is_needed).count();
         self.lanes.has_position_for_transfer(&name)
-            && (self.lanes.exists(&name) || self.has_lane_capacity(1, free_lanes))
+            && (count == 0 || self.has_lane_capacity(count, free_lanes))
     }
 
     /// The lane of a new message, created if it does not exist.
@@ -278,9 +295,17 @@ impl Queue {
         pack.ok()?.message(seq)
     }
 
+    /// Adds a lease, or replaces that of the same delivery.
+    pub(crate) fn put_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
+        let was_parked = self.leases.put(delivery, lease).is_none_or(|before| before.is_parked);
+        if was_parked != lease.is_parked {
+            self.count_in_flight(lease.seq, !lease.is_parked);
+        }
+    }
+
     /// Adds the lease of a message that is not ready any more.
     pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        self.leases.put(delivery, lease);
+        self.put_lease(delivery, lease);
         if lease.attempts.received > 1 {
             self.redeliveries.insert((self.index.id(lease.seq), lease.seq));
         }
@@ -292,6 +317,9 @@ impl Queue {
     /// Ends a lease. The caller decides what happens to the message.
     pub(crate) fn end_lease(&mut self, delivery: DeliveryNumber) {
         if let Some(lease) = self.leases.remove(delivery) {
+            if !lease.is_parked {
+                self.count_in_flight(lease.seq, false);
+            }
             self.lanes.end_lease(lease.seq);
             self.batch_leases.remove(&lease.seq);
             if lease.attempts.received > 1 {
@@ -381,7 +409,14 @@ impl Queue {
         for pack in packs {
             self.open_pack.delete(self.id, pack, rows);
         }
+        self.release_unique_key(id, rows);
         id
+    }
+
+    /// Deletes the body and the unique key of a message that has no position.
+    pub(crate) fn discard(&mut self, id: MessageId, rows: &mut Rows) {
+        self.release_unique_key(id, rows);
+        rows.drop_body(id.body());
     }
 
     /// Records an event if the queue is traced. A deleted queue records none, since it could not be
@@ -409,5 +444,6 @@ impl Queue {
         self.leases.write(self.id, rows);
         self.delays.write(self.id, self.counters.delay_generation, rows);
         self.retained.write(self.id, rows);
+        self.throttle.write(self.id, rows);
     }
 }

@@ -10,7 +10,7 @@ use std::iter::repeat_n;
 use tercet_machine::{RowSource, StoreFailure};
 
 use crate::commands::command::Command;
-use crate::commands::topic_command::TopicCommand;
+use crate::commands::topic_command::{Publication, TopicCommand};
 use crate::history::peek::PeekState;
 use crate::history::search::SearchCursor;
 use crate::limits::MAX_PUBLISH_BYTES;
@@ -25,6 +25,7 @@ use crate::model::refusal::Refusal;
 use crate::model::topic::Topic;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
+use crate::timers::schedules::Schedule;
 
 /// The states of stored messages, in the order in which they are measured.
 const STATES: [PeekState; 5] = [
@@ -106,6 +107,9 @@ impl QueueMachine {
             Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
                 Some(sum(&mut messages.iter().map(|message| size(&message.body, &message.headers))))
             }
+            Command::RunSchedule { run, .. } => {
+                Some(MessageVolume::default().plus_message(run.message.body.len()))
+            }
             Command::Topic(TopicCommand::Publish { topic, messages, .. }) => {
                 let matches =
                     self.matches(self.topics.by_id.get(topic)?, messages).unwrap_or_default();
@@ -145,6 +149,10 @@ impl QueueMachine {
             | Command::Redeliver { queue, .. }
             | Command::Settle { queue, .. }
             | Command::Purge { queue }
+            | Command::ChangeMessage { queue, .. }
+            | Command::PutSchedule { queue, .. }
+            | Command::DeleteSchedule { queue, .. }
+            | Command::RunSchedule { queue, .. }
             | Command::Rewind { queue, .. }
             | Command::Confirm { queue, .. }
             | Command::TakeTransactionChecks { queue, .. }
@@ -167,20 +175,27 @@ impl QueueMachine {
             Command::CreateQueue { name, attributes, .. } if self.queue_id(name).is_none() => {
                 let own = || count(matching(&self.names, team).count());
                 Refusal::TooManyQueues.unless(fits(1, own, self.names.len(), MAX_QUEUES))?;
-                self.check_metadata_share(team, attributes.metadata.bytes())
+                self.check_metadata_share(team, attributes.metadata_bytes())
             }
             Command::SetQueueAttributes { name, changes } => {
                 let queue = self.queue_id(name).and_then(|id| self.queues.get(&id));
-                let Some(before) = queue.map(|queue| &queue.definition.attributes.metadata) else {
+                let Some(before) = queue.map(|queue| &queue.definition.attributes) else {
                     return Ok(());
                 };
-                let after = before.changed(changes.metadata.clone());
-                self.check_metadata_share(team, after.bytes().saturating_sub(before.bytes()))
+                let after = before.changed(changes.clone()).metadata_bytes();
+                self.check_metadata_share(team, after.saturating_sub(before.metadata_bytes()))
+            }
+            Command::PutSchedule { queue, schedule } => {
+                let before = self.schedules(*queue).find(|it| it.name == schedule.name);
+                let before = before.map_or(0, Schedule::bytes);
+                self.check_metadata_share(team, schedule.bytes().saturating_sub(before))
+            }
+            Command::RunSchedule { run, .. } => {
+                self.check_lane_share(team, run.message.lanes().into())
             }
             Command::Topic(command) => self.check_topic_share(team, command),
             Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
-                let lanes =
-                    count(messages.iter().filter(|message| message.needs_own_lane()).count());
+                let lanes = messages.iter().map(|message| u64::from(message.lanes())).sum();
                 self.check_lane_share(team, lanes)?;
                 let half = count(messages.iter().filter(|message| message.is_half).count());
                 Refusal::TooManyHalfMessages.unless(self.has_unsettled_share(team, half))
@@ -222,7 +237,7 @@ impl QueueMachine {
             TopicCommand::Publish { topic, messages, .. } => {
                 let copies =
                     self.topics.by_id.get(topic).map_or(0, |topic| topic.subscriptions.len());
-                let lanes = messages.iter().filter(|message| message.needs_own_lane()).count();
+                let lanes: usize = messages.iter().map(Publication::lanes).sum();
                 return self.check_lane_share(team, lanes.saturating_mul(copies) as u64);
             }
             _ => (0, 0),
@@ -231,7 +246,7 @@ impl QueueMachine {
     }
 
     fn check_lane_share(&self, team: &str, added: u64) -> Result<(), Refusal> {
-        let own = || self.queues_of(team).map(|queue| queue.lanes.count()).sum();
+        let own = || self.queues_of(team).map(Queue::used_lanes).sum();
         Refusal::TooManyLanes.unless(fits(added, own, self.lanes, self.row.lane_limit.lanes))
     }
 

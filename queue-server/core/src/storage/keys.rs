@@ -28,6 +28,8 @@
 //!  0x23 queue                        event log  numbers of its events
 //!  0x24 queue lane                   retained   the floor and the oldest message of a lane
 //!  0x25 queue pack                   messages   a pack, see `packed_messages`
+//!  0x26 queue id                     unique key of a message
+//!  0x27 queue id                     delayed    the generation and the due time of a message
 //!  0x28 topic                        topic      name, attributes, times
 //!  0x29 queue                        subscription, under the id of the queue for its messages
 //!  0x2a queue                        redrive    the last one of this queue
@@ -35,6 +37,8 @@
 //!  0x2d queue                        incoming   migration from another shard
 //!  0x2e queue                        redrives   the earlier ones of this queue
 //!  0x2f name                         located    the shard of a queue that is not here
+//!  0x30 queue hash                   window     recent deliveries of the queue or of a tenant
+//!  0x31 queue name                   schedule
 //! ```
 //!
 //! Queue, topic and generation are u32, all other numbers u64. They are big-endian, so keys sort as
@@ -45,6 +49,7 @@ use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Write
 use crate::delivery::dedup_store::DedupPack;
 use crate::limits::PACK_SIZE;
 use crate::model::ids::{MessageId, QueueId, TopicId};
+use crate::order::lane::NameHash;
 
 pub(crate) const MACHINE: u8 = 0x10;
 pub(crate) const DEFINITION: u8 = 0x11;
@@ -71,6 +76,8 @@ pub(crate) const TRANSACTION_OUTCOME: u8 = 0x22;
 pub(crate) const EVENT_LOG: u8 = 0x23;
 pub(crate) const RETAINED_LANE: u8 = 0x24;
 const PACK: u8 = 0x25;
+pub(crate) const UNIQUE_KEY: u8 = 0x26;
+const DELAYED_BY_ID: u8 = 0x27;
 
 pub(crate) const TOPIC: u8 = 0x28;
 pub(crate) const SUBSCRIPTION: u8 = 0x29;
@@ -79,6 +86,8 @@ pub(crate) const OUTGOING_MIGRATION: u8 = 0x2c;
 pub(crate) const INCOMING_MIGRATION: u8 = 0x2d;
 pub(crate) const EARLIER_REDRIVES: u8 = 0x2e;
 pub(crate) const LOCATED: u8 = 0x2f;
+pub(crate) const RATE_WINDOW: u8 = 0x30;
+pub(crate) const SCHEDULE: u8 = 0x31;
 
 /// The pack of a position or delivery.
 pub(crate) const fn pack_of(number: u64) -> u64 {
@@ -168,6 +177,8 @@ numbered_keys! {
     retained_lane = RETAINED_LANE;
     transaction_outcome = TRANSACTION_OUTCOME;
     event = EVENT;
+    unique_key = UNIQUE_KEY;
+    delayed_by_id = DELAYED_BY_ID;
 }
 
 pub(crate) const fn machine() -> Key {
@@ -225,6 +236,19 @@ pub(crate) fn read_delayed(key: &[u8]) -> Result<(u32, TimestampMs, MessageId), 
     let components = (input.u32()?, TimestampMs(input.u64()?), MessageId(input.u64()?));
     input.end()?;
     Ok(components)
+}
+
+pub(crate) fn rate_window(queue: QueueId, subject: NameHash) -> Key {
+    let mut key = start(RATE_WINDOW, queue, 17);
+    key.u32(subject.high);
+    key.u64(subject.low);
+    key.finish()
+}
+
+pub(crate) fn schedule(queue: QueueId, name: &str) -> Key {
+    let mut key = start(SCHEDULE, queue, name.len().saturating_add(PREFIX_BYTES));
+    key.raw(name.as_bytes());
+    key.finish()
 }
 
 pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {

@@ -3,7 +3,7 @@
 //! Loading reads no bodies and almost no rows of messages, so it is fast even with a long backlog.
 //! It reads summaries instead: two rows for each page of 4096 messages, one with the positions that
 //! are ready and one with the message ids (see `message_index`). It also reads the
-//! deduplication keys of the last five minutes. `keys` lists all kinds of rows.
+//! unique keys, and the deduplication keys of the last five minutes. `keys` lists all kinds of rows.
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -12,6 +12,8 @@ use tercet_machine::{
 
 use crate::delivery::half_messages::{HalfMessage, TransactionOutcome};
 use crate::delivery::leases::LeasePack;
+use crate::delivery::throttle::RateWindow;
+use crate::delivery::unique_keys::UniqueKeyRow;
 use crate::history::event_log::EventLog;
 use crate::history::retained::RetainedLane;
 use crate::migration::state::{IncomingMigration, OutgoingMigration};
@@ -30,6 +32,7 @@ use crate::storage::keys::{self, pack_of};
 use crate::storage::packed_messages::{MessagePack, OpenPack};
 use crate::storage::rows::{CountersRow, MachineRow, QueueDefinition};
 use crate::timers::delays::DelaySpanRow;
+use crate::timers::schedules::Schedule;
 
 /// Errors: the store failed, or a row is damaged or was written by a newer release.
 pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
@@ -59,6 +62,7 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
     })?;
     load_retained(&mut machine, rows)?;
     load_transactions_and_events(&mut machine, rows)?;
+    load_controls(&mut machine, rows)?;
     load_open_packs(&mut machine, rows)?;
     for id in machine.incoming.keys() {
         if !machine.queues.contains_key(id) {
@@ -70,9 +74,10 @@ pub(crate) fn load(rows: &dyn RowSource) -> Result<QueueMachine, LoadError> {
         queue.retained.finish_loading();
         queue.load_dedup_index(rows)?;
         queue.apply_group_batches();
+        queue.apply_limits();
         queue.lanes.pack();
         queue.update_due_index(&mut machine.due_queues);
-        machine.lanes = machine.lanes.saturating_add(queue.lanes.count());
+        machine.lanes = machine.lanes.saturating_add(queue.used_lanes());
         machine.unsettled = machine.unsettled.saturating_add(queue.unsettled());
     }
     Ok(machine)
@@ -131,6 +136,22 @@ fn load_retained(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(),
             queue.lanes.load_retained((start, end))?;
             queue.index.count_loaded_messages(page, end.saturating_sub(start));
         }
+        Ok(())
+    })
+}
+
+fn load_controls(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
+    for_each_row(rows, keys::UNIQUE_KEY, machine, |queue, id, value| {
+        queue.unique_keys.insert(MessageId(id), &UniqueKeyRow::from_bytes(value)?);
+        Ok(())
+    })?;
+    scan(rows, keys::RATE_WINDOW, &mut |mut key, value| {
+        queue_of(machine, &mut key)?.throttle.load(RateWindow::from_bytes(value)?);
+        Ok(())
+    })?;
+    scan(rows, keys::SCHEDULE, &mut |mut key, value| {
+        let schedule = Schedule::from_bytes(value)?;
+        queue_of(machine, &mut key)?.schedules.insert(schedule.name.clone(), schedule);
         Ok(())
     })
 }

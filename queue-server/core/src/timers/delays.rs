@@ -13,7 +13,11 @@ use tercet_machine::{Count as _, Layout, Rows, Tagged, TimestampMs};
 
 use crate::collections::packed_map::{PackedMap, narrow};
 use crate::limits::DELAY_SPAN_BITS;
+use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
+use crate::model::message::MessageRow;
+use crate::order::lanes::lane_of;
+use crate::queue::state::Queue;
 use crate::storage::keys;
 
 /// The delayed messages of one queue, counted by spans of time.
@@ -97,3 +101,51 @@ pub(crate) struct DelaySpanRow {
 }
 
 impl Tagged for DelaySpanRow {}
+
+/// The components of a delayed message's key, under its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct DelayedIdRow {
+    pub(crate) generation: u32,
+    pub(crate) due: TimestampMs,
+}
+
+impl Tagged for DelayedIdRow {}
+
+impl Queue {
+    /// Stores a message that becomes visible at `row.enqueued`.
+    pub(crate) fn add_delayed(&mut self, row: &MessageRow, rows: &mut Rows) {
+        let (generation, due) = (self.counters.delay_generation, row.enqueued);
+        rows.put(keys::delayed(self.id, generation, due, row.id), row.to_bytes());
+        rows.put(
+            keys::delayed_by_id(self.id, row.id.0),
+            DelayedIdRow { generation, due }.to_bytes(),
+        );
+        self.delays.add(due);
+        let lane = self.get_or_create_lane_for(row);
+        self.lanes.reserve_for_delayed(lane, due);
+    }
+
+    pub(crate) fn delete_delayed_rows(&self, generation: u32, row: &MessageRow, rows: &mut Rows) {
+        rows.delete(keys::delayed(self.id, generation, row.enqueued, row.id));
+        rows.delete(keys::delayed_by_id(self.id, row.id.0));
+    }
+
+    /// Makes a delayed message visible at `now`. Returns its position.
+    pub(crate) fn make_due(&mut self, row: &MessageRow, now: TimestampMs, rows: &mut Rows) -> u64 {
+        self.delays.remove(row.enqueued);
+        self.delete_delayed_rows(self.counters.delay_generation, row, rows);
+        let seq = self.append(&MessageRow { enqueued: now, ..row.clone() }, rows);
+        self.lanes.release_reservation(lane_of(seq));
+        self.record_event(NewEvent::new(now, row.id, EventKind::Visible, seq), rows);
+        seq
+    }
+
+    /// Removes a delayed message with its body.
+    pub(crate) fn erase_delayed(&mut self, row: &MessageRow, rows: &mut Rows) {
+        self.delays.remove(row.enqueued);
+        self.delete_delayed_rows(self.counters.delay_generation, row, rows);
+        self.discard(row.id, rows);
+        let lane = self.get_or_create_lane_for(row);
+        self.lanes.release_reservation(lane);
+    }
+}

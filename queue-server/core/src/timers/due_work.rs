@@ -147,6 +147,12 @@ pub enum DueWork {
         /// Its queue.
         queue: QueueId,
     },
+    /// Deliveries no longer count towards their rates.
+    #[bilrost(tag(15), message)]
+    RateSlots {
+        /// The queue.
+        queue: QueueId,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
@@ -224,6 +230,7 @@ impl DueWork {
             | Self::Events { .. }
             | Self::Redrive { .. }
             | Self::ResumeLanes { .. }
+            | Self::RateSlots { .. }
             | Self::EndSubscription { .. }
             | Self::Migrate { .. } => None,
         }

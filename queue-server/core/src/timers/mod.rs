@@ -2,5 +2,6 @@
 
 pub(crate) mod delays;
 pub(crate) mod due_work;
+pub(crate) mod schedules;
 pub(crate) mod tick;
 pub(crate) mod work_finder;

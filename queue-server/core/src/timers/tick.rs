@@ -121,6 +121,9 @@ impl QueueMachine {
                 outcome
             }
             (DueWork::ResumeLanes { queue }, _) => self.change_queue(queue, Queue::resume_lanes),
+            (DueWork::RateSlots { queue }, _) => {
+                self.change_queue(queue, |queue| queue.end_due_slots(now))
+            }
             (DueWork::Redrive { .. }, _) | (_, None) => None,
         };
         outcome.unwrap_or(WorkOutcome::NotDue)
@@ -164,7 +167,7 @@ impl QueueMachine {
         if ended.lease.is_in_transit && !is_expired {
             // The retention was extended while the message was in transit.
             let lease = Lease { deadline: expiry, ..ended.lease };
-            self.change_queue(id, |queue| queue.leases.put(ended.delivery, lease));
+            self.change_queue(id, |queue| queue.put_lease(ended.delivery, lease));
             return WorkOutcome::Done;
         }
         if was_held_by_consumer {
@@ -175,6 +178,12 @@ impl QueueMachine {
             return self.dead_letter(context, id, ended, rows);
         }
         let became_visible = self.change_queue(id, |queue| {
+            let backoff_ms = queue.backoff_ms(context, &ended.lease);
+            if was_held_by_consumer && !is_expired && backoff_ms > 0 {
+                let deadline = now.plus(backoff_ms).min(expiry);
+                queue.put_lease(ended.delivery, Lease { deadline, is_parked: true, ..ended.lease });
+                return false;
+            }
             if was_held_by_consumer {
                 queue.record_push_failure(now);
             }
@@ -206,24 +215,18 @@ impl Queue {
         rows: &mut Rows,
     ) -> WorkOutcome {
         let DelayedMessage { generation, due, row } = message;
-        let key = keys::delayed(self.id, generation, due, row.id);
         // A purge starts a new generation, so a message of an older generation was purged.
         if generation < self.counters.delay_generation {
             self.counters.stale_delays.decrease(1);
             self.delays.mark_span_changed(due);
-            rows.delete(key);
-            rows.drop_body(row.id.body());
+            self.delete_delayed_rows(generation, &row, rows);
+            self.discard(row.id, rows);
             return WorkOutcome::Done;
         }
         if due > now {
             return WorkOutcome::NotDue;
         }
-        self.delays.remove(due);
-        rows.delete(key);
-        let id = row.id;
-        let seq = self.append(&MessageRow { enqueued: now, ..row }, rows);
-        self.lanes.release_reservation(lane_of(seq));
-        self.record_event(NewEvent::new(now, id, EventKind::Visible, seq), rows);
+        self.make_due(&row, now, rows);
         WorkOutcome::Readied(self.id)
     }
 

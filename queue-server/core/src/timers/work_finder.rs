@@ -51,6 +51,7 @@ pub(crate) fn find_due_work(
     finder.body_bytes = 0;
     for (_, queue) in due {
         finder.add_leases(queue)?;
+        finder.add_rate_slots(queue);
         finder.add_delays(queue)?;
         finder.add_half_messages(queue);
         finder.add_lanes_to_resume(queue);
@@ -221,6 +222,12 @@ impl WorkFinder<'_> {
     fn add_subscription_end(&mut self, queue: &Queue) {
         if self.free_items() > 0 && queue.subscription_end().is_some_and(|end| end <= self.now) {
             self.items.push(DueWork::EndSubscription { queue: queue.id });
+        }
+    }
+
+    fn add_rate_slots(&mut self, queue: &Queue) {
+        if self.free_items() > 0 && queue.throttle.next_due().is_some_and(|due| due <= self.now) {
+            self.items.push(DueWork::RateSlots { queue: queue.id });
         }
     }
 
@@ -484,6 +491,7 @@ impl Queue {
         let timers = [
             self.leases.first_deadline(),
             self.delays.next_due(),
+            self.throttle.next_due(),
             self.half_messages.next_expiry(attributes.retention_ms()),
             self.next_forward(),
             self.subscription_end(),

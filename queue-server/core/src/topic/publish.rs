@@ -13,7 +13,10 @@ use crate::commands::reply::Reply;
 use crate::commands::topic_command::{Publication, PublishOptions};
 use crate::delivery::dedup::{DedupKey, Duplicate, FirstResult};
 use crate::delivery::send::{Acceptances, Accepted};
-use crate::limits::{MAX_BATCH, MAX_PREFETCHED_COPIES, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES};
+use crate::limits::{
+    MAX_BATCH, MAX_DELAY_MS, MAX_PREFETCHED_COPIES, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES,
+    PRIORITY_DEFAULT,
+};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::filter::{FilterBudget, FilterInput};
 use crate::model::ids::{QueueId, TopicId};
@@ -49,6 +52,8 @@ impl QueueMachine {
             return reply;
         }
         messages.iter().try_for_each(|message| check_publication(&topic.definition, message))?;
+        let latest = context.now.plus(MAX_DELAY_MS);
+        Refusal::DelayOutOfRange.unless(messages.iter().all(|it| it.deliver_at <= latest))?;
         let keys = messages.iter().map(|message| own.dedup_key(&message.group, &message.dedup_id));
         let duplicates = own.find_duplicates(context.now, keys, rows);
         let mut matches = self.matches(topic, messages)?;
@@ -158,7 +163,7 @@ impl QueueMachine {
                 copies.map(|(message, queues)| weight(message).saturating_mul(queues.len()));
             weights.fold(0, usize::saturating_add)
         };
-        let lanes = sum(|message| message.needs_own_lane().into());
+        let lanes = sum(Publication::lanes);
         for (queue, count) in copies_by_queue(matches) {
             let Some(queue) = self.live_queue(queue) else { continue };
             let total = queue.count().saturating_add(count as u64);
@@ -195,6 +200,9 @@ impl QueueMachine {
             tenant: message.tenant.clone(),
             group: if_ordered(&message.group),
             dedup_id: if_ordered(&message.dedup_id),
+            priority: message.priority.unwrap_or(PRIORITY_DEFAULT),
+            deliver_at: message.deliver_at,
+            unique_key: message.unique_key.clone(),
             ..MessageRow::plain(accepted.id, context.now, 0)
         };
         let Some(copy) = self.add_copy(context, id, row, body, rows) else { return };
@@ -232,7 +240,8 @@ impl QueueMachine {
         })
     }
 
-    /// Stores a message in the queue of a subscription, under a new id.
+    /// Stores a message in the queue of a subscription, under a new id, unless its unique key is
+    /// taken there.
     pub(crate) fn add_copy(
         &mut self,
         context: &Context,
@@ -242,6 +251,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Option<WaitingMessage> {
         self.change_queue(queue, |queue| {
+            if queue.holder_of(&row.unique_key).is_some() {
+                return None;
+            }
             let id = queue.accept(context, "", "", rows).ok()?.id;
             let row = MessageRow { id, body_bytes: queue.count_sent_bytes(&body), ..row };
             rows.keep_body(id.body(), body);

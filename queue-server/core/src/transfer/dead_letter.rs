@@ -87,7 +87,7 @@ impl QueueMachine {
     ) -> WorkOutcome {
         self.change_queue(id, |queue| {
             let deadline = queue.dead_letter_retry_at(now);
-            queue.leases.put(delivery, Lease { deadline, is_parked: true, ..lease });
+            queue.put_lease(delivery, Lease { deadline, is_parked: true, ..lease });
         });
         WorkOutcome::Done
     }

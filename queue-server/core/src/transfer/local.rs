@@ -95,7 +95,8 @@ impl QueueMachine {
         };
         let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;
         let has_capacity = queue.count() < queue.definition.attributes.max_messages
-            && queue.has_lane_for(row, self.free_lanes());
+            && queue.has_lane_for(row, self.free_lanes())
+            && !(queue.lanes.is_arriving && row.is_checked_for_uniqueness());
         if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
     }
 
@@ -177,6 +178,7 @@ impl QueueMachine {
     /// Adds the keys of the rows that [`Self::handle_transfer`] may read. An earlier command of the
     /// batch may open a migrated queue under the record's name.
     pub(crate) fn prefetch_transfer(&self, record: &TransferRecord, keys: &mut Vec<Key>) {
+        record.source.keys(keys);
         let ids = self.incoming.keys().copied().chain(self.queue_id(&record.name));
         for queue in ids.filter_map(|id| self.queues.get(&id)) {
             queue.prefetch_dedup_id(&record.row.group, &record.row.dedup_id, keys);
@@ -203,9 +205,14 @@ impl QueueMachine {
         // A migrated queue gets its FIFO sequence number only when it is opened.
         let needs_sequence =
             record.source.cause == TransferCause::Forward && !record.row.group.is_empty();
+        let needs_keys = record.row.is_checked_for_uniqueness();
         let admission = match (local, self.incoming_queue_id(&record.name)) {
-            (Some(id), _) if self.accepts_from_migration_source(from, id, &record.row) => Ok(id),
-            (None, Some(_)) if needs_sequence => Err(BlockedReason::QueueFull),
+            (Some(id), _)
+                if !needs_keys && self.accepts_from_migration_source(from, id, &record.row) =>
+            {
+                Ok(id)
+            }
+            (None, Some(_)) if needs_sequence || needs_keys => Err(BlockedReason::QueueFull),
             (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
             (None, Some(_)) => Err(BlockedReason::QueueFull),
             _ => self.accepting_queue(&target, &record.row, rows),
@@ -237,9 +244,14 @@ impl Queue {
         let key = self.dedup_key(&row.group, &row.dedup_id).filter(|_| is_new);
         let window_ms = u64::from(self.definition.attributes.dedup_window_s).saturating_mul(1_000);
         // Messages that were published far apart can wait in a subscription, and arrive together.
-        if let Some(FirstResult::Message(original)) =
-            key.as_ref().and_then(|key| self.first_result(key, now, rows))
-            && original.sent.0.abs_diff(row.sent.0) < window_ms
+        let repeated = match key.as_ref().and_then(|key| self.first_result(key, now, rows)) {
+            Some(FirstResult::Message(it)) if it.sent.0.abs_diff(row.sent.0) < window_ms => {
+                Some(it)
+            }
+            _ => None,
+        };
+        if let Some(original) =
+            repeated.or_else(|| self.holder_of(&row.unique_key).filter(|_| is_new))
         {
             rows.drop_body(id.body());
             return self

@@ -12,7 +12,7 @@ use tercet_machine::{Context, Count as _, Layout, Rows, StoreFailure, TimestampM
 
 use crate::commands::reply::Reply;
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN,
+    MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN, MAX_TICK_BYTES,
     MAX_TICK_REDRIVES, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
 use crate::model::address::{BlockedReason, TransferTarget};
@@ -125,14 +125,23 @@ impl WorkFinder<'_> {
             usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
         let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
         let rows = self.machine.messages(self.rows, queue.id, &seqs)?;
+        let (wanted, mut read_bytes) = (&job.options.filter.attributes, 0_usize);
         for (seq, row) in seqs.into_iter().zip(rows) {
             let attempts = queue.attempts(seq);
             let Some(row) = row.filter(|row| job.matches(queue, row, attempts)) else {
                 continue;
             };
-            if batch.candidates.len() >= max_candidates {
+            if batch.candidates.len() >= max_candidates || read_bytes >= MAX_TICK_BYTES {
                 batch.to = seq;
                 break;
+            }
+            if !wanted.is_empty() {
+                let body =
+                    if row.attribute_bytes > 0 { self.rows.body(row.id.body())? } else { None };
+                read_bytes = read_bytes.saturating_add(body.as_ref().map_or(0, bytes::Bytes::len));
+                if !body.is_some_and(|body| row.has_attributes(&body, wanted)) {
+                    continue;
+                }
             }
             let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
             let is_remote = target.is_some_and(|target| self.machine.is_remote(target));
@@ -398,9 +407,7 @@ impl QueueMachine {
         }
         let origin =
             row.origin.clone().unwrap_or_else(|| queue.origin(context.shard, &row, attempts, None));
-        let redriven = origin.redriven.saturating_add(1);
-        let origin = Some(Origin { redriven, is_redriven: true, ..origin });
-        let row = MessageRow { origin, ..row.clone() };
+        let row = MessageRow { origin: Some(origin.redriven_again()), ..row.clone() };
         let route = match self.route(&target, &row, candidate.body.as_ref(), rows) {
             Ok(Some(route)) => route,
             Ok(None) => return CandidateOutcome::Wait(None),

@@ -16,7 +16,7 @@
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
+use tercet_machine::{Context, Destination, Key, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::delivery::leases::Lease;
@@ -26,8 +26,10 @@ use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::model::message::MessageRow;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
+use crate::storage::keys;
 use crate::transfer::local::outbox_stream;
 
 /// Why a message moves to another queue.
@@ -39,6 +41,9 @@ pub(crate) enum TransferCause {
     Forward,
     #[bilrost(tag(3), message)]
     Redrive,
+    /// By its id, see `change_message`. `due` is the end of its delay, or 0 if it has none.
+    #[bilrost(tag(4), message)]
+    Move { seq: u64, due: TimestampMs },
 }
 
 tercet_machine::tagged_enum!(TransferCause::Forward);
@@ -51,6 +56,15 @@ pub(crate) struct TransferSource {
     /// The lease that holds the message in the source queue.
     pub(crate) delivery: DeliveryNumber,
     pub(crate) cause: TransferCause,
+}
+
+impl TransferSource {
+    /// Adds the keys of the rows that a rejection may read.
+    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
+        if let TransferCause::Move { seq, .. } = self.cause {
+            keys::prefetch_message(self.queue, seq, prefetch);
+        }
+    }
 }
 
 impl QueueMachine {
@@ -192,7 +206,7 @@ impl Queue {
         self.erase(lease.seq, rows);
     }
 
-    /// Takes back a rejected message. Returns its position, if it is still in the queue.
+    /// Takes back a rejected message. Returns its position, if it still has one.
     fn undo_transfer(
         &mut self,
         now: TimestampMs,
@@ -216,7 +230,7 @@ impl Queue {
                 );
                 if self.has_exhausted_attempts(&lease.attempts) {
                     let lease = Lease { deadline: retry_at, is_in_transit: false, ..lease };
-                    self.leases.put(source.delivery, lease);
+                    self.put_lease(source.delivery, lease);
                     return Some(seq);
                 }
                 self.counters.age_retry_at = retry_at;
@@ -228,7 +242,18 @@ impl Queue {
             {
                 self.record_forward_failure(now, reason);
             }
-            TransferCause::Forward | TransferCause::Redrive => {}
+            TransferCause::Move { seq: moved, due }
+                if moved == seq && now < due && !self.is_dropped(seq) =>
+            {
+                let row = MessageRow { enqueued: due, ..self.message(seq, rows)? };
+                self.end_lease(source.delivery);
+                self.add_delayed(&row, rows);
+                self.remove_without_body(seq, rows);
+                self.claim_unique_key(&row, rows);
+                self.record_event(NewEvent::new(now, id, EventKind::Delayed, due.0), rows);
+                return None;
+            }
+            TransferCause::Forward | TransferCause::Redrive | TransferCause::Move { .. } => {}
         }
         self.end_lease(source.delivery);
         self.make_visible(seq, lease.attempts, None, now, rows);
@@ -257,9 +282,14 @@ impl Queue {
                 totals.forwarded = totals.forwarded.saturating_add(1);
                 self.counters.failing = None;
             }
-            TransferCause::Redrive => {
+            TransferCause::Redrive | TransferCause::Move { .. } => {
                 totals.redriven = totals.redriven.saturating_add(1);
-                let event = NewEvent::new(now, id, EventKind::Redriven, 0);
+                let kind = if cause == TransferCause::Redrive {
+                    EventKind::Redriven
+                } else {
+                    EventKind::Moved
+                };
+                let event = NewEvent::new(now, id, kind, 0);
                 self.record_event(event.with_other(target), rows);
             }
         }

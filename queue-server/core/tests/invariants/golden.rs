@@ -66,7 +66,7 @@ fn format_of_commands_is_stable() {
             tenant: "t".to_owned(),
             group: "g".to_owned(),
             dedup_id: "d".to_owned(),
-            is_half: false,
+            ..NewMessage::default()
         },
         NewMessage { body: Bytes::from_static(b"x"), is_half: true, ..NewMessage::default() },
     ];
@@ -376,6 +376,7 @@ const ROWS: &[(&str, &str)] = &[
         "af7722ce10f984350000002705050503090164051505130487fffefefe82fffe0504070481cf94febb3004e1a398febb300801",
     ),
     ("25 00000002 0000000000000000", "0100000001010507000020000000010000018bcfe5680000000001"),
+    ("27 00000002 0700002000000006", "0880acf0ffbb30"),
 ];
 
 #[test]
@@ -477,7 +478,11 @@ fn check_rows(test: &TestShard, first_kind: u8, golden: &[(&str, &str)]) {
     check_kinds(test, |kind| kind >= first_kind, golden);
 }
 
-fn check_kinds(test: &TestShard, is_selected: impl Fn(u8) -> bool, golden: &[(&str, &str)]) {
+pub(crate) fn check_kinds(
+    test: &TestShard,
+    is_selected: impl Fn(u8) -> bool,
+    golden: &[(&str, &str)],
+) {
     let rows: Vec<(String, String)> = test
         .store
         .rows()
@@ -491,13 +496,15 @@ fn check_kinds(test: &TestShard, is_selected: impl Fn(u8) -> bool, golden: &[(&s
 
 #[test]
 fn row_of_a_newer_release_is_a_load_error() {
-    let (test, further) = (every_kind_of_row(), rewind_transaction_and_event_rows());
     // Messages, deduplication ids and events are not read when the state machine is loaded.
     let kinds = (0x10..=0x1c_u8).filter(|kind| ![0x13, 0x14, 0x1b, 0x1c].contains(kind));
-    let further_kinds = [0x1d, 0x21, 0x22, 0x23, 0x24_u8];
-    for (test, kind) in
-        kinds.map(|kind| (&test, kind)).chain(further_kinds.map(|kind| (&further, kind)))
-    {
+    check_newer_rows(&every_kind_of_row(), kinds);
+    check_newer_rows(&rewind_transaction_and_event_rows(), [0x1d, 0x21, 0x22, 0x23, 0x24]);
+}
+
+/// Checks for each kind that loading fails if one of its rows has an unknown format.
+pub(crate) fn check_newer_rows(test: &TestShard, kinds: impl IntoIterator<Item = u8>) {
+    for kind in kinds {
         let mut store = test.store.clone();
         let mut rows: std::collections::BTreeMap<_, _> =
             store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();

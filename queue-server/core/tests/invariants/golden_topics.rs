@@ -12,7 +12,7 @@ use tercet_queue_core::{
     SubscriptionEndpoint, SubscriptionState, TopicAttributes, TopicChanges, TopicCommand, TopicId,
 };
 
-use crate::golden::{check, hex};
+use crate::golden::{check, check_newer_rows, hex};
 use crate::test_shard::TestShard;
 use crate::topics::{
     create_topic, publish, pushed, subscribe, to_queue, unsubscribe, with_metadata, with_tags,
@@ -50,6 +50,7 @@ fn redrive_options() -> RedriveOptions {
         origin: Some("o".to_owned()),
         min_failed: 2,
         min_received: 3,
+        ..RedriveFilter::default()
     };
     RedriveOptions {
         allowed_origins: None,
@@ -104,6 +105,7 @@ fn format_of_topic_commands_is_stable() {
         group: "g".to_owned(),
         dedup_id: "d".to_owned(),
         protocol_bodies: [("sqs".to_owned(), "q".into())].into(),
+        ..Publication::default()
     };
     let (missing, deduplicating) = (vec![QueueId(2)], vec![QueueId(3)]);
     let options = PublishOptions { key: name(), allows_unmatched: true, missing, deduplicating };
@@ -259,17 +261,5 @@ fn format_of_topic_rows_is_stable() {
 
 #[test]
 fn row_of_a_newer_release_is_a_load_error() {
-    let test = every_kind_of_row();
-    for kind in 0x28..=0x2a_u8 {
-        let mut store = test.store.clone();
-        let mut rows: BTreeMap<_, _> =
-            store.rows().map(|(key, value)| (key.clone(), value.clone())).collect();
-        let (key, value) =
-            rows.iter().find(|(key, _)| key.first() == Some(&kind)).expect("every kind is there");
-        let (key, newer) = (key.clone(), [&[2], &value[1..]].concat());
-        rows.insert(key, Bytes::from(newer));
-        store.replace(rows, BTreeMap::new());
-        let loaded = store.host::<tercet_queue_core::QueueMachine>(crate::test_shard::SHARD);
-        assert!(loaded.is_err(), "kind {kind:#x}");
-    }
+    check_newer_rows(&every_kind_of_row(), 0x28..=0x2a);
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, MessageAttribute, NewMessage, PeekState, Publication,
-    QueueId, RedriveOptions, Refusal, Reply, SearchFilter, TopicAttributes, TopicCommand,
-    append_attributes,
+    Attributes, Command, DeadLetterCount, Header, MessageAttribute, MessageView, NewMessage,
+    PeekState, Publication, QueueId, RedriveFilter, RedriveOptions, Refusal, Reply, SearchFilter,
+    TopicAttributes, TopicCommand, append_attributes,
 };
 
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
 use crate::test_shard::{TestShard, with_dead_letter_queue};
-use crate::topics::{create_topic, publish_command, subscribe, to_queue};
+use crate::topics::{address, create_topic, publish_command, subscribe, to_queue};
 
 fn attribute(name: &str, value: &[u8]) -> MessageAttribute {
     let (name, data_type) = (name.to_owned(), "Binary".to_owned());
@@ -90,4 +90,40 @@ fn attributes_follow_a_topic_a_migration_a_dead_letter_and_a_redrive() {
     local.run_topic(TopicCommand::Redrive { queue: dead, options: RedriveOptions::default() });
     run_until_idle(&mut local, &mut remote);
     assert_eq!(check(&mut remote, queue), Some(true));
+}
+
+#[test]
+fn search_and_redrive_find_messages_with_all_wanted_attributes() {
+    let table: [(&[_], &[_]); 5] = [
+        (&[], &["none", "one", "both"]),
+        (&[("tenant", "acme")], &["one", "both"]),
+        (&[("tenant", "acme"), ("kind", "mail")], &["both"]),
+        (&[("tenant", "acm")], &[]),
+        (&[("kind", "acme")], &[]),
+    ];
+    for (wanted, expected) in table {
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
+        let target = test.create("target", Attributes::default());
+        let both = [attribute("tenant", b"acme"), attribute("kind", b"mail")];
+        let messages = [("none", 0), ("one", 1), ("both", 2)];
+        let messages = messages.map(|(body, count)| with_attributes(body, both[..count].to_vec()));
+        let ids = test.send_messages(queue, messages.into());
+        let is_expected = |(_, body): &(_, &str)| expected.contains(body);
+        let expected = ids.into_iter().zip(["none", "one", "both"]).filter(is_expected);
+        let expected: Vec<_> = expected.map(|(id, _)| id).collect();
+        let ids =
+            |views: Vec<MessageView>| views.iter().map(|it| it.message.id).collect::<Vec<_>>();
+        let header =
+            |(name, value): &(&str, &str)| Header { name: (*name).into(), value: (*value).into() };
+        let attributes: Vec<_> = wanted.iter().map(header).collect();
+        let filter = SearchFilter { attributes: attributes.clone(), ..SearchFilter::default() };
+        let page =
+            test.machine().search(&test.store, queue, (PeekState::Visible, &filter), None, 9);
+        assert_eq!(ids(page.expect("rows can be read").messages), expected, "{wanted:?}");
+        let filter = RedriveFilter { attributes, ..RedriveFilter::default() };
+        let options = RedriveOptions { to: Some(address("target")), filter, ..Default::default() };
+        test.run_topic(TopicCommand::Redrive { queue, options });
+        test.tick();
+        assert_eq!(ids(test.peek(target, PeekState::Visible)), expected, "{wanted:?}");
+    }
 }

@@ -291,10 +291,9 @@ fn message_is_found_in_every_state() {
     ];
     for (id, expected) in table {
         let lookup = test.machine().find_message(&test.store, id).expect("rows can be read");
-        assert!(lookup.is_complete);
-        let found = lookup
-            .found
-            .map(|located| (located.queue, located.state, located.position, located.message.until));
+        let found = lookup.found.map(|located| {
+            (located.queue, located.state, located.message.position, located.message.until)
+        });
         assert_eq!(found, expected, "{id:?}");
     }
 }

@@ -109,6 +109,18 @@ pub(crate) fn run_until_phase(
     panic!("the migration did not reach {wanted:?}; its phase is {:?}", phase(local));
 }
 
+/// Migrates `orders` to a new shard, and checks that it leaves nothing behind. Returns that shard,
+/// and the id of the queue there.
+pub(crate) fn migrate(local: &mut TestShard) -> (TestShard, QueueId) {
+    let mut remote = TestShard::with_id(REMOTE);
+    remote.now = local.now;
+    start_migration(local, REMOTE);
+    run_until_idle(local, &mut remote);
+    assert_eq!(local.leftover_rows(), 0);
+    let queue = remote.machine().queue_id("orders").expect("it has migrated");
+    (remote, queue)
+}
+
 /// The source with its queue `orders`, and the target. The target has a queue already, so that the
 /// migrated queue gets a different id.
 fn two_shards(attributes: Attributes) -> (TestShard, QueueId, TestShard) {
@@ -650,7 +662,7 @@ fn directory_keeps_the_last_location_in_any_order_of_updates() {
 }
 
 /// All records of a migration in their order, including those for the directory.
-fn migration_records(local: &mut TestShard, remote: &mut TestShard) -> Vec<String> {
+pub(crate) fn migration_records(local: &mut TestShard, remote: &mut TestShard) -> Vec<String> {
     let mut records_in_hex = Vec::new();
     loop {
         for test in [&*local, &*remote] {
@@ -702,8 +714,8 @@ fn format_of_migration_records_and_rows_is_stable() {
         "090e0d0c040405066f72646572730402",
         "09291d27040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb3004011404050179",
         "092b19290402052505050503090164051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
-        "092f092d040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb300801",
         "0937213504020480ffbefffefe0204010506040208011802051f040104e0a398febb3004010c01050900e0a398febb30040104e0a398febb30",
+        "09390937040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080104c7ad95dea29ea4c3b9",
         "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
     ];
     let mut records = migration_records(&mut local, &mut remote);

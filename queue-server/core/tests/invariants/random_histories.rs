@@ -543,7 +543,7 @@ impl History {
                     (
                         located.queue,
                         located.state,
-                        located.position.unwrap_or(0),
+                        located.message.position.unwrap_or(0),
                         located.message.attempts,
                     )
                 });

@@ -78,14 +78,12 @@ fn messages() -> impl Strategy<Value = NewMessage> + Clone {
     (delays(), lane, dedup_id).prop_map(|(delay_ms, (priority, tenant, group), dedup_id)| {
         NewMessage {
             body: Bytes::from_static(b"x"),
-            attribute_bytes: 0,
             delay_ms: (delay_ms > 0).then_some(delay_ms),
-            headers: Vec::new(),
             priority,
             tenant: tenant.to_owned(),
             group: group.to_owned(),
             dedup_id: dedup_id.to_owned(),
-            is_half: false,
+            ..NewMessage::default()
         }
     })
 }

@@ -17,7 +17,7 @@ use crate::test_shard::{START, TestShard, message, with_dead_letter_queue, with_
 
 const MISSING_QUEUE: QueueId = QueueId(99);
 
-fn assert_refused(test: &mut TestShard, command: &Command, expected: Refusal) {
+pub(crate) fn assert_refused(test: &mut TestShard, command: &Command, expected: Refusal) {
     let before = test.machine().clone();
     assert_eq!(test.run(command), Reply::Refused(expected), "{command:?}");
     assert_eq!(test.machine(), &before, "a refused command changes nothing");

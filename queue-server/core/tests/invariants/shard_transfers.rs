@@ -19,16 +19,13 @@ use tercet_queue_core::{
 };
 
 use crate::golden::hex;
+use crate::message_changes::remote_address;
 use crate::migrations::{self, REMOTE};
 use crate::settlements::settle;
 use crate::test_shard::{SHARD, START, TestShard, message, settled_ok};
 use crate::topics::{
     address, create_topic, publish, pushed, set_subscription, subscribe, to_queue,
 };
-
-fn remote_address(queue: &str) -> QueueAddress {
-    QueueAddress { shard: Some(REMOTE), queue: queue.to_owned() }
-}
 
 fn remote_dead_letter_policy(limit: u32) -> Attributes {
     let policy = DeadLetterPolicy {

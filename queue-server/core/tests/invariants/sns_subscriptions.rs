@@ -337,6 +337,8 @@ fn invalid_settings_of_sns_are_refused() {
             Refusal::NotConfirmable,
         ),
         (arn("arn:aws:sns:r:1:other"), Refusal::ArnInvalid),
+        (arn("arn:aws:sns:r:1:other:news"), Refusal::ArnInvalid),
+        (arn("arn:aws:sns:r&x:1:news"), Refusal::ArnInvalid),
         (arn("a\n:news"), Refusal::ArnInvalid),
         (
             set_topic(TopicChanges { expected_metadata, ..Default::default() }),

@@ -273,15 +273,11 @@ impl TestShard {
         (visible, leased, delayed)
     }
 
-    /// The number of stored bodies, plus the rows of messages and their state. The definitions and
-    /// counters of queues and topics are not counted. It is 0 if the messages left nothing behind.
+    /// The number of stored bodies, plus the rows of messages and their state, rate windows and
+    /// schedules. The definitions and counters of queues and topics are not counted.
     pub(crate) fn leftover_rows(&self) -> usize {
-        let rows = self
-            .store
-            .rows()
-            .filter(|(key, _)| key.first().is_some_and(|kind| (0x13..0x28).contains(kind)))
-            .count();
-        rows + self.store.bodies().count()
+        let is_counted = |key: &Key| matches!(key.first(), Some(0x13..0x28 | 0x30 | 0x31));
+        self.store.rows().filter(|(key, _)| is_counted(key)).count() + self.store.bodies().count()
     }
 }
 

@@ -11,12 +11,18 @@ const SVG: &str = "image/svg+xml";
 
 const PAGE: &str = include_str!("../../../web/console.html");
 
-const PREACT: &str = include_str!("../../../../vendor/preact.js");
+/// The name, the content type and the content of each file.
+type Files = &'static [(&'static str, &'static str, &'static str)];
+
+const LIBRARIES: Files = &[
+    ("preact.js", SCRIPT, include_str!("../../../../vendor/preact.js")),
+    ("uplot.js", SCRIPT, include_str!("../../../../vendor/uplot.js")),
+    ("uplot.css", CSS, include_str!("../../../../vendor/uplot.css")),
+];
 
 macro_rules! embed_files {
     ($($content_type:ident $name:literal),* $(,)?) => {
-        /// The name, the content type and the content of each file.
-        const FILES: &[(&str, &str, &str)] =
+        const FILES: Files =
             &[$(($name, $content_type, include_str!(concat!("../../../web/", $name)))),*];
     };
 }
@@ -24,22 +30,27 @@ macro_rules! embed_files {
 embed_files! {
     CSS "console.css", CSS "components.css", SVG "icon.svg",
     SCRIPT "main.js", SCRIPT "api.js", SCRIPT "format.js", SCRIPT "components.js",
-    SCRIPT "forms.js", SCRIPT "rates.js", SCRIPT "cluster.js", SCRIPT "diagram.js",
+    SCRIPT "forms.js", SCRIPT "table.js", SCRIPT "cluster.js", SCRIPT "diagram.js",
     SCRIPT "queues.js", SCRIPT "queue.js", SCRIPT "queue-dialogs.js", SCRIPT "messages.js",
     SCRIPT "message.js", SCRIPT "topics.js", SCRIPT "keys.js", SCRIPT "audit.js",
-    SCRIPT "sign-in.js", SCRIPT "quotas.js",
+    SCRIPT "sign-in.js", SCRIPT "quotas.js", SCRIPT "attention.js", SCRIPT "graphs.js",
+    SCRIPT "inspection.js", SCRIPT "settings.js", SCRIPT "message-dialogs.js",
 }
 
 pub(super) fn page() -> Response {
     ([(header::CONTENT_TYPE, HTML)], PAGE).into_response()
 }
 
-pub(super) fn preact() -> Response {
-    ([(header::CONTENT_TYPE, SCRIPT)], PREACT).into_response()
+pub(super) fn library(name: &str) -> Response {
+    serve(LIBRARIES, name)
 }
 
 pub(super) fn file(name: &str) -> Response {
-    match FILES.iter().find(|(file_name, _, _)| *file_name == name) {
+    serve(FILES, name)
+}
+
+fn serve(files: Files, name: &str) -> Response {
+    match files.iter().find(|(file_name, _, _)| *file_name == name) {
         Some((_, content_type, text)) => {
             ([(header::CONTENT_TYPE, *content_type)], *text).into_response()
         }

@@ -1,16 +1,19 @@
 //! Conversion between the messages of the service and the page's JSON.
 //!
-//! Ids are strings, because JavaScript's numbers are exact only up to 53 bits. Receipts are
-//! omitted, because a receipt is enough to acknowledge a message.
+//! The id of a message is its `MessageId` of SQS. Receipts are omitted, because a receipt is enough
+//! to acknowledge a message.
 
 use serde_json::{Value, json};
 use tercet_admin::backup::to_hex;
 use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
+use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
-    MessageState, Origin, PeekedMessage, QueueAttributes, QueueCounters, TopicName,
-    subscription::Endpoint,
+    MessageState, Origin, PeekedMessage, QueueCounters, TopicName, Wait, subscription::Endpoint,
 };
+use tercet_queue_core::split_partition_name;
+
+use super::attributes;
 
 pub(super) const fn role_name(role: Role) -> &'static str {
     match role {
@@ -50,7 +53,7 @@ fn state_name(state: MessageState) -> &'static str {
 }
 
 /// The beginning of a body as text, or as hex if it is not printable.
-fn body(body: &[u8], max_bytes: usize) -> Value {
+pub(super) fn body(body: &[u8], max_bytes: usize) -> Value {
     let text = std::str::from_utf8(body).ok();
     let is_printable = |text: &&str| {
         !text
@@ -77,10 +80,11 @@ fn origin(origin: &Origin) -> Value {
         DeadLetterCount::Received => "received too often",
         DeadLetterCount::Failed => "failed too often",
         DeadLetterCount::Age => "too old",
-        DeadLetterCount::Unspecified => "redriven",
+        DeadLetterCount::Unspecified => "moved by an operator",
     };
     json!({
-        "queue": origin.queue,
+        "queue": split_partition_name(&origin.queue).0,
+        "is_dead_letter": !origin.redriven,
         "reason": reason,
         "enqueued_ms": origin.enqueued_ms,
         "times_received": origin.times_received,
@@ -89,17 +93,30 @@ fn origin(origin: &Origin) -> Value {
     })
 }
 
+pub(super) fn wait(wait: &Wait) -> Value {
+    let reason = wait.reason().as_str_name().trim_start_matches("WAIT_REASON_");
+    json!({
+        "reason": reason.to_ascii_lowercase(),
+        "text": wait.text,
+        "until_ms": wait.until_ms,
+        "behind": wait.behind,
+    })
+}
+
 /// A message with the first bytes of its body.
-pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
+pub(super) fn message(peeked: &PeekedMessage, cluster_id: u64, max_body_bytes: usize) -> Value {
     let message = peeked.message.clone().unwrap_or_default();
     let attributes = message.attributes.iter().map(|attribute| {
         let value = body(&attribute.value, max_body_bytes);
         json!({"name": attribute.name, "value": value})
     });
+    let message_id = |id| message_uuid(cluster_id, message.enqueued_ms, id);
     json!({
-        "id": message.id.to_string(),
+        "id": message_id(message.id),
+        "queue": peeked.queue,
         "state": state_name(peeked.state()),
-        "due_ms": peeked.due_ms,
+        "due_ms": peeked.due_ms.max(message.lease_until_ms),
+        "wait": peeked.wait.as_ref().map(wait),
         "body": body(&message.body, max_body_bytes),
         "headers": message.headers,
         "attributes": attributes.collect::<Vec<_>>(),
@@ -112,7 +129,7 @@ pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
         "message_group": message.group,
         "origin": message.origin.as_ref().map(origin),
         "published": message.published.as_ref().map(|published| json!({
-            "topic": published.topic, "id": published.id.to_string(), "tags": published.tags,
+            "topic": published.topic, "id": message_id(published.id), "tags": published.tags,
         })),
     })
 }
@@ -149,6 +166,10 @@ pub(super) fn overview(queue: &QueueOverview) -> Value {
         "redelivered": queue.redelivered,
         "dead_lettered": queue.dead_lettered,
         "partitions": queue.partitions.max(1),
+        "paused": queue.paused,
+        "blocked_groups": queue.blocked_groups,
+        "consumers": queue.consumers,
+        "backlog_growth": queue.backlog_growth,
     })
 }
 
@@ -160,34 +181,6 @@ pub(super) fn topic(topic: &TopicName) -> Value {
         "waiting": topic.waiting,
         "subscriptions": topic.subscriptions,
     })
-}
-
-fn attributes(attributes: &QueueAttributes) -> Value {
-    let dead_letter = attributes.dead_letter.as_ref().filter(|policy| !policy.queue.is_empty());
-    json!({
-        "max_messages": attributes.max_messages,
-        "poll_wait_s": attributes.poll_wait_s,
-        "lease_s": attributes.lease_s,
-        "max_message_bytes": attributes.max_message_bytes,
-        "retention_s": attributes.retention_s,
-        "rewind_s": attributes.rewind_s,
-        "dedup_window_s": attributes.dedup_window_s,
-        "trace": attributes.trace,
-        "dead_letter": dead_letter.map(|policy| json!({
-            "queue": policy.queue,
-            "max_times": policy.max_times,
-            "unit": count_name(policy.count()),
-        })),
-    })
-}
-
-const fn count_name(count: DeadLetterCount) -> &'static str {
-    match count {
-        DeadLetterCount::Received => "receives",
-        DeadLetterCount::Failed => "failures",
-        DeadLetterCount::Age => "seconds",
-        DeadLetterCount::Unspecified => "",
-    }
 }
 
 fn counters(counters: &QueueCounters) -> Value {
@@ -214,11 +207,11 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
     json!({
         "queue": reply.queue,
         "shard": reply.shard,
-        "attributes": reply.attributes.as_ref().map(attributes),
+        "attributes": reply.attributes.as_ref().map(attributes::to_json),
         "counters": reply.counters.as_ref().map(counters),
         "created_ms": reply.created_ms,
         "modified_ms": reply.modified_ms,
-        "oldest_visible_ms": reply.oldest_visible_ms,
+        "oldest_unconsumed_ms": reply.oldest_unconsumed_ms,
         "dead_letter_blocked": reply.dead_letter_blocked,
         "dead_letters_waiting": reply.dead_letters_waiting,
         "partitions": reply.partitions.iter().map(|partition| json!({
@@ -281,11 +274,11 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_shown_without_its_receipt_and_with_its_whole_id() {
+    fn a_message_is_shown_without_its_receipt_and_with_its_message_id() {
         let inner = Message { id: u64::MAX, receipt: 77, ..Message::default() };
         let displayed =
-            message(&PeekedMessage { message: Some(inner), ..PeekedMessage::default() }, 10);
-        assert_eq!(displayed["id"], "18446744073709551615");
+            message(&PeekedMessage { message: Some(inner), ..PeekedMessage::default() }, 5, 10);
+        assert_eq!(displayed["id"], message_uuid(5, 0, u64::MAX));
         assert!(displayed.get("receipt").is_none());
         let received = MessageEvent {
             kind: "received".to_owned(),

@@ -6,12 +6,16 @@ use std::time::Duration;
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for which a snapshot of the cluster is reused.
 pub(super) const SNAPSHOT_TTL: Duration = Duration::from_millis(200);
+/// After so long without a snapshot, a problem may have ended and begun again unnoticed.
+pub(super) const MAX_SNAPSHOT_GAP: Duration = Duration::from_secs(10 * 60);
 /// Timeout of a call to the queue service.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// How long the console waits for the comparison of replicas.
 pub(super) const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most rows in a list of queues, topics, subscriptions or keys.
 pub(super) const MAX_ROWS: u32 = 200;
+/// The rows of the first page's list of the fullest queues.
+pub(super) const FULLEST_QUEUES: usize = 8;
 /// A list of messages shows at most this many bytes of each body.
 pub(super) const MAX_EXCERPT_BYTES: usize = 1024;
 /// The page of a single message shows at most this many bytes of its body.

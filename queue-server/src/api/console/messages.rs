@@ -1,5 +1,6 @@
 //! The console's handlers for messages. Searching and showing messages does not receive them. An
-//! operator can also send, receive, acknowledge and release a message as a test.
+//! operator can delete, retry and move messages by their ids, and can send, receive, acknowledge and
+//! release a message as a test.
 
 use axum::extract::Query;
 use axum::{Extension, Json};
@@ -7,9 +8,11 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use tercet_admin::backup::{from_hex, to_hex};
+use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::{
-    AckRequest, ExplainRequest, MessageFilter, MessageState, NewMessage, PeekedMessage,
-    ReceiptResult, ReceiveRequest, ReleaseRequest, SearchRequest, SendRequest,
+    AckRequest, ChangeMessagesRequest, ExplainReply, ExplainRequest, MessageChange, MessageFilter,
+    MessageState, NewMessage, PeekedMessage, ReceiptResult, ReceiveRequest, ReleaseRequest,
+    SearchRequest, SendRequest,
 };
 
 use super::cluster::now_ms;
@@ -26,8 +29,10 @@ const RECEIVE_WAIT_MS: u32 = 1000;
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub(super) struct FilterForm {
-    header_name: String,
-    header_value: String,
+    /// `NAME=VALUE`.
+    header: String,
+    /// One `NAME=VALUE` in each line.
+    attributes: String,
     origin: String,
     body: String,
     tenant: String,
@@ -38,11 +43,18 @@ pub(super) struct FilterForm {
     min_failed: u32,
 }
 
+fn parse_pair(text: &str) -> Result<(String, String), ConsoleError> {
+    let pair = text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    pair.ok_or_else(|| ConsoleError::invalid(&format!("{text:?} is not of the form NAME=VALUE")))
+}
+
 impl FilterForm {
-    pub(super) fn filter(&self) -> MessageFilter {
-        MessageFilter {
-            header_name: self.header_name.clone(),
-            header_value: self.header_value.clone(),
+    pub(super) fn filter(&self) -> Result<MessageFilter, ConsoleError> {
+        let header = (!self.header.is_empty()).then(|| parse_pair(&self.header));
+        let (header_name, header_value) = header.transpose()?.unwrap_or_default();
+        Ok(MessageFilter {
+            header_name,
+            header_value,
             sent_from_ms: self.from_ms,
             sent_until_ms: self.until_ms,
             min_times_received: self.min_received,
@@ -51,7 +63,8 @@ impl FilterForm {
             body_contains: Bytes::copy_from_slice(self.body.as_bytes()),
             tenant: self.tenant.clone(),
             group: self.group.clone(),
-        }
+            attributes: self.attributes.lines().map(parse_pair).collect::<Result<_, _>>()?,
+        })
     }
 }
 
@@ -82,12 +95,13 @@ pub(super) async fn search(
     let call = SearchRequest {
         queue: page.queue,
         state: MessageState::into(state),
-        filter: Some(filter.filter()),
+        filter: Some(filter.filter()?),
         after: after.into(),
         limit: page.limit,
     };
     let reply = console.call(call).await?;
-    let messages = reply.messages.iter().map(|peeked| convert::message(peeked, MAX_EXCERPT_BYTES));
+    let excerpt = |peeked| convert::message(peeked, console.cluster_id(), MAX_EXCERPT_BYTES);
+    let messages = reply.messages.iter().map(excerpt);
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "messages": messages.collect::<Vec<_>>(),
@@ -98,23 +112,53 @@ pub(super) async fn search(
 #[derive(Deserialize)]
 pub(super) struct MessageQuery {
     queue: String,
-    id: u64,
+    id: String,
 }
 
 pub(super) async fn show(
     Extension(console): Authenticated,
     Query(MessageQuery { queue, id }): Query<MessageQuery>,
 ) -> JsonResult {
-    let history = console.call(ExplainRequest { queue: queue.clone(), id }).await?;
-    let message = history.message.as_ref().map(|peeked| convert::message(peeked, MAX_BODY_BYTES));
+    let number = parse_message_id(&id).map_err(|text| ConsoleError::invalid(&text))?;
+    let mut history = console.call(ExplainRequest { queue, id: number }).await?;
+    // A message of another cluster, or from before a restore, may have had the same number.
+    let is_other = |found: &PeekedMessage| !found.message_id.eq_ignore_ascii_case(&id);
+    if parse_uuid(&id).is_some() && history.message.as_ref().is_some_and(is_other) {
+        history = ExplainReply::default();
+    }
+    let whole = |peeked| convert::message(peeked, console.cluster_id(), MAX_BODY_BYTES);
     Ok(Json(json!({
-        "queue": queue,
-        "id": id.to_string(),
         "now_ms": now_ms(&console),
-        "message": message,
+        "message": history.message.as_ref().map(whole),
         "events": history.events.iter().map(convert::event).collect::<Vec<_>>(),
-        "is_complete": history.complete,
     })))
+}
+
+#[derive(Deserialize)]
+pub(super) struct ChangeForm {
+    queue: String,
+    ids: Vec<String>,
+    /// `delete`, `retry` or `move`.
+    change: String,
+    #[serde(default)]
+    target: String,
+}
+
+pub(super) async fn change(
+    Extension(console): Authenticated,
+    Json(ChangeForm { queue, ids, change, target }): Json<ChangeForm>,
+) -> JsonResult {
+    let change = match change.as_str() {
+        "delete" => MessageChange::Delete,
+        "retry" => MessageChange::Retry,
+        "move" => MessageChange::Move,
+        other => return Err(ConsoleError::invalid(&format!("unknown change {other:?}"))),
+    };
+    let call = ChangeMessagesRequest { queue, ids, change: change.into(), target, scope: None };
+    let results = console.call(call).await?.results.into_iter();
+    let results = results
+        .map(|result| json!({"id": result.id, "error": result.text, "moved_to": result.moved_to}));
+    Ok(Json(json!({"results": results.collect::<Vec<_>>()})))
 }
 
 #[derive(Deserialize)]
@@ -139,7 +183,8 @@ pub(super) async fn send(
     };
     let call = SendRequest { queue: form.queue, messages: vec![message], ..SendRequest::default() };
     let sent = console.call(call).await?;
-    Ok(Json(json!({"id": sent.ids.first().map(u64::to_string)})))
+    let first = sent.ids.first().zip(sent.sent_ms.first());
+    Ok(Json(json!({"id": first.map(|(id, sent_ms)| console.message_id(*id, *sent_ms))})))
 }
 
 /// Leases one message for the queue's default time. This is the only response with a receipt.
@@ -153,7 +198,7 @@ pub(super) async fn receive(
     let receipt = message.as_ref().map(|message| message.receipt.to_string());
     let message = message.map(|message| {
         let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };
-        convert::message(&leased, MAX_BODY_BYTES)
+        convert::message(&leased, console.cluster_id(), MAX_BODY_BYTES)
     });
     Ok(Json(json!({"message": message, "receipt": receipt})))
 }

@@ -2,17 +2,21 @@
 //!
 //! ```text
 //!  browser ─> access ─┬─> assets                      the page's files, compiled into the binary
-//!                     └─> cluster, queues, messages,  JSON under /console/api/; each handler calls
-//!                         redrives, topics, keys,     the queue service with the permissions of
-//!                         audit                       the signed-in key pair
+//!                     └─> attention, cluster, queues, JSON under /console/api/; each handler calls
+//!                         inspection, messages,       the queue service with the permissions of
+//!                         redrives, topics, keys,     the signed-in key pair
+//!                         audit
 //! ```
 
 mod access;
 mod assets;
+mod attention;
+mod attributes;
 mod audit;
 mod cluster;
 mod convert;
 mod error;
+mod inspection;
 mod keys;
 mod limits;
 mod messages;
@@ -45,15 +49,19 @@ impl Console {
             .route("/sign-in", post(async |console| keys::record_session(&console, "SignIn")))
             .route("/sign-out", post(async |console| keys::record_session(&console, "SignOut")))
             .route("/quotas", get(keys::list_quotas))
+            .route("/attention", get(attention::show))
             .route("/cluster", get(cluster::show))
             .route("/audit", get(audit::run))
             .route("/queues", get(queues::list))
             .route("/queue", get(queues::show))
+            .route("/queue/inspect", get(inspection::show))
             .route("/queue/create", post(queues::create))
+            .route("/queue/update", post(queues::update))
             .route("/queue/purge", post(queues::purge))
             .route("/queue/delete", post(queues::delete))
             .route("/messages", get(messages::search))
             .route("/message", get(messages::show))
+            .route("/message/change", post(messages::change))
             .route("/message/send", post(messages::send))
             .route("/message/receive", post(messages::receive))
             .route("/message/ack", post(messages::ack))
@@ -76,7 +84,7 @@ impl Console {
         Router::new()
             .route("/console", get(async || assets::page()))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
-            .route("/vendor/preact.js", get(async || assets::preact()))
+            .route("/vendor/{file}", get(async |Path(file): Path<String>| assets::library(&file)))
             .nest("/console/api", api)
             .route_layer(map_response(set_security_headers))
     }

@@ -1,14 +1,18 @@
-//! The console's handlers that list, show, create, purge and delete queues.
+//! The console's handlers that list, show, create, change, purge and delete queues.
+
+use std::cmp::Reverse;
 
 use axum::extract::Query;
 use axum::{Extension, Json};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
-    CreateQueueRequest, DeadLetterCount, DeadLetterPolicy, DeleteQueueRequest, GetQueueRequest,
-    GetRedriveRequest, ListDeadLetterSourcesRequest, PurgeQueueRequest,
+    CreateQueueRequest, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
+    ListDeadLetterSourcesRequest, PurgeQueueRequest, SetQueueAttributesRequest,
 };
+use tercet_queue_core::Permission;
 
+use super::attributes::AttributesForm;
 use super::cluster::{self, now_ms};
 use super::convert;
 use super::error::ConsoleError;
@@ -26,15 +30,25 @@ pub(super) struct QueueForm {
     pub(super) queue: String,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ListQuery {
+    search: String,
+    /// A count by which the page sorts. If the list is cut, its largest values stay.
+    largest: String,
+}
+
 pub(super) async fn list(
     Extension(console): Authenticated,
-    Query(SearchForm { search }): Query<SearchForm>,
+    Query(ListQuery { search, largest }): Query<ListQuery>,
 ) -> Json<Value> {
     let search = search.to_ascii_lowercase();
     let mut queues = cluster::queues(&console).await;
     queues.retain(|queue| queue.queue.to_ascii_lowercase().contains(&search));
-    let rows = queues.iter().take(MAX_ROWS as usize).map(convert::overview);
-    Json(json!({"total": queues.len(), "queues": rows.collect::<Vec<_>>()}))
+    let mut rows: Vec<Value> = queues.iter().map(convert::overview).collect();
+    rows.sort_by_key(|row| Reverse(row.get(&largest).and_then(Value::as_u64)));
+    rows.truncate(MAX_ROWS as usize);
+    Json(json!({"total": queues.len(), "queues": rows}))
 }
 
 pub(super) async fn show(
@@ -49,41 +63,42 @@ pub(super) async fn show(
         scope: None,
     };
     let sources = console.call(call).await?.queues;
+    let may_manage = console.caller.may(Permission::Manage, &queue);
     let redrive = console.call(GetRedriveRequest { queue }).await?;
     let mut details = convert::queue(&reply);
     if let Value::Object(fields) = &mut details {
         let sources: Vec<String> = sources.into_iter().map(|source| source.queue).collect();
         fields.insert("now_ms".to_owned(), json!(now_ms(&console)));
         fields.insert("dead_letter_sources".to_owned(), json!(sources));
+        fields.insert("may_manage".to_owned(), json!(may_manage));
         fields.insert("redrive".to_owned(), convert::redrive(&redrive));
     }
     Ok(Json(details))
 }
 
 #[derive(Deserialize)]
-pub(super) struct NewQueueForm {
+pub(super) struct SettingsForm {
     queue: String,
-    lease_s: Option<u32>,
-    trace: Option<bool>,
-    dead_letter_queue: Option<String>,
-    /// The number of receives after which a message moves to the dead-letter queue.
     #[serde(default)]
-    max_receives: u32,
+    attributes: AttributesForm,
 }
 
 pub(super) async fn create(
     Extension(console): Authenticated,
-    Json(form): Json<NewQueueForm>,
+    Json(SettingsForm { queue, attributes }): Json<SettingsForm>,
 ) -> JsonResult {
-    let mut call = CreateQueueRequest { queue: form.queue, ..CreateQueueRequest::default() };
-    let attributes = call.attributes.get_or_insert_default();
-    attributes.lease_s = form.lease_s;
-    attributes.trace = form.trace;
-    attributes.dead_letter = form.dead_letter_queue.map(|queue| DeadLetterPolicy {
-        queue,
-        count: DeadLetterCount::Received.into(),
-        max_times: form.max_receives,
-    });
+    let attributes = Some(attributes.parse()?);
+    console.call(CreateQueueRequest { queue, attributes, ..CreateQueueRequest::default() }).await?;
+    Ok(Json(json!({})))
+}
+
+pub(super) async fn update(
+    Extension(console): Authenticated,
+    Json(SettingsForm { queue, attributes }): Json<SettingsForm>,
+) -> JsonResult {
+    let attributes = Some(attributes.parse()?);
+    let call =
+        SetQueueAttributesRequest { queue, attributes, ..SetQueueAttributesRequest::default() };
     console.call(call).await?;
     Ok(Json(json!({})))
 }

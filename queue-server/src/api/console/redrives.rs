@@ -33,7 +33,7 @@ pub(super) async fn start(
     Json(form): Json<RedriveForm>,
 ) -> JsonResult {
     let call = StartRedriveRequest {
-        filter: Some(form.filter.filter()),
+        filter: Some(form.filter.filter()?),
         queue: form.queue,
         target: form.target,
         max_messages: form.max_messages,

@@ -94,7 +94,8 @@ pub(super) async fn publish(
         NewPublication { body: body.into(), tags, routing_key, ..NewPublication::default() };
     let call = PublishRequest { topic, messages: vec![message], ..PublishRequest::default() };
     let published = console.call(call).await?;
-    Ok(Json(json!({"id": published.ids.first().map(u64::to_string)})))
+    let first = published.ids.first().zip(published.sent_ms.first());
+    Ok(Json(json!({"id": first.map(|(id, sent_ms)| console.message_id(*id, *sent_ms))})))
 }
 
 #[derive(Deserialize)]

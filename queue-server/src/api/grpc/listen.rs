@@ -21,6 +21,7 @@ use tercet_proto::queue::v1::history_server::HistoryServer;
 use tercet_proto::queue::v1::migrations_server::MigrationsServer;
 use tercet_proto::queue::v1::partitions_server::PartitionsServer;
 use tercet_proto::queue::v1::queue_server::QueueServer;
+use tercet_proto::queue::v1::schedules_server::SchedulesServer;
 use tercet_proto::queue::v1::topics_server::TopicsServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -106,6 +107,7 @@ fn authenticated_services(services: GrpcServices) -> Routes {
         .add_service(topics)
         .add_service(history)
         .add_service(backups)
+        .add_service(SchedulesServer::new(services.clone()))
         .add_service(MigrationsServer::new(services.clone()))
         .add_service(PartitionsServer::new(services.clone()))
         .add_service(KeysServer::new(services.clone()))

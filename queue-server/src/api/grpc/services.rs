@@ -13,6 +13,7 @@ use tercet_proto::queue::v1::history_server::History;
 use tercet_proto::queue::v1::migrations_server::Migrations;
 use tercet_proto::queue::v1::partitions_server::Partitions;
 use tercet_proto::queue::v1::queue_server::Queue;
+use tercet_proto::queue::v1::schedules_server::Schedules;
 use tercet_proto::queue::v1::topics_server::Topics;
 use tercet_proto::queue::v1::*;
 use tonic::{Request, Response, Status, Streaming};

@@ -56,7 +56,7 @@ pub(super) async fn render(service: &QueueService) -> String {
 fn read_queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueSample> {
     let queues = shard.read_stale(|view| {
         let sample = |(queue, name): (QueueId, &str)| {
-            let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
+            let oldest = view.machine.oldest_unconsumed(view.rows, queue).ok().flatten();
             let age_ms = oldest.map_or(0, |oldest| view.now.since(oldest));
             Some(Sample {
                 labels: queue_labels(name, shard.id()),
@@ -113,13 +113,14 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
     });
     page.gauges(
         "queue_oldest_message_age_seconds",
-        "Age of the oldest visible message",
+        "Age of the oldest message that is visible or in flight",
         series(queues, |(_, age_ms)| seconds(*age_ms)),
     );
     let mut counter = |name, help, value: fn(&QueueStatus) -> u64| {
         page.counters(name, help, series(queues, |(status, _)| value(status)));
     };
     counter("queue_messages_sent", "Messages sent", |queue| queue.totals.sent);
+    counter("queue_messages_received", "Deliveries", |queue| queue.totals.received);
     counter("queue_messages_acked", "Messages acknowledged", |queue| queue.totals.acked);
     counter("queue_messages_redelivered", "Repeated deliveries", |queue| queue.totals.redelivered);
     counter("queue_messages_dead_lettered", "Messages moved to the dead-letter queue", |queue| {

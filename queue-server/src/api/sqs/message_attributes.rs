@@ -171,7 +171,7 @@ pub(super) fn select_attributes(
     attributes.retain(|attribute| {
         patterns.iter().any(|pattern| match pattern.strip_suffix(".*") {
             Some(prefix) => attribute.name.starts_with(prefix),
-            None => ["All", "*", attribute.name.as_str()].contains(pattern),
+            None => ["All", "ALL", "*", attribute.name.as_str()].contains(pattern),
         })
     });
     // Attributes sent over other protocols may be unsorted, repeated, or not valid text.

@@ -12,6 +12,7 @@
 
 mod actions;
 mod batch;
+mod control_tags;
 mod errors;
 mod ids;
 mod message_attributes;

@@ -6,11 +6,12 @@ use tercet_proto::queue::v1::*;
 use tercet_queue_core::{Permission, is_fifo, is_queue_name};
 
 use super::actions::SqsCall;
+use super::control_tags::is_control_tag;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{page_start, page_token};
 use super::params::{Entries, Number, QueueOnly, Scalar, Text};
 use super::queue_attributes::parse_bool;
-use super::tags::add_tags;
+use super::tags::add_queue_tags;
 
 const MAX_PAGE_SIZE: u32 = 1_000;
 
@@ -69,7 +70,8 @@ impl SqsCall<'_> {
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);
         let tags = params.other_tags.texts().into_iter().chain(params.tags.texts());
-        add_tags(&mut attributes.metadata, tags.collect(), queue)?;
+        let tags: std::collections::BTreeMap<_, _> = tags.collect();
+        add_queue_tags(&mut attributes, tags.clone(), queue)?;
         let request = CreateQueueRequest {
             queue: queue.into(),
             attributes: Some(attributes),
@@ -80,6 +82,11 @@ impl SqsCall<'_> {
                 let current = self.read_attributes(queue).await?;
                 let wanted = change.applied_to(current.clone());
                 self.check_same_attributes(queue, &given, &current, &wanted)?;
+                // AWS ignores the tags here. A limit that is ignored would not protect anything.
+                for (key, value) in tags.into_iter().filter(|(key, _)| is_control_tag(key)) {
+                    super::control_tags::check_same(&current, key, &value)
+                        .map_err(|text| SqsErrorKind::QueueNameExists.because(text))?;
+                }
             }
             created => drop(created?),
         }

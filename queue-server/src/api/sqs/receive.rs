@@ -95,6 +95,7 @@ impl SqsCall<'_> {
             lease_ms,
             idempotency_key: attempt_id.map_or_else(|| self.idempotency_key(), str::to_owned),
             first_attempt: attempt_id.is_none() && self.is_first_attempt(),
+            consumer: String::new(),
         };
         let mut messages = match self.receive_with_retries(request).await {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
@@ -154,8 +155,9 @@ impl SqsCall<'_> {
         system_attribute_names: &[&str],
         attribute_names: &[&str],
     ) -> ReceivedMessage {
+        // Celery asks for "ALL".
         let is_selected = |name: &str| {
-            system_attribute_names.iter().any(|selected| ["All", name].contains(selected))
+            system_attribute_names.iter().any(|selected| ["All", "ALL", name].contains(selected))
         };
         let mut system_attributes = BTreeMap::new();
         if !system_attribute_names.is_empty() {

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use futures::TryFutureExt as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tercet_proto::queue::v1::{NewMessage, SendReply, SendRequest};
+use tercet_proto::controls::DELIVER_AT;
+use tercet_proto::queue::v1::{MessageAttribute, NewMessage, SendReply, SendRequest};
+use tercet_queue_core::limits::MAX_DELAY_MS;
 use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
@@ -19,7 +21,7 @@ use super::params::{Entries, Number, Text};
 use super::queue_attributes::{MAX_DELAY_S, MAX_MESSAGE_BYTES, has_content_deduplication};
 use super::response::find_invalid_char;
 use super::signature::header;
-use crate::service::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::{MessageControls, ServiceError, ServiceRefusal, ServiceResult};
 
 /// The parameters of a send, or of one entry of a batch.
 #[derive(Default, Deserialize)]
@@ -220,6 +222,7 @@ impl SqsCall<'_> {
         let reason = "DelaySeconds must be >= 0 and <= 900.";
         let delay_s = params.delay_seconds.within("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
         let attributes = parse_attributes(params.message_attributes)?;
+        check_controls(&attributes, is_fifo(queue))?;
         let trace = parse_trace_header(params.message_system_attributes)?;
         let group =
             parse_token(&params.message_group_id, "MessageGroupId")?.unwrap_or_default().to_owned();
@@ -251,6 +254,20 @@ impl SqsCall<'_> {
         }
         Ok(ValidMessage { message, checksums })
     }
+}
+
+/// Checks the attributes `tercet.*`. The service does so too, but would refuse a whole batch.
+pub(super) fn check_controls(attributes: &[MessageAttribute], is_fifo: bool) -> SqsResult<()> {
+    let deliver_at =
+        MessageControls::parse(attributes, is_fifo).map_err(ServiceError::from)?.deliver_at.0;
+    if deliver_at > MAX_DELAY_MS
+        && deliver_at - MAX_DELAY_MS > tercet_replica::system_wall_nanos() / 1_000_000
+    {
+        return Err(SqsError::invalid(format!(
+            "the attribute {DELIVER_AT} is more than 400 days ahead"
+        )));
+    }
+    Ok(())
 }
 
 fn parse_body(body: String) -> SqsResult<Bytes> {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tercet_proto::queue::v1::{QueueAttributes, SetQueueAttributesRequest};
 
 use super::actions::SqsCall;
+use super::control_tags::{self, is_control_tag, spelling_key};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::params::{Entries, QueueOnly, Scalar, texts};
 
@@ -32,7 +33,10 @@ pub(super) struct TagsResult {
 
 impl SqsCall<'_> {
     pub(super) async fn list_queue_tags(&self, queue: &str, _: QueueOnly) -> SqsResult<TagsResult> {
-        Ok(TagsResult { tags: tags_in(self.read_attributes(queue).await?.metadata) })
+        let attributes = self.read_attributes(queue).await?;
+        let mut tags = control_tags::list(&attributes);
+        tags.append(&mut tags_in(attributes.metadata));
+        Ok(TagsResult { tags })
     }
 
     pub(super) async fn tag_queue(&self, queue: &str, params: TagParams) -> SqsResult<()> {
@@ -40,15 +44,15 @@ impl SqsCall<'_> {
         if tags.is_empty() {
             return Err(SqsError::missing("Tags"));
         }
-        // A trial on a copy of the metadata checks the limit on the number of tags.
-        let mut current_metadata = self.read_attributes(queue).await?.metadata;
-        add_tags(&mut current_metadata, tags.clone(), queue)?;
+        // A trial on a copy of the attributes checks the limit on the number of tags.
+        add_queue_tags(&mut self.read_attributes(queue).await?, tags.clone(), queue)?;
         // Only the given tags are written, so concurrent calls do not undo each other.
         let mut attributes = QueueAttributes::default();
-        add_tags(&mut attributes.metadata, tags, queue)?;
-        let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.call(SetQueueAttributesRequest { queue, attributes, ..Default::default() }).await?;
-        Ok(())
+        add_queue_tags(&mut attributes, tags.clone(), queue)?;
+        let spellings = tags.into_keys().filter(|key| is_control_tag(key)).map(spelling_key);
+        let remove_metadata =
+            spellings.filter(|key| !attributes.metadata.contains_key(key)).collect();
+        self.change_tags(queue, attributes, remove_metadata).await
     }
 
     pub(super) async fn untag_queue(&self, queue: &str, params: TagParams) -> SqsResult<()> {
@@ -56,12 +60,54 @@ impl SqsCall<'_> {
         if keys.is_empty() {
             return Err(SqsError::missing("TagKeys"));
         }
-        let remove_metadata = keys.into_iter().map(tag_key).collect::<SqsResult<_>>()?;
-        let queue = queue.to_owned();
-        self.call(SetQueueAttributesRequest { queue, remove_metadata, ..Default::default() })
-            .await?;
+        let (mut attributes, mut remove_metadata) = (QueueAttributes::default(), Vec::new());
+        for key in keys {
+            remove_metadata.push(tag_key(key)?);
+            if is_control_tag(key) {
+                control_tags::reset(&mut attributes, key).map_err(SqsError::invalid)?;
+                remove_metadata.push(spelling_key(key));
+            }
+        }
+        self.change_tags(queue, attributes, remove_metadata).await
+    }
+
+    async fn change_tags(
+        &self,
+        queue: &str,
+        attributes: QueueAttributes,
+        remove_metadata: Vec<String>,
+    ) -> SqsResult<()> {
+        let (queue, attributes) = (queue.to_owned(), Some(attributes));
+        self.call(SetQueueAttributesRequest {
+            queue,
+            attributes,
+            remove_metadata,
+            ..Default::default()
+        })
+        .await?;
         Ok(())
     }
+}
+
+/// Validates tags and adds them to the attributes of `queue`.
+pub(super) fn add_queue_tags(
+    attributes: &mut QueueAttributes,
+    mut tags: BTreeMap<&str, String>,
+    queue: &str,
+) -> SqsResult<()> {
+    for (key, value) in tags.extract_if(.., |key, _| is_control_tag(key)) {
+        check_tag(key, &value)?;
+        control_tags::set(attributes, key, value).map_err(SqsError::invalid)?;
+    }
+    add_tags(&mut attributes.metadata, tags, queue)
+}
+
+/// Returns the key of a valid tag in the metadata.
+fn check_tag(key: &str, value: &str) -> SqsResult<String> {
+    if value.chars().count() > MAX_VALUE_CHARS {
+        return Err(SqsError::invalid("Tag values must be at most 256 characters in length."));
+    }
+    tag_key(key)
 }
 
 pub(super) fn tags_in(metadata: BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -78,10 +124,11 @@ pub(super) fn add_tags(
     queue: &str,
 ) -> SqsResult<()> {
     for (key, value) in tags {
-        if value.chars().count() > MAX_VALUE_CHARS {
-            return Err(SqsError::invalid("Tag values must be at most 256 characters in length."));
+        let stored_key = check_tag(key, &value)?;
+        if is_control_tag(key) {
+            return Err(SqsError::invalid(format!("Invalid tag {key}: only a queue can have it.")));
         }
-        metadata.insert(tag_key(key)?, value);
+        metadata.insert(stored_key, value);
     }
     if metadata.keys().filter(|key| key.starts_with(METADATA_PREFIX)).count() > MAX_TAGS {
         return Err(

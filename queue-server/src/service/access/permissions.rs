@@ -181,6 +181,33 @@ impl ServiceRequest for StartRedriveRequest {
     }
 }
 
+impl ServiceRequest for ChangeMessagesRequest {
+    const NAME: &'static str = "ChangeMessagesRequest";
+
+    /// A dead letter returns to the queue that it came from only if the caller may send there.
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
+    }
+
+    fn audit_subject(&self) -> Option<String> {
+        let (first, count) = (self.ids.first().map_or("", String::as_str), self.ids.len());
+        Some(format!("{}: {:?} {count} from {first:.36} on", self.queue, self.change()))
+    }
+}
+
+impl ServiceRequest for PutScheduleRequest {
+    const NAME: &'static str = "PutScheduleRequest";
+
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::manage(&self.queue, Some([self.queue.as_str()]))
+    }
+
+    fn audit_subject(&self) -> Option<String> {
+        let name = self.schedule.as_ref().map_or("", |schedule| &schedule.name);
+        Some(format!("{name:.80} of {}", self.queue))
+    }
+}
+
 pub(in crate::service) fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
     [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
 }

@@ -13,6 +13,7 @@ use crate::service::access::conclusion::Access;
 use crate::service::access::permissions::ServiceRequest;
 use crate::service::calls::forwarding::NamedCall;
 use crate::service::error::ServiceResult;
+use crate::service::metrics::consumers::consumer_name;
 use crate::service::{Caller, QueueService, Undelivered};
 
 /// A request that any protocol may make with [`QueueService::call`].
@@ -27,6 +28,11 @@ pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
         service: &QueueService,
         caller: &Caller,
     ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
+
+    /// Adds what the leader has to know about the caller.
+    fn identify(&mut self, caller: &Caller) {
+        let _ = caller;
+    }
 
     /// The subject of the audit entry, for calls where only the reply names it.
     fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
@@ -47,6 +53,10 @@ impl ServiceOperation for ReceiveRequest {
 
     async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<ReceiveReply> {
         service.receive(self).await
+    }
+
+    fn identify(&mut self, caller: &Caller) {
+        self.consumer = consumer_name(caller);
     }
 
     fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {

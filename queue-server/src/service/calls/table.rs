@@ -35,6 +35,7 @@ use crate::service::access::permissions::{
     ALL, RequiredPermission, ServiceRequest, dead_letter_queue,
 };
 use crate::service::convert::target_queues;
+use crate::service::messages::by_id::CHANGE_TIMEOUT;
 use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesRequest};
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::queues::partitions::IsRepeatRequest;
@@ -215,6 +216,15 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             run(list_events)
             leader(list_events_in on Queue queue, idempotent |_| true)
         }
+        inspect_queue(InspectQueueRequest) -> InspectQueueReply {
+            needs(Manage on queue)
+            run(inspect_queue)
+            leader(inspect_queue_in on Queue queue, idempotent |_| true)
+        }
+        change_messages(ChangeMessagesRequest) -> ChangeMessagesReply {
+            run(change_messages for caller)
+            leader(change_messages_in on Queue queue, wait |_| CHANGE_TIMEOUT)
+        }
         rewind(RewindRequest) -> RewindReply {
             needs(Manage on queue, audit, id all)
             run(rewind)
@@ -238,6 +248,23 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             needs(Read on queue)
             run(get_redrive)
             leader(get_redrive_in on Queue queue, idempotent |_| true)
+        }
+    }
+
+    Schedules {
+        put_schedule(PutScheduleRequest) -> PutScheduleReply {
+            run(at_leader)
+            leader(put_schedule_in on Queue queue, idempotent |_| true)
+        }
+        list_schedules(ListSchedulesRequest) -> ListSchedulesReply {
+            needs(Manage on queue)
+            run(at_leader)
+            leader(list_schedules_in on Queue queue, idempotent |_| true)
+        }
+        delete_schedule(DeleteScheduleRequest) -> DeleteScheduleReply {
+            needs(Manage on queue, audit "{} of {}" name queue)
+            run(at_leader)
+            leader(delete_schedule_in on Queue queue)
         }
     }
 

@@ -139,7 +139,12 @@ impl QueueService {
         &self,
         _: QueuesRequest,
     ) -> ServiceResult<QueuesReply> {
-        let mut queues: Vec<_> = self.node().shards().iter().flat_map(overview::queues).collect();
+        let mut queues: Vec<_> = self
+            .node()
+            .shards()
+            .iter()
+            .flat_map(|shard| overview::queues(self.node(), shard))
+            .collect();
         queues.sort_by(|a, b| a.queue.cmp(&b.queue));
         Ok(QueuesReply { queues })
     }
@@ -149,7 +154,7 @@ impl QueueService {
         shard: &RaftGroup<QueueMachine>,
         _: QueuesRequest,
     ) -> ServiceResult<QueuesReply> {
-        Ok(QueuesReply { queues: overview::queues(shard) })
+        Ok(QueuesReply { queues: overview::queues(self.node(), shard) })
     }
 
     /// All queues and outbox backlogs, from the leader of each shard. If a leader does not respond
@@ -165,7 +170,8 @@ impl QueueService {
             let backlogs = timeout(time_limit, self.at_leader_of(id, &outbox_call)).await;
             let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
             let local = self.node().shard(id);
-            let queues = queues.or_else(|| local.as_ref().map(overview::queues));
+            let queues =
+                queues.or_else(|| local.as_ref().map(|shard| overview::queues(self.node(), shard)));
             let backlogs = backlogs.or_else(|| local.as_ref().map(outbox_backlogs));
             (queues.unwrap_or_default(), backlogs.unwrap_or_default())
         });

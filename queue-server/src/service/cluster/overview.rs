@@ -44,12 +44,12 @@ fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {
 
 /// The queues of a shard, from this node's replica. The list is empty if the replica cannot be
 /// read.
-pub(crate) fn queues(shard: &RaftGroup<QueueMachine>) -> Vec<QueueOverview> {
+pub(crate) fn queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueOverview> {
     let id = shard.id().0;
     let read = shard.read_stale(|view| {
         let overview_of = |(queue, name): (QueueId, &str)| {
             let status = view.machine.status(queue)?;
-            let oldest = view.machine.oldest_visible(view.rows, queue).ok().flatten();
+            let oldest = view.machine.oldest_unconsumed(view.rows, queue).ok().flatten();
             Some(QueueOverview {
                 queue: name.to_owned(),
                 shard: id,
@@ -62,6 +62,15 @@ pub(crate) fn queues(shard: &RaftGroup<QueueMachine>) -> Vec<QueueOverview> {
                 redelivered: status.totals.redelivered,
                 dead_lettered: status.totals.dead_lettered,
                 partitions: 0,
+                paused: status.attributes.is_paused,
+                blocked_groups: view.machine.blocked_group_count(queue),
+                consumers: node.consumers.count(view.machine, (shard.id(), queue)),
+                backlog_growth: node.samples.backlog_growth(name),
+                dead_letter_queue: status
+                    .attributes
+                    .dead_letter
+                    .map(|it| it.queue)
+                    .unwrap_or_default(),
             })
         };
         view.machine.queue_names().filter_map(overview_of).collect()

@@ -16,6 +16,11 @@ fn header(filter: &wire::MessageFilter) -> Option<Header> {
     name.map(|name| Header { name, value: filter.header_value.clone() })
 }
 
+fn attributes(filter: &wire::MessageFilter) -> Vec<Header> {
+    let pairs = filter.attributes.clone().into_iter();
+    pairs.map(|(name, value)| Header { name, value }).collect()
+}
+
 /// On the wire, 0 means that no time is given.
 fn optional_time(ms: u64) -> Option<TimestampMs> {
     (ms > 0).then_some(TimestampMs(ms))
@@ -39,6 +44,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
         body_contains: (!wire.body_contains.is_empty()).then(|| wire.body_contains.clone()),
         tenant: optional_text(&wire.tenant),
         group: optional_text(&wire.group),
+        attributes: attributes(wire),
     }
 }
 
@@ -64,6 +70,7 @@ pub(crate) fn redrive_options(
             origin: optional_text(&conditions.origin_queue),
             min_failed: conditions.min_times_failed,
             min_received: conditions.min_times_received,
+            attributes: attributes(&conditions),
         },
         max_messages: (call.max_messages > 0).then_some(call.max_messages),
         rate: (call.rate > 0).then_some(call.rate),
@@ -147,6 +154,9 @@ const fn kind_name(kind: EventKind) -> &'static str {
         EventKind::HalfExpired => "half-expired",
         EventKind::Duplicate => "duplicate",
         EventKind::DeadLetterBlocked => "stalled",
+        EventKind::Deleted => "deleted",
+        EventKind::Retried => "retried",
+        EventKind::Moved => "moved",
     }
 }
 

@@ -1,13 +1,15 @@
 //! Pure conversions between the state machine's types and protobuf messages.
 
+mod controls;
 mod history;
 mod queue;
 mod topic;
 
+pub(crate) use controls::{InvalidControl, MessageControls, WaitTexts};
 pub(crate) use history::{event, filter, read_cursor, redrive, redrive_options, wire_state};
 pub(crate) use queue::{
     blocked_text, changes, counters, delivered_message, message_attribute, new_message, peek_state,
-    peeked_message, receipt_result, settlement, wire_attributes,
+    peeked_message, receipt_result, settlement, stored_body, stored_message, wire_attributes,
 };
 pub(crate) use topic::{
     ReplacedFields, filter_kind, filter_scope, publication, signature, subscription,

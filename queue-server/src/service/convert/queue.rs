@@ -6,12 +6,15 @@ use bytes::Bytes;
 use tercet_proto::queue::v1::{self as wire, MessageState, PeekedMessage};
 use tercet_queue_core::limits::PRIORITY_DEFAULT;
 use tercet_queue_core::{
-    AttributeChanges, Attributes, BlockedReason, DeadLetterCount, DeadLetterPolicy,
+    AttributeChanges, Attributes, Backoff, BlockedReason, DeadLetterCount, DeadLetterPolicy,
     DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
     MessageId, MessageRow, MessageView, NewMessage, PeekState, QueueTotals, Refusal, SettleAction,
-    Settlement, TransactionPolicy, append_attributes,
+    Settlement, TransactionPolicy, Wait, append_attributes,
 };
 
+use super::controls::{
+    InvalidControl, MessageControls, WaitTexts, rate, tenant_limits, wire_rate, wire_tenant_limits,
+};
 use super::topic::{wire_format, wire_signature};
 
 pub(crate) fn message_attribute(wire: wire::MessageAttribute) -> MessageAttribute {
@@ -30,7 +33,7 @@ pub(crate) fn metadata_changes(
 
 /// Appends the attributes to the body, because they are stored together. Returns the result, and
 /// how many of its bytes are attributes.
-pub(super) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) -> (Bytes, u32) {
+pub(crate) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) -> (Bytes, u32) {
     append_attributes(body, attributes.into_iter().map(message_attribute))
 }
 
@@ -47,22 +50,32 @@ pub(crate) fn settlement(wire: &wire::Settlement) -> Option<Settlement> {
     Some(Settlement { receipt, message: Some(message), action })
 }
 
-pub(crate) fn new_message(message: wire::NewMessage) -> NewMessage {
+/// `is_fifo` is whether the message is for a FIFO queue.
+pub(crate) fn new_message(
+    message: wire::NewMessage,
+    is_fifo: bool,
+) -> Result<NewMessage, InvalidControl> {
+    let MessageControls { priority, deliver_at, unique_key } =
+        MessageControls::parse(&message.attributes, is_fifo)?;
+    let field = message.priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX));
+    if field.zip(priority).is_some_and(|(field, attribute)| field != attribute) {
+        return Err(InvalidControl("priority differs from the attribute tercet.priority".into()));
+    }
     let headers = message.headers.into_iter().map(|(name, value)| Header { name, value });
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
-    NewMessage {
+    Ok(NewMessage {
         body,
         attribute_bytes,
         delay_ms: message.delay_ms,
         headers: headers.collect(),
-        priority: message
-            .priority
-            .map_or(PRIORITY_DEFAULT, |priority| u8::try_from(priority).unwrap_or(u8::MAX)),
+        priority: field.or(priority).unwrap_or(PRIORITY_DEFAULT),
         tenant: message.tenant,
         group: message.group,
         dedup_id: message.dedup_id,
         is_half: message.half,
-    }
+        deliver_at,
+        unique_key,
+    })
 }
 
 const fn wire_dead_letter_count(count: DeadLetterCount) -> wire::DeadLetterCount {
@@ -74,7 +87,11 @@ const fn wire_dead_letter_count(count: DeadLetterCount) -> wire::DeadLetterCount
 }
 
 /// A message as it is stored, without receipt and lease.
-fn stored_message(stored: MessageRow, attempts: DeliveryAttempts, body: Bytes) -> wire::Message {
+pub(crate) fn stored_message(
+    stored: MessageRow,
+    attempts: DeliveryAttempts,
+    body: Bytes,
+) -> wire::Message {
     let (body, attributes) = stored.split_body(body);
     let convert = |MessageAttribute { name, data_type, value }| wire::MessageAttribute {
         name,
@@ -142,9 +159,11 @@ pub(crate) fn delivered_message(
 /// leased message, and the due time of a delayed or half (uncommitted) message.
 pub(crate) fn peeked_message(
     peeked: MessageView,
-    state: MessageState,
+    (queue, state): (&str, MessageState),
+    (texts, wait): (WaitTexts, Option<Wait>),
     body: Bytes,
 ) -> PeekedMessage {
+    let message_id = texts.message_id(peeked.message.id, peeked.message.sent);
     let until = peeked.until.map_or(0, |until| until.0);
     let mut message = stored_message(peeked.message, peeked.attempts, body);
     let mut due_ms = 0;
@@ -153,7 +172,11 @@ pub(crate) fn peeked_message(
         MessageState::Delayed | MessageState::Half => due_ms = until,
         MessageState::Visible | MessageState::Rewindable | MessageState::Unspecified => {}
     }
-    PeekedMessage { message: Some(message), state: state.into(), due_ms }
+    let (wait, queue) = (
+        wait.map(|wait| texts.describe(wait)),
+        tercet_queue_core::split_partition_name(queue).0.to_owned(),
+    );
+    PeekedMessage { message: Some(message), state: state.into(), due_ms, message_id, wait, queue }
 }
 
 pub(crate) const fn peek_state(state: MessageState) -> Option<PeekState> {
@@ -254,10 +277,19 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         dedup_per_group: wire.dedup_per_group,
         metadata: metadata_changes(wire.metadata.clone(), Vec::new()),
         expected_metadata: BTreeMap::new(),
+        max_in_flight: wire.max_in_flight,
+        max_rate: wire.max_rate.map(rate),
+        tenant_max_in_flight: wire.tenant_max_in_flight,
+        tenant_max_rate: wire.tenant_max_rate.map(rate),
+        backoff: wire.backoff.map(|wire::Backoff { min_ms, max_ms }| Backoff { min_ms, max_ms }),
+        is_paused: wire.paused,
+        tenants: wire.tenants.iter().map(|(name, it)| (name.clone(), tenant_limits(*it))).collect(),
     })
 }
 
 pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes {
+    let Backoff { min_ms, max_ms } = attributes.backoff;
+    let tenants = attributes.tenants.iter();
     wire::QueueAttributes {
         max_messages: Some(attributes.max_messages),
         poll_wait_s: Some(attributes.polling_wait_s),
@@ -280,5 +312,12 @@ pub(crate) fn wire_attributes(attributes: &Attributes) -> wire::QueueAttributes 
         group_batches: Some(attributes.group_batches),
         dedup_per_group: Some(attributes.dedup_per_group),
         metadata: attributes.metadata.entries().clone(),
+        max_in_flight: Some(attributes.max_in_flight),
+        max_rate: Some(wire_rate(attributes.max_rate)),
+        tenant_max_in_flight: Some(attributes.tenant_max_in_flight),
+        tenant_max_rate: Some(wire_rate(attributes.tenant_max_rate)),
+        backoff: Some(wire::Backoff { min_ms, max_ms }),
+        paused: Some(attributes.is_paused),
+        tenants: tenants.map(|(name, it)| (name.clone(), wire_tenant_limits(*it))).collect(),
     }
 }

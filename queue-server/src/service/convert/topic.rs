@@ -124,7 +124,13 @@ pub(crate) fn topic_summary(status: TopicStatus, shard: ShardId) -> wire::TopicN
 }
 
 /// With `content_dedup`, a message without a deduplication id gets the hash of its body.
-pub(crate) fn publication(mut message: wire::NewPublication, content_dedup: bool) -> Publication {
+pub(crate) fn publication(
+    mut message: wire::NewPublication,
+    content_dedup: bool,
+    is_fifo: bool,
+) -> Result<Publication, super::InvalidControl> {
+    let super::MessageControls { priority, deliver_at, unique_key } =
+        super::MessageControls::parse(&message.attributes, is_fifo)?;
     if content_dedup && message.dedup_id.is_empty() {
         message.dedup_id = format!("{:x}", Sha256::digest(&message.body));
     }
@@ -134,7 +140,10 @@ pub(crate) fn publication(mut message: wire::NewPublication, content_dedup: bool
     let protocol_bodies = message.protocol_bodies.into_iter().take(MAX_PROTOCOL_BODIES + 1);
     let protocol_bodies = protocol_bodies.map(with_attributes).collect();
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
-    Publication {
+    Ok(Publication {
+        priority,
+        deliver_at,
+        unique_key,
         body,
         attribute_bytes,
         headers: message.headers.into_iter().map(header).collect(),
@@ -144,7 +153,7 @@ pub(crate) fn publication(mut message: wire::NewPublication, content_dedup: bool
         group: message.group,
         dedup_id: message.dedup_id,
         protocol_bodies,
-    }
+    })
 }
 
 /// The queues to which a subscription sends messages: its endpoint and its dead-letter queue.

@@ -14,7 +14,7 @@ use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
 use crate::service::QueueService;
-use crate::service::convert::peeked_message;
+use crate::service::convert::stored_message;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
 use crate::service::queues::partitions::merge_half_results;
@@ -160,8 +160,8 @@ fn read_half_messages(
         let (mut messages, mut budget) = (Vec::with_capacity(checks.len()), ReplyBudget::default());
         for half in view.machine.half_messages(view.rows, queue, checks)? {
             if let Some(body) = view.rows.body(half.message.id.body())? {
-                let message = peeked_message(half, MessageState::Half, body).message;
-                messages.extend(message.filter(|message| budget.try_reserve(message)));
+                let message = stored_message(half.message, half.attempts, body);
+                messages.extend(Some(message).filter(|message| budget.try_reserve(message)));
             }
         }
         Ok(messages)

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_SEARCH_TEXT_BYTES;
-use tercet_queue_core::limits::{MAX_LANES, MAX_REWIND_POSITIONS};
+use tercet_queue_core::limits::{MAX_FILTER_ATTRIBUTES, MAX_LANES, MAX_REWIND_POSITIONS};
 use tercet_queue_core::{
     Command, MessageId, Permission, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates,
     TopicCommand,
@@ -47,6 +47,10 @@ fn check_filter(filter: Option<&tercet_proto::queue::v1::MessageFilter>) -> Serv
     let Some(filter) = filter else { return Ok(()) };
     let has_name = filter.header_value.is_empty() || !filter.header_name.is_empty();
     ensure_honoured(has_name, "header_value needs a header_name")?;
+    ensure_honoured(
+        filter.attributes.len() <= MAX_FILTER_ATTRIBUTES,
+        "a filter has at most 10 attributes",
+    )?;
     let reason = format!("body_contains may have at most {MAX_SEARCH_TEXT_BYTES} bytes");
     ensure_honoured(filter.body_contains.len() <= MAX_SEARCH_TEXT_BYTES, &reason)
 }
@@ -99,12 +103,21 @@ impl QueueService {
             (candidates, has_more) =
                 flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
         }
+        let page = shard.read_bodies(|rows| candidates.search(rows, &filter, limit))?;
+        let waits = |view: &View<'_, QueueMachine>| {
+            view.machine.waits(view.rows, queue, peek_state, &page.messages)
+        };
+        let (waits, texts) = (flatten(shard.read_stale(waits))?, self.wait_texts(shard, queue));
         let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
-            let page = candidates.search(rows, &filter, limit)?;
             let mut messages = Vec::with_capacity(page.messages.len());
-            for peeked in page.messages {
+            for (peeked, wait) in page.messages.into_iter().zip(waits) {
                 if let Some(body) = rows.body(peeked.message.id.body())? {
-                    messages.push(convert::peeked_message(peeked, state, body));
+                    messages.push(convert::peeked_message(
+                        peeked,
+                        (&call.queue, state),
+                        (texts, wait),
+                        body,
+                    ));
                 }
             }
             let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
@@ -119,8 +132,9 @@ impl QueueService {
         call: ExplainRequest,
     ) -> ServiceResult<ExplainReply> {
         let mut replies = self.call_each_partition(&call).await?;
-        let has_record = |reply: &ExplainReply| reply.message.is_some() || !reply.events.is_empty();
-        let index = replies.iter().position(has_record).unwrap_or(0);
+        let index = replies.iter().position(|reply| reply.message.is_some());
+        let index =
+            index.or_else(|| replies.iter().position(|it| !it.events.is_empty())).unwrap_or(0);
         Ok(replies.swap_remove(index))
     }
 
@@ -131,10 +145,11 @@ impl QueueService {
     ) -> ServiceResult<ExplainReply> {
         let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
         let (id, location) = (MessageId(call.id), (shard.id(), queue));
+        let cluster_id = self.node().cluster_id().unwrap_or_default();
         let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
             let explained = view.machine.find_message(view.rows, id)?;
             let trace = view.machine.message_trace(view.rows, id)?;
-            let complete = explained.is_complete && trace.is_complete;
+            let complete = trace.is_complete;
             // The permission covers only this queue, so messages of other queues are hidden.
             if !explained.involves(view.machine, location, id, &trace.events) {
                 return Ok(ExplainReply { complete, ..ExplainReply::default() });
@@ -143,8 +158,16 @@ impl QueueService {
             if let Some(found) = explained.found
                 && let Some(body) = view.rows.body(id.body())?
             {
-                let state = convert::wire_state(found.state);
-                message = Some(convert::peeked_message(found.message, state, body));
+                let (views, status) =
+                    (std::slice::from_ref(&found.message), view.machine.status(found.queue));
+                let wait =
+                    view.machine.waits(view.rows, found.queue, found.state, views)?.pop().flatten();
+                let has_consumers =
+                    self.node().consumers.count(view.machine, (shard.id(), found.queue)) > 0;
+                let name = status.map(|status| status.name).unwrap_or_default();
+                let place = (name.as_str(), convert::wire_state(found.state));
+                let texts = convert::WaitTexts { cluster_id, has_consumers };
+                message = Some(convert::peeked_message(found.message, place, (texts, wait), body));
             }
             let events = trace.events.iter().map(|event| convert::event(view.machine, event));
             Ok(ExplainReply { message, events: events.collect(), complete })

@@ -423,6 +423,8 @@ impl QueueService {
         let count_request =
             |request| self.node().request_counters().count(shard.id(), queue.0, request);
         count_request(CountedRequest::receive(max_count));
+        let consumers = &self.node().consumers;
+        consumers.record_receive((shard.id(), queue), &call.consumer);
         if request != RequestId::NONE
             && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
         {
@@ -486,6 +488,7 @@ impl QueueService {
             match leases? {
                 Some(GrantedLeases { deliveries, commit, began }) => {
                     let messages = read_messages(shard, queue, &deliveries).await?;
+                    consumers.record_deliveries(shard, queue, &call.consumer, &deliveries);
                     record_receives(self.node().replica(), &call.queue, &messages, commit, began);
                     return Ok(messages);
                 }

@@ -9,7 +9,10 @@ use tercet_machine::RequestId;
 use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::NameKind;
-use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, partition_address};
+use tercet_queue_core::{
+    Command, DeliveryNumber, QueueMachine, Refusal, Reply, is_fifo, partition_address,
+    split_partition_name,
+};
 use tercet_replica::{Commit, RaftGroup};
 
 use crate::service::QueueService;
@@ -133,7 +136,10 @@ impl QueueService {
             queue.0,
             CountedRequest::send(message_count),
         );
-        let mut messages: Vec<_> = call.messages.into_iter().map(new_message).collect();
+        let name = split_partition_name(&call.queue).0;
+        let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo(name)));
+        let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
+        self.check_unique_keys(&call.queue, &messages)?;
         let spans = SendSpans::start(&call.queue, &mut messages);
         let command = match call.idempotency_key {
             key if key.is_empty() => Command::Send { queue, messages },
@@ -163,6 +169,24 @@ impl QueueService {
             }),
             other => Err(other.into()),
         }
+    }
+
+    /// A partitioned queue keeps its unique keys in its first partition. Refuses: `FieldUnusable`.
+    pub(super) fn check_unique_keys(
+        &self,
+        queue: &str,
+        messages: &[tercet_queue_core::NewMessage],
+    ) -> ServiceResult<()> {
+        let (name, partition) = split_partition_name(queue);
+        for message in messages.iter().filter(|message| !message.unique_key.is_empty()) {
+            let is_hashed = !message.group.is_empty() || !message.dedup_id.is_empty();
+            ensure_honoured(
+                partition.unwrap_or(0) == 0 && (!is_hashed || self.partition_count(name)? == 1),
+                "in a partitioned queue, a message with tercet.unique-key goes to the first \
+                 partition, so it cannot have a message group or a deduplication id",
+            )?;
+        }
+        Ok(())
     }
 
     pub(in crate::service) async fn ack(&self, call: AckRequest) -> ServiceResult<AckReply> {

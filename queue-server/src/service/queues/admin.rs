@@ -15,7 +15,7 @@ use crate::service::calls::forwarding::request_id;
 use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::queues::partitions::{check_dedup_scope, check_partitions, merge_queue};
+use crate::service::queues::partitions::{check_partitioning, check_partitions, merge_queue};
 use crate::service::{Caller, QueueService};
 
 /// The deduplication interval of FIFO queues in SQS.
@@ -58,6 +58,7 @@ impl QueueService {
             revision: route.revision,
             leader: leader.map(|leader| leader.address).unwrap_or_default(),
             partitions: route.partitions,
+            cluster_id: self.node().cluster_id().unwrap_or_default(),
         })
     }
 
@@ -75,7 +76,7 @@ impl QueueService {
         let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
         let attributes = default_attributes(&queue).changed(changes);
         attributes.check().and_then(|()| attributes.check_policies())?;
-        check_dedup_scope(partitions, &wire_attributes(&attributes))?;
+        check_partitioning(partitions, &wire_attributes(&attributes))?;
         self.check_partition_quota(&queue, partitions).await?;
         let policy =
             call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
@@ -135,6 +136,10 @@ impl QueueService {
         attributes: Option<&QueueAttributes>,
     ) -> ServiceResult<AttributeChanges> {
         let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
+        ensure_honoured(
+            changes.metadata.keys().all(|key| !key.starts_with("tag:tercet:")),
+            "tags that begin with \"tercet:\" stand for attributes of the queue; set those",
+        )?;
         if let Some(Some(policy)) = &mut changes.dead_letter {
             policy.shard = self.find_shard(&policy.queue).await?;
         }
@@ -242,12 +247,11 @@ impl QueueService {
         &self,
         call: SetQueueAttributesRequest,
     ) -> ServiceResult<SetQueueAttributesReply> {
-        let partitions = self.partition_count(&call.queue)?;
+        let partitions = self.partition_count(split_partition_name(&call.queue).0)?;
         if let Some(set) = call.attributes.as_ref().filter(|_| partitions > 1) {
-            let mut changed = self.queue_attributes(&call.queue).await?;
-            changed.dedup_window_s = set.dedup_window_s.or(changed.dedup_window_s);
-            changed.dedup_per_group = set.dedup_per_group.or(changed.dedup_per_group);
-            check_dedup_scope(partitions, &changed)?;
+            let current = changes(&self.queue_attributes(&call.queue).await?)?;
+            let changed = Attributes::default().changed(current).changed(changes(set)?);
+            check_partitioning(partitions, &wire_attributes(&changed))?;
         }
         Ok(self.call_each_partition(&call).await?.swap_remove(0))
     }

@@ -24,8 +24,8 @@ use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_PARTITIONS;
 use tercet_queue_core::{
-    Assignment, NameKind, QueueLocation, QueueMachine, Refusal, partition_address, partition_name,
-    split_partition_name,
+    Assignment, Attributes, NameKind, QueueLocation, QueueMachine, Refusal, partition_address,
+    partition_name, split_partition_name,
 };
 use tercet_replica::RaftGroup;
 use tokio::sync::watch;
@@ -33,6 +33,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::service::QueueService;
 use crate::service::calls::forwarding::{NamedCall, request_id};
+use crate::service::convert::changes;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::messages::waiters::Waiters;
 use crate::service::queues::admin::FencedCreateQueue;
@@ -83,6 +84,7 @@ queue_calls! {
     StartRedriveRequest writes with request;
     StopRedriveRequest writes with request;
     GetRedriveRequest;
+    InspectQueueRequest;
 }
 
 /// Whether a request id was used before, or has expired. Only nodes send it.
@@ -268,7 +270,7 @@ impl QueueService {
         let get_first_partition = || self.at_leader(GetQueueRequest { queue: queue.to_owned() });
         let first_partition = get_first_partition().await?;
         let attributes = with_explicit_defaults(first_partition.attributes);
-        check_dedup_scope(partitions, &attributes)?;
+        check_partitioning(partitions, &attributes)?;
         let mut shards = vec![ShardId(first_partition.shard)];
         for partition in 1..partitions {
             shards.push(self.create_partition(queue, partition, &shards, &attributes).await?);
@@ -421,12 +423,17 @@ pub(in crate::service) fn check_partitions(partitions: u32) -> ServiceResult<()>
     if is_valid { Ok(()) } else { Err(ServiceRefusal::PartitionsOutOfRange.into()) }
 }
 
-/// The message group selects the partition, so equal ids of different groups would not meet.
-/// Refuses: `DedupAcrossPartitions`.
-pub(in crate::service) fn check_dedup_scope(
+/// Refuses attributes that would not hold across partitions. The message group selects the
+/// partition, so equal deduplication ids of different groups would not meet.
+///
+/// Refuses: `LimitAcrossPartitions`, `DedupAcrossPartitions`.
+pub(in crate::service) fn check_partitioning(
     partitions: u32,
     attributes: &QueueAttributes,
 ) -> ServiceResult<()> {
+    if partitions > 1 && Attributes::default().changed(changes(attributes)?).limits_deliveries() {
+        return Err(ServiceRefusal::LimitAcrossPartitions.into());
+    }
     let holds = partitions <= 1 || attributes.dedup_window_s() == 0 || attributes.dedup_per_group();
     if holds { Ok(()) } else { Err(ServiceRefusal::DedupAcrossPartitions.into()) }
 }

@@ -13,6 +13,8 @@ pub(crate) mod policy;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use core::cell::{Cell, OnceCell};
 use core::net::IpAddr;
 use core::ops::{Bound, RangeBounds as _};
@@ -45,6 +47,8 @@ pub(crate) enum Field {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     Equals(Json),
+    /// Several `Equals` of texts and numbers, and the bytes of the longest text.
+    OneOf(BTreeSet<String>, BTreeSet<Decimal>, usize),
     /// A text that consists of these parts, with anything between them.
     Wildcard(Vec<String>),
     /// The rule, for a text in lower case.
@@ -194,11 +198,41 @@ fn collect_values<'a>(
 }
 
 impl Rule {
+    /// Merges the rules that compare with a text or a number, so that one lookup replaces them.
+    pub(crate) fn merge(rules: Vec<Self>) -> Vec<Self> {
+        let (mut texts, mut numbers, mut merged) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for rule in rules {
+            match rule {
+                Self::Equals(Json::Text(text)) => drop(texts.insert(text)),
+                Self::Equals(Json::Number(number)) => drop(numbers.insert(number)),
+                rule => merged.push(rule),
+            }
+        }
+        if !texts.is_empty() || !numbers.is_empty() {
+            let longest = texts.iter().map(String::len).max().unwrap_or(0);
+            merged.insert(0, Self::OneOf(texts, numbers, longest));
+        }
+        merged
+    }
+
+    /// The most bytes of a value that the rule itself reads.
+    fn bytes_read(&self, value: &Json) -> usize {
+        let limit = match (self, value) {
+            (Self::Exists(_) | Self::AnythingBut(_), _) => 0,
+            (Self::OneOf(.., longest), Json::Text(_)) => *longest,
+            (Self::Wildcard(parts), _) if parts.len() <= 2 => parts.iter().map(String::len).sum(),
+            _ => usize::MAX,
+        };
+        value.scalar_bytes().min(limit)
+    }
+
     fn accepts(&self, value: &Json, budget: &FilterBudget) -> bool {
-        if !budget.spend(value.scalar_bytes()) {
+        if !budget.spend(self.bytes_read(value)) {
             return true;
         }
         match (self, value) {
+            (Self::OneOf(texts, ..), Json::Text(text)) => texts.contains(text),
+            (Self::OneOf(_, numbers, _), Json::Number(number)) => numbers.contains(number),
             (Self::Equals(wanted), value) => wanted == value,
             (Self::Exists(exists), value) => *exists && *value != Json::Null,
             (Self::AnythingBut(rules), value) => {

@@ -128,7 +128,7 @@ impl Compiler {
             FilterScope::Attributes => Field::Attribute(path),
             FilterScope::Body => Field::Body(path),
         };
-        Ok(Filter::Condition(field, items.iter().map(rule).collect::<Result<_, _>>()?))
+        Ok(Filter::Condition(field, Rule::merge(items.iter().map(rule).collect::<Result<_, _>>()?)))
     }
 }
 
@@ -156,7 +156,7 @@ fn rule(item: &Json) -> Result<Rule, String> {
         ("numeric", Json::Array(items)) => range(items),
         ("numeric", _) => Err("Value of numeric must be an array.".into()),
         ("cidr", Json::Text(text)) => cidr(text),
-        ("anything-but", operand) => excluded(operand).map(Rule::AnythingBut),
+        ("anything-but", operand) => excluded(operand).map(Rule::merge).map(Rule::AnythingBut),
         (operator, operand) => text_rule(operator, operand),
     }
 }

@@ -66,8 +66,13 @@ impl Sqs {
 
     async fn cancel(&self, caller: &Caller, params: &SnsParams) -> SqsResult<()> {
         let (topic, name) = params.subscription()?;
-        let request =
-            SubscriberRequest { topic: topic.clone(), name: name.clone(), ..Default::default() };
+        let request = SubscriberRequest {
+            topic: topic.clone(),
+            name: name.clone(),
+            token: params.token.get().unwrap_or_default().to_owned(),
+            cancels: true,
+            is_authenticated: false,
+        };
         match with_timeout(CALL_TIMEOUT, self.service.answer_subscriber(caller, request)).await {
             Ok(_) => Ok(()),
             Err(error) if !error.is(ServiceRefusal::LinkInvalid) => Err(error.into()),
@@ -96,7 +101,8 @@ async fn confirm(
     let request = SubscriberRequest {
         topic: topic.clone(),
         name: name.clone(),
-        token: Some(token.to_owned()),
+        token: token.to_owned(),
+        cancels: false,
         is_authenticated,
     };
     match with_timeout(CALL_TIMEOUT, service.answer_subscriber(caller, request)).await {

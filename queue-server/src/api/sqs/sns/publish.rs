@@ -133,6 +133,9 @@ impl SqsCall<'_> {
             }
         };
         let attributes = parse_attributes(params.message_attributes)?;
+        if let Err(error) = crate::api::sqs::send::check_controls(&attributes, is_fifo(topic)) {
+            return Ok(Err(error));
+        }
         let mut headers = BTreeMap::from_iter(self.trace_header(None)?);
         if let Some(subject) = params.subject.get() {
             if !(1..=MAX_SUBJECT_CHARS).contains(&subject.chars().count())
@@ -173,6 +176,7 @@ impl SqsCall<'_> {
             signature: convert::signature(published.signature()).unwrap_or_default(),
             subscription: published.subscription,
             announces: None,
+            cancel_token: None,
             server_url: Some(self.server_url()),
         })
     }

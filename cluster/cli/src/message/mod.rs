@@ -1,0 +1,258 @@
+//! `tercet message`: finds, shows, deletes, retries and moves single messages. A message is named by
+//! the `MessageId` that SQS clients see.
+
+mod records;
+mod search;
+
+use std::path::Path;
+
+use clap::Subcommand;
+use serde_json::json;
+use tercet_client::{
+    ChangeMessagesRequest, Client, ExplainReply, MessageChange, MessageEvent, MessageResult,
+};
+use tercet_proto::ids::{parse_message_id, parse_uuid};
+use tercet_proto::partitions::queue_of;
+use tercet_proto::queue::v1::PeekedMessage;
+
+use self::records::peeked_record;
+pub(crate) use self::records::{
+    message_ids, peeked_records, wait_json, with_content, with_message, with_wait,
+};
+use self::search::SearchOptions;
+pub(crate) use self::search::{StateOption, search};
+use crate::error::Error;
+use crate::limits::MAX_MESSAGES_PER_CALL;
+use crate::output::{Output, Record, out};
+use crate::target::CommonOptions;
+
+/// Commands of `tercet message`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MessageCommand {
+    /// Find messages in all states, without receiving them. Exits with 1 if none matches.
+    #[command(after_help = "Examples:
+  tercet message search orders --attribute customer=acme
+  tercet message search orders --min-received 5 --state in-flight --ids")]
+    Search(SearchOptions),
+    /// Show where a message is, why it waits, and what happened to it. Exits with 1 if nothing is
+    /// known.
+    #[command(
+        after_help = "Example: tercet message show orders bb1a05ba-0100-4c1e-9f3a-000100000007"
+    )]
+    Show {
+        /// The queue in which the message is, or to which it was sent.
+        queue: String,
+        /// Its MessageId.
+        id: String,
+    },
+    /// Delete messages, also if they are delayed or in flight. Exits with 1 if any is refused.
+    #[command(after_help = "Examples:
+  tercet message delete orders bb1a05ba-0100-4c1e-9f3a-000100000007
+  tercet message search orders --attribute customer=acme -n 0 --ids | tercet message delete orders -")]
+    Delete(Selection),
+    /// Make messages visible now. Dead letters return to their queues. Exits with 1 if any is
+    /// refused.
+    #[command(
+        after_help = "Example: tercet message retry dead bb1a05ba-0100-4c1e-9f3a-000100000007"
+    )]
+    Retry(Selection),
+    /// Move messages to another queue. Exits with 1 if any is refused.
+    #[command(
+        after_help = "Example: tercet message move orders bb1a05ba-0100-4c1e-9f3a-000100000007 --to dead"
+    )]
+    Move {
+        #[command(flatten)]
+        selection: Selection,
+        /// The queue that they go to.
+        #[arg(long, value_name = "QUEUE")]
+        to: String,
+    },
+}
+
+/// Messages of one queue.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// The queue in which the messages are now.
+    queue: String,
+    /// Their MessageIds, or - to read them from standard input.
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<String>,
+}
+
+/// Runs a command.
+pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Result<bool, Error> {
+    let (client, output) = (options.cluster.queue_client().await?, options.output);
+    let (selection, change, target) = match command {
+        MessageCommand::Search(search) => return search::run(&client, output, search).await,
+        MessageCommand::Show { queue, id } => return show(&client, output, &queue, &id).await,
+        MessageCommand::Delete(selection) => (selection, MessageChange::Delete, String::new()),
+        MessageCommand::Retry(selection) => (selection, MessageChange::Retry, String::new()),
+        MessageCommand::Move { selection, to } => (selection, MessageChange::Move, to),
+    };
+    let ids = read_ids(&selection.ids, std::io::stdin())?;
+    let request = ChangeMessagesRequest {
+        queue: selection.queue,
+        change: change.into(),
+        target,
+        ..ChangeMessagesRequest::default()
+    };
+    change_messages(&client, output, &request, &ids).await
+}
+
+/// Replaces `-` by the words of `input`. Fails if any id is invalid, so that nothing is changed.
+fn read_ids(arguments: &[String], mut input: impl std::io::Read) -> Result<Vec<String>, Error> {
+    let mut ids = Vec::new();
+    for argument in arguments {
+        if argument == "-" {
+            let text = std::io::read_to_string(&mut input);
+            let text = text.map_err(Error::on(Path::new("standard input")))?;
+            ids.extend(text.split_whitespace().map(str::to_owned));
+        } else {
+            ids.push(argument.clone());
+        }
+    }
+    ids.iter().try_for_each(|id| parse_message_id(id).map(drop)).map_err(Error::InvalidArgument)?;
+    Ok(ids)
+}
+
+/// Prints one result for each id, also if a later call fails. Returns `false` if any was refused.
+async fn change_messages(
+    client: &Client,
+    output: Output,
+    request: &ChangeMessagesRequest,
+    ids: &[String],
+) -> Result<bool, Error> {
+    let (mut results, mut failure) = (Vec::new(), None);
+    for ids in ids.chunks(MAX_MESSAGES_PER_CALL) {
+        let request = ChangeMessagesRequest { ids: ids.to_vec(), ..request.clone() };
+        match client.change_messages(request).await {
+            Ok(changed) => results.extend(changed),
+            Err(error) => {
+                failure = Some(error);
+                break;
+            }
+        }
+    }
+    if failure.is_none() || !results.is_empty() {
+        let record = |result| result_record(request.change(), result);
+        output.list(&results.iter().map(record).collect::<Vec<_>>());
+    }
+    match failure {
+        Some(error) => Err(Error::queue(&request.queue)(error)),
+        None => Ok(results.iter().all(|result| result.refusal == 0)),
+    }
+}
+
+fn result_record(change: MessageChange, result: &MessageResult) -> Record {
+    let text = match (result.refusal, change, result.moved_to.as_str()) {
+        (1.., ..) => format!("refused: {}", result.text),
+        (0, MessageChange::Delete, _) => "deleted".to_owned(),
+        (0, _, "") => "visible".to_owned(),
+        (0, _, queue) => format!("moved to {queue}"),
+    };
+    Record::default()
+        .with("id", result.id.as_str())
+        .with("result", text)
+        .with("refusal", result.refusal)
+        .wide()
+        .with("moved_to", result.moved_to.as_str())
+        .wide()
+}
+
+/// Prints where a message is and what happened to it. Returns `false` if nothing is known about it.
+async fn show(client: &Client, output: Output, queue: &str, id: &str) -> Result<bool, Error> {
+    let number = parse_message_id(id).map_err(Error::InvalidArgument)?;
+    let mut reply = client.explain(queue, number).await.map_err(Error::queue(queue))?;
+    if reply.message.is_none() {
+        reply.message = find_in_other_shard(client, queue, number, &reply.events).await;
+    }
+    // The message of another cluster, or from before a restore, may have had the same number.
+    let is_other = |found: &PeekedMessage| !found.message_id.eq_ignore_ascii_case(id);
+    if parse_uuid(id).is_some() && reply.message.as_ref().is_some_and(is_other) {
+        reply = ExplainReply { complete: true, ..ExplainReply::default() };
+    }
+    let message = reply.message.as_ref().map(peeked_record);
+    let events: Vec<Record> = reply.events.iter().map(event_record).collect();
+    let is_known = message.is_some() || !events.is_empty();
+    if output == Output::Json {
+        out(&json!({
+            "message": message.map(|message| message.json()),
+            "events": events.iter().map(Record::json).collect::<Vec<_>>(),
+            "complete": reply.complete,
+        })
+        .to_string());
+        return Ok(is_known);
+    }
+    match message {
+        Some(message) => output.details(&message),
+        None => out(&format!("message {id} is not in queue {queue}")),
+    }
+    if events.is_empty() {
+        out(&format!("no timeline; trace new messages with: tercet queue update {queue} --trace"));
+    } else {
+        out("");
+        output.list(&events);
+    }
+    if !reply.complete {
+        out("the timeline is not complete");
+    }
+    Ok(is_known)
+}
+
+/// A lookup covers one shard. This one asks the queue to which the message has moved last, or else
+/// the dead-letter queue. A failure is ignored, because the key pair may not cover that queue.
+async fn find_in_other_shard(
+    client: &Client,
+    queue: &str,
+    id: u64,
+    events: &[MessageEvent],
+) -> Option<PeekedMessage> {
+    let other = match events.last().filter(|event| !event.other_queue.is_empty()) {
+        Some(event) => queue_of(&event.other_queue).to_owned(),
+        None => client.get_queue(queue).await.ok()?.attributes?.dead_letter?.queue,
+    };
+    client.explain(&other, id).await.ok()?.message
+}
+
+fn event_record(event: &MessageEvent) -> Record {
+    Record::default()
+        .with_time("at_ms", event.at_ms)
+        .with("event", event.kind.as_str())
+        .with("detail", event.detail.to_string())
+        .with("queue", event.queue.as_str())
+        .with("other_queue", event.other_queue.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_come_from_arguments_and_from_standard_input() {
+        for (arguments, input, expected) in [
+            ("1 2", "3", Some("1 2")),
+            ("1 - 4", "2\n\n3\n", Some("1 2 3 4")),
+            ("-", "", Some("")),
+            ("1 -", "ID STATE", None),
+            ("orders", "", None),
+        ] {
+            let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+            let ids = read_ids(&arguments, input.as_bytes()).ok().map(|ids| ids.join(" "));
+            assert_eq!(ids.as_deref(), expected, "{arguments:?}");
+        }
+    }
+
+    #[test]
+    fn a_result_says_what_became_of_the_message() {
+        for (change, refusal, moved_to, expected) in [
+            (MessageChange::Delete, 0, "", "deleted"),
+            (MessageChange::Retry, 0, "", "visible"),
+            (MessageChange::Retry, 0, "jobs", "moved to jobs"),
+            (MessageChange::Move, 7, "", "refused: full"),
+        ] {
+            let (text, moved_to) = ("full".to_owned(), moved_to.to_owned());
+            let result = MessageResult { id: "1".to_owned(), refusal, text, moved_to };
+            assert_eq!(result_record(change, &result).text("result"), expected);
+        }
+    }
+}

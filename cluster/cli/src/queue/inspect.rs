@@ -1,0 +1,113 @@
+//! `tercet queue inspect`: why the messages of a queue wait, and who consumes them.
+
+use serde_json::Value;
+use tercet_client::{Client, GetQueueReply, InspectQueueReply};
+
+use crate::error::Error;
+use crate::message::{wait_json, with_wait};
+use crate::output::{Output, Record, out, printable, without_empty_columns};
+use crate::units::{age_ms, format_duration_ms};
+
+/// Adds the counts of a queue, and the age of its oldest message that is visible or in flight. They
+/// are empty if the queue could not be read.
+pub(super) fn with_counts(record: Record, queue: Option<&GetQueueReply>) -> Record {
+    let counters = queue.and_then(|queue| queue.counters);
+    let oldest_ms = queue.map(|queue| queue.oldest_unconsumed_ms).filter(|ms| *ms > 0).map(age_ms);
+    record
+        .with("visible", counters.map(|counters| counters.visible))
+        .with("in_flight", counters.map(|counters| counters.leased))
+        .with("delayed", counters.map(|counters| counters.delayed))
+        .with_text("oldest_ms", oldest_ms, oldest_ms.map_or("-".to_owned(), format_duration_ms))
+}
+
+pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Result<(), Error> {
+    let counts = client.get_queue(queue).await.map_err(Error::queue(queue))?;
+    let reply = client.inspect_queue(queue).await.map_err(Error::queue(queue))?;
+    let summary = with_counts(Record::default().with("queue", queue), Some(&counts));
+    let [groups, consumers, tenants] = tables(queue, &reply);
+    if output == Output::Json {
+        let json = |records: &[Record]| Value::from_iter(records.iter().map(Record::json));
+        let record = summary
+            .with("waits", Value::from_iter(reply.waits.iter().map(wait_json)))
+            .with("blocked_groups", json(&groups))
+            .with("consumers", json(&consumers))
+            .with("tenants", json(&tenants))
+            .with("tenants_sampled", reply.tenants_sampled);
+        output.details(&record);
+        return Ok(());
+    }
+    output.details(&summary);
+    let waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
+    let of_sample = if reply.tenants_sampled { " of a sample" } else { "" };
+    for (title, text) in [
+        ("Why messages wait", waits.join("\n")),
+        ("Blocked message groups", output.table(&groups)),
+        ("Consumers in the last 15 minutes", output.table(&consumers)),
+        (&format!("Busiest tenants{of_sample}"), output.table(&tenants)),
+    ] {
+        if text.is_empty() {
+            out(&format!("\n{title}: -"));
+        } else {
+            out(&format!("\n{title}:\n{text}"));
+        }
+    }
+    if let Some(first) = reply.blocked_groups.first() {
+        let id = &first.message_id;
+        out(&format!("\nLook at a message first: tercet message show {queue} {id}"));
+        out(&format!("Keep it in another queue: tercet message move {queue} {id} --to QUEUE"));
+    }
+    Ok(())
+}
+
+/// The blocked groups, the consumers and the tenants.
+fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
+    let groups = reply.blocked_groups.iter().map(|group| {
+        Record::default()
+            .with("group", group.group.as_str())
+            .with("waiting", group.waiting)
+            .with("message_id", group.message_id.as_str())
+            .wide()
+            .with("received", group.times_received)
+            .with("free_it_with", format!("tercet message delete {queue} {}", group.message_id))
+    });
+    let consumers = reply.consumers.iter().map(|consumer| {
+        Record::default()
+            .with("key", consumer.key.as_str())
+            .with("address", consumer.address.as_str())
+            .with_time("last_receive_ms", consumer.last_receive_ms)
+            .with("in_flight", consumer.in_flight)
+    });
+    let tenants = reply.tenants.iter().map(|tenant| {
+        let record = Record::default()
+            .with("tenant", tenant.tenant.as_str())
+            .with("visible", tenant.visible)
+            .with("in_flight", tenant.in_flight);
+        with_wait(record, tenant.wait.as_ref())
+    });
+    [groups.collect(), consumers.collect(), tenants.collect()].map(without_empty_columns)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::queue::v1::QueueCounters;
+
+    use super::*;
+
+    #[test]
+    fn counts_that_are_not_known_are_not_shown_as_zero() {
+        let queue = |oldest_unconsumed_ms| GetQueueReply {
+            counters: Some(QueueCounters { visible: 2, ..QueueCounters::default() }),
+            oldest_unconsumed_ms,
+            ..GetQueueReply::default()
+        };
+        for (queue, expected) in [
+            (None, ["-", "-"]),
+            (Some(queue(0)), ["2", "-"]),
+            // The clock of the cluster is ahead.
+            (Some(queue(u64::MAX)), ["2", "0s"]),
+        ] {
+            let record = with_counts(Record::default(), queue.as_ref());
+            assert_eq!([record.text("visible"), record.text("oldest_ms")], expected);
+        }
+    }
+}

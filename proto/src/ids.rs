@@ -1,0 +1,66 @@
+//! The `MessageId` of SQS: a UUID that contains the numeric id of a message.
+
+use crate::partitions::mix_bits;
+
+const LOW_48_BITS: u128 = (1 << 48) - 1;
+
+/// Formats 128 bits as a UUID. The version and variant bits are set to those of a random UUID
+/// (version 4), because some clients check them.
+#[must_use]
+pub fn uuid(bits: u128) -> String {
+    let bits = bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62;
+    let mut text = String::with_capacity(36);
+    for (index, byte) in bits.to_be_bytes().into_iter().enumerate() {
+        text.extend(matches!(index, 4 | 6 | 8 | 10).then_some('-'));
+        text.extend(
+            [byte >> 4, byte & 0xf]
+                .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
+        );
+    }
+    text
+}
+
+/// The bits of a text that [`uuid`] can return, in either case.
+#[must_use]
+pub fn parse_uuid(text: &str) -> Option<u128> {
+    let bits = u128::from_str_radix(&text.replace('-', ""), 16).ok()?;
+    uuid(bits).eq_ignore_ascii_case(text).then_some(bits)
+}
+
+/// The `MessageId` of a message. Its second and last fields together are the message's numeric id in
+/// hexadecimal. Another cluster, or one that was restored, gives out the same numbers, so the other
+/// 58 bits come from `LocateReply::cluster_id` and from `Message::enqueued_ms`.
+#[must_use]
+pub fn message_uuid(cluster: u64, sent_ms: u64, id: u64) -> String {
+    let high = mix_bits(mix_bits(cluster ^ sent_ms) ^ id);
+    let (hash, id) = (u128::from(high) << 64 | u128::from(mix_bits(high)), u128::from(id));
+    uuid(hash & !(0xffff << 80 | LOW_48_BITS) | (id >> 48) << 80 | id & LOW_48_BITS)
+}
+
+/// The numeric id of a message, from its `MessageId` or from decimal digits.
+///
+/// Errors: a sentence that names the text and the expected forms.
+pub fn parse_message_id(text: &str) -> Result<u64, String> {
+    let in_uuid = |bits: u128| u64::try_from((bits >> 80 & 0xffff) << 48 | bits & LOW_48_BITS).ok();
+    parse_uuid(text).and_then(in_uuid).or_else(|| text.parse().ok()).ok_or_else(|| {
+        format!("\"{text:.60}\" is not the id of a message; give its MessageId, which is a UUID")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_uuid_contains_the_id_and_depends_on_the_cluster_and_the_time() {
+        let id = 0x0123_4567_89ab_cdef;
+        let uuid = message_uuid(1, 2, id);
+        assert!(uuid != message_uuid(7, 2, id) && uuid != message_uuid(1, 7, id));
+        for text in [uuid.clone(), uuid.to_uppercase(), id.to_string()] {
+            assert_eq!(parse_message_id(&text), Ok(id));
+        }
+        for text in ["", "orders", "-1", &uuid[1..], &uuid.replace('-', "")] {
+            assert!(parse_message_id(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Schedules, which send a message to a queue at the times of a cron expression.
+
+use tercet_proto::queue::v1::{
+    DeleteScheduleRequest, ListSchedulesRequest, PutScheduleRequest, Schedule, ScheduleStatus,
+};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::retry_loop::CallTarget;
+
+impl Client {
+    /// Creates a schedule, or replaces the one with its name. Returns its next due time, in
+    /// milliseconds since the Unix epoch.
+    pub async fn put_schedule(&self, queue: &str, schedule: Schedule) -> Result<u64, Error> {
+        let request = PutScheduleRequest { queue: queue.to_owned(), schedule: Some(schedule) };
+        Ok(self.run(request, CallTarget::Queue(queue)).await?.next_ms)
+    }
+
+    /// The schedules of a queue, by name.
+    pub async fn list_schedules(&self, queue: &str) -> Result<Vec<ScheduleStatus>, Error> {
+        let request = ListSchedulesRequest { queue: queue.to_owned() };
+        Ok(self.run(request, CallTarget::Queue(queue)).await?.schedules)
+    }
+
+    /// Deletes a schedule. Messages that it has sent stay.
+    pub async fn delete_schedule(&self, queue: &str, name: &str) -> Result<(), Error> {
+        let request = DeleteScheduleRequest { queue: queue.to_owned(), name: name.to_owned() };
+        self.run(request, CallTarget::Queue(queue)).await.map(drop)
+    }
+}

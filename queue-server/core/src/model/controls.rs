@@ -1,0 +1,64 @@
+//! The attributes that control delivery: limits, pauses and backoff. `throttle` enforces the limits.
+
+use tercet_machine::mix_bits;
+
+use crate::limits::{MAX_BACKOFF_MS, MAX_RATE_COUNT, MAX_RATE_PERIOD_S};
+
+/// At most `count` deliveries in any span of one period. The default is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Rate {
+    /// Deliveries, or 0 for no limit.
+    pub count: u32,
+    /// Units: seconds.
+    pub period_s: u32,
+}
+
+/// How long a message waits after a failed delivery. The default is not at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Backoff {
+    /// The first wait, or 0 for none. Units: milliseconds.
+    pub min_ms: u32,
+    /// The longest wait. Units: milliseconds.
+    pub max_ms: u32,
+}
+
+/// The limits of one tenant. What is `None` is as for the other tenants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct TenantLimits {
+    /// See [`crate::Attributes::tenant_max_in_flight`].
+    pub max_in_flight: Option<u32>,
+    /// See [`crate::Attributes::tenant_max_rate`].
+    pub max_rate: Option<Rate>,
+    /// Whether none of its messages is delivered.
+    pub is_paused: bool,
+}
+
+impl Rate {
+    pub(crate) fn is_valid(self) -> bool {
+        self == Self::default()
+            || ((1..=MAX_RATE_COUNT).contains(&self.count)
+                && (1..=MAX_RATE_PERIOD_S).contains(&self.period_s))
+    }
+
+    pub(crate) fn period_ms(self) -> u64 {
+        u64::from(self.period_s).saturating_mul(1_000)
+    }
+}
+
+impl Backoff {
+    pub(crate) fn is_valid(self) -> bool {
+        self == Self::default()
+            || (self.min_ms > 0 && (self.min_ms..=MAX_BACKOFF_MS).contains(&self.max_ms))
+    }
+
+    /// The wait after `failures` failed deliveries, from 1 on. Jitter adds up to a quarter, so at the
+    /// longest wait it takes off up to a fifth. Units: milliseconds.
+    pub(crate) fn wait_ms(self, failures: u32, seed: u64) -> u64 {
+        let (min, max) = (u64::from(self.min_ms), u64::from(self.max_ms));
+        let doubled = min.saturating_mul(2_u64.saturating_pow(failures.saturating_sub(1)));
+        let high = doubled.saturating_add(doubled / 4).min(max);
+        let low = high.saturating_sub(high / 5).max(min);
+        let jitter = mix_bits(seed).checked_rem(high.saturating_sub(low).saturating_add(1));
+        low.saturating_add(jitter.unwrap_or(0))
+    }
+}

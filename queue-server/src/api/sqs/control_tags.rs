@@ -1,0 +1,151 @@
+//! The tags `tercet:*`, which stand for the attributes that control a queue's delivery. At AWS they
+//! are ordinary tags, so the same code runs there.
+//!
+//! Terraform expects a tag to read back as it was written. So if a value is not in its usual form,
+//! or names the default, its spelling is kept in the metadata. It is shown while it still means the
+//! attribute's value.
+
+use std::collections::BTreeMap;
+
+use tercet_proto::controls::{format_count, parse_count};
+use tercet_proto::queue::v1::QueueAttributes;
+
+const PREFIX: &str = "tercet:";
+const TENANT: &str = "tercet:tenant:";
+const SPELLING_PREFIX: &str = "spelling:";
+const MAX_IN_FLIGHT: &str = "tercet:max-in-flight";
+const MAX_RATE: &str = "tercet:max-rate";
+const TENANT_MAX_IN_FLIGHT: &str = "tercet:tenant-max-in-flight";
+const TENANT_MAX_RATE: &str = "tercet:tenant-max-rate";
+const BACKOFF: &str = "tercet:backoff";
+const PAUSED: &str = "tercet:paused";
+const KEYS: [&str; 6] =
+    [MAX_IN_FLIGHT, MAX_RATE, TENANT_MAX_IN_FLIGHT, TENANT_MAX_RATE, BACKOFF, PAUSED];
+
+/// Whether a tag is reserved. Other cases are too, and a dot for the colon, so that they are refused
+/// and not ignored.
+pub(super) fn is_control_tag(key: &str) -> bool {
+    key.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+        || key
+            .strip_prefix("tercet.")
+            .is_some_and(|name| KEYS.iter().any(|it| it[PREFIX.len()..] == *name))
+}
+
+/// The value that an absent tag stands for.
+fn default_of(key: &str) -> &'static str {
+    match key {
+        PAUSED => "false",
+        _ if key.starts_with(TENANT) => "default",
+        _ => "none",
+    }
+}
+
+/// Errors: a sentence about the key or the value.
+fn parse(attributes: &mut QueueAttributes, key: &str, text: &str) -> Result<(), String> {
+    match (key, key.strip_prefix(TENANT)) {
+        (MAX_IN_FLIGHT, _) => attributes.max_in_flight = Some(parse_count(text)?),
+        (MAX_RATE, _) => attributes.max_rate = Some(text.parse()?),
+        (TENANT_MAX_IN_FLIGHT, _) => attributes.tenant_max_in_flight = Some(parse_count(text)?),
+        (TENANT_MAX_RATE, _) => attributes.tenant_max_rate = Some(text.parse()?),
+        (BACKOFF, _) => attributes.backoff = Some(text.parse()?),
+        (PAUSED, _) => {
+            let paused = text.to_ascii_lowercase().parse();
+            attributes.paused =
+                Some(paused.map_err(|_| format!("{text:?} is neither true nor false"))?);
+        }
+        (_, Some(tenant)) => drop(attributes.tenants.insert(tenant.to_owned(), text.parse()?)),
+        _ => return Err(format!("it is none of {} and {TENANT}NAME", KEYS.join(", "))),
+    }
+    Ok(())
+}
+
+/// The usual form of a tag's value.
+fn format(attributes: &QueueAttributes, key: &str) -> String {
+    match key {
+        MAX_IN_FLIGHT => format_count(attributes.max_in_flight()),
+        MAX_RATE => attributes.max_rate.unwrap_or_default().to_string(),
+        TENANT_MAX_IN_FLIGHT => format_count(attributes.tenant_max_in_flight()),
+        TENANT_MAX_RATE => attributes.tenant_max_rate.unwrap_or_default().to_string(),
+        BACKOFF => attributes.backoff.unwrap_or_default().to_string(),
+        PAUSED => attributes.paused().to_string(),
+        _ => {
+            let limits = key.strip_prefix(TENANT).and_then(|tenant| attributes.tenants.get(tenant));
+            limits.copied().unwrap_or_default().to_string()
+        }
+    }
+}
+
+/// The key of the metadata with a tag's spelling.
+pub(super) fn spelling_key(key: &str) -> String {
+    format!("{SPELLING_PREFIX}{key}")
+}
+
+/// Sets the attribute that a tag stands for. Errors: a sentence that names the tag.
+pub(super) fn set(attributes: &mut QueueAttributes, key: &str, text: String) -> Result<(), String> {
+    parse(attributes, key, &text).map_err(|reason| format!("Invalid tag {key}: {reason}."))?;
+    if text != format(attributes, key) || text == default_of(key) {
+        attributes.metadata.insert(spelling_key(key), text);
+    }
+    Ok(())
+}
+
+/// Resets the attribute that a tag stands for. Errors: as [`set`].
+pub(super) fn reset(attributes: &mut QueueAttributes, key: &str) -> Result<(), String> {
+    parse(attributes, key, default_of(key))
+        .map_err(|reason| format!("Invalid tag {key}: {reason}."))
+}
+
+/// Checks that a queue has a tag already. Errors: a sentence that names the tag.
+pub(super) fn check_same(
+    attributes: &QueueAttributes,
+    key: &str,
+    text: &str,
+) -> Result<(), String> {
+    let mut meant = QueueAttributes::default();
+    parse(&mut meant, key, text)?;
+    let current = format(attributes, key);
+    if format(&meant, key) == current {
+        return Ok(());
+    }
+    Err(format!("A queue already exists with the same name and the value {current} for tag {key}"))
+}
+
+/// The tags that stand for these attributes.
+pub(super) fn list(attributes: &QueueAttributes) -> BTreeMap<String, String> {
+    let of_tenants = attributes.tenants.keys().map(|tenant| format!("{TENANT}{tenant}"));
+    let keys = KEYS.into_iter().map(str::to_owned).chain(of_tenants);
+    let usual = keys.map(|key| (format(attributes, &key), key));
+    let usual = usual.filter(|(text, key)| text != default_of(key)).map(|(text, key)| (key, text));
+    let spelled = attributes.metadata.iter().filter_map(|(key, text)| {
+        let (key, mut meant) = (key.strip_prefix(SPELLING_PREFIX)?, QueueAttributes::default());
+        parse(&mut meant, key, text).ok()?;
+        (format(&meant, key) == format(attributes, key)).then(|| (key.to_owned(), text.clone()))
+    });
+    usual.chain(spelled).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tag_reads_back_as_it_was_written_until_its_attribute_changes() {
+        let written = [
+            (BACKOFF, "60s..600s"),
+            (MAX_RATE, "10/s"),
+            (PAUSED, "false"),
+            ("tercet:tenant:a:b", "paused"),
+        ];
+        let mut attributes = QueueAttributes::default();
+        for (key, text) in written {
+            assert_eq!(set(&mut attributes, key, text.to_owned()), Ok(()));
+        }
+        assert_eq!(
+            list(&attributes),
+            written.map(|(key, text)| (key.to_owned(), text.to_owned())).into()
+        );
+        (attributes.paused, attributes.backoff) = (Some(true), None);
+        let tags = list(&attributes);
+        assert_eq!((tags[PAUSED].as_str(), tags.get(BACKOFF)), ("true", None));
+    }
+}
