@@ -214,6 +214,8 @@ def extras(urls, name, results):
     ]
     account(urls[1]).get_queue(work).send_message(Message("poison"))
     account(urls[1]).get_queue(work).receive_message(1)
+    # The message moves when the next receive passes it over, after its timeout.
+    status(account(urls[1]).get_queue(work).receive_message, 3)
     results["dead letter"] = account(urls[2]).get_queue(dead).receive_message(10).msgBody
     results["unbind"] = raw(client, "UnbindDeadLetter", {"queueName": work})["code"]
     results["unbound"] = "deadLetterQueueName" in raw(

@@ -1,19 +1,28 @@
 // Drives the console in Chromium: node tests/console/console.js TERCET CLUSTER_DIR [SCREENSHOT_DIR]
 //
-// The cluster has three nodes and no queues. Every change made in the page is checked with the
-// `tercet` command.
+// Every change made in the page is checked with the `tercet` command.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
-import { promisify } from "node:util";
 
-import { assertAccessible, collectErrors, launchBrowser } from "../web/browser.js";
+import {
+  DESKTOP,
+  PHONE,
+  address,
+  check,
+  closeDialog,
+  dialog,
+  expectHeading,
+  expectHealth,
+  expectText,
+  follow,
+  open,
+  page,
+  press,
+  runSteps,
+  submit,
+  tercet,
+} from "./page.js";
 
-const [program, clusterDir, screenshotDir] = process.argv.slice(2);
-const DESKTOP = { width: 1180, height: 900 };
-const PHONE = { width: 390, height: 844 };
 /**
  * A failed node must be shown within a second, which is by the third poll: the first may have begun
  * before the failure, and the second may get the same snapshot. Polls are counted instead of time,
@@ -21,54 +30,7 @@ const PHONE = { width: 390, height: 844 };
  */
 const MAX_POLLS = 3;
 
-/** Runs `tercet` on the cluster, and returns its JSON output. @param {...string} args */
-async function tercet(...args) {
-  const { stdout } = await promisify(execFile)(program, [
-    ...args,
-    "--dir",
-    clusterDir,
-    "-o",
-    "json",
-  ]);
-  return JSON.parse(stdout);
-}
-
-const address = JSON.parse(readFileSync(join(clusterDir, "cluster.json"), "utf8")).queue[0].http;
-const browser = await launchBrowser();
-const page = await browser.newPage({ viewport: DESKTOP, reducedMotion: "reduce" });
-page.setDefaultTimeout(60_000);
-const errors = collectErrors(page);
-const dialog = page.getByRole("dialog");
-
-const expectText = (text) => page.getByText(text).first().waitFor();
-const expectHeading = (name) =>
-  page.getByRole("heading", { name, exact: true, level: 1 }).waitFor();
-const expectHealth = (text) =>
-  page.getByRole("status", { name: "Health" }).getByText(text).waitFor();
-const press = (name) => page.getByRole("button", { name, exact: true }).first().click();
-const follow = (name) => page.getByRole("link", { name, exact: true }).first().click();
-const open = (...segments) =>
-  page.evaluate((hash) => (location.hash = hash), `#/${segments.join("/")}`);
-
-/** Fills fields of the open dialog by their labels, and presses one of its buttons. */
-async function submit(button, fields = {}) {
-  for (const [label, value] of Object.entries(fields)) {
-    const field = dialog.getByLabel(new RegExp(`^\\s*${label}`));
-    await (value === true ? field.check() : field.fill(value));
-  }
-  await dialog.getByRole("button", { name: button, exact: true }).click();
-}
-
-async function closeDialog() {
-  await page.keyboard.press("Escape");
-  await dialog.waitFor({ state: "detached" });
-}
-
-/** Checks the page with axe. @param {string} name */
-async function check(name) {
-  await assertAccessible(page);
-  if (screenshotDir) await page.screenshot({ path: join(screenshotDir, `${name}.png`) });
-}
+const messageLinks = page.getByRole("region", { name: "Messages" }).getByRole("link");
 
 async function createQueue(fields) {
   await follow("Queues");
@@ -97,12 +59,12 @@ async function createsAQueueWithTheKeyboardAlone() {
   await expectHeading("dead");
 }
 
-async function sendsReceivesAndAcknowledges() {
+async function sendsReceivesAndDeletes() {
   await createQueue({
     Name: "work",
     "Visibility timeout": "600",
     "Dead-letter queue": "dead",
-    "Receives before": "1",
+    After: "1",
     "Record message": true,
   });
   const body = "<script>document.title = 'injected'</script>";
@@ -118,18 +80,18 @@ async function sendsReceivesAndAcknowledges() {
     [1, 0, 600],
     "the list leases nothing",
   );
-  const messageLink = await page.getByRole("table").getByRole("link").getAttribute("href");
-  await press("In flight");
+  const messageLink = await messageLinks.getAttribute("href");
+  await page.getByRole("group", { name: "State" }).getByText("In flight").click();
   await expectText("No messages.");
   await press("Receive");
   await submit("Receive");
   await dialog.getByText(body).waitFor();
   await check("receive");
   assert.equal((await tercet("queue", "describe", "work")).in_flight, 1);
-  await submit("Acknowledge");
-  await expectText("was acknowledged");
+  await submit("Delete");
+  await expectText("was deleted");
   await submit("Receive");
-  await expectText("The queue has no visible message.");
+  await expectText("No message can be received now.");
   await closeDialog();
   assert.equal((await tercet("queue", "describe", "work")).acked, 1);
   await open(messageLink?.slice(2));
@@ -137,7 +99,7 @@ async function sendsReceivesAndAcknowledges() {
   assert.deepEqual(await page.locator(".timeline b").allTextContents(), [
     "sent",
     "received",
-    "acked",
+    "deleted",
   ]);
   assert.doesNotMatch(await page.title(), /injected/);
 }
@@ -152,11 +114,11 @@ async function showsAMessageOnAPhoneInTheDarkTheme() {
   await expectText("No messages.");
   await page.getByLabel("Body contains").fill("poi");
   await press("Search");
-  await page.getByRole("table").getByRole("link").click({ trial: true });
+  await messageLinks.click({ trial: true });
   await check("queue-phone");
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
-  await page.getByRole("table").getByRole("link").click();
-  await expectText("The message can be received.");
+  await messageLinks.click();
+  await expectText(/^(In line for a consumer|No consumer has asked)/);
   await expectText("Header colour");
   await check("message-phone");
   await page.getByLabel("Theme").selectOption("light");
@@ -169,6 +131,9 @@ async function redrivesADeadLetter() {
   await submit("Receive");
   await submit("Fail");
   await expectText("was released as failed");
+  // The message moves when the next receive passes it over.
+  await submit("Receive");
+  await expectText("No message can be received now.");
   await closeDialog();
   await follow("dead");
   await expectText("work, received too often");
@@ -341,6 +306,11 @@ async function showsFailedNodes() {
   await expectText("node 3 is down");
   await expectHealth(/degraded|unavailable/);
   await check("cluster-degraded");
+  await follow("Overview");
+  const problem = page.getByRole("listitem").filter({ hasText: "Node 3 is down" });
+  await problem.getByText("First seen").waitFor();
+  await problem.getByText("Start it, or replace it.").waitFor();
+  await problem.getByRole("link").click();
   await tercet("dev", "start", "3");
   await node(3, "up").waitFor();
   await expectHealth("healthy");
@@ -352,28 +322,17 @@ async function showsFailedNodes() {
   await page.getByRole("alert").waitFor({ state: "detached" });
 }
 
-try {
-  for (const step of [
-    createsAQueueWithTheKeyboardAlone,
-    sendsReceivesAndAcknowledges,
-    showsAMessageOnAPhoneInTheDarkTheme,
-    redrivesADeadLetter,
-    purgesOnlyAfterTheNameIsTyped,
-    managesTopicsAndSubscriptions,
-    managesKeys,
-    showsQuotas,
-    signsInAndOut,
-    deletesAQueue,
-    comparesTheReplicas,
-    showsFailedNodes,
-  ]) {
-    console.log(step.name);
-    await step();
-    assert.deepEqual(errors, []);
-  }
-} catch (error) {
-  console.error(errors.join("\n"), await page.locator("body").innerText());
-  throw error;
-} finally {
-  await browser.close();
-}
+await runSteps([
+  createsAQueueWithTheKeyboardAlone,
+  sendsReceivesAndDeletes,
+  showsAMessageOnAPhoneInTheDarkTheme,
+  redrivesADeadLetter,
+  purgesOnlyAfterTheNameIsTyped,
+  managesTopicsAndSubscriptions,
+  managesKeys,
+  showsQuotas,
+  signsInAndOut,
+  deletesAQueue,
+  comparesTheReplicas,
+  showsFailedNodes,
+]);

@@ -1105,6 +1105,15 @@ class Http(Case):
                 fetch(envelope["UnsubscribeURL"])
         self.assertEqual(topic_attributes(self.topic)["SubscriptionsConfirmed"], "2")
 
+    @unittest.skipUnless(os.environ.get("KEYS_ARE_CHECKED"), "the server accepts unsigned calls")
+    def test_the_arn_alone_cannot_unsubscribe(self):
+        self.confirmed()
+        publish(self.topic)
+        url = self.subscriber.next_message()["UnsubscribeURL"]
+        with self.assertRaisesRegex(urllib.error.HTTPError, "403"):
+            fetch(url.partition("&Token=")[0])
+        fetch(url)
+
     def test_raw_and_filtered_delivery_with_a_password(self):
         self.confirmed(
             self.subscriber.url.replace("//", "//user:secret@"),

@@ -23,6 +23,11 @@ resource "aws_sqs_queue" "failed" {
 
 resource "aws_sqs_queue" "audit" {
   name = "audit"
+  tags = {
+    "tercet:max-rate"    = "600/60s"
+    "tercet:paused"      = "false"
+    "tercet:tenant:acme" = "max-in-flight=2"
+  }
 }
 
 resource "aws_sqs_queue" "payments" {

@@ -1,0 +1,230 @@
+//! Control of delivery: limits, pauses, unique keys, schedules, and changes of messages by their ids.
+//! The programs of the unmodified clients are in `tests/sqs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_client::{
+    ChangeMessagesRequest, Client, Error, MessageAttribute, MessageChange, MessageState,
+    NewMessage, QueueAttributes, QueueBackoff, Rate, Receive, Schedule, TenantLimits,
+};
+use tercet_proto::controls::UNIQUE_KEY;
+use tercet_proto::outcome::API_REFUSALS;
+use tercet_queue_core::Refusal;
+use tercet_tests::local::{LocalCluster, binary, temp_dir};
+use tercet_tests::single_node::SingleNode;
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+
+use crate::dev_server::DevServer;
+use crate::fixtures::{bodies, message, numbered_message};
+use crate::sqs::{ClientProcess, TIMEOUT, install, nodes, program, run_load_balancer};
+
+const QUEUE: &str = "orders";
+const PARTITIONS: u32 = 3;
+const LIMIT_ACROSS_PARTITIONS: u16 = API_REFUSALS + 46;
+
+/// Runs a Python program against a new test server.
+fn run(file: &str) {
+    let mut client = program(&install("tests/sqs/venv"), file);
+    let (server, dir) = (DevServer::start(&[]), temp_dir());
+    client.env("TERCET_PROGRAM", binary("tercet")).env("GRPC_ADDRESS", server.banner_field("grpc"));
+    let url = server.banner_field("http");
+    ClientProcess::start_with_url(dir.path(), "client", url, &mut client).finish_within(TIMEOUT);
+}
+
+#[test]
+fn boto3_controls_delivery_with_tags_and_attributes() {
+    run("test_control.py");
+}
+
+#[test]
+fn the_guides_work_as_written() {
+    run("test_guides.py");
+}
+
+#[test]
+fn limits_hold_and_a_schedule_sends_once_while_leaders_are_killed() {
+    let python = install("tests/sqs/venv");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
+    let runtime = Runtime::new().expect("start a runtime");
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("its address"));
+    let addresses = nodes(&cluster).into_iter().map(|(_, address)| address).collect();
+    runtime.spawn(run_load_balancer(listener, addresses, Arc::default()));
+    let first_due_ms = runtime.block_on(async {
+        let client = cluster.client().await;
+        client.create_queue("ticks", QueueAttributes::default()).await.expect("create the queue");
+        let schedule = Schedule {
+            name: "each-second".into(),
+            cron: "* * * * * *".into(),
+            body: "<tercet.due-at>".into(),
+            ..Schedule::default()
+        };
+        client.put_schedule("ticks", schedule).await.expect("create the schedule")
+    });
+
+    let mut load = program(&python, "load_control.py");
+    load.arg(first_due_ms.to_string());
+    let mut load = ClientProcess::start_with_url(cluster.path(), "load", &url, &mut load);
+    for _ in 0..2 {
+        load.wait_for_progress(2);
+        let victim = cluster.kill_leader();
+        load.wait_for_progress(2);
+        cluster.run_ok(&["dev", "start", &victim]);
+        cluster.wait_until_healthy();
+    }
+    load.close_stdin();
+    load.finish_within(TIMEOUT);
+}
+
+/// A node with an empty queue that has a partition in each of its shards.
+async fn partitioned_queue() -> (SingleNode, Client) {
+    let node = SingleNode::keyless(&["--shards", &PARTITIONS.to_string()]).wait_until_ready();
+    let client = node.client().await;
+    let created = client.create_partitioned_queue(QUEUE, PARTITIONS, QueueAttributes::default());
+    created.await.expect("create the queue");
+    (node, client)
+}
+
+/// Sends one message to each partition in turn, and returns their bodies.
+async fn fill_partitions(client: &Client, count: u64) -> BTreeSet<String> {
+    for number in 0..count {
+        client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
+    }
+    let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
+    let used = partitions.iter().filter_map(|it| it.counters).filter(|it| it.visible > 0);
+    assert_eq!(used.count(), PARTITIONS as usize, "{partitions:?}");
+    (0..count).map(|number| number.to_string()).collect()
+}
+
+/// Receives `count` messages, and returns their bodies.
+async fn receive(client: &Client, queue: &str, count: usize) -> BTreeSet<String> {
+    let mut received = BTreeSet::new();
+    while received.len() < count {
+        let options = Receive { wait: Duration::from_secs(30), ..Receive::default() };
+        let messages = client.receive(queue, options).await.expect("receive");
+        assert!(!messages.is_empty(), "received only {received:?}");
+        received.extend(bodies(&messages));
+    }
+    received
+}
+
+#[track_caller]
+fn assert_refused(result: &Result<impl Debug, Error>, expected: u16) {
+    let is_expected = matches!(result, Err(Error::Refused { number, .. }) if *number == expected);
+    assert!(is_expected, "{result:?}");
+}
+
+fn for_tenant(limits: TenantLimits) -> QueueAttributes {
+    let tenants = BTreeMap::from([("acme".to_owned(), limits)]);
+    QueueAttributes { tenants, ..QueueAttributes::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partitioned_queue_refuses_limits_on_counts_and_rates() {
+    let (_node, client) = partitioned_queue().await;
+    let (none, rate) = (QueueAttributes::default, Some(Rate { count: 10, period_s: 1 }));
+    let limits = [
+        QueueAttributes { max_in_flight: Some(5), ..none() },
+        QueueAttributes { max_rate: rate, ..none() },
+        QueueAttributes { tenant_max_in_flight: Some(5), ..none() },
+        QueueAttributes { tenant_max_rate: rate, ..none() },
+        for_tenant(TenantLimits { max_in_flight: Some(5), ..TenantLimits::default() }),
+        for_tenant(TenantLimits { max_rate: rate, ..TenantLimits::default() }),
+    ];
+    for (index, limit) in limits.into_iter().enumerate() {
+        let name = format!("limited-{index}");
+        let created = client.create_partitioned_queue(&name, 2, limit.clone()).await;
+        assert_refused(&created, LIMIT_ACROSS_PARTITIONS);
+        for partition in [QUEUE, "orders.1"] {
+            let updated = client.set_queue_attributes(partition, limit.clone()).await;
+            assert_refused(&updated, LIMIT_ACROSS_PARTITIONS);
+        }
+        client.create_queue(&name, limit).await.expect("the refusal has left the name free");
+        assert_refused(&client.scale_queue(&name, 2).await, LIMIT_ACROSS_PARTITIONS);
+    }
+    let backoff = Some(QueueBackoff { min_ms: 1_000, max_ms: 2_000 });
+    let set = client.set_queue_attributes(QUEUE, QueueAttributes { backoff, ..none() }).await;
+    assert_eq!(set.expect("set a backoff").backoff, backoff);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_holds_in_all_partitions_and_in_new_ones() {
+    let (_node, client) = partitioned_queue().await;
+    let pause = async |is_paused| {
+        let attributes = QueueAttributes { paused: Some(is_paused), ..QueueAttributes::default() };
+        client.set_queue_attributes(QUEUE, attributes).await.expect("pause or resume");
+    };
+    pause(true).await;
+    let mut sent = fill_partitions(&client, 6).await;
+    client.scale_queue(QUEUE, PARTITIONS + 1).await.expect("add a partition");
+    client.send("orders.3", vec![message("new")]).await.expect("send");
+    sent.insert("new".to_owned());
+    let briefly = Receive { wait: Duration::from_millis(300), ..Receive::default() };
+    assert_eq!(client.receive(QUEUE, briefly).await, Ok(Vec::new()));
+    pause(false).await;
+    assert_eq!(receive(&client, QUEUE, sent.len()).await, sent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_unique_key_holds_across_partitions() {
+    let (_node, client) = partitioned_queue().await;
+    let (name, data_type) = (UNIQUE_KEY.to_owned(), "String".to_owned());
+    let attributes = vec![MessageAttribute { name, data_type, value: "key".into() }];
+    let unique = NewMessage { attributes, ..message("report") };
+    let first = client.send(QUEUE, vec![unique.clone()]).await.expect("send");
+    for _ in 0..PARTITIONS {
+        let again = client.send(QUEUE, vec![message("other"), unique.clone()]).await.expect("send");
+        assert_eq!((again.ids[1], again.duplicates), (first.ids[0], vec![1]));
+    }
+    let in_group = NewMessage { group: "acme".to_owned(), ..unique.clone() };
+    let refused = client.send(QUEUE, vec![in_group]).await;
+    assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+
+    let deleted = change(&client, vec![first.ids[0].to_string()], MessageChange::Delete, "").await;
+    assert_eq!(deleted, [0]);
+    let next = client.send(QUEUE, vec![unique]).await.expect("send");
+    assert!(next.duplicates.is_empty(), "the key is still taken: {next:?}");
+}
+
+/// Returns the number of each message's refusal, or 0.
+async fn change(client: &Client, ids: Vec<String>, change: MessageChange, to: &str) -> Vec<u32> {
+    let (queue, change, target) = (QUEUE.to_owned(), change.into(), to.to_owned());
+    let request = ChangeMessagesRequest { queue, ids, change, target, scope: None };
+    let results = client.change_messages(request).await.expect("change the messages");
+    results.iter().map(|result| result.refusal).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_are_changed_by_id_in_any_partition_and_move_to_another_shard() {
+    let (_node, client) = partitioned_queue().await;
+    client.create_queue("parked", QueueAttributes::default()).await.expect("create the queue");
+    let sent = fill_partitions(&client, 6).await;
+    let peek = async |queue, state| {
+        let messages = client.peek(queue, state, &[], 100).await.expect("peek").messages;
+        messages.into_iter().map(|it| it.message_id).collect::<Vec<_>>()
+    };
+    let ids = peek(QUEUE, MessageState::Visible).await;
+    assert_eq!(receive(&client, QUEUE, 6).await, sent);
+    assert_eq!(change(&client, ids.clone(), MessageChange::Retry, "").await, [0; 6]);
+    assert_eq!(peek(QUEUE, MessageState::Visible).await, ids);
+
+    // Two of the three partitions are in another shard than the target.
+    assert_eq!(receive(&client, QUEUE, 6).await, sent);
+    assert_eq!(change(&client, ids.clone(), MessageChange::Move, "parked").await, [0; 6]);
+    let moved = peek("parked", MessageState::Visible).await;
+    assert_eq!(BTreeSet::from_iter(&moved), BTreeSet::from_iter(&ids));
+    assert_eq!(receive(&client, "parked", 6).await, sent);
+
+    fill_partitions(&client, 3).await;
+    let mut deleted = peek(QUEUE, MessageState::Visible).await;
+    deleted.insert(1, ids[0].clone());
+    let missing = Refusal::MessageMissing.number().into();
+    assert_eq!(change(&client, deleted, MessageChange::Delete, "").await, [0, missing, 0, 0]);
+    let counters = client.get_queue(QUEUE).await.expect("get the queue").counters;
+    assert_eq!(counters.map(|it| (it.visible, it.leased, it.delayed)), Some((0, 0, 0)));
+}
