@@ -580,7 +580,11 @@ async fn is_repeated_receive(
     queue: QueueId,
     key: &str,
 ) -> ServiceResult<bool> {
-    flatten(shard.read(|view| view.machine.is_repeated_receive(view.rows, queue, key)).await)
+    let find =
+        |view: &View<'_, QueueMachine>| view.machine.is_repeated_receive(view.rows, queue, key);
+    // An active leader has applied every acknowledged receive. A round trip to the followers before
+    // each receive would let the consumers fall behind the senders.
+    flatten(if shard.is_active_leader() { shard.read_stale(find) } else { shard.read(find).await })
 }
 
 async fn return_messages(
