@@ -22,9 +22,29 @@ pub const DELIVER_AT: &str = "tercet.deliver-at";
 /// The message attribute with a key that only one message of a queue can have.
 pub const UNIQUE_KEY: &str = "tercet.unique-key";
 
+/// The settings of a queue. Through SQS each is the tag `tercet:NAME`.
+pub const SETTINGS: [&str; 6] =
+    ["max-in-flight", "max-rate", "tenant-max-in-flight", "tenant-max-rate", "backoff", "paused"];
+/// Metadata with this prefix is the server's own. It has the spelling of a tag of SQS.
+pub const SPELLING_PREFIX: &str = "spelling:";
+
 const NONE: &str = "none";
 const UNITS_MS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+
+/// The setting that a tag is meant for, or `None` for an ordinary tag. The setting need not exist.
+/// Other cases count too, and a dot for the colon, so that such a tag is refused and not ignored.
+#[must_use]
+pub fn setting_of_tag(key: &str) -> Option<&str> {
+    let (prefix, name) = key.split_at_checked("tercet:".len())?;
+    let is_setting = || {
+        let name = name.to_ascii_lowercase();
+        SETTINGS.contains(&name.as_str()) || name.starts_with("tenant:")
+    };
+    let is_meant = prefix.eq_ignore_ascii_case("tercet:")
+        || (prefix.eq_ignore_ascii_case("tercet.") && is_setting());
+    is_meant.then_some(name)
+}
 
 /// Parses a limit on messages in flight; `none` is 0. A `0` is refused, because it could mean either
 /// no limit or no delivery.

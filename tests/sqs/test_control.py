@@ -36,6 +36,8 @@ INVALID_TAGS = {
     "tercet:tenant:": ["paused"],
     "tercet:max-inflight": ["5"],
     "Tercet:paused": ["true"],
+    "Tercet.Paused": ["true"],
+    "tercet.tenant:acme": ["paused"],
 }
 
 

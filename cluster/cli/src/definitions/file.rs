@@ -16,17 +16,14 @@ use tercet_client::{
     RetryStrategy, Schedule, SignatureVersion, Subscription, TenantLimits, TopicAttributes,
     TransactionPolicy,
 };
-use tercet_proto::controls::parse_count;
+use tercet_proto::controls::{SETTINGS, SPELLING_PREFIX, parse_count, setting_of_tag};
 
-use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, SPELLING_PREFIX, attribute};
+use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, attribute};
 use crate::units;
 
 pub(super) type Metadata = BTreeMap<String, String>;
 
 const TAG_PREFIX: &str = "tag:";
-/// Through SQS, these settings are the tags `tercet:NAME`.
-const CONTROL_SETTINGS: [&str; 6] =
-    ["max-in-flight", "max-rate", "tenant-max-in-flight", "tenant-max-rate", "backoff", "paused"];
 const CONTENT_DEDUP_KEY: &str = "sqs:ContentBasedDeduplication";
 const DELIVERY_POLICY_KEY: &str = "sns:DeliveryPolicy";
 const FIFO_DEDUP_WINDOW: Seconds = Seconds(300);
@@ -333,12 +330,11 @@ impl QueueDefinition {
             return Err(format!("the metadata {key}, which is the server's own; remove it"));
         }
         self.tags.keys().try_for_each(|tag| {
-            let Some((prefix, name)) = tag.split_once(':') else { return Ok(()) };
+            let Some(name) = setting_of_tag(tag) else { return Ok(()) };
             let setting = match name.strip_prefix("tenant:") {
-                _ if !prefix.eq_ignore_ascii_case("tercet") => return Ok(()),
                 Some(tenant) => format!("the setting tenants.{tenant:?}"),
-                None if CONTROL_SETTINGS.contains(&name) => format!("the setting {name}"),
-                None => format!("one of {} and tenants", CONTROL_SETTINGS.join(", ")),
+                None if SETTINGS.contains(&name) => format!("the setting {name}"),
+                None => format!("one of {} and tenants", SETTINGS.join(", ")),
             };
             Err(format!("the tag {tag}; in a file, use {setting}"))
         })

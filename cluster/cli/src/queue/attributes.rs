@@ -7,14 +7,11 @@ use serde_json::json;
 use tercet_client::{
     DeadLetterCount, DeadLetterPolicy, QueueAttributes, QueueBackoff, Rate, TenantLimits,
 };
-use tercet_proto::controls::{format_count, parse_count};
+use tercet_proto::controls::{SPELLING_PREFIX, format_count, parse_count};
 
 use super::messages::parse_name_value;
 use crate::output::Record;
 use crate::units;
-
-/// Metadata with this prefix is the server's own. It has the spelling of a tag of SQS.
-pub(crate) const SPELLING_PREFIX: &str = "spelling:";
 
 /// Turns message tracing on or off.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]

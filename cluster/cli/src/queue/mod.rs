@@ -14,7 +14,7 @@ use tercet_proto::queue::v1::QueueName;
 use tokio::time::timeout;
 
 use self::attributes::{AttributeOptions, with_attributes};
-pub(crate) use self::attributes::{SPELLING_PREFIX, TraceOption, resolve_flag_pair};
+pub(crate) use self::attributes::{TraceOption, resolve_flag_pair};
 use self::inspect::with_counts;
 pub(crate) use self::messages::{
     Bodies, DEFAULT_ATTRIBUTE_TYPE, attribute, parse_attribute, parse_name_value, print_sent,

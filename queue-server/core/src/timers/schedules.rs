@@ -123,6 +123,17 @@ impl QueueMachine {
         })
     }
 
+    /// Checks the size of a message that a schedule would send. Refuses: as a send of it.
+    pub fn check_scheduled_size(
+        &self,
+        queue: QueueId,
+        message: &NewMessage,
+    ) -> Result<(), Refusal> {
+        self.attributes(queue).map_or(Ok(()), |attributes| {
+            check_body(&message.body, message.attribute_bytes, attributes.max_message_bytes)
+        })
+    }
+
     /// For the refusals, see [`crate::Command::PutSchedule`].
     pub(crate) fn put_schedule(
         &mut self,

@@ -7,12 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use tercet_proto::controls::{format_count, parse_count};
+use tercet_proto::controls::{SPELLING_PREFIX, format_count, parse_count, setting_of_tag};
 use tercet_proto::queue::v1::QueueAttributes;
 
-const PREFIX: &str = "tercet:";
 const TENANT: &str = "tercet:tenant:";
-const SPELLING_PREFIX: &str = "spelling:";
 const MAX_IN_FLIGHT: &str = "tercet:max-in-flight";
 const MAX_RATE: &str = "tercet:max-rate";
 const TENANT_MAX_IN_FLIGHT: &str = "tercet:tenant-max-in-flight";
@@ -22,13 +20,9 @@ const PAUSED: &str = "tercet:paused";
 const KEYS: [&str; 6] =
     [MAX_IN_FLIGHT, MAX_RATE, TENANT_MAX_IN_FLIGHT, TENANT_MAX_RATE, BACKOFF, PAUSED];
 
-/// Whether a tag is reserved. Other cases are too, and a dot for the colon, so that they are refused
-/// and not ignored.
+/// Whether a tag is reserved.
 pub(super) fn is_control_tag(key: &str) -> bool {
-    key.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
-        || key
-            .strip_prefix("tercet.")
-            .is_some_and(|name| KEYS.iter().any(|it| it[PREFIX.len()..] == *name))
+    setting_of_tag(key).is_some()
 }
 
 /// The value that an absent tag stands for.

@@ -45,8 +45,9 @@ impl QueueService {
             is_move != call.target.is_empty(),
             "a move needs a target, and only a move",
         )?;
+        let [from, to] = [&call.queue, &call.target].map(|name| split_partition_name(name).0);
         ensure_honoured(
-            !is_fifo(&call.target) || is_fifo(split_partition_name(&call.queue).0),
+            !is_fifo(to) || is_fifo(from),
             "only the messages of a FIFO queue can move to a FIFO queue",
         )?;
         if call.target == call.queue {

@@ -93,7 +93,27 @@ fn message_for(
     Ok(new_message(message, is_fifo(queue))?)
 }
 
+/// A schedule sends to the first partition, where the other messages of a group may not be.
+fn check_group(queue: &str, partitions: u32, schedule: &wire::Schedule) -> ServiceResult<()> {
+    ensure_honoured(
+        partitions == 1 || !is_fifo(queue) || schedule.group.is_empty(),
+        "a schedule of a partitioned FIFO queue cannot name a message group, because it sends to \
+         the first partition",
+    )
+}
+
 impl QueueService {
+    /// Refuses: `FieldUnusable`, if a schedule of the queue does not work with so many partitions.
+    pub(in crate::service) async fn check_schedules(
+        &self,
+        queue: &str,
+        partitions: u32,
+    ) -> ServiceResult<()> {
+        let reply = self.at_leader(ListSchedulesRequest { queue: queue.to_owned() }).await?;
+        let mut schedules = reply.schedules.iter().filter_map(|status| status.schedule.as_ref());
+        schedules.try_for_each(|schedule| check_group(queue, partitions, schedule))
+    }
+
     pub(in crate::service) async fn put_schedule_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -130,7 +150,11 @@ impl QueueService {
         };
         let command = Command::PutSchedule { queue, schedule };
         command.check_sizes()?;
-        self.check_unique_keys(&call.queue, &[message_for(&call.queue, given, next)?])?;
+        check_group(&call.queue, self.partition_count(&call.queue)?, &given)?;
+        // The placeholders are shorter than what replaces them.
+        let message = message_for(&call.queue, given, next)?;
+        shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
+        self.check_unique_keys(&call.queue, &[message])?;
         self.propose_change(shard, RequestId::NONE, &command).await?;
         Ok(PutScheduleReply { next_ms: next.0 })
     }

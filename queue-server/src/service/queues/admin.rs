@@ -4,6 +4,7 @@
 //! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
 
 use tercet_machine::{RequestId, ShardId};
+use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
@@ -136,8 +137,9 @@ impl QueueService {
         attributes: Option<&QueueAttributes>,
     ) -> ServiceResult<AttributeChanges> {
         let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
+        let mut tags = changes.metadata.keys().filter_map(|key| key.strip_prefix("tag:"));
         ensure_honoured(
-            changes.metadata.keys().all(|key| !key.starts_with("tag:tercet:")),
+            tags.all(|tag| setting_of_tag(tag).is_none()),
             "tags that begin with \"tercet:\" stand for attributes of the queue; set those",
         )?;
         if let Some(Some(policy)) = &mut changes.dead_letter {

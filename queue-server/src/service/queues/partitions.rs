@@ -271,6 +271,7 @@ impl QueueService {
         let first_partition = get_first_partition().await?;
         let attributes = with_explicit_defaults(first_partition.attributes);
         check_partitioning(partitions, &attributes)?;
+        self.check_schedules(queue, partitions).await?;
         let mut shards = vec![ShardId(first_partition.shard)];
         for partition in 1..partitions {
             shards.push(self.create_partition(queue, partition, &shards, &attributes).await?);
