@@ -20,6 +20,7 @@ background=""
 
 log() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
+has_conda() { has micromamba || has mamba || has conda; }
 
 # Prints an error and exits: fail [EXIT_CODE] TEXT
 fail() {
@@ -40,8 +41,11 @@ stop_steps() {
         kill -TERM -- "-$group" 2>/dev/null || continue
         wait "$group" 2>/dev/null || true
     done
+    cleanup
     exit "$code"
 }
+# A caller may replace this function, which runs at the exit.
+cleanup() { :; }
 trap stop_steps EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
@@ -194,7 +198,15 @@ as_root() {
     fi
 }
 can_install() { has apt-get && { ((EUID == 0)) || { has sudo && sudo -n true 2>/dev/null; }; }; }
-apt() { as_root apt-get -qq -o DPkg::Lock::Timeout=300 "$@" >&2; }
+
+# Runs a command, and shows its output only if it fails: quietly COMMAND…
+quietly() {
+    local output code=0
+    output="$("$@" 2>&1 </dev/null)" || code=$?
+    ((code == 0)) || log "$output"
+    return "$code"
+}
+apt() { quietly as_root apt-get -qq -o DPkg::Lock::Timeout=300 "$@"; }
 
 # Installs the tools that the build needs. Exits with 2 if Rust is missing or this user may not install packages.
 install_tools() {
@@ -233,22 +245,23 @@ install_without_service() {
 }
 
 install_rocksdb() {
-    if has micromamba || has mamba || has conda; then
+    if has_conda; then
         step "RocksDB, prebuilt" cluster/rocksdb
     else
         step "RocksDB, compiled once (about 7 minutes on 2 cores)" cluster/rocksdb
     fi
 }
 
-# Installs a package of conda-forge in the user's cache and prints its folder: install_from_conda PACKAGE=VERSION
+# Installs packages of conda-forge together in the user's cache and prints their folder: install_from_conda PACKAGE=VERSION…
 install_from_conda() {
     local folder="${XDG_CACHE_HOME:-$HOME/.cache}/tercet/${1/=/-}" conda
+    (($# == 1)) || folder+="-$(cksum <<<"$*" | cut -d' ' -f1)"
     for conda in micromamba mamba conda; do
         has "$conda" || continue
         if [[ ! -e "$folder/complete" ]]; then
             log "==> installing $1 from conda-forge"
             rm -rf "$folder"
-            "$conda" create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$1" >&2 || return
+            quietly "$conda" create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$@" || return
             touch "$folder/complete"
         fi
         echo "$folder"
