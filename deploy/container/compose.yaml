@@ -1,0 +1,98 @@
+# Three nodes on one machine, with TLS and keys. They survive the loss of a container, not of the machine.
+#
+#   docker compose up --wait
+#   docker compose run --rm admin tercet queue create orders
+#   docker compose run --rm -T admin tercet key create --grant 'orders=send,receive' > shop.key
+#   docker compose run --rm -T admin cat /admin/ca/ca.crt > ca.crt
+#
+# Each of https://localhost:7201, 7202 and 7203 serves all queues. Clients need ca.crt and shop.key.
+name: tercet
+
+x-container: &container
+  image: ${TERCET_IMAGE:-tercet:0.1.0}
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *container
+  restart: unless-stopped
+  stop_grace_period: 1m
+  ulimits: {nofile: 65536}
+  depends_on: {setup: {condition: service_completed_successfully}}
+  # The image's own check cannot use TLS.
+  healthcheck:
+    test: [CMD-SHELL, "tercet cluster status --server localhost:710$$NODE --certs tls --key operator.key"]
+    interval: 5s
+    timeout: 20s
+    start_period: 1m
+  # Each node has ports of its own, so that they are the same inside and outside.
+  command:
+    - sh
+    - -c
+    - >-
+      exec tercet server --node $$NODE --data data --shards 2
+      --member 1=queue1:7101 --member 2=queue2:7102 --member 3=queue3:7103
+      --grpc 0.0.0.0:710$$NODE --http 0.0.0.0:720$$NODE
+      --tls tls --tls-open http --operator-key operator.key --cluster-key cluster.key
+
+services:
+  # Creates the keys and certificates that are missing. A node gets no other node's certificate.
+  setup:
+    <<: *container
+    user: "0:0"
+    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
+    network_mode: none
+    healthcheck: {disable: true}
+    working_dir: /admin
+    environment: {HOME: /admin}
+    volumes: ["admin:/admin", "queue1:/queue1", "queue2:/queue2", "queue3:/queue3"]
+    command:
+      - sh
+      - -ec
+      - |
+        [ -e ca ] || tercet cert init ca
+        [ -e tls ] || tercet cert issue tls --ca ca --client operator
+        [ -e operator.key ] || tercet key init operator.key
+        for node in 1 2 3; do
+          [ ! -e /queue$$node/tls ] || continue
+          cp -p operator.key cluster.key /queue$$node/
+          tercet cert issue /queue$$node/tls --ca ca --node $$node --host queue$$node --host localhost
+          chown -R 10001:10001 /queue$$node
+        done
+        tercet context set compose --server queue1:7101 --server queue2:7102 --server queue3:7103 --certs tls --key operator.key
+        tercet context use compose
+        chown -R 10001:10001 /admin
+
+  queue1:
+    <<: *node
+    environment: {NODE: "1"}
+    ports: ["127.0.0.1:7201:7201"]
+    volumes: ["queue1:/var/lib/tercet"]
+  queue2:
+    <<: *node
+    environment: {NODE: "2"}
+    ports: ["127.0.0.1:7202:7202"]
+    volumes: ["queue2:/var/lib/tercet"]
+  queue3:
+    <<: *node
+    environment: {NODE: "3"}
+    ports: ["127.0.0.1:7203:7203"]
+    volumes: ["queue3:/var/lib/tercet"]
+
+  # The operator's command, with the operator's certificate and key pair.
+  admin:
+    <<: *container
+    profiles: [admin]
+    healthcheck: {disable: true}
+    working_dir: /admin
+    volumes: ["admin:/admin"]
+    environment: {HOME: /admin}
+    command: [tercet, cluster, status]
+
+volumes:
+  admin:
+  queue1:
+  queue2:
+  queue3:

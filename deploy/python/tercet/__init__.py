@@ -1,0 +1,78 @@
+"""Tercet's test server for Python: Amazon SQS and SNS on a free port of this machine."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import tempfile
+from importlib import metadata
+
+__all__ = ["Server", "find_program"]
+
+STOP_TIMEOUT_S = 10
+
+
+def find_program() -> str:
+    """Returns the path of the `tercet` program that this package has installed."""
+    for file in metadata.files("tercet") or []:
+        if file.name == "tercet":
+            return os.path.normpath(file.locate())
+    raise FileNotFoundError("the program tercet is missing; install the package again")
+
+
+class Server:
+    """A running `tercet dev`, with these further arguments. A `with` block stops it at its end.
+
+    Raises RuntimeError with the server's reason if it does not start.
+    """
+
+    endpoint_url: str
+    """The endpoint for SQS and SNS, such as http://127.0.0.1:40123."""
+    grpc_address: str
+    """The address for `tercet --server`, such as 127.0.0.1:40124."""
+
+    def __init__(self, *arguments: str | os.PathLike[str]) -> None:
+        command = [find_program(), "dev", "--port", "0", "--output", "json", *arguments]
+        # A pipe that nobody reads would block the server once it is full.
+        with tempfile.TemporaryFile("w+") as log:
+            self._process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log
+            )
+            try:
+                addresses = json.loads(self._process.stdout.readline())
+            except BaseException as error:
+                self.stop()
+                if not isinstance(error, ValueError):
+                    raise
+                log.seek(0)
+                raise RuntimeError(f"tercet dev did not start: {log.read().strip()}") from None
+        self.endpoint_url, self.grpc_address = addresses["http"], addresses["grpc"]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables that point an AWS SDK at this server. boto3 reads them since 1.28."""
+        return {
+            "AWS_ENDPOINT_URL_SQS": self.endpoint_url,
+            "AWS_ENDPOINT_URL_SNS": self.endpoint_url,
+            "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+            "AWS_ACCESS_KEY_ID": "AKIDlocal",
+            "AWS_SECRET_ACCESS_KEY": "local",
+            "AWS_REGION": "us-east-1",
+            "AWS_DEFAULT_REGION": "us-east-1",
+        }
+
+    def stop(self) -> None:
+        """Stops the server, which deletes its data."""
+        with self._process:
+            self._process.terminate()
+            try:
+                self._process.wait(STOP_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                self._process.kill()
+
+    def __enter__(self) -> Server:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

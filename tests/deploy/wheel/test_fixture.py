@@ -1,0 +1,46 @@
+"""The wheel's fixtures, as a user's project sees them. tests/deploy/artifacts runs this."""
+
+import os
+import socket
+import subprocess
+
+import boto3
+import pytest
+from tercet import Server, find_program
+
+
+def test_an_order_arrives(tercet):
+    sqs = boto3.client("sqs")
+    url = sqs.create_queue(QueueName="orders")["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody="order 42")
+    assert sqs.receive_message(QueueUrl=url)["Messages"][0]["Body"] == "order 42"
+
+
+def test_each_test_has_only_the_declared_queues(tercet):
+    assert boto3.client("sqs").list_queues()["QueueUrls"] == [f"{tercet.endpoint_url}/000000000000/declared"]
+    assert boto3.client("sns").list_topics()["Topics"] == []
+    listed = subprocess.check_output([find_program(), "queue", "list", "--server", tercet.grpc_address])
+    assert b"declared" in listed
+
+
+def test_other_tests_keep_their_environment():
+    assert "AWS_ENDPOINT_URL_SQS" not in os.environ and boto3.DEFAULT_SESSION is None
+
+
+def test_a_server_ends_with_its_block():
+    with Server() as server:
+        host, port = server.grpc_address.split(":")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((host, port))
+
+
+def test_a_failed_start_gives_the_reason():
+    with pytest.raises(RuntimeError, match="missing.toml"):
+        Server("--init", "missing.toml")
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_the_server_of_the_session_keeps_its_queues(tercet_session, count):
+    sqs = boto3.client("sqs")
+    sqs.create_queue(QueueName=f"queue-{count}")
+    assert len(sqs.list_queues()["QueueUrls"]) == count
