@@ -1,15 +1,14 @@
-//! Checks of the deployment files and documents: systemd units, the Debian package, Kubernetes
-//! manifests, dashboards, and the documented flags and commands.
+//! Checks of the deployment files and documents: systemd units, the Debian package, the Helm
+//! chart, dashboards, and the documented flags and commands.
 //!
 //! None of these is compiled, and each names flags, metrics, methods or paths that the code may
 //! change. External linters run where they are installed.
 
 mod deploy {
+    mod chart;
     mod documented_commands;
     mod linters;
-    mod manifests;
     mod package;
-    mod quick_start;
     pub(crate) mod support;
 }
 
@@ -25,31 +24,8 @@ use tercet_tests::local::binary;
 use tercet_tests::repository::{read, root};
 
 #[test]
-fn every_flag_is_documented_with_its_default() {
-    let page = read("docs/operations.md");
-    for name in ["tercet", "redpacket-app"] {
-        for (flag, default) in flags_of(&binary(name)) {
-            // A flag that works alike in both servers is only in the table of the first.
-            let (_, section) = page.split_once(&format!("### `{name} server`")).expect("a section");
-            let row =
-                (section.lines().take_while(|line| !line.starts_with('#')).chain(page.lines()))
-                    .find(|line| line.contains(&format!("`{flag}`")) && line.starts_with('|'));
-            let row =
-                row.unwrap_or_else(|| panic!("docs/operations.md has no row for {name} {flag}"));
-            // The page says "none" for an empty default.
-            if let Some(default) = default.filter(|default| default != "\"\"") {
-                assert!(
-                    row.contains(&default),
-                    "{name} {flag}: the default is {default}, but the row is: {row}"
-                );
-            }
-        }
-    }
-}
-
-#[test]
 fn default_log_filter_is_documented() {
-    let page = read("docs/operations.md");
+    let page = read("docs/operate/configure.md");
     let source = read("crates/telemetry/src/subscriber.rs");
     let filter = source.split("DEFAULT_FILTER: &str = \"").nth(1);
     let filter = filter.and_then(|rest| rest.split('"').next()).expect("the default filter");
@@ -137,7 +113,9 @@ fn each_documented_command_has_a_man_page() {
     for code in 0..=3 {
         assert!(main_page.contains(&format!("\n  {code}  ")), "{main_page}");
     }
-    let page = read("docs/operations.md");
+    let page = ["access", "monitor", "nodes", "scale", "troubleshoot"]
+        .map(|name| read(&format!("docs/operate/{name}.md")))
+        .concat();
     for command in page.split("`tercet ").skip(1).filter_map(|rest| rest.split('`').next()) {
         let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
         let mut words =

@@ -10,7 +10,8 @@ use tercet_tests::repository::{read, root};
 /// The paths of the Markdown files for users, relative to the root.
 fn documents() -> Vec<String> {
     let mut paths = vec![];
-    for dir in [".", "docs", "docs/decisions", "docs/guides", "proto"] {
+    let site = ["docs", "docs/concepts", "docs/develop", "docs/operate"];
+    for dir in [".", "docs/decisions", "proto", "tests"].into_iter().chain(site) {
         let entries = std::fs::read_dir(root().join(dir)).expect("list the directory");
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let names = names.filter(|name| name.ends_with(".md") && name != "CHANGELOG.md");
@@ -48,7 +49,7 @@ fn command_words(code: &str) -> Option<Vec<String>> {
     let words: Vec<String> = words
         .filter(|word| !word.is_empty())
         .skip_while(|word| *word == "$" || word.contains('='))
-        .take_while(|word| !is_shell_syntax(word) && *word != "--")
+        .take_while(|word| !is_shell_syntax(word) && *word != "--" && !word.contains("[@]"))
         .map(|word| sample_value(word.trim_matches(['\'', '"'])))
         .collect();
     ["tercet", "redpacket-app", "tercet-bench"].contains(&words.first()?.as_str()).then_some(words)

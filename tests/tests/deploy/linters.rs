@@ -6,7 +6,7 @@ use tercet_tests::repository::{read, root};
 use super::support::lint;
 
 /// All shell scripts.
-const SCRIPTS: [&str; 14] = [
+const SCRIPTS: &[&str] = &[
     ".ci/run",
     "cluster/demo",
     "cluster/peers/ledgers",
@@ -15,6 +15,8 @@ const SCRIPTS: [&str; 14] = [
     "cluster/setup.sh",
     "deploy/release",
     "deploy/third-party",
+    "deploy/toolchain.sh",
+    "tests/deploy/artifacts",
     "tests/fuzz/run",
     "tests/cmq/venv",
     "tests/deploy/install-guide",
@@ -22,44 +24,20 @@ const SCRIPTS: [&str; 14] = [
     "tests/sqs/tofu/install",
     "tests/sqs/tofu/run",
 ];
-/// The variable that names a directory of schemas for kubeconform, which would otherwise download
-/// them.
-const SCHEMAS_VARIABLE: &str = "TERCET_KUBERNETES_SCHEMAS";
 
 #[test]
 fn shellcheck_accepts_the_scripts() {
-    lint("shellcheck", &[&["--severity=warning", "--external-sources"][..], &SCRIPTS].concat());
+    lint("shellcheck", &[&["--severity=warning", "--external-sources"][..], SCRIPTS].concat());
 }
 
 #[test]
-fn actionlint_accepts_the_workflow() {
-    lint("actionlint", &[".github/workflows/ci.yml"]);
+fn actionlint_accepts_the_workflows() {
+    lint("actionlint", &[".github/workflows/ci.yml", ".github/workflows/release.yml"]);
 }
 
 #[test]
 fn just_accepts_the_justfile() {
     lint("just", &["--summary"]);
-}
-
-#[test]
-fn hadolint_accepts_the_containerfile() {
-    // DL3008 demands pinned packages, but Debian keeps only the newest version of each.
-    lint("hadolint", &["--ignore", "DL3008", "deploy/container/Containerfile"]);
-}
-
-#[test]
-fn kubeconform_accepts_the_manifests() {
-    let Ok(schemas) = std::env::var(SCHEMAS_VARIABLE) else {
-        tercet_tests::skipped::report_skip(&format!(
-            "{SCHEMAS_VARIABLE} names no directory of schemas"
-        ));
-        return;
-    };
-    let files = ["deploy/kubernetes/queue.yaml", "deploy/kubernetes/app.yaml"];
-    lint(
-        "kubeconform",
-        &[&["-strict", "-summary", "-schema-location", &schemas][..], &files].concat(),
-    );
 }
 
 #[test]

@@ -4,11 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value;
 use tercet_tests::repository::root;
-
-/// The exit code of `yaml_to_json.py` if Python has no YAML parser.
-const EXIT_NO_YAML_PARSER: i32 = 3;
 
 /// Whether a program is on the `PATH`.
 pub(crate) fn is_installed(program: &str) -> bool {
@@ -108,39 +104,4 @@ pub(crate) fn portable_unit(unit: &str) -> String {
         }
     };
     unit.lines().map(rewrite).collect::<Vec<_>>().join("\n") + "\n"
-}
-
-/// Splits a YAML file into its documents, and returns the `kind` and the text of each. Panics on a
-/// tab, or on an indentation by an odd number of spaces.
-pub(crate) fn split_yaml(text: &str) -> Vec<(String, String)> {
-    assert!(!text.contains('\t'), "YAML allows no tabs");
-    let documents = text.split("\n---\n").map(|document| {
-        let lines: Vec<&str> =
-            document.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
-        for line in lines.iter().filter(|line| !line.trim().is_empty()) {
-            let indent = line.len() - line.trim_start().len();
-            assert!(indent % 2 == 0, "an odd indent: {line:?}");
-        }
-        let field =
-            |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        assert!(
-            field("apiVersion:").is_some() && lines.contains(&"metadata:"),
-            "not a manifest: {document}"
-        );
-        (field("kind:").expect("a kind").to_owned(), lines.join("\n"))
-    });
-    documents.collect()
-}
-
-/// The parsed documents of a YAML file, or `None` if Python has no YAML parser here.
-pub(crate) fn parse_yaml(path: &str) -> Option<Vec<Value>> {
-    let script = root().join("tests/deploy/yaml_to_json.py");
-    let output = Command::new("python3").arg(script).arg(root().join(path)).output();
-    let output = output.ok().filter(|output| output.status.code() != Some(EXIT_NO_YAML_PARSER));
-    let Some(output) = output else {
-        tercet_tests::skipped::report_skip(&format!("parsing {path} needs python3 with yaml"));
-        return None;
-    };
-    assert!(output.status.success(), "{path}: {}", String::from_utf8_lossy(&output.stderr));
-    Some(serde_json::from_slice(&output.stdout).expect("parse JSON"))
 }

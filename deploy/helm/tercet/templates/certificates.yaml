@@ -1,0 +1,58 @@
+{{- if .Values.certManager.enabled }}
+{{- $authority := printf "%s-ca" .Release.Name }}
+{{- if not .Values.certManager.issuerRef }}
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ .Release.Name }}-self-signed
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $authority }}
+spec:
+  secretName: {{ $authority }}
+  isCA: true
+  commonName: {{ $authority }}
+  duration: 87600h
+  # With a new key, nodes would reject each other until all had renewed their certificates.
+  privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Never}
+  issuerRef: {kind: Issuer, name: {{ .Release.Name }}-self-signed}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $authority }}
+spec:
+  ca: {secretName: {{ $authority }}}
+{{- end }}
+{{- range $kind, $server := include "tercet.servers" . | fromYaml }}
+{{- range .nodes }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ .name }}
+  labels: {{ toJson $server.labels }}
+spec:
+  secretName: {{ .name }}-tls
+  commonName: {{ .id }}.{{ $kind }}.node.tercet
+  dnsNames:
+    - {{ .id }}.{{ $kind }}.node.tercet
+    - {{ .host }}
+    - {{ $server.name }}
+    - {{ $server.name }}.{{ $.Release.Namespace }}.svc
+    {{- range $.Values.certManager.extraNames }}
+    - {{ quote . }}
+    {{- end }}
+  usages: [digital signature, server auth, client auth]
+  # A node warns 30 days before its certificate expires.
+  duration: 2160h
+  renewBefore: 1080h
+  privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}
+  issuerRef: {{ $.Values.certManager.issuerRef | default (dict "kind" "Issuer" "name" $authority) | toJson }}
+{{- end }}
+{{- end }}
+{{- end }}
