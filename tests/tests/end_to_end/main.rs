@@ -27,6 +27,7 @@ mod http2_floods;
 mod idle;
 mod install_guide;
 mod journal;
+mod kept_data;
 mod killed_leader;
 mod long_polling;
 mod lost_majority;
