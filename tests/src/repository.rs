@@ -1,4 +1,4 @@
-//! Access to the repository's files, and to the example programs in its documents.
+//! Access to the repository's files.
 
 use std::path::{Path, PathBuf};
 
@@ -14,15 +14,6 @@ pub fn root() -> PathBuf {
 #[must_use]
 pub fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
-}
-
-/// The first Python code block that contains `text` in the Markdown file `page`.
-#[must_use]
-pub fn python_program(page: &str, text: &str) -> String {
-    let content = read(page);
-    let mut programs =
-        content.split("```python\n").skip(1).filter_map(|rest| rest.split("```").next());
-    programs.find(|program| program.contains(text)).expect("a matching code block").to_owned()
 }
 
 /// The descriptors of the contracts of both servers.

@@ -29,7 +29,7 @@ const MAX_ATTEMPTS: u32 = 10;
 /// The longest pause before the second attempt. It doubles with each attempt.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
-/// Interval and timeout of the readiness checks, as in the load balancer of `docs/sqs.md`.
+/// Interval and timeout of the readiness checks, as in `docs/operate/load-balancer.md`.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a call failed.

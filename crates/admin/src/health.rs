@@ -242,7 +242,7 @@ fn replica_problems(replica: &ShardStatus, leader: Option<&ShardStatus>) -> Vec<
     let mut problems = Vec::new();
     if !replica.halted.is_empty() {
         problems.push(format!(
-            "has halted: {}; see \"Halted shards\" in docs/operations.md",
+            "has halted: {}; see \"Halted shards\" in docs/operate/troubleshoot.md",
             replica.halted
         ));
     }

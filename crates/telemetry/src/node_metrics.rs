@@ -1,5 +1,5 @@
 //! The metrics that the queue server and the payment server both have: shards, disk, TLS and
-//! traces. `docs/metrics.md` lists them.
+//! traces. `docs/reference/metrics.md` lists them.
 
 use std::fmt;
 use std::sync::atomic::Ordering;

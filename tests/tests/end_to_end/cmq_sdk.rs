@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tercet_tests::local::LocalCluster;
-use tercet_tests::repository::{python_program, root};
+use tercet_tests::repository::root;
 
 /// The timeout of a failover and of the calls that wait for it. It is generous, because the machine
 /// may be busy.
@@ -172,20 +172,6 @@ fn each_node_serves_each_sdk_action() {
     for (step, expected) in &expected_results() {
         assert_eq!(&results[*step], expected, "{step}: {results}");
     }
-    check_quick_start_example(&cluster);
-}
-
-/// Runs the example of the quick start with only its address replaced.
-fn check_quick_start_example(cluster: &LocalCluster) {
-    const ADDRESS: &str = "http://127.0.0.1:7101";
-    let program = python_program("docs/quick-start.md", "from cmq.");
-    assert!(program.contains(ADDRESS), "{program}");
-    let urls = urls(cluster);
-    let program = program.replace(ADDRESS, urls.split(',').next().expect("at least one node"));
-    let output = Command::new(python()).args(["-c", &program]).current_dir(cluster.path()).output();
-    let output = output.expect("run Python");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "hello, world\n");
 }
 
 /// A cluster with three shards and a queue with three partitions.

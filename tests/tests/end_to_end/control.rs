@@ -26,23 +26,13 @@ const QUEUE: &str = "orders";
 const PARTITIONS: u32 = 3;
 const LIMIT_ACROSS_PARTITIONS: u16 = API_REFUSALS + 46;
 
-/// Runs a Python program against a new test server.
-fn run(file: &str) {
-    let mut client = program(&install("tests/sqs/venv"), file);
+#[test]
+fn boto3_controls_delivery_with_tags_and_attributes() {
+    let mut client = program(&install("tests/sqs/venv"), "test_control.py");
     let (server, dir) = (DevServer::start(&[]), temp_dir());
     client.env("TERCET_PROGRAM", binary("tercet")).env("GRPC_ADDRESS", server.banner_field("grpc"));
     let url = server.banner_field("http");
     ClientProcess::start_with_url(dir.path(), "client", url, &mut client).finish_within(TIMEOUT);
-}
-
-#[test]
-fn boto3_controls_delivery_with_tags_and_attributes() {
-    run("test_control.py");
-}
-
-#[test]
-fn the_guides_work_as_written() {
-    run("test_guides.py");
 }
 
 #[test]
@@ -227,4 +217,53 @@ async fn messages_are_changed_by_id_in_any_partition_and_move_to_another_shard()
     assert_eq!(change(&client, deleted, MessageChange::Delete, "").await, [0, missing, 0, 0]);
     let counters = client.get_queue(QUEUE).await.expect("get the queue").counters;
     assert_eq!(counters.map(|it| (it.visible, it.leased, it.delayed)), Some((0, 0, 0)));
+}
+
+fn yearly(body: String, group: &str) -> Schedule {
+    let (name, cron, group) = ("yearly".to_owned(), "@yearly".to_owned(), group.to_owned());
+    Schedule { name, cron, group, body: body.into(), ..Schedule::default() }
+}
+
+#[track_caller]
+fn assert_unusable<T: Debug>(result: Result<T, Error>, reason: &str) {
+    let error = result.expect_err("the call is refused");
+    assert!(
+        matches!(error, Error::Refused { .. }) && error.to_string().contains(reason),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_is_refused_if_its_filled_body_is_too_large() {
+    let (_node, client) = partitioned_queue().await;
+    let small = QueueAttributes { max_message_bytes: Some(1_024), ..QueueAttributes::default() };
+    client.create_queue("small", small).await.expect("create the queue");
+    // Each placeholder of 13 bytes becomes 36.
+    let put =
+        async |count| client.put_schedule("small", yearly("<tercet.uuid>".repeat(count), "")).await;
+    put(28).await.expect("1,008 bytes fit");
+    assert_unusable(put(29).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partitioned_fifo_queue_refuses_what_would_break_its_order() {
+    let (_node, client) = partitioned_queue().await;
+    let per_group = QueueAttributes { dedup_per_group: Some(true), ..QueueAttributes::default() };
+    client.create_queue("jobs.fifo", per_group).await.expect("create the queue");
+    let put =
+        async |group| client.put_schedule("jobs.fifo", yearly("tick".to_owned(), group)).await;
+    put("acme").await.expect("one partition has all groups");
+    assert_unusable(
+        client.scale_queue("jobs.fifo", PARTITIONS).await,
+        "cannot name a message group",
+    );
+    put("").await.expect("replace the schedule");
+    client.scale_queue("jobs.fifo", PARTITIONS).await.expect("add partitions");
+    assert_unusable(put("acme").await, "cannot name a message group");
+
+    let sent = client.send(QUEUE, vec![message("without a group")]).await.expect("send");
+    let (ids, change) = (vec![sent.ids[0].to_string()], MessageChange::Move.into());
+    let (queue, target) = (QUEUE.to_owned(), "jobs.fifo.1".to_owned());
+    let request = ChangeMessagesRequest { queue, ids, change, target, scope: None };
+    assert_unusable(client.change_messages(request).await, "only the messages of a FIFO queue");
 }

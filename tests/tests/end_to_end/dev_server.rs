@@ -243,7 +243,8 @@ fn a_request_for_encryption_is_stored_and_returned() {
 
 #[test]
 fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
-    let page = std::fs::read_to_string(root().join("docs/definitions.md")).expect("read the page");
+    let page =
+        std::fs::read_to_string(root().join("docs/develop/definitions.md")).expect("read the page");
     let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
     let dir = temp_dir();
     let write = |name: &str, text: &str| {

@@ -1,5 +1,5 @@
-//! Runs the commands of `docs/install.md`. Linux namespaces on this machine take the place of the
-//! guide's hosts.
+//! Runs the commands of `docs/operate/install.md`. Linux namespaces on this machine take the place
+//! of the guide's hosts.
 
 use std::process::Command;
 
@@ -22,7 +22,7 @@ fn the_install_guide_works_as_written() {
     guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
     let status = guide.status().expect("the script runs");
     if status.code() == Some(EXIT_SKIPPED) {
-        report_skip("docs/install.md needs root, and namespaces with overlays and bridges");
+        report_skip("the installation guide needs root, and namespaces with overlays and bridges");
         return;
     }
     assert!(status.success(), "the guide failed: {status}");

@@ -1,8 +1,5 @@
-//! Checks that the metrics pages of both servers match `docs/metrics.md`, and that the dashboards
-//! and alerts use only documented metrics.
-//!
-//! The first check needs a cluster that exports traces, so the test in `traces.rs` calls
-//! [`assert_documented`] with its own cluster.
+//! Checks that the dashboards and alerts use only metrics of `docs/reference/metrics.md`, which is
+//! generated from running nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +14,7 @@ type MetricTypes = BTreeMap<String, String>;
 /// prefix and with the app's.
 fn documented() -> MetricTypes {
     let (mut metrics, mut is_shared) = (MetricTypes::new(), false);
-    for line in read("docs/metrics.md").lines() {
+    for line in read("docs/reference/metrics.md").lines() {
         if line.starts_with("## ") {
             is_shared = line == "## Both servers";
         }
@@ -32,24 +29,6 @@ fn documented() -> MetricTypes {
         }
     }
     metrics
-}
-
-/// Compares the metrics pages of a queue node and of an app node with the documentation. Both nodes
-/// must run with `--otlp` and without TLS.
-pub(crate) fn assert_documented(queue_page: &str, app_page: &str) {
-    let mut served = MetricTypes::new();
-    for (page, is_app) in [(queue_page, false), (app_page, true)] {
-        for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
-            let (name, kind) = line.split_once(' ').expect("a name and a type");
-            assert_eq!(name.starts_with(APP_PREFIX), is_app, "{name}");
-            assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
-            assert!(page.contains(&format!("# HELP {name} ")), "{name} has no help");
-            assert!(served.insert(name.to_owned(), kind.to_owned()).is_none(), "{name} twice");
-        }
-    }
-    let mut expected = documented();
-    expected.retain(|name, _| !name.contains("_tls_"));
-    assert_eq!(served, expected);
 }
 
 /// The value of the series that begins with `series`.
@@ -72,7 +51,7 @@ fn dashboards_and_alerts_use_documented_metrics() {
             let kind = documented.get(histogram_name.unwrap_or(name));
             let is_valid =
                 kind.is_some_and(|kind| (kind == "histogram") == histogram_name.is_some());
-            assert!(is_valid, "{file} uses {name}, which is not in docs/metrics.md");
+            assert!(is_valid, "{file} uses {name}, which is not in docs/reference/metrics.md");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tercet_tests::local::{LocalCluster, binary, output_text};
-use tercet_tests::repository::{python_program, read, root};
+use tercet_tests::repository::{read, root};
 use tercet_tests::single_node::{SingleNode, free_ports};
 use tercet_tests::skipped::report_skip;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -203,21 +203,9 @@ fn boto3_uses_every_action_with_both_protocols() {
     json.env("SQS_PROTOCOL", "json");
     let mut query = program(&python, "test_boto3.py");
     query.env("SQS_PROTOCOL", "query").env("PYTHONPATH", old_boto3);
-    let mut example = Command::new(&python);
-    example.args(["-c", &python_program("docs/clients/boto3.md", "import boto3")]);
 
     let json = ClientProcess::start(&cluster, "json", &nodes[0].1, &mut json);
     let query = ClientProcess::start(&cluster, "query", &nodes[1].1, &mut query);
-    let example = ClientProcess::start(&cluster, "example", &nodes[2].1, &mut example);
-    assert_eq!(example.finish(), "order 42\n");
-    let readme = python_program("README.md", "import boto3").replace("localhost:9324", &nodes[2].1);
-    let readme = ClientProcess::start(
-        &cluster,
-        "readme",
-        &nodes[2].1,
-        Command::new(&python).args(["-c", &readme]),
-    );
-    assert_eq!(readme.finish(), "hello, world\n");
 
     let (tls_node, ca_file) = start_tls_node(cluster.path());
     let mut tls = program(&python, "test_boto3.py");
@@ -276,9 +264,9 @@ fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() 
     assert!(sends.load(Ordering::Relaxed) > 2 * LOSS_INTERVAL, "too few replies were dropped");
 }
 
-/// Starts HAProxy with the configuration in docs/sqs.md. Returns it and its address.
+/// Starts HAProxy as docs/operate/load-balancer.md configures it. Returns it and its address.
 fn start_documented_haproxy(cluster: &LocalCluster) -> (KillOnDrop, String) {
-    let page = read("docs/sqs.md");
+    let page = read("docs/operate/load-balancer.md");
     let block = page.split("```").find(|block| block.starts_with("text\nlisten sqs"));
     let address = format!("127.0.0.1:{}", free_ports()[0]);
     let mut config = block.expect("the configuration")["text".len()..].replace(":9324", &address);

@@ -244,12 +244,10 @@ async fn check_message_trace(cluster: &LocalCluster, collector: &Collector) {
     assert!(spans.iter().all(|exported| exported.service == "tercet"));
 }
 
-/// Checks that the metrics pages match the documentation, and that the histograms have counted the
-/// requests of [`check_message_trace`].
-fn check_metrics(queue_nodes: &[Value], app_http: &str) {
+/// Checks that the histograms have counted the requests of [`check_message_trace`].
+fn check_metrics(queue_nodes: &[Value]) {
     let page_of = |node: &Value| http_get(node["http"].as_str().expect("an address"), "/metrics");
     let pages: Vec<String> = queue_nodes.iter().map(page_of).collect();
-    metrics::assert_documented(&pages[0], &http_get(app_http, "/metrics"));
     let sum = |series: &str| -> f64 {
         pages.iter().filter_map(|page| metrics::value(page, series)).sum()
     };
@@ -335,7 +333,7 @@ async fn one_trace_spans_both_servers_and_a_dead_collector_delays_no_request() {
         "logs were exported"
     );
     check_message_trace(&cluster, &collector).await;
-    check_metrics(file["queue"].as_array().expect("the queue nodes"), &http);
+    check_metrics(file["queue"].as_array().expect("the queue nodes"));
 
     running.shut_down().await;
     let deadline = Instant::now() + TIMEOUT;

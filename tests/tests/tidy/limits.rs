@@ -1,4 +1,4 @@
-//! The table of limits in docs/promises.md has the values of the constants in the code.
+//! The table of limits in docs/concepts/guarantees.md has the values of the constants in the code.
 
 use regex_lite::Regex;
 use tercet_machine::limits::{MAX_SESSIONS, MAX_SHARDS, SESSION_IDLE_MS};
@@ -7,7 +7,7 @@ use tercet_queue_core::limits::*;
 
 use crate::assert_no_violations;
 
-const PAGE_PATH: &str = "docs/promises.md";
+const PAGE_PATH: &str = "docs/concepts/guarantees.md";
 
 /// The start of a row's first column, and the numbers of its second column in their order. Units:
 /// bytes and seconds.
@@ -119,9 +119,9 @@ fn detects_wrong_missing_and_unchecked_limits() {
                 | other table | 1 |\n";
     let rows = [row!("size", 1_000, 2_048), row!("delay", 3_600), row!("lease", 60)];
     let expected = [
-        "docs/promises.md: `delay` has [7200], the code [3600]",
-        "docs/promises.md: `lease` has [], the code [60]",
-        "docs/promises.md: `new` is not compared with a constant",
+        "docs/concepts/guarantees.md: `delay` has [7200], the code [3600]",
+        "docs/concepts/guarantees.md: `lease` has [], the code [60]",
+        "docs/concepts/guarantees.md: `new` is not compared with a constant",
     ];
     assert_eq!(check_limits(page, &rows), expected);
 }

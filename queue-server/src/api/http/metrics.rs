@@ -1,4 +1,4 @@
-//! The Prometheus metrics of a queue node. `docs/metrics.md` lists them.
+//! The Prometheus metrics of a queue node. `docs/reference/metrics.md` lists them.
 //!
 //! The number of series is bounded by the limits on queues and topics.
 

@@ -8,7 +8,7 @@
 //!
 //! SQS has two wire protocols: JSON, and the older query protocol (form parameters in, XML out).
 //! They differ only in `request.rs` and `response.rs`. The API shares the HTTP address with CMQ and
-//! the console; `docs/sqs.md` describes its behaviour.
+//! the console; `docs/develop/sqs.md` describes its behaviour.
 
 mod actions;
 mod batch;

@@ -1,6 +1,6 @@
 //! Counters of the requests for each queue and topic since this node started. They are not in the
-//! state machine, because a receive that would find nothing is not proposed. `docs/metrics.md` maps
-//! the counters to the metrics of CMQ.
+//! state machine, because a receive that would find nothing is not proposed.
+//! `docs/reference/metrics.md` maps the counters to the metrics of CMQ.
 
 use std::collections::BTreeMap;
 

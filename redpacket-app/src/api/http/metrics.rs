@@ -1,4 +1,4 @@
-//! The Prometheus metrics of an app node. `docs/metrics.md` lists them.
+//! The Prometheus metrics of an app node. `docs/reference/metrics.md` lists them.
 //!
 //! A scrape reads no rows: all counts are in memory.
 
