@@ -33,13 +33,14 @@ compile_release() {
         export "CC_$name=$tools-gcc" "AR_$name=$tools-ar" "CARGO_TARGET_${name^^}_LINKER=$tools-gcc"
         export "CARGO_TARGET_${name^^}_RUSTFLAGS=--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo"
     done
+    # SOURCE_DATE_EPOCH changes with each commit, and cargo would then compile nearly everything again.
     # jemalloc does not start if the kernel's pages are larger than its own. They are 64 KiB on some arm64 machines.
     AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 \
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$rocksdb/lib" ROCKSDB_INCLUDE_DIR="$rocksdb/include" \
         BINDGEN_EXTRA_CLANG_ARGS="--sysroot=$(sysroot "$1")" PATH="$toolchain/bin:$PATH" \
-        RUSTC_WORKSPACE_WRAPPER="" CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER="" CARGO_PROFILE_RELEASE_DEBUG=false \
-        "$toolchain/bin/cargo" build --release --locked --quiet --package tercet --package redpacket-app \
-        --target "$target" --target-dir "$CARGO_TARGET_DIR/dist"
+        RUSTC_WORKSPACE_WRAPPER="" CARGO_PROFILE_RELEASE_DEBUG=false \
+        env -u SOURCE_DATE_EPOCH "$toolchain/bin/cargo" build --release --locked --quiet \
+        --package tercet --package redpacket-app --target "$target" --target-dir "$CARGO_TARGET_DIR/dist"
 }
 
 # Prints the path of a program of conda-forge: tool PROGRAM PACKAGE=VERSION
