@@ -19,6 +19,9 @@ install_toolchain() {
 # Prints the folder with the oldest glibc that is supported: sysroot ARCHITECTURE
 sysroot() { echo "$toolchain/$1-conda-linux-gnu/sysroot"; }
 
+# Prints the folder with libgcc_s, which every Linux has beside glibc: libgcc ARCHITECTURE
+libgcc() { echo "$toolchain/lib/gcc/$1-conda-linux-gnu/$GCC"; }
+
 # Prints the folder of the compiled programs: release_programs ARCHITECTURE
 release_programs() { echo "$CARGO_TARGET_DIR/dist/$1-unknown-linux-gnu/release"; }
 
@@ -50,14 +53,18 @@ tool() {
     echo "$folder/bin/$1"
 }
 
+# Prints the path of qemu: qemu ARCHITECTURE
+qemu() { tool "qemu-execve-$1" "qemu-execve-$1=$QEMU"; }
+
 # Runs a program, under qemu if it is for another machine: run_as ARCHITECTURE PROGRAM ARGUMENT…
 run_as() {
-    local architecture="$1" qemu
+    local architecture="$1" emulator
     shift
     if [[ "$architecture" == "$(uname -m)" ]]; then
         "$@"
     else
-        qemu="$(tool "qemu-$architecture" "qemu-execve-$architecture=$QEMU")"
-        QEMU_LD_PREFIX="${QEMU_LD_PREFIX:-$(sysroot "$architecture")}" "$qemu" "$@"
+        emulator="$(qemu "$architecture")"
+        QEMU_LD_PREFIX="${QEMU_LD_PREFIX:-$(sysroot "$architecture")}" \
+            "$emulator" -E "LD_LIBRARY_PATH=$(libgcc "$architecture")" "$@"
     fi
 }

@@ -27,11 +27,19 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
-      - name: Check that the tag is the version
+      - name: Check that the tag is the version, and that its data is kept
         run: |
+          test -d "tests/data/${GITHUB_REF_NAME#v}"
           grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -qF "## [${GITHUB_REF_NAME#v}] - " CHANGELOG.md
-      - run: deploy/release
+      - name: Build, and test every artifact
+        env:
+          OCI_REGISTRY: ${{ vars.OCI_REGISTRY }}
+          SKIPPED_CHECKS_FILE: /tmp/skipped-checks
+        run: |
+          : "${OCI_REGISTRY:?set the variable OCI_REGISTRY}"
+          deploy/release
+          test ! -s "$SKIPPED_CHECKS_FILE"
       - run: docs/build site --repository-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
@@ -40,6 +48,7 @@ jobs:
       - uses: actions/upload-pages-artifact@v3
         with:
           path: site
+          retention-days: 30
 
   upload:
     needs: [test, build]
@@ -48,7 +57,6 @@ jobs:
     permissions:
       contents: write
       packages: write
-      pages: write
       id-token: write
     env:
       # The registry and the path below which the image and the chart are stored, as HOST/OWNER.
@@ -63,7 +71,6 @@ jobs:
         env:
           HAS_CRATES_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN != '' }}
         run: |
-          : "${REGISTRY:?set the variable OCI_REGISTRY}"
           "$HAS_CRATES_TOKEN" || { echo "set the secret CARGO_REGISTRY_TOKEN" && exit 1; }
           cd "$RUNNER_TEMP/dist" && sha256sum --check SHA256SUMS
           mkdir "$GITHUB_WORKSPACE/dist" && cp ./*.whl "$GITHUB_WORKSPACE/dist/"
@@ -83,17 +90,27 @@ jobs:
         uses: pypa/gh-action-pypi-publish@release/v1
         with:
           skip-existing: true
-      - name: Upload the site
-        uses: actions/deploy-pages@v4
       - name: Upload the files
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          awk -v title="## [${GITHUB_REF_NAME#v}]" '/^## / { is_ours = index($0, title) == 1; next } is_ours' CHANGELOG.md >"$RUNNER_TEMP/notes.md"
+          awk -v title="## [${GITHUB_REF_NAME#v}]" '/^## / { is_ours = index($0, title) == 1; next } is_ours' CHANGELOG.md |
+            sed -E "s#\]\(([^):]+)\)#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/\1)#g" >"$RUNNER_TEMP/notes.md"
           gh release view "$GITHUB_REF_NAME" >/dev/null 2>&1 || gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file "$RUNNER_TEMP/notes.md"
           gh release upload "$GITHUB_REF_NAME" --clobber "$RUNNER_TEMP"/dist/*
       # This is last, because it alone cannot be repeated. cargo uploads only what it has packaged itself.
       - name: Upload the crates
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+          CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER: ""
         run: cargo publish --locked --no-verify --package={tercet-tls,tercet-proto,tercet-client}
+
+  site:
+    needs: upload
+    runs-on: ubuntu-24.04
+    environment: github-pages
+    permissions:
+      pages: write
+      id-token: write
+    steps:
+      - uses: actions/deploy-pages@v4

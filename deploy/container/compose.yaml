@@ -9,7 +9,7 @@
 name: tercet
 
 x-container: &container
-  image: ${TERCET_IMAGE:-tercet:0.1.0}
+  image: ${TERCET_IMAGE:-localhost/tercet:0.1.0}
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

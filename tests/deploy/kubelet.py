@@ -125,6 +125,8 @@ class Pod:
     def localize(self, text):
         mounts = {mount["mountPath"]: self.volumes[mount["name"]] for mount in self.container["volumeMounts"]}
         text = re.sub(f"({'|'.join(mounts)})(?![\\w-])", lambda path: str(mounts[path[0]]), text)
+        # All pods share one network.
+        text = text.replace("=0.0.0.0:", f"={self.ip}:")
         return re.sub(r"\$\((\w+)\)", lambda name: self.environment.get(name[1], name[0]), text)
 
     def secret(self, name, is_optional):

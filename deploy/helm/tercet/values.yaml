@@ -9,7 +9,7 @@
 #   RELEASE-app-session    key     the app's session key
 
 image:
-  repository: tercet
+  repository: localhost/tercet
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent

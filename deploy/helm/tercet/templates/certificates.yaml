@@ -44,6 +44,7 @@ spec:
     - {{ .host }}
     - {{ $server.name }}
     - {{ $server.name }}.{{ $.Release.Namespace }}.svc
+    - localhost
     {{- range $.Values.certManager.extraNames }}
     - {{ quote . }}
     {{- end }}

@@ -80,7 +80,8 @@ spec:
             {{- end }}
             - --data=/var/lib/tercet/{{ $kind }}
             {{- range $listener, $port := $server.ports }}
-            - --{{ $listener }}=$(POD_IP):{{ $port }}
+            {{- /* `kubectl port-forward` connects to the pod's loopback address. */}}
+            - --{{ $listener }}={{ eq $listener "http" | ternary "0.0.0.0" "$(POD_IP)" }}:{{ $port }}
             {{- end }}
             {{- range $server.nodes }}
             - --member={{ .id }}={{ .host }}:{{ $server.ports.grpc }}
