@@ -181,7 +181,7 @@ class Part:
 
     def use_queue(self):
         queue, key = f"{self.name}-plain", self.known["key"]
-        self.servers.sqs("SendMessage", queue, {"MessageBody": "by key"}, key)
+        self.servers.sqs("SendMessage", queue, {"MessageBody": "by key", "MessageGroupId": "tenant"}, key)
         try:
             reply = self.servers.sqs("ReceiveMessage", queue, {}, key)
         except Failure as error:
@@ -224,7 +224,8 @@ class Part:
         self.expect_balances(7_630, 300, 300)
 
     def expect_expired(self):
-        """Years after `use`: the messages are gone, the schedule has sent, the last share is back."""
-        retry(lambda: self.expect_visible("plain", 0))
+        """Years after `use`: only delayed messages remain, the schedule has sent, the last share is back."""
+        retry(lambda: self.expect_visible("plain", 2))
+        self.expect_bodies("plain", ["delayed", "much later"])
         expect(self.receive("scheduled", 1), [{"Body": "report"}], "the scheduled message")
         self.expect_balances(7_930, 300, 300)
