@@ -24,6 +24,7 @@ use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
 use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT};
+use crate::local;
 use crate::output::Output;
 
 /// Options of every command.
@@ -118,7 +119,19 @@ impl ClusterOptions {
     /// The nodes of the cluster. Fails if there is no such cluster, or no node responds.
     pub async fn nodes(&self) -> Result<ClusterFile, Error> {
         match self.resolve()? {
-            Location::Directory(directory) => ClusterDir::open(&directory)?.cluster(),
+            Location::Directory(path) => {
+                let directory = ClusterDir::open(&path)?;
+                let cluster = directory.cluster()?;
+                // The user has not named this cluster, and may mean another one.
+                let is_implied = self.dir.is_none() && path.as_os_str() == DEFAULT_DIR;
+                if is_implied && local::is_stopped(&directory, &cluster) {
+                    return Err(Error::Other(format!(
+                        "the local cluster in {DEFAULT_DIR} is stopped; start it with `tercet dev \
+                         up`, delete the directory, or name a cluster with --server or --context"
+                    )));
+                }
+                Ok(cluster)
+            }
             Location::Servers(servers) => {
                 connection::configure(&CredentialFiles::default())?;
                 discover(&servers).await

@@ -114,6 +114,18 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn a_stopped_cluster_in_the_working_directory_is_reported() {
+    let dir = temp_dir();
+    let node =
+        r#"{"queue": [{"node": "1", "pid": 0, "grpc": "127.0.0.1:1", "http": ""}], "app": []}"#;
+    std::fs::create_dir(dir.path().join("tercet-local")).expect("create the directory");
+    std::fs::write(dir.path().join("tercet-local/cluster.json"), node).expect("write the file");
+    let output = tercet(&["queue", "list"]).current_dir(dir.path()).output().expect("tercet runs");
+    let text = output_text(&output);
+    assert!(output.status.code() == Some(3) && text.contains("tercet-local is stopped"), "{text}");
+}
+
+#[test]
 fn a_web_page_is_refused_unless_cors_names_its_origin() {
     let server = DevServer::start(&["--queue", "orders", "--cors", "http://localhost:3000"]);
     for (path, header, status) in [

@@ -329,6 +329,11 @@ pub(crate) fn running_nodes(
     running_processes(directory, cluster, Some(kind)).map(|(_, entry)| entry.node.clone()).collect()
 }
 
+/// Whether no node of a local cluster runs.
+pub(crate) fn is_stopped(directory: &ClusterDir, cluster: &ClusterFile) -> bool {
+    running_processes(directory, cluster, None).next().is_none()
+}
+
 /// The processes of the running nodes of one kind, or of all nodes if `kind` is `None`.
 fn running_processes<'a>(
     directory: &'a ClusterDir,
