@@ -10,7 +10,7 @@
 
 image:
   repository: localhost/tercet
-  # Default: the chart's appVersion.
+  # Default: the chart's appVersion. It is not used if the repository has a digest.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -58,7 +58,7 @@ certManager:
   # An issuer that signs for this cluster only, and fills in ca.crt: {kind: Issuer, name: NAME}.
   # Default: the chart creates a certificate authority.
   issuerRef: {}
-  # Further names by which clients call the nodes.
+  # Further names and IP addresses by which clients call the nodes.
   extraNames: []
 
 # Needs the Prometheus operator, the secret RELEASE-metrics, and Prometheus in networkPolicy.clients.

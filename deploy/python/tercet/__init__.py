@@ -7,6 +7,7 @@ import os
 import subprocess
 import tempfile
 from importlib import metadata
+from urllib.parse import urlsplit
 
 __all__ = ["Server", "find_program"]
 
@@ -15,9 +16,11 @@ STOP_TIMEOUT_S = 10
 
 def find_program() -> str:
     """Returns the path of the `tercet` program that this package has installed."""
-    for file in metadata.files("tercet") or []:
-        if file.name == "tercet":
-            return os.path.normpath(file.locate())
+    paths = [file.locate() for file in metadata.files("tercet") or [] if file.name == "tercet"]
+    # `pip install --target` moves the program here, and does not record that.
+    for path in [os.path.join(__file__, "../../bin/tercet"), *paths]:
+        if os.path.isfile(path := os.path.normpath(path)):
+            return path
     raise FileNotFoundError("the program tercet is missing; install the package again")
 
 
@@ -34,11 +37,15 @@ class Server:
 
     def __init__(self, *arguments: str | os.PathLike[str]) -> None:
         command = [find_program(), "dev", "--port", "0", "--output", "json", *arguments]
+        variables = {name: text for name, text in os.environ.items() if not name.startswith("TERCET_DEV_")}
         # A pipe that nobody reads would block the server once it is full.
         with tempfile.TemporaryFile("w+") as log:
             self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log
+                command, env=variables, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log
             )
+            # If this process is killed, the pipe closes and the shell stops the server.
+            watch = ["/bin/sh", "-c", f"read _; kill {self._process.pid}"]
+            self._watcher = subprocess.Popen(watch, stdin=subprocess.PIPE)
             try:
                 addresses = json.loads(self._process.stdout.readline())
             except BaseException as error:
@@ -52,7 +59,12 @@ class Server:
     @property
     def environment(self) -> dict[str, str]:
         """The variables that point an AWS SDK at this server. boto3 reads them since 1.28."""
+        no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+        if no_proxy != "*":
+            no_proxy = ",".join(filter(None, [no_proxy, urlsplit(self.endpoint_url).hostname]))
         return {
+            "no_proxy": no_proxy,
+            "NO_PROXY": no_proxy,
             "AWS_ENDPOINT_URL_SQS": self.endpoint_url,
             "AWS_ENDPOINT_URL_SNS": self.endpoint_url,
             "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
@@ -64,6 +76,8 @@ class Server:
 
     def stop(self) -> None:
         """Stops the server, which deletes its data."""
+        with self._watcher:
+            self._watcher.kill()
         with self._process:
             self._process.terminate()
             try:

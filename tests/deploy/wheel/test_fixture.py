@@ -3,6 +3,8 @@
 import os
 import socket
 import subprocess
+import sys
+import time
 
 import boto3
 import pytest
@@ -37,6 +39,28 @@ def test_a_server_ends_with_its_block():
 def test_a_failed_start_gives_the_reason():
     with pytest.raises(RuntimeError, match="missing.toml"):
         Server("--init", "missing.toml")
+
+
+@pytest.fixture
+def sqs():
+    return boto3.client("sqs")
+
+
+def test_the_order_of_fixtures_does_not_matter(sqs, tercet):
+    assert sqs.meta.endpoint_url == tercet.endpoint_url
+
+
+def test_a_server_ends_when_its_process_is_killed():
+    program = "import os, tercet; s = tercet.Server(); print(s.grpc_address, flush=True); os.kill(os.getpid(), 9)"
+    address = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True).stdout
+    with pytest.raises(ConnectionRefusedError):
+        for _ in range(300):
+            socket.create_connection(address.strip().split(":")).close()
+            time.sleep(0.1)
+
+
+def test_the_server_of_the_session_can_start_within_a_test(tercet, request):
+    request.getfixturevalue("tercet_session")
 
 
 @pytest.mark.parametrize("count", [2, 3])

@@ -45,9 +45,15 @@ spec:
     - {{ $server.name }}
     - {{ $server.name }}.{{ $.Release.Namespace }}.svc
     - localhost
+    {{- $addresses := list }}
     {{- range $.Values.certManager.extraNames }}
+    {{- if regexMatch "^[0-9.]+$|:" . }}
+    {{- $addresses = append $addresses . }}
+    {{- else }}
     - {{ quote . }}
     {{- end }}
+    {{- end }}
+  ipAddresses: {{ toJson $addresses }}
   usages: [digital signature, server auth, client auth]
   # A node warns 30 days before its certificate expires.
   duration: 2160h

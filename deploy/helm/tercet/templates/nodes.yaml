@@ -52,7 +52,7 @@ spec:
       {{- end }}
       containers:
         - name: {{ $kind }}
-          image: "{{ $.Values.image.repository }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}"
+          image: "{{ $.Values.image.repository }}{{ if not (contains "@" $.Values.image.repository) }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}{{ end }}"
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           {{- if $isQueue }}
           command:
