@@ -10,7 +10,7 @@ unless it starts a server itself. TERCET_PROGRAM is the path of `tercet`.
 | after "as `NAME.EXT`:" | It is saved under that name. |
 | `python` | It runs, with the variables of the blocks before it. |
 | `sh` | It runs and must succeed. What it exports stays set. |
-| `console` | Its commands run, and must print the other lines in order, apart from ids and numbers. |
+| `console` | Its commands run, and must print the other lines in order, apart from ids, numbers and `…`. |
 
 A comment `<!-- not run: REASON -->` before a block leaves it out. `<!-- page run by: FILE -->` leaves
 the page to that test. docs/reference is generated from the code, and is not followed.
@@ -73,10 +73,11 @@ exit $status
 
 
 def pattern_of(line):
-    """Matches a line with other ids, numbers and spaces."""
+    """Matches a line with other ids, numbers and spaces. `…` stands for any text."""
     parts = re.split(rf"({UUID}|\d[\d.e-]*\d|\d|\s+)", line.strip())
     general = lambda part: r"\s+" if part.isspace() else r"[\da-f.-]+"
-    return "".join(general(part) if n % 2 else re.escape(part) for n, part in enumerate(parts))
+    pattern = "".join(general(part) if n % 2 else re.escape(part) for n, part in enumerate(parts))
+    return pattern.replace(r"…\s+", "…").replace(r"\s+…", "…").replace("…", r"[^\n]*")
 
 
 def free_ports():
