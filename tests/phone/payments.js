@@ -172,7 +172,9 @@ export async function buyAtTheShop(world) {
 /** Runs the registration and both programs of the guide as they are written. */
 export async function followTheMerchantGuide({ ben, url }) {
   const blocks = [
-    ...readFileSync(repositoryPath("docs/develop/merchants.md"), "utf8").matchAll(/```(\w+)\n(.*?)```/gs),
+    ...readFileSync(repositoryPath("docs/develop/merchants.md"), "utf8").matchAll(
+      /```(\w+)\n(.*?)```/gs,
+    ),
   ];
   const code = (language) => blocks.findLast((block) => block[1] === language)?.[2] ?? "";
   const env = {
