@@ -48,9 +48,12 @@ pub(crate) struct RunningNode {
 struct NodeRuntime(Option<Runtime>);
 
 impl NodeRuntime {
-    fn start(node: u64) -> Self {
+    fn start(node: u64, threads: &NodeThreads) -> Self {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(NODE_THREADS).thread_name(thread_name(node));
+        let (started, stopped) = (Arc::clone(&threads.0), Arc::clone(&threads.0));
+        builder.on_thread_start(move || _ = started.fetch_add(1, Ordering::SeqCst));
+        builder.on_thread_stop(move || _ = stopped.fetch_sub(1, Ordering::SeqCst));
         let runtime = builder.enable_all().build();
         Self(Some(runtime.expect("a runtime starts")))
     }
@@ -67,6 +70,20 @@ impl Drop for NodeRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
+        }
+    }
+}
+
+/// Counts the threads of all nodes. Its drop waits for them, because RocksDB aborts a process that
+/// exits while another thread closes a database.
+#[derive(Default)]
+struct NodeThreads(Arc<AtomicU64>);
+
+impl Drop for NodeThreads {
+    fn drop(&mut self) {
+        let deadline = Instant::now() + DEADLINE;
+        while self.0.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 }
@@ -90,6 +107,8 @@ pub(crate) struct LoopbackCluster {
     /// The first units, of two shards each, if the cluster has a directory.
     units: Option<u32>,
     pub nodes: BTreeMap<u64, RunningNode>,
+    /// This comes after `nodes`, so that it is dropped after them.
+    threads: NodeThreads,
 }
 
 /// Polls until `poll` returns a value. Panics after [`DEADLINE`].
@@ -229,6 +248,7 @@ impl LoopbackCluster {
             shards,
             units,
             nodes: BTreeMap::new(),
+            threads: NodeThreads::default(),
         };
         let starts = listeners
             .into_iter()
@@ -265,7 +285,7 @@ impl LoopbackCluster {
         let volume = self.volumes.get(&node).cloned();
         let volume = volume.unwrap_or_else(|| Volume::of(&config.data_dir));
         let (ids, units) = (self.shards.clone(), self.units);
-        let runtime = NodeRuntime::start(node);
+        let runtime = NodeRuntime::start(node, &self.threads);
         // The listener must be registered with the node's runtime, not with the test's.
         let listener = listener.into_std().expect("the listener can be deregistered");
         async move {
