@@ -1,6 +1,6 @@
 // Requests to the node that serves this page.
 
-import { useEffect, useRef, useState } from "../../vendor/preact.js";
+import { useEffect, useRef, useState } from "./vendor/preact.js";
 
 /** @type {Record<string, string>} */
 const OUTCOMES = {

@@ -1,6 +1,6 @@
 // The first page: what needs attention, and the next step for each problem.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { get, usePolling } from "./api.js";
 import { Badge, Card, ErrorNote, PageHeader, Properties } from "./components.js";
 import { capitalize, formatCount, formatDuration, formatMinute, plural, route } from "./format.js";

@@ -1,6 +1,6 @@
 // The audit: whether the replicas of every shard are equal.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get } from "./api.js";
 import { Badge, Card, ErrorNote, ShardDot, HealthCard, PageHeader } from "./components.js";
 import { formatCount, formatTime } from "./format.js";

@@ -1,6 +1,6 @@
 // The cluster: its diagram, health, shards and nodes.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { Badge, Card, ShardDot, HealthCard, PageHeader } from "./components.js";
 import { Diagram } from "./diagram.js";
 import { NONE, formatBytes, formatCount, formatDuration, formatRate, plural } from "./format.js";

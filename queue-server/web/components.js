@@ -1,6 +1,6 @@
 // Components that several pages use.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { formatBody, route } from "./format.js";
 
 /** A page's heading, with the link to its parent page and its buttons. */

@@ -1,7 +1,7 @@
 // The diagram of the cluster: a circle for each node, an arc around it for each of its replicas, and
 // a curve from each leader to its followers.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { shardColor } from "./components.js";
 import { formatDuration } from "./format.js";
 

@@ -1,6 +1,6 @@
 // Dialogs and form fields.
 
-import { html, useId, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
+import { html, useId, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { ErrorNote } from "./components.js";
 
 /** A button that opens a dialog. `dialog` is its component, and gets the other properties. */

@@ -1,7 +1,7 @@
 // The graphs of a queue's last 24 hours, drawn by uPlot.
 
-import { html, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
-import uPlot from "../../vendor/uplot.js";
+import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import uPlot from "./vendor/uplot.js";
 import { Card, Segmented } from "./components.js";
 import { formatClock, formatCount, formatDuration, formatRate } from "./format.js";
 

@@ -1,6 +1,6 @@
 // What happens in a queue: why its messages wait, its consumers, its tenants and its schedules.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { post } from "./api.js";
 import { Badge, Card, MessageLink } from "./components.js";
 import {

@@ -1,6 +1,6 @@
 // Key pairs and their permissions.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
 import { Badge, Card, ErrorNote, PageHeader, Pager, Properties } from "./components.js";
 import { formatMinute } from "./format.js";

@@ -1,6 +1,6 @@
 // The frame of the console: navigation, routing by the URL's fragment, and the cluster's health.
 
-import { html, render, useEffect, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
+import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { get, onSessionEnd, usePolling, useRates } from "./api.js";
 import { AttentionPage } from "./attention.js";
 import { AuditPage } from "./audit.js";

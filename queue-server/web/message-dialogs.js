@@ -1,6 +1,6 @@
 // Deletes, retries and moves messages by their ids.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { post } from "./api.js";
 import { QueueLink } from "./components.js";
 import { plural } from "./format.js";

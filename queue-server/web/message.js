@@ -1,6 +1,6 @@
 // One message: why it waits, its content and its timeline.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, usePolling } from "./api.js";
 import { Card, ErrorNote, MessageBody, PageHeader, Properties, QueueLink } from "./components.js";
 import {

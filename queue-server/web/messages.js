@@ -1,6 +1,6 @@
 // The list of a queue's messages. It receives none of them.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, usePolling } from "./api.js";
 import { Card, ErrorNote, MessageLink, Pager, Segmented } from "./components.js";
 import { NONE, formatBody, formatDuration, route } from "./format.js";

@@ -1,6 +1,6 @@
 // The dialogs that change a queue.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
 import { MessageBody } from "./components.js";
 import { plural, route } from "./format.js";

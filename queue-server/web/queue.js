@@ -1,6 +1,6 @@
 // One queue: its counters, why its messages wait, its history, messages, consumers and settings.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { get, post, usePolling } from "./api.js";
 import { Card, ErrorNote, PageHeader, Properties } from "./components.js";
 import { NONE, formatCount, formatDuration, plural, route } from "./format.js";

@@ -1,6 +1,6 @@
 // The list of queues.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, usePolling, useRates } from "./api.js";
 import { Badge, Card, ErrorNote, PageHeader, QueueLink } from "./components.js";
 import { NONE, formatDuration, formatRate, formatTotal } from "./format.js";

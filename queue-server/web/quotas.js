@@ -1,6 +1,6 @@
 // Quotas: their use and their limits.
 
-import { html } from "../../vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { get, usePolling } from "./api.js";
 import { Card, ErrorNote, PageHeader } from "./components.js";
 import { formatBytes, formatCount, formatRate } from "./format.js";

@@ -1,6 +1,6 @@
 // The settings of a queue, and the dialogs that create and edit one.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { post } from "./api.js";
 import { Card, Properties, QueueLink } from "./components.js";
 import { formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";

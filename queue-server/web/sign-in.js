@@ -1,6 +1,6 @@
 // The page that asks for a key pair, and the header's part that shows it.
 
-import { html, useEffect, useState } from "../../vendor/preact.js";
+import { html, useEffect, useState } from "./vendor/preact.js";
 import { signIn, signOut } from "./api.js";
 import { Card, ErrorNote, PageHeader } from "./components.js";
 import { Field, formValues } from "./forms.js";

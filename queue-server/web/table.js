@@ -1,6 +1,6 @@
 // Tables that sort, and their columns.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { formatCount } from "./format.js";
 
 /**

@@ -1,6 +1,6 @@
 // The list of topics, and one topic with its subscriptions.
 
-import { html, useState } from "../../vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { get, post, usePolling, useRates } from "./api.js";
 import { Card, ErrorNote, PageHeader, Properties, QueueLink } from "./components.js";
 import { NONE, formatCount, formatRate, formatTotal, route } from "./format.js";

@@ -1,6 +1,6 @@
 // The tab "Me": preferences, devices, passkeys and passwords.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { get, post } from "./api.js";
 import { fullTime } from "./format.js";
 import { addPasskey, canUsePasskeys } from "./passkeys.js";

@@ -1,6 +1,6 @@
 // The timeline of a chat, or of the user's direct packets.
 
-import { html, useEffect, useState } from "../../../vendor/preact.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { Envelope, coverClass } from "./envelope.js";
 import { shortTime, yuan } from "./format.js";

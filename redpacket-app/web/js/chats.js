@@ -1,6 +1,6 @@
 // The list of chats, contacts, and creating, sharing, joining and leaving a chat.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { get, getAll, post } from "./api.js";
 import { fullTime, shortTime } from "./format.js";
 import { navigate, randomId, session, showToast, useStore, userState } from "./state.js";

@@ -1,6 +1,6 @@
 // The envelope: checks whether a share is left, then opens it.
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../../../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { post, sleep } from "./api.js";
 import { yuan } from "./format.js";
 import { lastOpened, navigate, preferences, session, showToast } from "./state.js";

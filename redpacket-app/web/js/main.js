@@ -1,6 +1,6 @@
 // The phone page: routes, the event stream, notifications and the offline cache.
 
-import { html, render, useEffect, useLayoutEffect, useState } from "../../../vendor/preact.js";
+import { html, render, useEffect, useLayoutEffect, useState } from "../vendor/preact.js";
 import * as account from "./account.js";
 import { get } from "./api.js";
 import { Chat } from "./chat.js";

@@ -1,6 +1,6 @@
 // The details of a packet: the user's share with the state of its credit, and all claims.
 
-import { html, useEffect, useState } from "../../../vendor/preact.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { coverClass, prefersReducedMotion } from "./envelope.js";
 import { decimal, shortTime, yuan } from "./format.js";

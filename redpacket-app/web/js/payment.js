@@ -3,7 +3,7 @@
 // A payment is stored before it is sent, and stays stored until its result is known, also across
 // reloads. Until then it can only be repeated under its id, and no other payment can begin.
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../../../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { get, post } from "./api.js";
 import { yuan } from "./format.js";
 import {

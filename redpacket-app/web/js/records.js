@@ -1,6 +1,6 @@
 // The packets that the user has received and sent, with totals by year.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { shortTime, yuan } from "./format.js";
 import { t } from "./text.js";
 import { Row, Screen, Select, usePages } from "./ui.js";

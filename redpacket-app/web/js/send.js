@@ -1,6 +1,6 @@
 // The form for a new packet.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { getMembers } from "./chats.js";
 import { COVERS } from "./envelope.js";
 import { parseYuan, yuan } from "./format.js";

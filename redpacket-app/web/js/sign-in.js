@@ -1,7 +1,7 @@
 // The screens before a session: sign-in, sign-up and recovery. The route stays, so a link is
 // followed afterwards.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { post } from "./api.js";
 import { deviceName, yuan } from "./format.js";
 import { canUsePasskeys, signInWithPasskey } from "./passkeys.js";

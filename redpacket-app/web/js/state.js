@@ -1,6 +1,6 @@
 // State that several screens share. Persistent stores survive a reload and are shared by tabs.
 
-import { useLayoutEffect, useState } from "../../../vendor/preact.js";
+import { useLayoutEffect, useState } from "../vendor/preact.js";
 
 class Store {
   /** @param {any} value */

@@ -1,6 +1,6 @@
 // The statement: the entries of the wallet by month and category, their details, search and CSV.
 
-import { html, useState } from "../../../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { get, getAll } from "./api.js";
 import { decimal, fullTime, monthName, shortTime, signed, yuan } from "./format.js";
 import { showToast } from "./state.js";

@@ -7,7 +7,7 @@ import {
   useLayoutEffect,
   useRef,
   useState,
-} from "../../../vendor/preact.js";
+} from "../vendor/preact.js";
 import { get } from "./api.js";
 import { yuan } from "./format.js";
 import { activePayment, isOffline, session, unconfirmedPayments, useStore } from "./state.js";

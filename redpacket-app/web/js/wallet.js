@@ -1,6 +1,6 @@
 // The wallet: balance, top-ups, withdrawals, and the payment of a merchant's order.
 
-import { html } from "../../../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { parseYuan, yuan } from "./format.js";
 import { startPayment } from "./payment.js";

@@ -9,8 +9,8 @@ use super::support::lint;
 const SCRIPTS: &[&str] = &[
     ".ci/run",
     "cluster/demo",
-    "cluster/peers/ledgers",
-    "cluster/peers/run",
+    "bench/peers/ledgers",
+    "bench/peers/run",
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",

@@ -1,6 +1,6 @@
 //! An idle node rarely wakes up.
 //!
-//! The processor time of an idle node depends on the build and on the machine; `cluster/peers/run
+//! The processor time of an idle node depends on the build and on the machine; `bench/peers/run
 //! --points idle` measures it. This test counts wakeups, which vary much less.
 
 use std::collections::BTreeMap;

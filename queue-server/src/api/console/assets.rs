@@ -11,18 +11,10 @@ const SVG: &str = "image/svg+xml";
 
 const PAGE: &str = include_str!("../../../web/console.html");
 
-/// The name, the content type and the content of each file.
-type Files = &'static [(&'static str, &'static str, &'static str)];
-
-const LIBRARIES: Files = &[
-    ("preact.js", SCRIPT, include_str!("../../../../vendor/preact.js")),
-    ("uplot.js", SCRIPT, include_str!("../../../../vendor/uplot.js")),
-    ("uplot.css", CSS, include_str!("../../../../vendor/uplot.css")),
-];
-
 macro_rules! embed_files {
     ($($content_type:ident $name:literal),* $(,)?) => {
-        const FILES: Files =
+        /// The name, the content type and the content of each file.
+        const FILES: &[(&str, &str, &str)] =
             &[$(($name, $content_type, include_str!(concat!("../../../web/", $name)))),*];
     };
 }
@@ -35,22 +27,15 @@ embed_files! {
     SCRIPT "message.js", SCRIPT "topics.js", SCRIPT "keys.js", SCRIPT "audit.js",
     SCRIPT "sign-in.js", SCRIPT "quotas.js", SCRIPT "attention.js", SCRIPT "graphs.js",
     SCRIPT "inspection.js", SCRIPT "settings.js", SCRIPT "message-dialogs.js",
+    SCRIPT "vendor/preact.js", SCRIPT "vendor/uplot.js", CSS "vendor/uplot.css",
 }
 
 pub(super) fn page() -> Response {
     ([(header::CONTENT_TYPE, HTML)], PAGE).into_response()
 }
 
-pub(super) fn library(name: &str) -> Response {
-    serve(LIBRARIES, name)
-}
-
 pub(super) fn file(name: &str) -> Response {
-    serve(FILES, name)
-}
-
-fn serve(files: Files, name: &str) -> Response {
-    match files.iter().find(|(file_name, _, _)| *file_name == name) {
+    match FILES.iter().find(|(file_name, _, _)| *file_name == name) {
         Some((_, content_type, text)) => {
             ([(header::CONTENT_TYPE, *content_type)], *text).into_response()
         }
@@ -90,7 +75,8 @@ mod tests {
 
     #[test]
     fn the_page_has_no_inline_code_and_no_external_resource() {
-        for text in std::iter::once(PAGE).chain(FILES.iter().map(|(_, _, text)| *text)) {
+        let own_files = FILES.iter().filter(|(name, _, _)| !name.starts_with("vendor/"));
+        for text in std::iter::once(PAGE).chain(own_files.map(|(_, _, text)| *text)) {
             for forbidden in
                 ["<script>", "<style", " style=", " onclick=", "innerHTML", "eval(", "https://"]
             {

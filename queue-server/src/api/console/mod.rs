@@ -84,7 +84,10 @@ impl Console {
         Router::new()
             .route("/console", get(async || assets::page()))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
-            .route("/vendor/{file}", get(async |Path(file): Path<String>| assets::library(&file)))
+            .route(
+                "/console/vendor/{file}",
+                get(async |Path(file): Path<String>| assets::file(&format!("vendor/{file}"))),
+            )
             .nest("/console/api", api)
             .route_layer(map_response(set_security_headers))
     }

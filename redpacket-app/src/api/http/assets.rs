@@ -20,7 +20,7 @@ macro_rules! asset {
 
 const ASSETS: &[(&str, &[u8])] = &[
     ("/", include_bytes!("../../../web/phone.html")),
-    ("/vendor/preact.js", include_bytes!("../../../../vendor/preact.js")),
+    asset!("vendor/preact.js"),
     asset!("phone.css"),
     asset!("envelope.css"),
     asset!("icon.svg"),

@@ -1,4 +1,4 @@
-//! The load generator that `tercet-bench` shares with `cluster/peers`, the comparison with other
+//! The load generator that `tercet-bench` shares with `bench/peers`, the comparison with other
 //! systems. A phase is one measured part of a run, such as "send" or "receive".
 //!
 //! ```text

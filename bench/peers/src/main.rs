@@ -49,9 +49,9 @@ const MAX_BODY_BYTES: u32 = 1_048_576;
     name = "peers",
     max_term_width = 100,
     after_help = "Examples:
-  cluster/peers/run                                                   all systems at all points
-  cluster/peers/run --systems tercet,nats-always --points 1024 --secs 3 --repeats 1
-  cluster/peers/run --report A.jsonl B.jsonl --plot latency.svg       saved results"
+  bench/peers/run                                                   all systems at all points
+  bench/peers/run --systems tercet,nats-always --points 1024 --secs 3 --repeats 1
+  bench/peers/run --report A.jsonl B.jsonl --plot latency.svg       saved results"
 )]
 struct Args {
     /// Directory of the results and of the servers' data, which is deleted after each point.
