@@ -28,8 +28,8 @@ use redpacket_packets::directory::{ClaimUsername, DirectoryMachine};
 use redpacket_packets::limits::MAX_NAME_BYTES;
 use tercet_machine::ShardId;
 use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
+use tercet_monitoring::Proposal;
 use tercet_replica::{Applied, Fsyncs, RaftGroup, Urgency, View};
-use tercet_telemetry::Proposal;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 

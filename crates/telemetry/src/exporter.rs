@@ -19,7 +19,7 @@ use opentelemetry_sdk::trace::{
 };
 
 /// The instrumentation scope of all spans.
-pub(crate) const SCOPE: &str = "tercet";
+pub const SCOPE: &str = "tercet";
 /// The maximum number of spans that are queued or being exported.
 const MAX_PENDING_SPANS: u16 = 8_192;
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -16,12 +16,6 @@ use prometheus_client::registry::{Metric, Registry};
 /// The names and values of the labels of one series.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// The label `shard`.
-#[must_use]
-pub fn shard_label(shard: tercet_machine::ShardId) -> Labels {
-    vec![("shard", shard.0.to_string())]
-}
-
 /// Converts milliseconds to seconds, the unit of all times in Prometheus.
 #[must_use]
 pub fn seconds(milliseconds: u64) -> f64 {

@@ -24,7 +24,7 @@ pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity) -> StatusReply 
         _ if is_packet_shard(shard) => ShardKind::Packets,
         _ => ShardKind::Ledger,
     };
-    tercet_telemetry::node_status(replica, identity, node_name, kind)
+    tercet_monitoring::node_status(replica, identity, node_name, kind)
 }
 
 /// The health of the cluster, as this node sees it.

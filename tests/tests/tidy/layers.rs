@@ -19,8 +19,8 @@ const BOTTOM_MODULES: [&str; 3] = ["model", "collections", "limits"];
 /// The only file of the servers that reads the wall clock.
 const CLOCK_FILE: &str = "crates/replica/src/clock.rs";
 /// Directories with code that does not run in a server.
-const CLIENT_DIRECTORIES: [&str; 5] =
-    ["redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];
+const CLIENT_DIRECTORIES: [&str; 6] =
+    ["bench", "redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];
 
 /// Reports `problem` once for each line that has a matching token. `is_match` gets the token's
 /// index. Lexing is slow, so a file is skipped unless its text contains one of the `keywords`.

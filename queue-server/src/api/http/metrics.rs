@@ -3,6 +3,7 @@
 //! The number of series is bounded by the limits on queues and topics.
 
 use tercet_machine::ShardId;
+use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
 use tercet_proto::admin::v1::QuotaStatus;
 use tercet_queue_core::limits::MAX_NAMES;
 use tercet_queue_core::{
@@ -10,7 +11,7 @@ use tercet_queue_core::{
     split_partition_name,
 };
 use tercet_replica::RaftGroup;
-use tercet_telemetry::{Labels, MetricsPage, seconds, shard_label};
+use tercet_telemetry::{Labels, MetricsPage, seconds};
 
 use crate::api::console::cluster_health;
 use crate::node::Node;
@@ -33,8 +34,8 @@ pub(super) async fn render(service: &QueueService) -> String {
     let node = service.node();
     let tls = node.tls_listeners();
     let mut page = MetricsPage::new("tercet");
-    page.add_node(node.replica(), &tls.identity, &[&tls.grpc, &tls.http, &tls.tcp]);
-    page.add_health(&health);
+    add_node_metrics(&mut page, node.replica(), &tls.identity, &[&tls.grpc, &tls.http, &tls.tcp]);
+    add_health_metrics(&mut page, &health);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let help = "Calls of SQS and CMQ that this node refused because of overload";

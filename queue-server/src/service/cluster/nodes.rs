@@ -50,7 +50,12 @@ impl QueueService {
             blocked: overview::blocked(node),
             directory_full: is_full == Some(Ok(true)),
             undecryptable_secrets: node.undecryptable_secrets(),
-            ..tercet_telemetry::node_status(node.replica(), identity, |node| node.to_string(), kind)
+            ..tercet_monitoring::node_status(
+                node.replica(),
+                identity,
+                |node| node.to_string(),
+                kind,
+            )
         })
     }
 

@@ -11,13 +11,14 @@
 use std::time::Instant;
 
 use tercet_machine::ShardId;
+use tercet_monitoring::Proposal;
 use tercet_proto::queue::v1::Message;
 use tercet_proto::traces::{self, TRACEPARENT};
 use tercet_proto::{remote_span, request_span};
 use tercet_queue_core::limits::MAX_HEADERS;
 use tercet_queue_core::{Header, NewMessage};
 use tercet_replica::{Commit, RaftNode};
-use tercet_telemetry::{Proposal, is_tracing};
+use tercet_telemetry::is_tracing;
 use tracing::Span;
 
 /// Only the first messages of a call get spans.

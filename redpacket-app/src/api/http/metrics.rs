@@ -10,7 +10,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use tercet_machine::ShardId;
-use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage, shard_label};
+use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
+use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage};
 
 use crate::access::load_shedding::RequestClass;
 use crate::app::{App, AppCell};
@@ -35,8 +36,8 @@ pub(super) async fn show(
 async fn render(app: &App) -> String {
     let health = crate::api::health::cluster_health(&app.replica).await;
     let mut page = MetricsPage::new("tercet_app");
-    page.add_node(&app.replica, &app.tls.identity, &[&app.tls.grpc, &app.tls.http]);
-    page.add_health(&health);
+    add_node_metrics(&mut page, &app.replica, &app.tls.identity, &[&app.tls.grpc, &app.tls.http]);
+    add_health_metrics(&mut page, &health);
     add_admission(&mut page, app);
     add_packets(&mut page, app);
     add_ledger(&mut page, app);

@@ -13,10 +13,9 @@ use opentelemetry::{Context, KeyValue, global};
 use tercet_machine::ShardId;
 use tercet_proto::traces;
 use tercet_replica::Fsyncs;
+use tercet_telemetry::SCOPE;
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
-
-use crate::exporter::SCOPE;
 
 /// A command that was proposed to a shard, and has just succeeded or failed.
 pub struct Proposal<'a> {
