@@ -37,6 +37,7 @@ mod restore;
 mod rng;
 mod scrub;
 mod shard;
+#[cfg(feature = "simulation")]
 pub mod simulation;
 mod state;
 mod store_id;

@@ -1,5 +1,7 @@
 //! The allowed dependencies between crates.
 
+use std::process::Command;
+
 use crate::assert_no_violations;
 use crate::repository::{WorkspaceCrate, crates};
 
@@ -117,7 +119,10 @@ fn check_allowed_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
             continue;
         };
         for name in member.dependencies.union(&member.dev_dependencies) {
-            if crates.iter().any(|other| other.name == *name) && !allowed.contains(&name.as_str()) {
+            // A crate depends on itself to enable a feature for its tests.
+            let is_other_crate =
+                *name != member.name && crates.iter().any(|other| other.name == *name);
+            if is_other_crate && !allowed.contains(&name.as_str()) {
                 violations.push(member.violation(&format!("{name} is not in ALLOWED")));
             }
         }
@@ -133,6 +138,20 @@ fn only_replica_depends_on_openraft_and_rocksdb() {
 #[test]
 fn crates_have_only_allowed_dependencies() {
     assert_no_violations(&check_allowed_dependencies(&crates()));
+}
+
+#[test]
+fn the_programs_are_built_without_the_simulation() {
+    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["tree", "--offline", "--package=tercet", "--package=redpacket-app"])
+        .args(["--edges=normal", "--prefix=none", "--format={lib} {f}"])
+        .current_dir(tercet_tests::repository::root())
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let replica = tree.lines().find(|line| line.starts_with("tercet_replica "));
+    assert!(replica.is_some_and(|line| !line.contains("simulation")), "{replica:?}");
 }
 
 #[test]

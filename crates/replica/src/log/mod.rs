@@ -12,6 +12,7 @@
 mod cache;
 mod engine;
 mod fsync_stats;
+#[cfg(feature = "simulation")]
 mod memory;
 mod read_buffer;
 mod reader;
@@ -26,6 +27,7 @@ pub(crate) use engine::LogOp;
 pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition, ShardLogState};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
+#[cfg(feature = "simulation")]
 pub(crate) use memory::{MemoryDisk, MemoryLog, RowsFile};
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use segment::SegmentLog;

@@ -20,7 +20,6 @@ use crate::errors::StartError;
 use crate::identity::NodeMetadata;
 use crate::log::{MemoryDisk, MemoryLog, RowsFile, ShardLog};
 use crate::net::ShardRouter;
-use crate::rng;
 use crate::shard::{
     Applied, MemberChange, MemberError, OutboxSink, ProposeError, RaftGroup, ReadError,
     ShardControl as _, ShardError, ShardSetup, View,
@@ -93,7 +92,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Starts the initial members and waits for a leader. Also seeds this thread's random number
     /// generator. Fails if a node does not start.
     pub async fn start_with(spec: ClusterSpec) -> Result<Self, StartError> {
-        rng::seed_thread(spec.seed);
+        super::seeded_rng::seed_thread(spec.seed);
         let node = || SimulatedNode {
             disk: Arc::default(),
             is_disk_nearly_full: Arc::default(),

@@ -10,6 +10,8 @@
 //! The proposer, Raft, the replication protocol and the apply loop are those of a real node.
 //! Simulated time jumps to the next timer, so minutes of faults take less than a second.
 //!
+//! Only the feature `simulation` compiles this module, so the servers do not contain it.
+//!
 //! Use a current-thread runtime with paused time and a seeded scheduler (`start_paused`,
 //! `rng_seed`). Then the same seed always gives the same run.
 
@@ -17,6 +19,7 @@ mod cluster;
 pub(crate) mod failing_storage;
 mod network;
 mod outbox_network;
+pub(crate) mod seeded_rng;
 mod stored_machine;
 
 pub use cluster::{ClusterSpec, SimulatedCluster};

@@ -25,6 +25,7 @@ mod gaps;
 #[cfg(test)]
 mod gaps_tests;
 mod live_bytes;
+#[cfg(feature = "simulation")]
 mod memory;
 mod memtable;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub(crate) use bodies::BODIES_FILE;
 pub(crate) use body_relocation::relocate_without_peers;
 pub use change_listener::ChangeListener;
 pub(crate) use engine::{Position, RowEngine, StoreScrubStep, visit_all};
+#[cfg(feature = "simulation")]
 pub(crate) use memory::MemoryRows;
 pub(crate) use offline_reader::{
     read_checkpoint_topology, read_position_offline, read_topology_offline, visit_checkpoint_rows,
