@@ -37,6 +37,7 @@ use clap::{Parser, Subcommand};
 use tercet_cli::connection::CredentialFiles;
 use tercet_cli::error::Error;
 
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

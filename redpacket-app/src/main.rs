@@ -9,6 +9,7 @@ use rustix::fs::Mode;
 use tercet_telemetry::LogFormat;
 use tokio::signal::unix::{SignalKind, signal};
 
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

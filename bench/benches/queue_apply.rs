@@ -1,13 +1,9 @@
-//! The time that the state machine needs for a message. `cargo bench -p tercet-queue-core` runs
-//! everything, `cargo bench -p tercet-queue-core -- WORD` only benchmarks whose names contain the word.
+//! The time that the state machine needs for a message. `cargo bench --bench queue_apply` runs
+//! everything. Add `-- WORD` for only the benchmarks whose names contain the word.
 //!
 //! This measures only the apply step, which every replica does for every command. There is no log,
 //! network or disk. The commit of the rows to a store in memory is measured separately.
-#![expect(
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    reason = "a bench measures time and prints it"
-)]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! Measures three replicas in one process: throughput, latency, processor time and disk writes.
 //!
 //! ```text
-//!  cargo bench -p tercet-replica --bench load -- IN_FLIGHT BODY_BYTES SECONDS LIVE [BODIES [STEPS]]
+//!  cargo bench --bench replication -- IN_FLIGHT BODY_BYTES SECONDS LIVE [BODIES [STEPS]]
 //! ```
 //! IN_FLIGHT callers propose concurrently. Each proposal stores BODIES bodies, one by default.
 //! Beyond LIVE bodies the oldest are deleted: a small LIVE simulates short-lived messages, a large
@@ -32,6 +32,7 @@ use tercet_replica::{
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,14 +1,10 @@
 //! Benchmark of batches of transfers, and of the bytes of rows per transfer.
 //!
-//! Run `cargo bench -p redpacket-ledger`, or `cargo bench -p redpacket-ledger -- NAME` for the cases with NAME in their
+//! Run `cargo bench --bench ledger_apply`. Add `-- NAME` for only the cases with NAME in their
 //! name. The time to read and commit rows in memory is reported separately.
 //!
 //! This does not measure a cluster: there is no log, network or disk.
-#![expect(
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    reason = "a bench measures time and prints it"
-)]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
