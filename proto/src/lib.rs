@@ -11,6 +11,7 @@ pub mod ids;
 pub mod limits;
 pub mod outcome;
 pub mod partitions;
+pub mod rpc;
 pub mod traces;
 
 /// The trait that encodes and decodes protobuf messages.
