@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgGroup, Subcommand};
-use tercet_proto::admin::v1::keys_client::KeysClient;
 use tercet_proto::admin::v1::{
     CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
     RotateKeyRequest, UpdateKeyRequest,
 };
 use tercet_proto::credentials::Authorized;
+use tercet_proto::rpc;
 use tonic::Status;
 
 use crate::cluster_dir::CLUSTER_KEY_FILE;
@@ -128,67 +128,58 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             output.result(&text, &record);
         }
         KeyCommand::Create { name, expires, grants } => {
-            let mut client = connect(options).await?;
+            let channel = options.cluster.queue_channel().await?;
             let (name, expires_ms) = (name.unwrap_or_default(), expires.unwrap_or_default());
             let request = CreateKeyRequest { grants, name, expires_ms };
-            let key = client.create_key(request).await.map_err(to_error)?;
-            let key = key.into_inner();
+            let key = rpc::call(&channel, &request).await.map_err(to_error)?;
             let text = format!("{} {}", key.id, key.secret);
             output.result(&text, &Record::default().with("id", key.id).with("secret", key.secret));
         }
         KeyCommand::List => {
-            let keys = list(&connect(options).await?).await.map_err(to_error)?;
+            let keys = list(&options.cluster.queue_channel().await?).await.map_err(to_error)?;
             output.list(&keys.iter().map(key_record).collect::<Vec<_>>());
         }
         KeyCommand::Update { id, name, expires } => {
-            let mut client = connect(options).await?;
+            let channel = options.cluster.queue_channel().await?;
             let request = UpdateKeyRequest { id: id.clone(), name, expires_ms: expires };
-            client.update_key(request).await.map_err(to_error)?;
-            output.list(&records_of(&client, &id).await.map_err(to_error)?);
+            rpc::call(&channel, &request).await.map_err(to_error)?;
+            output.list(&records_of(&channel, &id).await.map_err(to_error)?);
         }
         KeyCommand::Rotate { id, overlap } => {
-            let mut client = connect(options).await?;
+            let channel = options.cluster.queue_channel().await?;
             let request = RotateKeyRequest { id: id.clone(), overlap_ms: millis(overlap) };
-            let secret = client.rotate_key(request).await.map_err(to_error)?.into_inner().secret;
+            let secret = rpc::call(&channel, &request).await.map_err(to_error)?.secret;
             let record = Record::default().with("id", id).with("secret", secret.as_str());
             output.result(&secret, &record);
         }
         KeyCommand::Grant { id, grants } => {
-            let mut client = connect(options).await?;
+            let channel = options.cluster.queue_channel().await?;
             let request = GrantKeyRequest { id: id.clone(), grants };
-            client.grant_key(request).await.map_err(to_error)?;
-            output.list(&records_of(&client, &id).await.map_err(to_error)?);
+            rpc::call(&channel, &request).await.map_err(to_error)?;
+            output.list(&records_of(&channel, &id).await.map_err(to_error)?);
         }
         KeyCommand::Revoke { id, confirmation } => {
-            let mut client = connect(options).await?;
+            let channel = options.cluster.queue_channel().await?;
             confirmation
                 .confirm(&format!("Delete key pair {id}? Its clients lose access at once."))?;
-            client.revoke_key(RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
+            rpc::call(&channel, &RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
             output.result(&format!("key pair {id} deleted"), &Record::default().with("id", id));
         }
     }
     Ok(true)
 }
 
-async fn list(client: &KeysClient<Authorized>) -> Result<Vec<Key>, Status> {
-    let keys = all_pages(|after| {
-        let mut client = client.clone();
-        async move {
-            let page = ListKeysRequest { after, limit: LIST_PAGE_SIZE };
-            let page = client.list_keys(page).await?.into_inner();
-            Ok((page.keys, page.next))
-        }
+async fn list(channel: &Authorized) -> Result<Vec<Key>, Status> {
+    let keys = all_pages(|after| async move {
+        let page = rpc::call(channel, &ListKeysRequest { after, limit: LIST_PAGE_SIZE }).await?;
+        Ok((page.keys, page.next))
     });
     keys.await
 }
 
 /// The row of one key pair, as `key list` shows it.
-async fn records_of(client: &KeysClient<Authorized>, id: &str) -> Result<Vec<Record>, Status> {
-    Ok(list(client).await?.iter().filter(|key| key.id == id).map(key_record).collect())
-}
-
-async fn connect(options: &CommonOptions) -> Result<KeysClient<Authorized>, Error> {
-    options.cluster.queue_channel().await.map(KeysClient::new)
+async fn records_of(channel: &Authorized, id: &str) -> Result<Vec<Record>, Status> {
+    Ok(list(channel).await?.iter().filter(|key| key.id == id).map(key_record).collect())
 }
 
 /// Creates the key files that are missing. Returns the result for people and for scripts.

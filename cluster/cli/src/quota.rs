@@ -1,11 +1,11 @@
 //! `tercet quota`: limits for all queues and topics with names that match a pattern.
 
 use clap::{Args, Subcommand};
-use tercet_proto::admin::v1::quotas_client::QuotasClient;
 use tercet_proto::admin::v1::{
     DeleteQuotaRequest, ListQuotasRequest, Quota, QuotaStatus, SetQuotaRequest,
 };
 use tercet_proto::credentials::Authorized;
+use tercet_proto::rpc;
 use tonic::Status;
 
 use crate::error::Error;
@@ -87,24 +87,24 @@ fn parse_size(text: &str) -> Result<Limit, String> {
 pub(crate) async fn run(options: &CommonOptions, command: QuotaCommand) -> Result<bool, Error> {
     let output = options.output;
     let to_error = |status: Status| Error::call::<&str>("quota")(status.message());
-    let mut client = QuotasClient::new(options.cluster.queue_channel().await?);
+    let channel = options.cluster.queue_channel().await?;
     match command {
         QuotaCommand::Set { pattern, limits } => {
-            let quotas = list(&mut client).await.map_err(to_error)?;
+            let quotas = list(&channel).await.map_err(to_error)?;
             let mut quotas = quotas.into_iter().filter_map(|status| status.quota);
             let old = quotas.find(|quota| quota.pattern == pattern);
             let quota = limits.apply_to(old.unwrap_or(Quota { pattern, ..Quota::default() }));
             let record = limits_record(&quota);
-            client.set_quota(SetQuotaRequest { quota: Some(quota) }).await.map_err(to_error)?;
+            rpc::call(&channel, &SetQuotaRequest { quota: Some(quota) }).await.map_err(to_error)?;
             output.details(&record);
         }
         QuotaCommand::List => {
-            let quotas = list(&mut client).await.map_err(to_error)?;
+            let quotas = list(&channel).await.map_err(to_error)?;
             output.list(&quotas.into_iter().map(status_record).collect::<Vec<_>>());
         }
         QuotaCommand::Delete { pattern } => {
             let request = DeleteQuotaRequest { pattern: pattern.clone() };
-            client.delete_quota(request).await.map_err(to_error)?;
+            rpc::call(&channel, &request).await.map_err(to_error)?;
             let text = format!("quota {pattern} deleted");
             output.result(&text, &Record::default().with("pattern", pattern));
         }
@@ -112,8 +112,8 @@ pub(crate) async fn run(options: &CommonOptions, command: QuotaCommand) -> Resul
     Ok(true)
 }
 
-async fn list(client: &mut QuotasClient<Authorized>) -> Result<Vec<QuotaStatus>, Status> {
-    Ok(client.list_quotas(ListQuotasRequest {}).await?.into_inner().quotas)
+async fn list(channel: &Authorized) -> Result<Vec<QuotaStatus>, Status> {
+    Ok(rpc::call(channel, &ListQuotasRequest {}).await?.quotas)
 }
 
 fn size_text(bytes: Option<u64>) -> String {

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use tercet_admin::placement::Placement;
 use tercet_proto::admin::v1::{DrainRequest, Role};
+use tercet_proto::rpc;
 use tokio::time::{Instant, sleep};
 
-use super::members::{Members, client, led_by};
+use super::members::{Members, led_by};
 use super::new_node::NewNode;
 use super::placement::{
     apply_moves, join_directory, leave_directory, replacement_moves, responding_nodes,
@@ -21,6 +22,7 @@ use super::placement::{
 use super::{busy_queues, plan};
 use crate::admin::{NodeView, placement};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::connection;
 use crate::error::Error;
 use crate::limits::{CHANGE_TIMEOUT, POLL_INTERVAL, STATUS_POLL_INTERVAL};
 use crate::local;
@@ -270,7 +272,8 @@ pub(super) async fn undrain(options: &CommonOptions, node: &str) -> Result<bool,
 }
 
 async fn set_drained(members: &Members<'_>, node: &str, drained: bool) -> Result<(), Error> {
-    let call = client(members.address(node)?)?.drain(DrainRequest { drained }).await;
+    let channel = connection::authorized(members.address(node)?)?;
+    let call = rpc::call(&channel, &DrainRequest { drained }).await;
     call.map(drop).map_err(|status| Error::call::<&str>("drain")(status.message()))
 }
 

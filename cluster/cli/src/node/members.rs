@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use tercet_admin::placement::{DIRECTORY, ShardMembers};
-use tercet_proto::admin::v1::members_client::MembersClient;
 use tercet_proto::admin::v1::{
     AddMemberRequest, AddShardRequest, PromoteMemberRequest, RemoveMemberRequest, Role,
     TransferLeaderRequest,
 };
-use tercet_proto::credentials::Authorized;
 use tercet_proto::limits::MAX_LAG_ENTRIES;
 use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_proto::rpc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -112,27 +111,28 @@ impl<'a> Members<'a> {
         shard: u32,
         change: ShardChange<'_>,
     ) -> Result<(), Status> {
-        let client = self.address(leader).and_then(client);
-        let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = self.address(leader).and_then(connection::authorized);
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let call = async {
             match change {
                 ShardChange::Add { node, grpc } => {
                     let (node, grpc) = (node.to_owned(), grpc.to_owned());
                     let request = AddMemberRequest { shard, node, grpc };
-                    client.add_member(request).await.map(drop)
+                    rpc::call(&channel, &request).await.map(drop)
                 }
                 ShardChange::Promote { node } => {
                     let request = PromoteMemberRequest { shard, node: node.to_owned() };
-                    client.promote_member(request).await.map(drop)
+                    rpc::call(&channel, &request).await.map(drop)
                 }
-                ShardChange::Create { nodes } => client
-                    .add_shard(AddShardRequest { shard, nodes: nodes.to_vec() })
-                    .await
-                    .map(drop),
+                ShardChange::Create { nodes } => {
+                    rpc::call(&channel, &AddShardRequest { shard, nodes: nodes.to_vec() })
+                        .await
+                        .map(drop)
+                }
                 ShardChange::Remove { node, keep_as_learner } => {
                     let request =
                         RemoveMemberRequest { shard, node: node.to_owned(), keep_as_learner };
-                    client.remove_member(request).await.map(drop)
+                    rpc::call(&channel, &request).await.map(drop)
                 }
             }
         };
@@ -207,9 +207,9 @@ impl<'a> Members<'a> {
                     return Ok(leader);
                 }
                 let to = to.unwrap_or_default().to_owned();
-                let mut client = admin::client(self.address(&leader)?)?;
-                let call = client.transfer_leader(TransferLeaderRequest { shard, to });
-                if let Err(status) = call.await {
+                let channel = connection::authorized(self.address(&leader)?)?;
+                let request = TransferLeaderRequest { shard, to };
+                if let Err(status) = rpc::call(&channel, &request).await {
                     reason = format!("shard {shard}: {}", status.message());
                 }
                 old_leader = old_leader.or(Some(leader));
@@ -228,9 +228,4 @@ pub(super) fn led_by(views: &[NodeView], node: &str) -> Vec<u32> {
     let shards = node_view.and_then(|view| view.reply.as_ref().ok()).into_iter();
     let shards = shards.flat_map(|status| &status.shards);
     shards.filter(|replica| replica.role() == Role::Leader).map(|replica| replica.shard).collect()
-}
-
-/// A client for changes of members, connected when it is first used.
-pub(super) fn client(address: &str) -> Result<MembersClient<Authorized>, Error> {
-    Ok(MembersClient::new(connection::authorized(address)?))
 }
