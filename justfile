@@ -2,14 +2,17 @@
 
 export CARGO_TARGET_DIR := env("CARGO_TARGET_DIR", env("HOME") / ".cache/tercet/target")
 
+# Without jemalloc and the slow suites.
+quick := "--no-default-features"
+
 # List these commands.
 help:
     @just --list --unsorted
 
 # Run the tests of a crate, or those whose names contain a word: just test tercet-queue-core dedup
 test crate *words: _setup
-    @if [ {{ crate }} = tercet-tests ]; then cargo build --bins; fi
-    PROPTEST_CASES="${PROPTEST_CASES:-4}" cargo test --package {{ crate }} --tests -- --quiet --skip measure_memory {{ words }}
+    @if [ {{ crate }} = tercet-tests ]; then cargo build {{ quick }} --bins; fi
+    PROPTEST_CASES="${PROPTEST_CASES:-4}" cargo test {{ quick }} --package {{ crate }} --tests -- --quiet --skip measure_memory {{ words }}
 
 # Check the format, the lints and the structure of the repository.
 check: _setup
@@ -23,7 +26,7 @@ ci:
 
 # Build and start the test server: just dev --queue orders
 dev *flags: _setup
-    cargo run --quiet --bin tercet -- dev {{ flags }}
+    cargo run --quiet {{ quick }} --bin tercet -- dev {{ flags }}
 
 # Run an hour of load with faults on a release build. Disk faults need root.
 soak *flags: _setup

@@ -5,6 +5,8 @@
 # The caller has set -euo pipefail and runs in the root of the repository. This file sets the caller's traps.
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/tercet/target}"
+# This shortens a build from scratch. Set it to 1 if you edit between two runs.
+export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 
 # Set to yes by a caller that needs them, before install_tools.
 needs_python=""

@@ -6,17 +6,11 @@ use tercet_tests::local::binary;
 use tercet_tests::repository::{read, root};
 use tercet_tests::skipped::report_skip;
 
-/// The environment variable that `tests/run --all` sets.
-const ALL_VARIABLE: &str = "RUN_ALL_TESTS";
 /// Exit code of the script on a machine that cannot run it.
 const EXIT_SKIPPED: i32 = 77;
 
 #[test]
 fn the_chart_works_as_its_guide_says() {
-    if std::env::var_os(ALL_VARIABLE).is_none() {
-        report_skip("the Helm chart is tested only by tests/run --all");
-        return;
-    }
     let programs = binary("tercet").parent().expect("a directory").to_owned();
     let mut script = Command::new(root().join("tests/deploy/chart"));
     let status = script.arg(root().join("deploy/helm/tercet")).arg(programs).status();

@@ -1,0 +1,8 @@
+//! The suites that mostly test our own tools, the packages or the guides. Only `./tests/run --all`
+//! builds them.
+
+mod install_guide;
+mod moving;
+mod opentofu;
+mod pages;
+mod site;
