@@ -6,6 +6,8 @@
 //!  single transfers ──> BatchingClient ──one call for all that are waiting──> Endpoints ──> server
 //!  other calls ────────────────────────────────────────────────────────────────^
 //! ```
+//!
+//! These call the ledger over gRPC. [`phone::PhoneClient`] makes the calls of a phone, over HTTP.
 
 mod batching_client;
 mod booking;
@@ -13,6 +15,7 @@ mod endpoints;
 mod ids;
 mod limits;
 mod packed_batch;
+pub mod phone;
 mod transfer;
 
 pub use batching_client::BatchingClient;

@@ -17,5 +17,9 @@ pub(crate) const MAX_SINGLE_CALLS: usize = 64;
 pub(crate) const MAX_TRANSFERS_PER_CALL: usize = 8192;
 /// Capacity of the queue of transfers that wait for the next call. Callers block while it is full.
 pub(crate) const MAX_TRANSFERS_WAITING: usize = 2 * MAX_TRANSFERS_PER_CALL;
+/// Timeout of a phone's call with its retries, unless the caller sets another one.
+pub(crate) const DEFAULT_PHONE_TIMEOUT: Duration = Duration::from_secs(30);
+/// An idle HTTP connection is not used after this time, because a node closes it after 20 s.
+pub(crate) const MAX_CONNECTION_IDLE: Duration = Duration::from_secs(15);
 
 const _: () = assert!(BACKOFF_FIRST.as_millis() <= BACKOFF_CAP.as_millis());

@@ -52,7 +52,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet", &["tercet-cli", "tercet-config", "tercet-queue-server"]),
     ("redpacket-ledger", &["tercet-machine"]),
     ("redpacket-packets", &["tercet-machine"]),
-    ("redpacket-client", &["redpacket-proto", "tercet-client", "tercet-proto"]),
+    ("redpacket-client", &["redpacket-proto", "tercet-client", "tercet-proto", "tercet-tls"]),
     (
         "redpacket-cli",
         &["redpacket-client", "redpacket-proto", "tercet-admin", "tercet-cli", "tercet-proto"],
