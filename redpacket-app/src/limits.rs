@@ -43,8 +43,6 @@ const MIB: usize = 1024 * 1024;
 pub(crate) const SET_LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Requests of a node that wait for sets without a leader. Further ones fail at once.
 pub(crate) const MAX_WAITING_FOR_SETS: usize = MAX_REQUESTS_IN_FLIGHT / 4;
-/// Pause between two attempts to reach a set.
-pub(crate) const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout of a request or call at another node: it covers the slowest one.
 pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may still answer after it has ceased to lead the set.

@@ -61,9 +61,9 @@ pub use recover_command::{RecoverCommand, RecoverShard};
 pub use restore::{AppendToFile, PutFiles, RestoreHooks, ShardBackup};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
-    Applied, Commit, ExportPart, ExportStream, Leader, MemberChange, MemberError,
-    OutboxStreamStatus, PendingReply, ProposeError, RaftGroup, ReadError, ReplicaHealth, Role,
-    ShardError, ShardStatus, Urgency, View,
+    Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,
+    MemberChange, MemberError, NoResponse, OutboxStreamStatus, PendingReply, ProposeError,
+    RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus, Urgency, View,
 };
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;

@@ -22,16 +22,17 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use redpacket_packets::SetId;
 use redpacket_packets::directory::DirectoryMachine;
-use tercet_replica::{Leader, RaftNode, TransportError};
+use tercet_replica::{
+    ErrorClass, Leader, LeaderMessage, LeaderRequest, NoResponse, RaftNode, Retries,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
 
 pub(crate) use self::call::{PeerCall, SetCall};
 pub(crate) use self::set::{LedgerShard, PacketShard, Set, SetShards};
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{
-    BUSY_RETRY_AFTER_MS, FORMER_LEADER_GRACE, FORWARD_RETRY_DELAY, FORWARD_TIMEOUT,
-    MAX_WAITING_FOR_SETS, SET_LEADER_TIMEOUT,
+    BUSY_RETRY_AFTER_MS, FORMER_LEADER_GRACE, FORWARD_TIMEOUT, MAX_WAITING_FOR_SETS,
+    SET_LEADER_TIMEOUT,
 };
 use crate::shard::Shard;
 
@@ -142,42 +143,61 @@ impl Sets {
         message: Bytes,
         repetition: Repetition,
     ) -> Result<Forwarded, Failure> {
-        let deadline = Instant::now() + SET_LEADER_TIMEOUT;
-        let (mut may_have_happened, mut permit) = (false, self.permit_to_wait(set)?);
-        loop {
-            let failure = match self.forward_once(set, message.clone()).await {
-                Ok((node, reply)) => {
-                    return Ok(Forwarded { node, reply, is_repeat: may_have_happened });
-                }
-                Err(failure) => failure,
-            };
-            may_have_happened |= matches!(failure, Failure::Unknown(_));
-            permit = permit.or_else(|| Arc::clone(&self.waiting).try_acquire_owned().ok());
-            let may_repeat = !may_have_happened || repetition == Repetition::Safe;
-            if !may_repeat || permit.is_none() || Instant::now() >= deadline {
-                return Err(if may_have_happened { after_commit(failure) } else { failure });
-            }
-            sleep(FORWARD_RETRY_DELAY).await;
+        let permit = self.permit_to_wait(set)?;
+        let mut request = SetRequest { sets: self, set, message, repetition, permit };
+        let mut retries = Retries::within(SET_LEADER_TIMEOUT);
+        let result = self.replica.ask_leader(set.packet_shard(), &mut request, &mut retries).await;
+        match result {
+            Ok(forwarded) => Ok(Forwarded { is_repeat: retries.is_in_doubt(), ..forwarded }),
+            Err(failure) if retries.is_in_doubt() => Err(after_commit(failure)),
+            Err(failure) => Err(failure),
         }
     }
+}
 
-    async fn forward_once(&self, set: SetId, message: Bytes) -> Result<(Leader, Bytes), Failure> {
-        let (replica, shard) = (&self.replica, set.packet_shard());
-        let text = |reason: &dyn std::fmt::Display| format!("set {set} does not answer: {reason}");
-        let leader = replica.find_leader(shard).await;
-        let leader = leader.map_err(|error| Failure::NotApplied(text(&error)))?;
-        let call = replica.forward_call(&leader, message, FORWARD_TIMEOUT);
-        let reply = replica.while_led_by(shard, &leader, Duration::ZERO, FORMER_LEADER_GRACE, call);
-        let failure = match reply.await {
-            Some(Ok(reply)) if !reply.is_empty() => return Ok((leader, reply)),
-            Some(Ok(_)) => Failure::NotApplied(text(&"it is moving to other nodes")),
-            Some(Err(error @ TransportError::Unreachable { .. })) => {
-                Failure::NotApplied(text(&error))
-            }
-            Some(Err(error @ TransportError::Broken { .. })) => Failure::Unknown(text(&error)),
-            None => Failure::Unknown(text(&"its leader has changed")),
-        };
-        replica.forget_leader(shard, &leader);
-        Err(failure)
+/// A message for the leader of a set's packet shard.
+struct SetRequest<'a> {
+    sets: &'a Sets,
+    set: SetId,
+    message: Bytes,
+    repetition: Repetition,
+    /// The permit to wait for a leader.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl LeaderRequest for SetRequest<'_> {
+    type Reply = Forwarded;
+    type Error = Failure;
+
+    fn message(&self, _: Duration) -> LeaderMessage {
+        LeaderMessage::forwarded_call(self.message.clone(), FORWARD_TIMEOUT, FORMER_LEADER_GRACE)
+    }
+
+    fn decode_response(&self, leader: &Leader, reply: Bytes) -> Result<Forwarded, Failure> {
+        if reply.is_empty() {
+            return Err(Failure::NotApplied(format!("set {} is moving to other nodes", self.set)));
+        }
+        Ok(Forwarded { node: leader.clone(), reply, is_repeat: false })
+    }
+
+    fn error_for(&self, reason: NoResponse) -> Failure {
+        let text = format!("set {} does not answer: {reason}", self.set);
+        if reason.is_lost() { Failure::Unknown(text) } else { Failure::NotApplied(text) }
+    }
+
+    /// The only error in a response says that the node does not serve the set.
+    fn classify(_: &Failure) -> ErrorClass {
+        ErrorClass::NotLeader
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.repetition == Repetition::Safe
+    }
+
+    fn may_pause(&mut self) -> bool {
+        if self.permit.is_none() {
+            self.permit = Arc::clone(&self.sets.waiting).try_acquire_owned().ok();
+        }
+        self.permit.is_some()
     }
 }

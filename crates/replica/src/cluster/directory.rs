@@ -20,8 +20,8 @@ use crate::errors::StartError;
 use crate::limits::MIN_REPLICAS;
 use crate::node::{RaftNode, RaftNodeConfig};
 use crate::shard::{
-    MemberChange, MemberError, OutboxSink as _, RaftGroup, ShardControl, ShardError, decode_reply,
-    hello_members,
+    MemberChange, MemberError, OutboxSink as _, RaftGroup, ShardControl as _, ShardError,
+    decode_reply, hello_members,
 };
 
 /// The timeout of a change of the topology, or of a linearizable read of it.
@@ -98,7 +98,9 @@ impl RaftNode {
         let (shards_per_unit, unit) =
             (self.config.shards_per_unit, Unit { first_members: members.to_vec() });
         let add = SystemCommand::AddUnits { first, shards_per_unit, units: vec![unit.clone()] };
-        propose(&*directory, add).await.map_err(unknown)?;
+        let add = Command::System(add);
+        let added = self.shards.propose(ShardId::DIRECTORY, RequestId::NONE, add, TIMEOUT).await;
+        added.and_then(decode_reply::<bool>).map_err(|error| unknown(error.into()))?;
         let topology = directory.current_topology(TIMEOUT).await;
         let topology = topology.map_err(|error| unknown(error.into()))?;
         let next = topology.shard_count() + 1;
@@ -128,12 +130,6 @@ fn check_members(members: &[u64], nodes: &BTreeMap<u64, String>) -> Result<(), M
     }
 }
 
-/// Returns whether the command has changed the topology.
-async fn propose(directory: &dyn ShardControl, command: SystemCommand) -> Result<bool, ShardError> {
-    let answer = directory.propose_encoded(RequestId::NONE, Command::System(command), TIMEOUT);
-    Ok(decode_reply(answer.await?)?)
-}
-
 /// The task that makes this node's changes to the topology.
 struct Keeper<D: Machine> {
     directory: RaftGroup<D>,
@@ -151,7 +147,7 @@ impl<D: Machine> Keeper<D> {
             let changed = if topology.units.is_empty() && self.directory.is_leader() {
                 self.list_first_shards().await
             } else if let Some(command) = self.zone_change(&topology) {
-                propose(&self.directory, command).await
+                self.propose(command).await
             } else if applied.changed().await.is_ok() {
                 continue;
             } else {
@@ -196,6 +192,12 @@ impl<D: Machine> Keeper<D> {
         nodes.sort_by_key(|candidate| candidate.node);
         let units = place_units(&mut nodes, self.initial_units, self.replicas);
         let (first, shards_per_unit) = (ShardId(1), self.config.shards_per_unit);
-        propose(&self.directory, SystemCommand::AddUnits { first, shards_per_unit, units }).await
+        self.propose(SystemCommand::AddUnits { first, shards_per_unit, units }).await
+    }
+
+    /// Returns whether the command has changed the topology.
+    async fn propose(&self, command: SystemCommand) -> Result<bool, ShardError> {
+        let answer = self.directory.submit_via_leader(Command::System(command), TIMEOUT).await?;
+        Ok(decode_reply(answer)?)
     }
 }

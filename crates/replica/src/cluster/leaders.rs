@@ -7,7 +7,6 @@
 //! Concurrent lookups of a shard share their requests. Without a call there is no lookup.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +16,15 @@ use parking_lot::Mutex;
 use tercet_machine::limits::MAX_SHARDS;
 use tercet_machine::{Answer, Command, FeatureLevel, Layout as _, Machine, RequestId, ShardId};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Shards;
-use crate::net::MembershipInfo;
+use crate::net::{MembershipInfo, Transport};
 use crate::node::RaftNode;
 use crate::shard::{
-    DEPOSED_LEADER_GRACE, Leader, MAX_RETRY_PAUSE, OutboxSink as _, ProposeError, RETRY_PAUSE,
-    ShardError, Urgency, check_feature_level, decode_reply, membership_of, send_proposal,
+    EncodedProposal, Leader, LeaderRequest, LeaderSource, OutboxSink as _, ProposalResult,
+    ProposalTarget, ProposeError, Retries, ShardControl, ShardError, Urgency, ask_leader,
+    check_feature_level, decode_reply, membership_of, propose_at_leader, while_led_by,
 };
 
 /// The pause between two lookups of a shard, and that after a lookup without a result.
@@ -166,58 +166,6 @@ impl Shards {
         merged
     }
 
-    fn forget_leader(&self, id: ShardId, leader: &Leader) {
-        if let Ok(replica) = self.find(id) {
-            replica.check_membership();
-        }
-        if let Some(remote) = self.remote.read().get(&id) {
-            let mut state = remote.state.lock();
-            state.is_trusted &= remote.leader.borrow().as_ref() != Some(leader);
-        }
-    }
-
-    /// Completes when another leader is known. Lookups begin after `expected`.
-    async fn wait_for_other_leader(&self, id: ShardId, leader: &Leader, expected: Duration) {
-        if let Some(replica) = self.find(id).ok().filter(|replica| replica.known_leader().is_some())
-        {
-            return replica.wait_for_other_leader(leader.node).await;
-        }
-        let remote = self.remote(id);
-        let check = async {
-            sleep(expected).await;
-            loop {
-                let since = Instant::now();
-                sleep(CURRENT_FOR).await;
-                if remote.state.lock().ended_at < Some(since) {
-                    Box::pin(self.look_up(id, &remote)).await;
-                }
-            }
-        };
-        let mut known = remote.leader.subscribe();
-        let is_other = |known: &Option<Leader>| known.as_ref().is_some_and(|known| known != leader);
-        tokio::select! {
-            () = check => {}
-            () = async { drop(known.wait_for(is_other).await) } => {}
-        }
-    }
-
-    async fn while_led_by<T>(
-        &self,
-        id: ShardId,
-        leader: &Leader,
-        expected: Duration,
-        grace: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut work = pin!(work);
-        tokio::select! {
-            biased;
-            result = &mut work => return Some(result),
-            () = self.wait_for_other_leader(id, leader, expected) => {}
-        }
-        timeout(grace, work).await.ok()
-    }
-
     /// Proposes a command to the leader of any shard, and retries while the error is `NotLeader`.
     pub(super) async fn propose(
         &self,
@@ -226,38 +174,115 @@ impl Shards {
         command: Command,
         deadline: Duration,
     ) -> Result<Answer, ProposeError> {
-        let (until, mut pause) = (Instant::now() + deadline, RETRY_PAUSE);
-        let remaining = || until.saturating_duration_since(Instant::now());
-        while !remaining().is_zero() {
-            if let Some(replica) = self.find(id).ok().filter(|shard| shard.known_leader().is_some())
-            {
-                return replica.propose_encoded(request, command, remaining()).await;
+        let proposal = EncodedProposal { urgency: Urgency::Awaited, request, command };
+        let (answer, _) = propose_at_leader(&self.any_shard(id), proposal, deadline).await?;
+        Ok(answer)
+    }
+
+    const fn any_shard(&self, id: ShardId) -> AnyShard<'_> {
+        AnyShard { shards: self, id }
+    }
+}
+
+/// A shard of which this node may or may not be a member. That can change between two attempts.
+struct AnyShard<'a> {
+    shards: &'a Shards,
+    id: ShardId,
+}
+
+impl AnyShard<'_> {
+    /// The local replica, unless other nodes may know the leader better.
+    fn informed_replica(&self) -> Option<Arc<dyn ShardControl>> {
+        self.shards.find(self.id).ok().filter(|replica| replica.known_leader().is_some())
+    }
+
+    /// Looks up the leader again and again, unless other callers do. Never completes.
+    async fn keep_looking_up(&self, remote: &RemoteShard, first_pause: Duration) {
+        sleep(first_pause).await;
+        loop {
+            let since = Instant::now();
+            sleep(CURRENT_FOR).await;
+            if remote.state.lock().ended_at < Some(since) {
+                Box::pin(self.shards.look_up(self.id, remote)).await;
             }
-            if let Ok(Some(leader)) = timeout_at(until, self.find_leader(id, None)).await {
-                let (transport, to) = (&*self.transport, (id, &leader));
-                let sent =
-                    send_proposal(transport, to, Urgency::Awaited, request, &command, remaining());
-                let answer =
-                    self.while_led_by(id, &leader, Duration::ZERO, DEPOSED_LEADER_GRACE, sent);
-                let lost =
-                    || ProposeError::Unknown("the leader changed before it replied".to_owned());
-                let answer = answer.await.unwrap_or_else(|| Err(lost()));
-                if matches!(answer, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown(_)))
-                {
-                    self.forget_leader(id, &leader);
-                }
-                if !matches!(answer, Err(ProposeError::NotLeader { .. })) {
-                    return answer.map(|(answer, _)| answer);
-                }
-            }
-            sleep(pause.min(remaining())).await;
-            pause = (pause * 2).min(MAX_RETRY_PAUSE);
         }
-        Err(ProposeError::NotLeader { leader: None })
+    }
+}
+
+impl LeaderSource for AnyShard<'_> {
+    fn node(&self) -> u64 {
+        self.shards.node
+    }
+
+    fn transport(&self) -> &dyn Transport {
+        &*self.shards.transport
+    }
+
+    async fn find_leader(&self) -> Option<Leader> {
+        let leader = self.shards.find_leader(self.id, None).await?;
+        self.shards.transport.register_peer(leader.node, &leader.address);
+        Some(leader)
+    }
+
+    fn forget_leader(&self, node: u64) {
+        if let Ok(replica) = self.shards.find(self.id) {
+            replica.check_membership();
+        }
+        if let Some(remote) = self.shards.remote.read().get(&self.id) {
+            let mut state = remote.state.lock();
+            state.is_trusted &= remote.leader.borrow().as_ref().is_none_or(|it| it.node != node);
+        }
+    }
+
+    async fn wait_for_other_leader(&self, node: u64, expected: Duration) {
+        if let Some(replica) = self.informed_replica() {
+            return replica.wait_for_other_leader(node).await;
+        }
+        let remote = self.shards.remote(self.id);
+        let mut known = remote.leader.subscribe();
+        let other_leader = known.wait_for(|known| known.as_ref().is_some_and(|it| it.node != node));
+        tokio::select! {
+            biased;
+            () = async { drop(other_leader.await) } => {}
+            () = self.keep_looking_up(&remote, expected) => {}
+        }
+    }
+
+    async fn wait_for_leader_change(&self) {
+        match self.informed_replica() {
+            Some(replica) => replica.wait_for_leader_change().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl ProposalTarget for AnyShard<'_> {
+    fn shard(&self) -> ShardId {
+        self.id
+    }
+
+    async fn propose_here(
+        &self,
+        proposal: &EncodedProposal,
+        time_limit: Duration,
+    ) -> Option<ProposalResult> {
+        self.informed_replica()?.propose_here(proposal, time_limit).await
     }
 }
 
 impl RaftNode {
+    /// Runs a request at the leader of any shard, which may be this node. It finds the leader, gives
+    /// an attempt up when the leader changes, and retries while that is safe and `retries` has time
+    /// left. Returns the result of the last attempt; see also [`Retries::is_in_doubt`].
+    pub async fn ask_leader<R: LeaderRequest>(
+        &self,
+        id: ShardId,
+        request: &mut R,
+        retries: &mut Retries,
+    ) -> Result<R::Reply, R::Error> {
+        ask_leader(&self.shards.any_shard(id), request, retries).await
+    }
+
     /// The leader of any shard, which may be this node. It may be out of date: call
     /// [`Self::forget_leader`] if it refuses a call or does not answer. After `NoLeader`, pause and
     /// try again.
@@ -274,7 +299,7 @@ impl RaftNode {
 
     /// Makes the next [`Self::find_leader`] look up the leader, unless another one is known by now.
     pub fn forget_leader(&self, id: ShardId, leader: &Leader) {
-        self.shards.forget_leader(id, leader);
+        self.shards.any_shard(id).forget_leader(leader.node);
     }
 
     /// False while a shard is known to have no leader. It is then looked up in the background.
@@ -292,17 +317,17 @@ impl RaftNode {
         !has_failed
     }
 
-    /// As [`crate::RaftGroup::while_led_by`], for any shard. `expected` is how long `work` waits on
-    /// purpose, as a long poll does. Only after that does a non-member check the leader.
-    pub fn while_led_by<T>(
+    /// Runs `work`, a request to `leader`. Gives up with `None` if it has not ended `grace` after
+    /// another leader is known. `expected` is as [`LeaderRequest::wait`].
+    pub async fn while_led_by<T>(
         &self,
         id: ShardId,
         leader: &Leader,
         expected: Duration,
         grace: Duration,
         work: impl Future<Output = T>,
-    ) -> impl Future<Output = Option<T>> {
-        self.shards.while_led_by(id, leader, expected, grace, work)
+    ) -> Option<T> {
+        while_led_by(&self.shards.any_shard(id), leader.node, expected, grace, work).await
     }
 
     /// As [`crate::RaftGroup::propose_via_leader`], for any shard with the state machine `M`.

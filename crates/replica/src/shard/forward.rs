@@ -8,26 +8,26 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{Answer, Command, Layout as _, Machine, RequestId, ShardId};
-use tokio::time::Instant;
+use tercet_machine::{Answer, Command, Layout as _, Machine, Reader, RequestId, ShardId};
+use tokio::time::timeout;
 
 use super::Urgency;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::handle::{Applied, RaftGroup, View, unknown};
-use crate::net::{ConnectionClass, ProposeResponse, Request, Transport, TransportError, call};
+use super::leader_request::{
+    ErrorClass, LeaderMessage, LeaderRequest, LeaderSource, NoResponse, Retries, ask_leader,
+};
+use super::proposer::ProposalResult;
+use crate::net::{ConnectionClass, ProposeResponse, Request, Transport};
 use crate::raft_types::LogId;
 
 /// How long a follower waits for the leader's read index before it retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first and the longest pause between two attempts while there is no leader.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
-pub(crate) const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long a node still waits for a deposed leader's reply. That leader may have committed the
-/// entry before it was deposed.
-pub(crate) const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
+/// How long a node still waits for a deposed leader's reply.
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(20);
 
 impl<M: Machine> RaftGroup<M> {
     /// Proposes a command to the leader, from any node. `deadline` limits the whole call, including
@@ -52,55 +52,27 @@ impl<M: Machine> RaftGroup<M> {
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_feature_level(command)?;
         let command = Command::Machine(command.to_bytes());
-        let (answer, log_id) = self.submit_via_leader(urgency, request, command, deadline).await?;
+        let proposal = EncodedProposal { urgency, request, command };
+        let (answer, log_id) = propose_at_leader(self, proposal, deadline).await?;
         self.decode_answer(answer, log_id)
     }
 
-    /// Submits an encoded command to the leader, and retries while the error is `NotLeader`.
-    /// Returns the answer and the id of its log entry.
+    /// As [`Self::propose_via_leader`], for a command that is encoded already.
     pub(crate) async fn submit_via_leader(
         &self,
-        urgency: Urgency,
-        request: RequestId,
         command: Command,
         deadline: Duration,
-    ) -> Result<(Answer, LogId), ProposeError> {
-        let until = Instant::now() + deadline;
-        let mut pause = RETRY_PAUSE;
-        loop {
-            let remaining = until.saturating_duration_since(Instant::now());
-            let result = match self.leader() {
-                // Boxed, so that proposals on the leader do not pay for the size of this future.
-                Some(leader) if leader.node != self.0.node => {
-                    Box::pin(self.forward(&leader, urgency, request, &command, remaining)).await
-                }
-                _ => match tokio::time::timeout(
-                    remaining,
-                    self.submit_with_urgency(urgency, request, command.clone()),
-                )
-                .await
-                {
-                    Ok(result) => result,
-                    Err(_) => unknown("no reply in time"),
-                },
-            };
-            match result {
-                Err(ProposeError::NotLeader { .. }) if remaining > pause => {
-                    self.0.leadership.request_refresh();
-                    self.pause_for_leader(pause).await;
-                    pause = (pause * 2).min(MAX_RETRY_PAUSE);
-                }
-                other => return other,
-            }
-        }
+    ) -> Result<Answer, ProposeError> {
+        let proposal =
+            EncodedProposal { urgency: Urgency::Awaited, request: RequestId::NONE, command };
+        let (answer, _) = propose_at_leader(self, proposal, deadline).await?;
+        Ok(answer)
     }
 
-    /// Waits until the leader changes, but at most for `pause`. The limit is needed because the
-    /// leader may never change: it may just not have been ready yet.
-    async fn pause_for_leader(&self, pause: Duration) {
-        let current_leader = self.current_leader();
-        // Both results lead to a retry.
-        let _ = tokio::time::timeout(pause, self.wait_for_new_leader(current_leader)).await;
+    /// Whether this node knows a leader on another node. If it knows none, its own replica says why
+    /// a request cannot run.
+    fn is_led_elsewhere(&self) -> bool {
+        self.leader().is_some_and(|leader| leader.node != self.0.node)
     }
 
     /// Completes when this node sees a leader other than `leader`.
@@ -130,110 +102,217 @@ impl<M: Machine> RaftGroup<M> {
         self.wait_for_new_leader(Some(self.0.node)).await;
     }
 
-    /// Runs `work`, a request to `leader`. Gives up with `None` if it has not ended `grace` after
-    /// this node sees that the leader has changed. The connection to a hung leader stays open, so
-    /// waiting for the request's timeout would take much longer.
-    pub async fn while_led_by<T>(
-        &self,
-        leader: u64,
-        grace: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut work = std::pin::pin!(work);
-        tokio::select! {
-            biased;
-            result = &mut work => return Some(result),
-            () = self.wait_for_new_leader(Some(leader)) => {}
-        }
-        tokio::time::timeout(grace, work).await.ok()
-    }
-
-    async fn forward(
-        &self,
-        leader: &Leader,
-        urgency: Urgency,
-        request: RequestId,
-        command: &Command,
-        remaining: Duration,
-    ) -> Result<(Answer, LogId), ProposeError> {
-        let (transport, id) = (&*self.0.transport, self.0.id);
-        let sent = send_proposal(transport, (id, leader), urgency, request, command, remaining);
-        let answer = self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, sent).await;
-        answer.unwrap_or_else(|| unknown("the leader changed before it replied"))
-    }
-
     /// As [`Self::read`], on any member. Fails with `NotLeader` at once on a non-member.
     pub async fn read_via_leader<T>(
         &self,
         deadline: Duration,
         read: impl Fn(&View<'_, M>) -> T,
     ) -> Result<T, ReadError> {
-        let get_read_index = Box::pin(async {
-            loop {
-                if self.is_non_member() {
-                    return Err(ReadError::NotLeader { leader: self.leader() });
-                }
-                match self.leader_read_index().await {
-                    Ok(index) => return Ok(index),
-                    Err(ReadError::NotLeader { .. }) => self.pause_for_leader(RETRY_PAUSE).await,
-                    Err(stopped) => return Err(stopped),
-                }
-            }
-        });
-        let waited = tokio::time::timeout(deadline, async {
-            let index = get_read_index.await?;
-            let mut applied = self.applied_index();
-            let reached = applied.wait_for(|applied| *applied >= index).await;
-            reached
-                .map(|_| ())
-                .map_err(|_| ReadError::Stopped("the replica is stopping".to_owned()))
-        });
-        waited.await.unwrap_or_else(|_| Err(ReadError::NotLeader { leader: self.leader() }))?;
+        let waited = timeout(deadline, Box::pin(self.catch_up_with_leader(deadline))).await;
+        waited.unwrap_or_else(|_| Err(ReadError::NotLeader { leader: self.leader() }))?;
         self.read_stale(read)
     }
 
-    async fn leader_read_index(&self) -> Result<u64, ReadError> {
-        let Some(leader) = self.leader().filter(|leader| leader.node != self.0.node) else {
-            return self.read_index().await;
-        };
-        let message = Request::ReadIndex;
-        let response =
-            self.call_peer(ConnectionClass::Forward, &leader.address, message, READ_INDEX_TIMEOUT);
-        let response = self.while_led_by(leader.node, DEPOSED_LEADER_GRACE, response).await;
-        let index = response
-            .and_then(Result::ok)
-            .and_then(|body| tercet_machine::Reader::new(body).u64().ok());
-        index.ok_or(ReadError::NotLeader { leader: Some(leader) })
+    /// Waits until this replica has applied all that was acknowledged before the call.
+    async fn catch_up_with_leader(&self, deadline: Duration) -> Result<(), ReadError> {
+        let mut request = ReadIndexRequest { shard: self };
+        let index = ask_leader(self, &mut request, &mut Retries::within(deadline)).await?;
+        let mut applied = self.applied_index();
+        let reached = applied.wait_for(|applied| *applied >= index).await;
+        reached.map(drop).map_err(|_| ReadError::Stopped("the replica is stopping".to_owned()))
     }
 }
 
-/// Sends a command once to the leader of a shard. Returns the answer and the id of its log entry.
-pub(crate) async fn send_proposal(
-    transport: &dyn Transport,
-    (shard, leader): (ShardId, &Leader),
-    urgency: Urgency,
-    request: RequestId,
-    command: &Command,
-    time_limit: Duration,
-) -> Result<(Answer, LogId), ProposeError> {
-    let (is_system, bytes) = match command {
-        Command::System(system) => (true, system.to_bytes()),
-        Command::Machine(bytes) => (false, bytes.clone()),
-    };
-    let message = Request::Propose { request, urgency, is_system, command: bytes }.encode(shard);
-    let sent = call(transport, ConnectionClass::Forward, &leader.address, message, time_limit);
-    let body = match sent.await {
-        Ok(body) => body,
-        Err(TransportError::Unreachable { .. }) => {
-            return Err(ProposeError::NotLeader { leader: None });
+impl<M: Machine> LeaderSource for RaftGroup<M> {
+    fn node(&self) -> u64 {
+        self.0.node
+    }
+
+    fn transport(&self) -> &dyn Transport {
+        &*self.0.transport
+    }
+
+    async fn find_leader(&self) -> Option<Leader> {
+        self.leader()
+    }
+
+    fn forget_leader(&self, _: u64) {
+        // Raft corrects the leader by itself, unless this node was removed from the shard.
+        self.0.leadership.request_refresh();
+    }
+
+    fn wait_for_other_leader(&self, node: u64, _: Duration) -> impl Future<Output = ()> + Send {
+        self.wait_for_new_leader(Some(node))
+    }
+
+    fn wait_for_leader_change(&self) -> impl Future<Output = ()> + Send {
+        self.wait_for_new_leader(self.current_leader())
+    }
+}
+
+/// A command on its way to the leader.
+pub(crate) struct EncodedProposal {
+    pub urgency: Urgency,
+    pub request: RequestId,
+    pub command: Command,
+}
+
+/// A shard that commands can be proposed to, with or without a replica on this node.
+pub(crate) trait ProposalTarget: LeaderSource {
+    fn shard(&self) -> ShardId;
+
+    /// Proposes a command once, to the replica on this node. Returns `None` if there is none, or if
+    /// another node leads.
+    fn propose_here(
+        &self,
+        proposal: &EncodedProposal,
+        time_limit: Duration,
+    ) -> impl Future<Output = Option<ProposalResult>> + Send;
+}
+
+impl<M: Machine> ProposalTarget for RaftGroup<M> {
+    fn shard(&self) -> ShardId {
+        self.0.id
+    }
+
+    async fn propose_here(
+        &self,
+        proposal: &EncodedProposal,
+        time_limit: Duration,
+    ) -> Option<ProposalResult> {
+        if self.is_led_elsewhere() {
+            return None;
         }
-        Err(error @ TransportError::Broken { .. }) => return unknown(&error.to_string()),
-    };
-    match ProposeResponse::from_bytes(&body) {
-        Ok(ProposeResponse::Applied { answer, log_id }) => Ok((answer, log_id)),
-        Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
-        Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
-        Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
-        Err(error) => unknown(&format!("the leader's response does not decode: {error}")),
+        let EncodedProposal { urgency, request, command } = proposal;
+        let submitted = self.submit_with_urgency(*urgency, *request, command.clone());
+        Some(timeout(time_limit, submitted).await.unwrap_or_else(|_| unknown("no reply in time")))
+    }
+}
+
+/// Proposes a command to the leader, and retries while the error is `NotLeader`. Returns the answer
+/// and the id of its log entry.
+pub(crate) async fn propose_at_leader(
+    target: &impl ProposalTarget,
+    proposal: EncodedProposal,
+    deadline: Duration,
+) -> ProposalResult {
+    let mut request = ProposeRequest { target, proposal };
+    ask_leader(target, &mut request, &mut Retries::within(deadline)).await
+}
+
+struct ProposeRequest<'a, T> {
+    target: &'a T,
+    proposal: EncodedProposal,
+}
+
+impl<T: ProposalTarget> LeaderRequest for ProposeRequest<'_, T> {
+    type Reply = (Answer, LogId);
+    type Error = ProposeError;
+
+    fn run_here(&self, time_left: Duration) -> impl Future<Output = Option<ProposalResult>> + Send {
+        self.target.propose_here(&self.proposal, time_left)
+    }
+
+    fn message(&self, time_left: Duration) -> LeaderMessage {
+        let EncodedProposal { urgency, request, .. } = self.proposal;
+        let (is_system, command) = match &self.proposal.command {
+            Command::System(system) => (true, system.to_bytes()),
+            Command::Machine(bytes) => (false, bytes.clone()),
+        };
+        let message = Request::Propose { request, urgency, is_system, command };
+        replica_message(self.target.shard(), &message, time_left)
+    }
+
+    fn decode_response(&self, _: &Leader, response: Bytes) -> ProposalResult {
+        match ProposeResponse::from_bytes(&response) {
+            Ok(ProposeResponse::Applied { answer, log_id }) => Ok((answer, log_id)),
+            Ok(ProposeResponse::NotLeader) => Err(ProposeError::NotLeader { leader: None }),
+            Ok(ProposeResponse::NotApplied(reason)) => Err(ProposeError::NotApplied(reason)),
+            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
+            Err(error) => unknown(&format!("the leader's response does not decode: {error}")),
+        }
+    }
+
+    fn error_for(&self, reason: NoResponse) -> ProposeError {
+        if reason.is_lost() {
+            ProposeError::Unknown(reason.to_string())
+        } else {
+            ProposeError::NotLeader { leader: None }
+        }
+    }
+
+    fn classify(error: &ProposeError) -> ErrorClass {
+        match error {
+            ProposeError::NotLeader { .. } => ErrorClass::NotLeader,
+            ProposeError::Unknown(_) => ErrorClass::Unknown,
+            ProposeError::Refused(_) | ProposeError::NotApplied(_) => ErrorClass::Final,
+        }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+}
+
+/// Asks for the index that a replica must have applied for a linearizable read.
+struct ReadIndexRequest<'a, M: Machine> {
+    shard: &'a RaftGroup<M>,
+}
+
+impl<M: Machine> ReadIndexRequest<'_, M> {
+    fn not_leader(&self) -> ReadError {
+        ReadError::NotLeader { leader: self.shard.leader() }
+    }
+}
+
+impl<M: Machine> LeaderRequest for ReadIndexRequest<'_, M> {
+    type Reply = u64;
+    type Error = ReadError;
+
+    async fn run_here(&self, _: Duration) -> Option<Result<u64, ReadError>> {
+        if self.shard.is_non_member() {
+            return Some(Err(self.not_leader()));
+        }
+        if self.shard.is_led_elsewhere() {
+            return None;
+        }
+        Some(self.shard.read_index().await)
+    }
+
+    fn message(&self, _: Duration) -> LeaderMessage {
+        replica_message(self.shard.id(), &Request::ReadIndex, READ_INDEX_TIMEOUT)
+    }
+
+    fn decode_response(&self, _: &Leader, response: Bytes) -> Result<u64, ReadError> {
+        Reader::new(response).u64().map_err(|_| self.not_leader())
+    }
+
+    fn error_for(&self, _: NoResponse) -> ReadError {
+        self.not_leader()
+    }
+
+    fn classify(error: &ReadError) -> ErrorClass {
+        match error {
+            ReadError::NotLeader { .. } => ErrorClass::NotLeader,
+            ReadError::Stopped(_) => ErrorClass::Final,
+        }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    fn may_pause(&mut self) -> bool {
+        !self.shard.is_non_member()
+    }
+}
+
+/// A message for the leader's replica of a shard.
+fn replica_message(shard: ShardId, request: &Request, time_limit: Duration) -> LeaderMessage {
+    LeaderMessage {
+        class: ConnectionClass::Forward,
+        bytes: request.encode(shard),
+        time_limit,
+        grace: DEPOSED_LEADER_GRACE,
     }
 }

@@ -215,15 +215,8 @@ pub(super) async fn deliver_to<M: Machine>(
     shard: &RaftGroup<M>,
     deliver: SystemCommand,
 ) -> Result<DeliveryReply, ShardError> {
-    let answer = shard
-        .submit_via_leader(
-            Urgency::Awaited,
-            RequestId::NONE,
-            Command::System(deliver),
-            DELIVER_TIMEOUT,
-        )
-        .await;
-    Ok(decode_reply(answer?.0)?)
+    let answer = shard.submit_via_leader(Command::System(deliver), DELIVER_TIMEOUT).await?;
+    Ok(decode_reply(answer)?)
 }
 
 /// The backlog of one outbox stream.

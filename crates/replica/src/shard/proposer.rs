@@ -36,7 +36,7 @@ const RECORD_LENGTH_BYTES: usize = 4;
 /// An upper bound of the size of any other system command.
 const MAX_SYSTEM_COMMAND_BYTES: usize = 64;
 
-pub(super) type ProposalResult = Result<(Answer, LogId), ProposeError>;
+pub(crate) type ProposalResult = Result<(Answer, LogId), ProposeError>;
 
 /// A command that waits for its log entry.
 pub(super) struct Proposal {

@@ -9,20 +9,20 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{
-    Answer, Command, DeliveryReply, Machine, RequestId, ShardId, SystemCommand, Topology,
-};
+use tercet_machine::{DeliveryReply, Machine, ShardId, SystemCommand, Topology};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Urgency;
-use super::errors::{Leader, ProposeError, ReadError, ShardError};
+use super::errors::{Leader, ReadError, ShardError};
 use super::export::ExportStream;
+use super::forward::{EncodedProposal, ProposalTarget};
 use super::handle::RaftGroup;
 use super::health::ReplicaHealth;
 use super::leader_balance;
+use super::leader_request::LeaderSource;
 use super::membership::{self, MemberChange, MemberError};
 use super::outbox_relay::{OutboxSink, deliver_to};
+use super::proposer::ProposalResult;
 use crate::state::StoreScrubStep;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,13 +120,14 @@ pub(crate) trait ShardControl: OutboxSink {
     fn wait_for_other_leader(&self, leader: u64) -> BoxFuture<'_, ()>;
     /// Checks soon whether this node is still a member.
     fn check_membership(&self);
-    /// Proposes a command through the leader.
-    fn propose_encoded(
-        &self,
-        request: RequestId,
-        command: Command,
-        deadline: Duration,
-    ) -> BoxFuture<'_, Result<Answer, ProposeError>>;
+    /// See [`LeaderSource::wait_for_leader_change`].
+    fn wait_for_leader_change(&self) -> BoxFuture<'_, ()>;
+    /// See [`ProposalTarget::propose_here`].
+    fn propose_here<'a>(
+        &'a self,
+        proposal: &'a EncodedProposal,
+        time_limit: Duration,
+    ) -> BoxFuture<'a, Option<ProposalResult>>;
     fn clear_read_only(&self);
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
@@ -315,15 +316,16 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         self.0.leadership.request_refresh();
     }
 
-    fn propose_encoded(
-        &self,
-        request: RequestId,
-        command: Command,
-        deadline: Duration,
-    ) -> BoxFuture<'_, Result<Answer, ProposeError>> {
-        Box::pin(async move {
-            Ok(self.submit_via_leader(Urgency::Awaited, request, command, deadline).await?.0)
-        })
+    fn wait_for_leader_change(&self) -> BoxFuture<'_, ()> {
+        Box::pin(LeaderSource::wait_for_leader_change(self))
+    }
+
+    fn propose_here<'a>(
+        &'a self,
+        proposal: &'a EncodedProposal,
+        time_limit: Duration,
+    ) -> BoxFuture<'a, Option<ProposalResult>> {
+        Box::pin(ProposalTarget::propose_here(self, proposal, time_limit))
     }
 
     fn reclaim_leadership(&self, cluster: Arc<dyn OutboxSink>) {
