@@ -284,8 +284,6 @@ pub(crate) const GRPC_CONNECTION_TIMEOUTS: ConnectionTimeouts = ConnectionTimeou
 pub(crate) const HTTP_HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size of the request line and the headers.
 pub(crate) const MAX_HTTP_HEADER_BYTES: usize = 16 * 1024;
-/// Timeout for the body of an HTTP request.
-pub(crate) const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of gRPC keepalives, and the timeout for their replies.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);

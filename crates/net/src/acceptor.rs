@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::limits::{DRAIN_TIMEOUT, LOG_INTERVAL, MAX_DRAIN_BYTES};
+use crate::limits::{DRAIN_TIMEOUT, HTTP_TLS_BUFFER_BYTES, LOG_INTERVAL, MAX_DRAIN_BYTES};
 use crate::peer_stream::PeerStream;
 use crate::proxies::{ProxyNetwork, TrustedProxies};
 use crate::socket::Socket;
@@ -91,7 +91,13 @@ impl Acceptor {
         let address = stream.peer_address();
         let handshake = TlsAcceptor::from(config).accept(stream).into_fallible();
         let (error, stream) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => return Some(PeerStream::encrypted(stream.into(), proxies)),
+            Ok(Ok(mut stream)) => {
+                if tls.protocol == Protocol::Http {
+                    let (_, session) = stream.get_mut();
+                    session.set_buffer_limit(Some(HTTP_TLS_BUFFER_BYTES));
+                }
+                return Some(PeerStream::encrypted(stream.into(), proxies));
+            }
             Ok(Err(failed)) => failed,
             Err(_) => {
                 self.record_rejection(address, "no TLS handshake in time");

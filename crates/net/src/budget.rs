@@ -23,6 +23,10 @@ pub struct Budget {
     total: Option<Arc<Budget>>,
 }
 
+/// Tells budgets apart while they exist. Clones have the same id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BudgetId(usize);
+
 /// Bytes taken from a budget; returned on drop.
 #[derive(Debug)]
 pub struct BudgetPermit {
@@ -63,6 +67,10 @@ impl Budget {
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn id(&self) -> BudgetId {
+        BudgetId(Arc::as_ptr(&self.used).addr())
     }
 
     fn take(&self, bytes: usize) -> bool {

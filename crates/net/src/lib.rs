@@ -4,13 +4,13 @@
 //!  ca.crt, tls.crt, tls.key ─> CertReloader ─┬─> Acceptor   incoming connections ─> PeerStream
 //!                                            └─> Connector  outgoing connections
 //!  ConnectionLimiter, Budget, SharedBudget: limits on connections and memory
+//!  BodyReader, RequestMessages, charge_response: charge requests and unread responses to a budget
 //!  Admission: sheds calls that would wait for too long
 //!  Shutdown: the order in which a server ends its connections
 //! ```
 
 mod acceptor;
 mod admission;
-mod body;
 mod budget;
 mod connection_limiter;
 mod cross_site;
@@ -19,8 +19,10 @@ mod identity;
 mod incoming;
 mod limits;
 mod listeners;
+mod peer_body;
 mod peer_stream;
 mod proxies;
+mod request_body;
 mod request_messages;
 mod schema;
 mod server_connection;
@@ -31,17 +33,19 @@ mod write_timeout;
 
 pub use acceptor::Acceptor;
 pub use admission::{Admission, RunningCall};
-pub use body::{BodyError, BodyLimits, LimitedBody};
 pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use connection_limiter::{ConnectionLimiter, Protection};
 pub use cross_site::{cross_site, foreign_site, is_own_host};
 pub use http_server::{HttpLimits, route, serve_http_connection};
 pub use identity::TlsIdentity;
 pub use incoming::{Incoming, listen};
+pub use limits::{MIN_COUNTED_RESPONSE_BYTES, SMALL_BODY_BYTES};
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
+pub use peer_body::{PeerBody, PeerBodyLimits};
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};
-pub use request_messages::{ChargedMessage, MessageError, MessageLimits, RequestMessages};
+pub use request_body::{BodyError, BodyReader, ChargedBody};
+pub use request_messages::{ChargedMessage, MessageLimits, RequestMessages};
 pub use schema::{MessageType, Schema};
 pub use server_connection::{ConnectionTimeouts, ServerConnection};
 pub use shutdown::{InFlight, Shutdown};
@@ -50,4 +54,6 @@ pub use tercet_tls::{
     AUTHORITY_FILE, CERT_CHECK_INTERVAL, CERTIFICATE_FILE, CertName, CertReloader, CertStatus,
     Connector, KEY_FILE, Protocol, Stream, TlsError,
 };
-pub use unread_response::{Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, holding};
+pub use unread_response::{
+    Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, charge_response, holding,
+};

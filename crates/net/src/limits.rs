@@ -40,6 +40,19 @@ pub(crate) const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const PROXY_HEADER_PAUSE: Duration = Duration::from_millis(10);
 /// Bytes of such a header, with its extensions.
 pub(crate) const MAX_PROXY_HEADER_BYTES: usize = 2 * 1024;
+/// Timeout for reading a whole HTTP body.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the body of a refused request is read and discarded.
+pub(crate) const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// At most this multiple of the size limit is discarded from a refused body.
+pub(crate) const DRAIN_FACTOR: usize = 3;
+/// An HTTP body up to this size is read even if its budget is exhausted. Behind a load balancer all
+/// clients share one address, so a stranger's unfinished bodies would otherwise stop every call.
+pub const SMALL_BODY_BYTES: usize = 8 * 1024;
+/// Smaller responses are not charged, because their stream or connection takes as much memory.
+pub const MIN_COUNTED_RESPONSE_BYTES: usize = 4 * 1024;
+/// Bytes of an HTTP response that TLS may keep after the response is no longer charged: one record.
+pub(crate) const HTTP_TLS_BUFFER_BYTES: usize = 16 * 1024;
 /// Memory that a call takes besides its request.
 pub(crate) const CALL_BYTES: usize = 4 * 1024;
 /// Memory that decoding may add to the size of a request. An empty element of a list takes 2 bytes

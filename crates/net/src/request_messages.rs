@@ -18,27 +18,11 @@ use tokio::time::{Sleep, sleep};
 
 use crate::budget::{Budget, BudgetPermit};
 use crate::limits::{CALL_BYTES, MAX_DECODING_BYTES};
+use crate::request_body::BodyError;
 use crate::schema::MessageType;
 
 /// A gRPC message starts with a flag byte and a u32 length.
 const HEADER_BYTES: usize = 5;
-
-/// Why a request was not read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MessageError {
-    /// The caller has too much in progress. It may try again.
-    #[error("too many request bytes are in progress; retry later")]
-    BudgetExhausted,
-    /// The message was too slow, or was cut off.
-    #[error("the request did not arrive in time")]
-    Incomplete,
-    /// The message has too many bytes or fields.
-    #[error("the request is too large, or holds too many messages, headers or attributes")]
-    TooLarge,
-    /// The message is compressed.
-    #[error("compressed requests are not supported")]
-    Compressed,
-}
 
 /// Limits of the messages of one request.
 #[derive(Clone, Debug)]
@@ -77,7 +61,7 @@ pub struct RequestMessages {
     /// `None` after its end, or after an error.
     body: Option<Body>,
     limits: MessageLimits,
-    arrived: VecDeque<Result<ChargedMessage, MessageError>>,
+    arrived: VecDeque<Result<ChargedMessage, BodyError>>,
     /// The part of the next message that has arrived.
     partial: Vec<u8>,
     /// Its size with the header, and its permit, once its header has arrived.
@@ -94,21 +78,18 @@ impl RequestMessages {
     }
 
     /// Reads the only message of a call that is not a stream. The timeout starts at once.
-    pub async fn read_one(
-        body: Body,
-        limits: MessageLimits,
-    ) -> Result<ChargedMessage, MessageError> {
+    pub async fn read_one(body: Body, limits: MessageLimits) -> Result<ChargedMessage, BodyError> {
         let timeout = limits.timeout;
         let mut messages = Self::new(body, limits);
         let first = tokio::time::timeout(timeout, async {
             let first = messages.next().await?;
             // Dropping the body before its end would reset the stream.
             if first.is_ok() && messages.next().await.is_some() {
-                return Some(Err(MessageError::TooLarge));
+                return Some(Err(BodyError::TooLarge));
             }
             Some(first)
         });
-        first.await.ok().flatten().unwrap_or(Err(MessageError::Incomplete))
+        first.await.ok().flatten().unwrap_or(Err(BodyError::Incomplete))
     }
 
     /// Reads the only message of a call, and passes the call on. The message counts until the call
@@ -117,14 +98,14 @@ impl RequestMessages {
         request: Request,
         next: Next,
         limits: MessageLimits,
-    ) -> Result<Response, MessageError> {
+    ) -> Result<Response, BodyError> {
         let (parts, body) = request.into_parts();
         let ChargedMessage { frame, permit: _permit } = Self::read_one(body, limits).await?;
         Ok(next.run(Request::from_parts(parts, frame.into())).await)
     }
 
     /// The next message, or `None` after the last one and after an error. Cancel-safe.
-    pub async fn next(&mut self) -> Option<Result<ChargedMessage, MessageError>> {
+    pub async fn next(&mut self) -> Option<Result<ChargedMessage, BodyError>> {
         poll_fn(|context| {
             if self.arrived.is_empty() {
                 self.arrived.shrink_to(64);
@@ -158,7 +139,7 @@ impl RequestMessages {
                 Poll::Ready(Some(Ok(frame))) => self.add(frame.data_ref().map_or(&[], |data| data)),
                 Poll::Ready(None) if self.partial.is_empty() => return self.body = None,
                 Poll::Pending if !self.is_timed_out(context) => return,
-                Poll::Ready(_) | Poll::Pending => Err(MessageError::Incomplete),
+                Poll::Ready(_) | Poll::Pending => Err(BodyError::Incomplete),
             };
             if let Err(error) = added {
                 self.arrived.push_back(Err(error));
@@ -175,7 +156,7 @@ impl RequestMessages {
         }
     }
 
-    fn add(&mut self, mut data: &[u8]) -> Result<(), MessageError> {
+    fn add(&mut self, mut data: &[u8]) -> Result<(), BodyError> {
         loop {
             let length = self.expected.as_ref().map_or(HEADER_BYTES, |(length, _)| *length);
             let (part, rest) = data.split_at(data.len().min(length - self.partial.len()));
@@ -191,26 +172,26 @@ impl RequestMessages {
         }
     }
 
-    fn begin_message(&mut self) -> Result<(), MessageError> {
+    fn begin_message(&mut self) -> Result<(), BodyError> {
         let Ok([0, length @ ..]) = <[u8; HEADER_BYTES]>::try_from(&self.partial[..]) else {
-            return Err(MessageError::Compressed);
+            return Err(BodyError::Compressed);
         };
         let length = u32::from_be_bytes(length) as usize;
         if length > self.limits.max_bytes {
-            return Err(MessageError::TooLarge);
+            return Err(BodyError::TooLarge);
         }
         let permit = self.limits.budget.hold(length + CALL_BYTES);
-        self.expected = Some((HEADER_BYTES + length, permit.ok_or(MessageError::BudgetExhausted)?));
+        self.expected = Some((HEADER_BYTES + length, permit.ok_or(BodyError::BudgetExhausted)?));
         self.partial.reserve_exact(length);
         Ok(())
     }
 
-    fn end_message(&mut self, mut permit: BudgetPermit) -> Result<(), MessageError> {
+    fn end_message(&mut self, mut permit: BudgetPermit) -> Result<(), BodyError> {
         let frame = Bytes::from(std::mem::take(&mut self.partial));
         if let Some(message_type) = self.limits.message_type {
             let bytes = message_type.decoding_bytes(&frame[HEADER_BYTES..], MAX_DECODING_BYTES);
-            if !permit.grow(bytes.ok_or(MessageError::TooLarge)?) {
-                return Err(MessageError::BudgetExhausted);
+            if !permit.grow(bytes.ok_or(BodyError::TooLarge)?) {
+                return Err(BodyError::BudgetExhausted);
             }
         }
         self.deadline = None;
@@ -231,8 +212,7 @@ mod tests {
 
     /// A stream that stays open after `bytes`, which arrive in parts of three.
     fn messages(bytes: &[u8], budget: &Budget) -> RequestMessages {
-        let parts: Vec<_> =
-            bytes.chunks(3).map(|part| Ok::<_, MessageError>(part.to_vec())).collect();
+        let parts: Vec<_> = bytes.chunks(3).map(|part| Ok::<_, BodyError>(part.to_vec())).collect();
         let body =
             Body::from_stream(futures::stream::iter(parts).chain(futures::stream::pending()));
         let (budget, timeout) = (budget.clone(), Duration::from_secs(30));
@@ -258,10 +238,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_error_ends_the_stream_and_frees_its_memory() {
         for (bytes, max_bytes, error) in [
-            (frame(101), usize::MAX, MessageError::TooLarge),
-            (frame(100), CALL_BYTES + 99, MessageError::BudgetExhausted),
-            (frame(100)[..50].to_vec(), usize::MAX, MessageError::Incomplete),
-            (vec![1, 0, 0, 0, 0], usize::MAX, MessageError::Compressed),
+            (frame(101), usize::MAX, BodyError::TooLarge),
+            (frame(100), CALL_BYTES + 99, BodyError::BudgetExhausted),
+            (frame(100)[..50].to_vec(), usize::MAX, BodyError::Incomplete),
+            (vec![1, 0, 0, 0, 0], usize::MAX, BodyError::Compressed),
         ] {
             let budget = Budget::new(max_bytes);
             let mut messages = messages(&bytes, &budget);

@@ -1,7 +1,10 @@
-//! Limits unread gRPC responses: their total size, and how long each of them is kept.
+//! Limits unread responses: their total size, and how long each of them is kept.
 //!
-//! With HTTP/2 a client can send many requests and keep its connection alive without ever opening
-//! its flow-control window, so that the responses pile up in the server.
+//! The bytes of a response own its permit. So in every protocol a response is charged for exactly as
+//! long as it is in memory: until it is written, or its connection ends.
+//!
+//! A connection ends if its writes stall. But with HTTP/2 a client can keep its connection alive
+//! without ever opening its flow-control window, so gRPC responses also expire.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -18,31 +21,51 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::budget::{Budget, BudgetPermit};
+use crate::limits::MIN_COUNTED_RESPONSE_BYTES;
 
 /// The text of the error that replaces a response after its timeout.
 pub const NOT_READ_IN_TIME: &str = "the response was not read in time";
 
-/// A buffered response with its permit. It is removed either when the client reads it or when the
-/// timeout ends.
+/// Charges an encoded response to `budget` until the returned bytes and all their clones are
+/// dropped. Returns `None` if there is no room. A small response always passes.
+#[must_use]
+pub fn charge_response(bytes: Bytes, budget: &Budget) -> Option<Bytes> {
+    if bytes.len() < MIN_COUNTED_RESPONSE_BYTES {
+        return Some(bytes);
+    }
+    let permit = budget.hold(bytes.len())?;
+    Some(Bytes::from_owner(ChargedBytes { bytes, _permit: permit }))
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _permit: BudgetPermit,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A buffered response. It is removed either when the client reads it or when the timeout ends.
 #[derive(Debug)]
-pub struct Buffered<T>(Arc<Slot<T>>);
+pub struct Buffered<T>(Arc<Mutex<Option<T>>>);
 
 /// A [`Buffered`] that does not keep its response.
 #[derive(Debug)]
-pub struct WeakBuffered<T>(Weak<Slot<T>>);
-
-type Slot<T> = Mutex<Option<(T, BudgetPermit)>>;
+pub struct WeakBuffered<T>(Weak<Mutex<Option<T>>>);
 
 impl<T> Buffered<T> {
-    /// Buffers `value`, for which `permit` was taken.
+    /// Buffers `response`.
     #[must_use]
-    pub fn new(value: T, permit: BudgetPermit) -> Self {
-        Self(Arc::new(Mutex::new(Some((value, permit)))))
+    pub fn new(response: T) -> Self {
+        Self(Arc::new(Mutex::new(Some(response))))
     }
 
     /// The response, unless it was taken or discarded before.
     #[must_use]
-    pub fn take(&self) -> Option<(T, BudgetPermit)> {
+    pub fn take(&self) -> Option<T> {
         self.0.lock().take()
     }
 
@@ -66,12 +89,10 @@ impl<T> WeakBuffered<T> {
     }
 }
 
-/// Limits of the responses of calls that are not streams.
+/// Limits of the responses of gRPC calls that are not streams.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
-    /// A smaller response is not charged, and does not expire.
-    pub min_counted_bytes: usize,
-    /// How long an unread response is kept.
+    /// How long an unread response is kept. A small one does not expire.
     pub timeout: Duration,
     /// Creates the error that replaces a response. Its call may have been applied.
     pub to_status: fn(&str) -> Status,
@@ -81,7 +102,7 @@ impl ResponseLimits {
     /// Charges a response to `budget` until it is read. If the budget is exhausted, a large response
     /// is replaced by an error.
     pub async fn buffer(self, response: Response, budget: &Budget) -> Response {
-        let Self { min_counted_bytes, timeout, to_status } = self;
+        let Self { timeout, to_status } = self;
         let (parts, mut rest) = response.into_parts();
         // The response is encoded here, so that its size is known.
         let first_frame =
@@ -90,12 +111,15 @@ impl ResponseLimits {
                 Some(Err(error)) => return Status::from_error(error.into()).into_http(),
                 None => return Response::from_parts(parts, Body::empty()),
             };
-        let bytes = first_frame.data_ref().map_or(0, Bytes::len);
-        let is_counted = bytes >= min_counted_bytes;
-        let Some(permit) = budget.hold(if is_counted { bytes } else { 0 }) else {
+        let is_counted =
+            first_frame.data_ref().is_some_and(|data| data.len() >= MIN_COUNTED_RESPONSE_BYTES);
+        let first_frame = match first_frame.into_data() {
+            Ok(data) => charge_response(data, budget).map(Frame::data),
+            Err(trailers) => Some(trailers),
+        };
+        let Some(buffered) = first_frame.map(Buffered::new) else {
             return to_status("too many responses are unread").into_http();
         };
-        let buffered = Buffered::new(first_frame, permit);
         let expiry_task = is_counted.then(|| {
             let buffered = buffered.downgrade();
             let task = tokio::spawn(async move {
@@ -104,8 +128,7 @@ impl ResponseLimits {
             });
             task.abort_handle()
         });
-        let body =
-            BufferedBody { first: Some(buffered), sending: None, rest, expiry_task, to_status };
+        let body = BufferedBody { first: Some(buffered), rest, expiry_task, to_status };
         Response::from_parts(parts, Body::new(body))
     }
 }
@@ -114,8 +137,6 @@ impl ResponseLimits {
 struct BufferedBody {
     /// The encoded message, until the client reads it.
     first: Option<Buffered<Frame<Bytes>>>,
-    /// The permit for the frame that is being sent.
-    sending: Option<BudgetPermit>,
     /// The frames after the message, which are the trailers.
     rest: Body,
     /// The task that drops the message if the client does not read it in time.
@@ -131,18 +152,11 @@ impl http_body::Body for BufferedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(match first.take() {
-                Some((frame, permit)) => {
-                    self.sending = Some(permit);
-                    Ok(frame)
-                }
-                None => Err(axum::Error::new((self.to_status)(NOT_READ_IN_TIME))),
-            }));
-        }
-        // The next poll means that the previous item was sent.
-        self.sending = None;
-        Pin::new(&mut self.rest).poll_frame(context)
+        let Some(first) = self.first.take() else {
+            return Pin::new(&mut self.rest).poll_frame(context);
+        };
+        let frame = first.take().ok_or_else(|| (self.to_status)(NOT_READ_IN_TIME));
+        Poll::Ready(Some(frame.map_err(axum::Error::new)))
     }
 }
 

@@ -8,13 +8,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tercet_net::{Budget, BudgetPermit, MessageError, SharedBudget};
+use tercet_net::{BodyError, Budget, BudgetPermit, SharedBudget};
 use tercet_proto::outcome::{CALL_TOO_LARGE, Hint, not_applied, refused};
 use tonic::{Code, Status};
 
-use super::limits::{
-    KEY_SHARE_BYTES, MIN_COUNTED_RESPONSE_BYTES, REQUEST_BUDGET_BYTES, RESPONSE_BUDGET_BYTES,
-};
+use super::limits::{KEY_SHARE_BYTES, REQUEST_BUDGET_BYTES, RESPONSE_BUDGET_BYTES};
 use crate::service::Caller;
 
 /// The error text for a request that exceeds its budget.
@@ -70,23 +68,16 @@ fn share_of(budget: &SharedBudget, caller: &Caller) -> Budget {
     if caller.has_key() { budget.of(caller.name()) } else { budget.whole() }
 }
 
-/// Takes the memory for a response of `bytes`. Small responses always get a permit.
-pub(super) fn hold_response(responses: &Budget, bytes: usize) -> Option<BudgetPermit> {
-    responses.hold(if bytes < MIN_COUNTED_RESPONSE_BYTES { 0 } else { bytes })
-}
-
 fn retry_later(text: &str) -> Status {
     not_applied(text, Hint { retry_after: Some(RETRY_AFTER), ..Hint::default() })
 }
 
 /// The gRPC error for a request that was not read.
-pub(super) fn message_error_status(error: MessageError) -> Status {
+pub(super) fn message_error_status(error: BodyError) -> Status {
     match error {
-        MessageError::BudgetExhausted | MessageError::Incomplete => retry_later(&error.to_string()),
-        MessageError::TooLarge => {
-            refused(Code::InvalidArgument, CALL_TOO_LARGE, &error.to_string())
-        }
-        MessageError::Compressed => Status::unimplemented(error.to_string()),
+        BodyError::BudgetExhausted | BodyError::Incomplete => retry_later(&error.to_string()),
+        BodyError::TooLarge => refused(Code::InvalidArgument, CALL_TOO_LARGE, &error.to_string()),
+        BodyError::Compressed => Status::unimplemented(error.to_string()),
     }
 }
 
@@ -118,8 +109,8 @@ mod tests {
         let Err(refused) = reserve_response(&budget, 41) else { panic!("the budget is exceeded") };
         for refused in [
             refused,
-            message_error_status(MessageError::BudgetExhausted),
-            message_error_status(MessageError::Incomplete),
+            message_error_status(BodyError::BudgetExhausted),
+            message_error_status(BodyError::Incomplete),
         ] {
             let outcome = outcome_of(&refused);
             assert!(

@@ -21,9 +21,6 @@ pub(crate) const REQUEST_BUDGET_BYTES: usize = 512 * 1024 * 1024;
 pub(crate) const RESPONSE_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 /// How much of each of these budgets one key pair may use.
 pub(crate) const KEY_SHARE_BYTES: usize = 128 * 1024 * 1024;
-/// Smaller responses do not count towards the budget, because their stream or connection takes as
-/// much memory.
-pub(crate) const MIN_COUNTED_RESPONSE_BYTES: usize = 4 * 1024;
 
 /// HTTP: timeout for a request's headers. It starts when the previous request ends, so it also
 /// closes idle connections.

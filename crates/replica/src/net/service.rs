@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use http::{Extensions, Request, Response};
 use http_body::Body;
-use tercet_net::{BodyError, BodyLimits, LimitedBody, PeerInfo, SharedBudget, is_loopback};
+use tercet_net::{PeerBody, PeerBodyLimits, PeerInfo, SharedBudget, is_loopback};
 use tonic::Status;
 use tonic::codegen::{Bytes, Service, StdError};
 use tonic::server::NamedService;
@@ -96,25 +96,15 @@ where
             Err(status) => return ready(Ok(status.into_http())).boxed(),
         };
         request.extensions_mut().insert(peer);
-        let limits = BodyLimits {
+        let limits = PeerBodyLimits {
             budget: self.buffer_budget.of(&peer.number().to_string()),
             timeout: MESSAGE_TIMEOUT,
             is_stream: STREAM_PATHS.contains(&request.uri().path()),
-            to_status: body_error,
         };
-        self.handler.call(request.map(|body| LimitedBody::new(body, limits)))
+        self.handler.call(request.map(|body| PeerBody::new(body, limits)))
     }
 }
 
 impl NamedService for ReplicationService {
     const NAME: &'static str = <ReplicationServer<GrpcHandler> as NamedService>::NAME;
-}
-
-fn body_error(error: BodyError) -> Status {
-    match error {
-        BodyError::BudgetExhausted => {
-            Status::resource_exhausted("too many bytes from this node are in flight")
-        }
-        BodyError::TimedOut => Status::deadline_exceeded("the message did not arrive in time"),
-    }
 }

@@ -30,7 +30,7 @@ use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use tercet_net::{Budget, BudgetPermit, RunningCall};
+use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, RunningCall, charge_response};
 use tercet_proto::traces;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
@@ -42,12 +42,9 @@ use self::replay_cache::{MAX_CLOCK_SKEW_S, Replay, ReplayCache, RequestKey};
 use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
-use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
+use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use super::cmq::{Cmq, CmqError, CmqResult, DisconnectSignal, MAX_ENCODED_BYTES, codes};
-use super::http::{
-    BodyBuffers, BodyReadError, RequestBody, ResponseBody, ResponseSlot, peer_ip,
-    protect_connection,
-};
+use super::http::{BodyBuffers, peer_ip, protect_connection};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::api::cmq::authentication_error;
 use crate::api::http::{head_bytes, origin_of};
@@ -211,18 +208,11 @@ impl CmqHttp {
     }
 }
 
-/// A response with its permit from `budget`. If the budget is exhausted, the client gets an error,
+/// A response that is charged to `budget`. If the budget is exhausted, the client gets an error,
 /// and the replay cache keeps the response.
-fn response_body(
-    response: Bytes,
-    budget: &Budget,
-    request_id: &str,
-    slot: ResponseSlot,
-) -> ResponseBody {
-    match hold_response(budget, response.len()) {
-        Some(permit) => ResponseBody::new(response, Some(permit), slot),
-        None => ResponseBody::new(encode(Err(codes::UNKNOWN.into()), request_id), None, slot),
-    }
+fn response_body(response: Bytes, budget: &Budget, request_id: &str) -> Bytes {
+    charge_response(response, budget)
+        .unwrap_or_else(|| encode(Err(codes::UNKNOWN.into()), request_id))
 }
 
 /// The error text for a repeated request if its response is not in the cache.
@@ -259,15 +249,16 @@ fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
 async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let request_id = rand::random::<u64>().to_string();
     let (parts, body) = request.into_parts();
-    let slot = parts.extensions.get::<ResponseSlot>().cloned().unwrap_or_default();
     let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
-        BodyReadError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
-        BodyReadError::TooLarge | BodyReadError::Incomplete => codes::UNREADABLE.about("request"),
+        BodyError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
+        BodyError::TooLarge | BodyError::Incomplete | BodyError::Compressed => {
+            codes::UNREADABLE.about("request")
+        }
     });
     let is_body_unread = request_body.is_err();
     // The body counts against the client's address only until its signature is checked.
     let call = request_body
-        .and_then(|RequestBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
+        .and_then(|ChargedBody { bytes, permit: _permit }| api.authenticate(&parts, &bytes));
     let body = match call {
         Ok(call) => {
             protect_connection(&parts.extensions, &call.caller);
@@ -275,12 +266,12 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
             let span = tercet_proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
             let budget = api.budgets.responses(&call.caller);
             let response = api.run(call, request_id.clone()).instrument(span).await;
-            response_body(response, &budget, &request_id, slot)
+            response_body(response, &budget, &request_id)
         }
         // These errors are too small to count against a budget.
-        Err(error) => ResponseBody::new(encode(Err(error), &request_id), None, slot),
+        Err(error) => encode(Err(error), &request_id),
     };
-    let mut response = Response::new(Body::new(body));
+    let mut response = Response::new(Body::from(body));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));

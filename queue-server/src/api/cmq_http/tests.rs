@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::actions::ACTIONS;
 use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s, response_body};
 use crate::api::cmq::Cmq;
-use crate::api::http::{HttpConnection, ResponseBody, ResponseSlot};
+use crate::api::http::HttpConnection;
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, pair};
 
@@ -627,12 +627,6 @@ async fn a_repeated_poll_for_transaction_checks_gets_the_first_response() {
     assert_eq!(api.send("POST", "/", &body).await, first);
 }
 
-/// Passes a complete response to the HTTP layer.
-async fn read_frame(answer: ResponseBody) -> Bytes {
-    let mut frames = Body::new(answer).into_data_stream();
-    frames.next().await.expect("it is one frame").expect("the body cannot fail")
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_pair_over_its_memory_share_does_not_affect_others() {
     let node = TestNode::start().await;
@@ -670,19 +664,15 @@ async fn a_starting_node_does_not_refuse_a_signed_request_permanently() {
 #[tokio::test]
 async fn unread_responses_hold_a_limited_number_of_bytes() {
     let budget = Budget::new(10_000);
-    let (large, slot) = (|| Bytes::from(vec![b'x'; 6_000]), ResponseSlot::default());
-    let first = response_body(large(), &budget, "1", slot.clone());
-    let refused = read_frame(response_body(large(), &budget, "2", ResponseSlot::default())).await;
+    let large = Bytes::from(vec![b'x'; 6_000]);
+    let first = response_body(large.clone(), &budget, "1");
+    let refused = response_body(large, &budget, "2");
     let refused: Value = serde_json::from_slice(&refused).expect("it is JSON");
     let unknown =
         json!({ "code": 6000, "message": "(10050)server internal error", "requestId": "2" });
     assert_eq!(refused, unknown);
-    assert_eq!(
-        (read_frame(first).await.len(), budget.used_bytes()),
-        (6_000, 6_000),
-        "it is being sent"
-    );
-    slot.flushed();
+    assert_eq!(budget.used_bytes(), first.len(), "it is being sent");
+    drop(first);
     assert_eq!(budget.used_bytes(), 0);
 }
 

@@ -17,7 +17,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
-use tercet_net::{Budget, BudgetPermit, PeerInfo, Schema};
+use tercet_net::{
+    Budget, BudgetPermit, MIN_COUNTED_RESPONSE_BYTES, PeerInfo, Schema, charge_response,
+};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -27,11 +29,11 @@ use super::frame::{self, MAX_ENVELOPE_BYTES, MAX_LOGIN_BYTES};
 use super::login::log_in;
 use super::wire::{Envelope, Query};
 use super::{cmd, result};
-use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
+use crate::api::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use crate::api::cmq::{
     Cmq, CmqError, DisconnectSignal, DueTransactionCheck, RESPONSE_TIMEOUT, codes,
 };
-use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
+use crate::api::limits::WRITE_STALL_TIMEOUT;
 use crate::service::{KeyRing, Origin};
 
 /// Concurrent calls on one connection.
@@ -134,7 +136,7 @@ pub(super) async fn serve<S>(
 }
 
 /// An unsent response, with its permits from the response budget and the request budget.
-type QueuedResponse = (Bytes, [Option<BudgetPermit>; 2]);
+type QueuedResponse = (Bytes, Option<BudgetPermit>);
 
 /// The client reads no more responses.
 struct Disconnected;
@@ -208,13 +210,11 @@ impl Connection {
         of_request: Option<BudgetPermit>,
     ) -> Result<(), Disconnected> {
         self.has_uncharged_response |= of_request.is_none();
-        let permit = hold_response(&self.response_budget, envelope.encoded_len());
-        let frame = match permit {
-            Some(_) => frame::write(envelope),
-            None => frame::write(&failed(envelope, &codes::UNKNOWN.into())),
-        };
-        let frame = frame.ok_or(Disconnected)?;
-        self.responses.send((frame, [permit, of_request])).await.map_err(|_| Disconnected)
+        let frame = frame::write(envelope).ok_or(Disconnected)?;
+        let frame = charge_response(frame, &self.response_budget)
+            .or_else(|| frame::write(&failed(envelope, &codes::UNKNOWN.into())))
+            .ok_or(Disconnected)?;
+        self.responses.send((frame, of_request)).await.map_err(|_| Disconnected)
     }
 
     /// Sends the response of a finished call. Returns `true` if it added the connection's first
@@ -399,7 +399,7 @@ async fn write_responses(
     mut stream: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<QueuedResponse>,
 ) {
-    while let Some((frame, _permits)) = queued.recv().await {
+    while let Some((frame, _permit)) = queued.recv().await {
         let written = timeout(WRITE_STALL_TIMEOUT, async {
             stream.write_all(&frame).await?;
             stream.flush().await?;

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tercet_net::{
-    Budget, BudgetPermit, MessageError, MessageLimits, PeerInfo, RequestMessages, Schema,
+    BodyError, Budget, BudgetPermit, MessageLimits, PeerInfo, RequestMessages, Schema,
     SharedBudget, holding,
 };
 use tercet_proto::credentials::Credentials;
@@ -83,7 +83,7 @@ impl CallAuthentication {
 }
 
 fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
-    budget.hold(bytes).ok_or_else(|| message_error_status(MessageError::BudgetExhausted))
+    budget.hold(bytes).ok_or_else(|| message_error_status(BodyError::BudgetExhausted))
 }
 
 /// Runs a call that is not a stream, within its timeout and the budget for its response.
@@ -184,8 +184,8 @@ mod tests {
     use tercet_proto::outcome::{Outcome, outcome_of};
 
     use super::*;
-    use crate::api::limits::MIN_COUNTED_RESPONSE_BYTES;
     use crate::service::pair;
+    use tercet_net::MIN_COUNTED_RESPONSE_BYTES;
 
     /// Makes a call with a key pair. Returns its outcome if it fails.
     async fn call_failure(router: &Router, key_id: &str, path: &str) -> Option<Outcome> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
-use tercet_net::{Budget, BudgetPermit, MessageError, PeerInfo, RequestMessages};
+use tercet_net::{BodyError, Budget, BudgetPermit, PeerInfo, RequestMessages};
 use tercet_proto::outcome::{self, Hint, failure_of};
 use tercet_proto::queue::v1::exchange_reply::Outcome;
 use tercet_proto::queue::v1::exchange_request::Call;
@@ -96,12 +96,12 @@ async fn next_request(
     requests: &mut RequestMessages,
     replies: &mut ReplySender<ChargedReply>,
     count: usize,
-) -> Result<Option<(ExchangeRequest, BudgetPermit)>, MessageError> {
+) -> Result<Option<(ExchangeRequest, BudgetPermit)>, BodyError> {
     if !replies.has_room(count) && !requests.read_during(replies.wait_for_room(count)).await {
         return Ok(None);
     }
     match requests.next().await {
-        Some(Err(error @ MessageError::BudgetExhausted)) => Err(error),
+        Some(Err(error @ BodyError::BudgetExhausted)) => Err(error),
         message => Ok(message.and_then(|message| message.ok()?.decode().ok())),
     }
 }

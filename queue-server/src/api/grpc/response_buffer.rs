@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::api::limits::{MIN_COUNTED_RESPONSE_BYTES, WRITE_STALL_TIMEOUT};
+use crate::api::limits::WRITE_STALL_TIMEOUT;
 
 /// A chunk of a stream takes no further reply at this size.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -25,7 +25,6 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// is replaced by an error with the outcome `unknown`, because the call may have been applied.
 pub(super) async fn buffer_unary(response: Response, budget: &Budget) -> Response {
     let limits = ResponseLimits {
-        min_counted_bytes: MIN_COUNTED_RESPONSE_BYTES,
         timeout: WRITE_STALL_TIMEOUT,
         to_status: |text| unknown(text, Hint::default()),
     };
@@ -86,12 +85,18 @@ pub(super) enum SendFailure<T> {
     NoRoom(T),
 }
 
+/// A reply of a stream, which is not encoded yet.
+struct ChargedReply<T> {
+    reply: T,
+    permit: BudgetPermit,
+}
+
 /// Sends the replies of one stream.
 pub(super) struct ReplySender<T> {
-    sender: mpsc::Sender<Result<Buffered<T>, Status>>,
+    sender: mpsc::Sender<Result<Buffered<ChargedReply<T>>, Status>>,
     /// Weak references to the replies that may still wait in the channel, so that they can be freed
     /// if the client stops reading.
-    unread: VecDeque<WeakBuffered<T>>,
+    unread: VecDeque<WeakBuffered<ChargedReply<T>>>,
     budget: Budget,
 }
 
@@ -106,9 +111,9 @@ pub(super) fn reply_stream<T: Send + 'static>(
         |(mut receiver, permit)| async move {
             // The next poll means that the previous item was sent.
             drop(permit);
-            let slot: Result<Buffered<T>, Status> = receiver.recv().await?;
+            let slot: Result<Buffered<ChargedReply<T>>, Status> = receiver.recv().await?;
             Some(match slot.map(|buffered| buffered.take()) {
-                Ok(Some((reply, permit))) => (Ok(reply), (receiver, Some(permit))),
+                Ok(Some(ChargedReply { reply, permit })) => (Ok(reply), (receiver, Some(permit))),
                 Ok(None) => (Err(unknown(NOT_READ_IN_TIME, Hint::default())), (receiver, None)),
                 Err(status) => (Err(status), (receiver, None)),
             })
@@ -124,7 +129,7 @@ impl<T> ReplySender<T> {
         if !self.has_room(1) && !self.wait_for_room(1).await {
             return Err(SendFailure::Disconnected);
         }
-        let buffered = Buffered::new(reply, permit);
+        let buffered = Buffered::new(ChargedReply { reply, permit });
         while self.unread.front().is_some_and(WeakBuffered::is_dropped) {
             self.unread.pop_front();
         }
@@ -190,8 +195,9 @@ mod tests {
         let mut small =
             buffer_unary(response_of(100), &budget).await.into_body().into_data_stream();
         assert_eq!((read(&mut small).await, read(&mut small).await), (Some(100), None));
-        assert_eq!(read(&mut large).await, Some(6_000));
+        let sending = large.next().await;
         assert_eq!(budget.used_bytes(), 6_000, "it is being sent");
+        drop(sending);
         assert_eq!((read(&mut large).await, budget.used_bytes()), (None, 0));
         drop(buffer_unary(response_of(6_000), &budget).await);
         assert_eq!(budget.used_bytes(), 0, "its client is gone");

@@ -1,7 +1,4 @@
-//! A client's HTTP connection, with limits for headers and unread responses.
-//!
-//! axum's own server limits neither connections nor the time for headers, and does not report when
-//! a response was written.
+//! A client's HTTP connection, with limits for its headers and its read buffer.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,8 +11,7 @@ use hyper_util::rt::TokioIo;
 use tercet_net::{HttpLimits, PeerInfo, Shutdown, serve_http_connection};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::ResponseSlot;
-use super::http_stream::HttpStream;
+use super::read_buffer::{CountedStream, ReadBuffer};
 use crate::api::limits::{HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 use crate::service::{Caller, Origin};
 
@@ -47,12 +43,12 @@ pub(crate) fn head_bytes(parts: &Parts) -> usize {
 #[derive(Default)]
 pub(crate) struct HttpConnection {
     pub(crate) peer: PeerInfo,
-    pub(crate) slot: ResponseSlot,
+    pub(super) read_buffer: ReadBuffer,
 }
 
 impl HttpConnection {
     pub(crate) fn new(peer: PeerInfo) -> Self {
-        Self { peer, slot: ResponseSlot::default() }
+        Self { peer, read_buffer: ReadBuffer::default() }
     }
 
     /// Serves the connection until it ends. At the shutdown, a request in flight is still answered.
@@ -62,7 +58,7 @@ impl HttpConnection {
         respond: impl Fn(Request) -> F,
         shutdown: &Shutdown,
     ) {
-        let stream = TokioIo::new(HttpStream::new(stream, self.slot.clone()));
+        let stream = TokioIo::new(CountedStream::new(stream, self.read_buffer.clone()));
         let limits = HttpLimits {
             header_timeout: HTTP_HEADER_TIMEOUT,
             max_header_bytes: MAX_HTTP_HEADER_BYTES,
@@ -70,10 +66,9 @@ impl HttpConnection {
         serve_http_connection(stream, respond, limits, shutdown).await;
     }
 
-    /// Answers a request with `router`. Its handlers find the peer and the slot in the extensions.
+    /// Answers a request with `router`. Its handlers find the peer in the extensions.
     pub(crate) async fn route(&self, router: &Router, mut request: Request) -> Response {
         request.extensions_mut().insert(self.peer.clone());
-        request.extensions_mut().insert(self.slot.clone());
         tercet_net::route(router, request).await
     }
 }

@@ -78,7 +78,7 @@ impl Guard {
     /// Follows a request. `cors` is the result of [`Self::check`].
     pub(crate) fn finish(
         &self,
-        HttpConnection { peer, slot }: &HttpConnection,
+        HttpConnection { peer, read_buffer }: &HttpConnection,
         cors: Option<CorsRequest>,
         mut response: Response,
     ) -> Response {
@@ -87,9 +87,11 @@ impl Guard {
         }
         // A proxy's connection carries the requests of many callers.
         if let Some(owner) = peer.protection.owner().filter(|_| !peer.is_proxy()) {
-            slot.charge_arrivals(|| self.arrivals.of(owner));
+            read_buffer.charge_arrivals(|| self.arrivals.of(owner));
         }
-        if !slot.charge_buffer(|| self.buffers.of(peer.protection.owner().unwrap_or_default())) {
+        if !read_buffer
+            .charge_buffer(|| self.buffers.of(peer.protection.owner().unwrap_or_default()))
+        {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response

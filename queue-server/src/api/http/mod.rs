@@ -3,10 +3,9 @@
 
 mod connection;
 mod guard;
-mod http_stream;
 mod metrics;
-mod request_body;
-mod response_body;
+mod read_buffer;
+mod unsigned_bodies;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -20,8 +19,7 @@ pub(crate) use self::connection::{
     HttpConnection, head_bytes, origin_of, peer_ip, protect_connection,
 };
 pub(crate) use self::guard::Guard;
-pub(crate) use self::request_body::{BodyBuffers, BodyReadError, RequestBody};
-pub(crate) use self::response_body::{ResponseBody, ResponseSlot};
+pub(crate) use self::unsigned_bodies::BodyBuffers;
 use crate::service::QueueService;
 
 /// The routes of a queue node's HTTP address.

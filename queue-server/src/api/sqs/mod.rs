@@ -48,7 +48,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tercet_net::{Budget, BudgetPermit};
+use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, charge_response};
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
@@ -59,10 +59,8 @@ use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_t
 use self::response::{EncodedResponse, SqsProtocol};
 use self::signature::{ALGORITHM, BodyHash, SigV4, forwarded, header};
 use self::signers::Signers;
-use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED, hold_response};
-use super::http::{
-    BodyBuffers, BodyReadError, HttpConnection, RequestBody, ResponseBody, head_bytes,
-};
+use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
+use super::http::{BodyBuffers, HttpConnection, head_bytes};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::service::{
     CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
@@ -153,7 +151,7 @@ impl Sqs {
         }
         let address = or_unspecified(connection.peer.client_address(&parts.headers));
         match self.unsigned_buffers.read(address, body).await {
-            Ok(RequestBody { bytes, permit }) => {
+            Ok(ChargedBody { bytes, permit }) => {
                 let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
                 let is_query = has("Action") && !has("SecretId");
                 let mut request = Request::from_parts(parts, bytes.into());
@@ -307,7 +305,7 @@ impl Sqs {
             }
         };
         // The body counts against the client's address until it counts against the key pair.
-        let RequestBody { bytes, permit: _address_permit } =
+        let ChargedBody { bytes, permit: _address_permit } =
             self.buffers.read(or_unspecified(origin.address), body).await.map_err(body_error)?;
         exchange.is_body_read = true;
         let hash = Sha256::digest(&bytes);
@@ -330,15 +328,18 @@ impl Sqs {
         let Exchange { protocol, request_id, origin, .. } = exchange;
         let mut encoded = result.unwrap_or_else(|error| protocol.encode_error(error, request_id));
         let of_address = || self.budgets.responses_of_address(or_unspecified(origin.address));
-        let permit = hold_response(&exchange.budget.unwrap_or_else(of_address), encoded.body.len());
-        if permit.is_none() {
-            let error = SqsErrorKind::InternalFailure
-                .because("Too many responses are waiting for their clients. Try again.");
-            encoded = protocol.encode_error(error, request_id);
-        }
-        let EncodedResponse { status, content_type, query_error, body } = encoded;
-        let slot = exchange.connection.slot.clone();
-        let mut response = Response::new(Body::new(ResponseBody::new(body.into(), permit, slot)));
+        let budget = exchange.budget.unwrap_or_else(of_address);
+        let body = match charge_response(encoded.body.into(), &budget) {
+            Some(body) => Body::from(body),
+            None => {
+                let error = SqsErrorKind::InternalFailure
+                    .because("Too many responses are waiting for their clients. Try again.");
+                encoded = protocol.encode_error(error, request_id);
+                Body::from(encoded.body)
+            }
+        };
+        let EncodedResponse { status, content_type, query_error, .. } = encoded;
+        let mut response = Response::new(body);
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -418,10 +419,12 @@ fn or_unspecified(address: Option<IpAddr>) -> IpAddr {
     address.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
 }
 
-fn body_error(error: BodyReadError) -> SqsError {
+fn body_error(error: BodyError) -> SqsError {
     match error {
-        BodyReadError::TooLarge => send::too_long(MAX_MESSAGE_BYTES),
-        BodyReadError::Incomplete => SqsErrorKind::RequestTimeout.because(error.to_string()),
-        BodyReadError::BudgetExhausted => SqsErrorKind::RequestThrottled.because(error.to_string()),
+        BodyError::TooLarge => send::too_long(MAX_MESSAGE_BYTES),
+        BodyError::Incomplete | BodyError::Compressed => {
+            SqsErrorKind::RequestTimeout.because(error.to_string())
+        }
+        BodyError::BudgetExhausted => SqsErrorKind::RequestThrottled.because(error.to_string()),
     }
 }

@@ -27,8 +27,8 @@ use redpacket_proto::ledger::v1::ledger_server;
 use redpacket_proto::packet::v1::red_packet_server;
 use redpacket_proto::pay::v1::{merchants_server, wallet_server};
 use tercet_net::{
-    Budget, CertName, MessageError, MessageLimits, PeerInfo, RequestMessages, ResponseLimits,
-    Schema, SharedBudget, holding, is_loopback,
+    BodyError, Budget, CertName, MessageLimits, PeerInfo, RequestMessages, ResponseLimits, Schema,
+    SharedBudget, holding, is_loopback,
 };
 use tercet_proto::credentials::AUTHORIZATION;
 use tercet_proto::limits::MAX_WIRE_BYTES;
@@ -64,7 +64,6 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
-    min_counted_bytes: CALL_BYTES,
     timeout: WRITE_STALL_TIMEOUT,
     to_status: |text| unknown(text, Hint::default()),
 };
@@ -294,8 +293,7 @@ async fn serve(
         peer.protection.count_as_stranger();
     }
     let budget = authentication.budget(caller, peer.names.first(), peer.client_address(headers));
-    let hold =
-        |bytes| budget.hold(bytes).ok_or_else(|| message_status(MessageError::BudgetExhausted));
+    let hold = |bytes| budget.hold(bytes).ok_or_else(|| message_status(BodyError::BudgetExhausted));
     let head_bytes = head_bytes(request.uri(), headers);
     if path.starts_with(REFLECTION) {
         let permit = hold(head_bytes + GRPC_STREAM_WINDOW_BYTES as usize)?;
@@ -316,14 +314,14 @@ async fn serve(
     Ok(holding(response, permit))
 }
 
-fn message_status(error: MessageError) -> Status {
+fn message_status(error: BodyError) -> Status {
     match error {
-        MessageError::BudgetExhausted | MessageError::Incomplete => {
+        BodyError::BudgetExhausted | BodyError::Incomplete => {
             let hint = Hint { retry_after: Some(GRPC_RETRY_AFTER), ..Hint::default() };
             not_applied(&error.to_string(), hint)
         }
-        MessageError::TooLarge => packet_status(RequestError::BodyTooLarge),
-        MessageError::Compressed => Status::unimplemented(error.to_string()),
+        BodyError::TooLarge => packet_status(RequestError::BodyTooLarge),
+        BodyError::Compressed => Status::unimplemented(error.to_string()),
     }
 }
 

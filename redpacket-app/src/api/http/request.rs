@@ -5,18 +5,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Extension, FromRequest, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use futures::StreamExt as _;
 use redpacket_packets::UserId;
 use serde::de::DeserializeOwned;
-use tercet_net::{BudgetPermit, PeerInfo};
-use tercet_proto::outcome::{Hint, not_applied};
-use tokio::time::timeout;
+use tercet_net::{
+    BodyError, BodyReader, Budget, BudgetPermit, PeerInfo, SMALL_BODY_BYTES, charge_response,
+};
 use tonic::metadata::MetadataValue;
 
 use super::json::{ErrorResponse, id};
@@ -28,8 +27,10 @@ use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
 use crate::api::grpc::{ApiService, decode};
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
-use crate::limits::{BUSY_RETRY_AFTER_MS, HTTP_BODY_TIMEOUT, MAX_REQUEST_BYTES};
+use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_REQUEST_BYTES};
 use crate::sets::Set;
+
+static BODIES: BodyReader = BodyReader::new(MAX_REQUEST_BYTES);
 
 /// The credentials that a path requires. An unlisted one requires a session token.
 pub(super) fn access_of(path: &str) -> Access {
@@ -62,8 +63,7 @@ pub(super) fn shed(app: &App, request: &Request) -> Result<(), Failure> {
 }
 
 /// Authenticates a request, and only then reads its body, which is charged until the call is
-/// answered. Refuses: `BadToken`; as [`read_body`].
-/// Errors: "not applied" if the body did not arrive in time.
+/// answered. The response is charged until it is read. Refuses: `BadToken`; as [`body_failure`].
 pub(super) async fn authenticate(
     State(authentication): State<Arc<Authentication>>,
     request: Request,
@@ -76,15 +76,40 @@ pub(super) async fn authenticate(
     // The memory budget is keyed by the client's address and not by its certificate, because on
     // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
-    let mut permit = BudgetPermit::empty(&authentication.budget(caller, None, client));
-    // The handler has a copy of the headers.
-    charge(&mut permit, 2 * head_bytes(&parts.uri, &parts.headers))?;
-    let Ok(body) = timeout(HTTP_BODY_TIMEOUT, read_body(body, &mut permit)).await else {
-        return Err(not_applied("the request did not arrive in time", Hint::default()).into());
-    };
-    let body = body?;
-    charge(&mut permit, decoding_bytes(&body))?;
-    Ok(next.run(Request::from_parts(parts, body.into())).await)
+    let budget = authentication.budget(caller, None, client);
+    let mut permit = BudgetPermit::empty(&budget);
+    // The handler has a copy of the headers, and the reader does not charge a small body.
+    let small_body_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let small_body_bytes = small_body_bytes.min(SMALL_BODY_BYTES);
+    charge(&mut permit, 2 * head_bytes(&parts.uri, &parts.headers) + small_body_bytes)?;
+    let body = BODIES.read(body, || budget.clone()).await.map_err(body_failure)?;
+    charge(&mut permit, decoding_bytes(&body.bytes))?;
+    let response = next.run(Request::from_parts(parts, body.bytes.into())).await;
+    Ok(charge_whole_response(response, &budget).await?)
+}
+
+/// Refuses: `BodyTooLarge`. Errors: `Busy` if the memory budget is exhausted, `NotApplied` if the
+/// body did not arrive in time.
+fn body_failure(error: BodyError) -> Failure {
+    match error {
+        BodyError::TooLarge => RequestError::BodyTooLarge.into(),
+        BodyError::BudgetExhausted => Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS },
+        BodyError::Incomplete | BodyError::Compressed => Failure::NotApplied(error.to_string()),
+    }
+}
+
+/// Charges a response until it is read. Streams have their own limits. Errors: `Unknown` if there is
+/// no room, because the call has run.
+async fn charge_whole_response(response: Response, budget: &Budget) -> Result<Response, Failure> {
+    if response.body().size_hint().exact().is_none() {
+        return Ok(response);
+    }
+    let (parts, body) = response.into_parts();
+    let bytes = axum::body::to_bytes(body, usize::MAX).await;
+    let bytes = bytes.map_err(|error| Failure::Unknown(error.to_string()))?;
+    let bytes = charge_response(bytes, budget)
+        .ok_or_else(|| Failure::Unknown("too many responses are unread".to_owned()))?;
+    Ok(Response::from_parts(parts, Body::from(bytes)))
 }
 
 /// Errors: `Busy` if the memory budget is exhausted.
@@ -101,22 +126,6 @@ fn decoding_bytes(json: &[u8]) -> usize {
         _ => 1,
     });
     bytes.sum()
-}
-
-/// Reads a body and adds its bytes to `permit`. Refuses: `BodyTooLarge`, `BadForm`. Errors: `Busy`
-/// if the memory budget is exhausted.
-async fn read_body(body: Body, permit: &mut BudgetPermit) -> Result<Vec<u8>, Failure> {
-    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
-    while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|_| RequestError::BadForm)?;
-        if bytes.len() + chunk.len() > MAX_REQUEST_BYTES {
-            return Err(RequestError::BodyTooLarge.into());
-        }
-        charge(permit, chunk.len())?;
-        bytes.reserve_exact(chunk.len());
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
 }
 
 /// The context of a request: the services, the headers and the client's address.
@@ -228,20 +237,15 @@ pub(super) async fn unknown_call() -> ErrorResponse {
 
 #[cfg(test)]
 mod tests {
-    use tercet_net::Budget;
-
     use super::*;
 
     #[tokio::test]
-    async fn body_is_limited_by_its_size_and_by_the_budget() {
-        let budget = Budget::new(MAX_REQUEST_BYTES + 10);
-        let (mut first, mut second) = (BudgetPermit::empty(&budget), BudgetPermit::empty(&budget));
-        let body = |bytes: usize| Body::from(vec![b' '; bytes]);
-        let too_large = read_body(body(MAX_REQUEST_BYTES + 1), &mut first).await;
-        assert_eq!(too_large, Err(RequestError::BodyTooLarge.into()));
-        assert!(read_body(body(MAX_REQUEST_BYTES), &mut first).await.is_ok());
-        assert!(matches!(read_body(body(11), &mut second).await, Err(Failure::Busy { .. })));
+    async fn a_response_is_charged_until_it_is_dropped_and_replaced_if_there_is_no_room() {
+        let budget = Budget::new(10_000);
+        let respond = || charge_whole_response(Response::new(vec![b' '; 6_000].into()), &budget);
+        let first = respond().await.expect("the budget is unused");
+        assert!(matches!(respond().await, Err(Failure::Unknown(_))));
         drop(first);
-        assert!(read_body(body(11), &mut second).await.is_ok());
+        assert!(respond().await.is_ok());
     }
 }

@@ -1,25 +1,23 @@
-//! A response body that counts against the memory for unread responses until its connection has
-//! written all of it.
+//! Charges the read buffer of an HTTP connection. A large request makes it grow, and it never
+//! shrinks.
 
+use std::io::{Error, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tercet_net::{Budget, BudgetPermit};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::api::limits::{LARGE_HTTP_REQUEST_BYTES, MAX_HTTP_HEADER_BYTES};
 
-/// Holds the permit of the response that a connection is writing. hyper drops a body before its
-/// bytes are written, so the body moves its permit here.
+/// The charges for the read buffer of one connection.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseSlot(Arc<Mutex<ConnectionMemory>>);
+pub(super) struct ReadBuffer(Arc<Mutex<Charges>>);
 
 #[derive(Default)]
-struct ConnectionMemory {
-    response: Option<BudgetPermit>,
+struct Charges {
     /// The bytes that were read since the last response.
     read_bytes: usize,
     /// For the read buffer, once a large request has made it grow.
@@ -31,14 +29,9 @@ struct ConnectionMemory {
     arrival: Option<BudgetPermit>,
 }
 
-impl ResponseSlot {
-    /// Releases the permit. Called when the connection has flushed all buffered data.
-    pub(crate) fn flushed(&self) {
-        self.0.lock().response = None;
-    }
-
+impl ReadBuffer {
     /// Returns `false` if the request has become large and its owner has no room for it.
-    pub(super) fn count_read(&self, bytes: usize) -> bool {
+    fn count_read(&self, bytes: usize) -> bool {
         let memory = &mut *self.0.lock();
         memory.read_bytes += bytes;
         let is_charged = memory.buffer.is_some() || memory.arrival.is_some();
@@ -66,44 +59,62 @@ impl ResponseSlot {
     }
 }
 
-/// The body of a response.
-pub(crate) struct ResponseBody {
-    bytes: Option<Bytes>,
-    permit: Option<BudgetPermit>,
-    slot: ResponseSlot,
+/// A socket that reports its reads.
+pub(super) struct CountedStream<S> {
+    stream: S,
+    read_buffer: ReadBuffer,
 }
 
-impl ResponseBody {
-    pub(crate) const fn new(
-        bytes: Bytes,
-        permit: Option<BudgetPermit>,
-        slot: ResponseSlot,
-    ) -> Self {
-        Self { bytes: Some(bytes), permit, slot }
+impl<S> CountedStream<S> {
+    pub(super) const fn new(stream: S, read_buffer: ReadBuffer) -> Self {
+        Self { stream, read_buffer }
     }
 }
 
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = std::convert::Infallible;
-
-    fn poll_frame(
+impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {
+    fn poll_read(
         mut self: Pin<&mut Self>,
-        _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let bytes = self.bytes.take();
-        if bytes.is_some() {
-            let permit = self.permit.take();
-            self.slot.0.lock().response = permit;
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<Result<(), Error>> {
+        let filled_before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        if !self.read_buffer.count_read(buffer.filled().len() - filled_before) {
+            return Poll::Ready(Err(std::io::ErrorKind::OutOfMemory.into()));
         }
-        Poll::Ready(bytes.map(|bytes| Ok(Frame::data(bytes))))
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<Result<usize, Error>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.bytes.is_none()
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64))
+    fn poll_shutdown(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), Error>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<Result<usize, Error>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
     }
 }

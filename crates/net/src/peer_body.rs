@@ -1,4 +1,4 @@
-//! Limits the body of a gRPC request in bytes and in time.
+//! Limits the body of another node's gRPC request in bytes and in time, without a copy of its bytes.
 //!
 //! Only the message that is still arriving counts towards the budget, since a message is decoded as
 //! soon as it is complete. The deadline applies to one message at a time, so that a stream can last
@@ -14,37 +14,27 @@ use tonic::Status;
 use tonic::codegen::{Bytes, StdError};
 
 use crate::budget::{Budget, BudgetPermit};
+use crate::request_body::BodyError;
 
 /// A gRPC message starts with a flag byte and a u32 length.
 const HEADER_BYTES: u8 = 5;
 
-/// Reason for rejecting a body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BodyError {
-    /// The byte budget is exhausted.
-    BudgetExhausted,
-    /// The body did not arrive in time.
-    TimedOut,
-}
-
 /// Limits of a request body.
 #[derive(Clone, Debug)]
-pub struct BodyLimits {
+pub struct PeerBodyLimits {
     /// The budget against which the bytes of the body count.
     pub budget: Budget,
     /// Time for the whole body. For a stream: time for each message, from its first byte.
     pub timeout: Duration,
     /// Whether the client sends a stream.
     pub is_stream: bool,
-    /// Creates the status that the caller receives.
-    pub to_status: fn(BodyError) -> Status,
 }
 
 /// A body with limits.
 #[derive(Debug)]
-pub struct LimitedBody<B> {
+pub struct PeerBody<B> {
     body: B,
-    limits: BodyLimits,
+    limits: PeerBodyLimits,
     permit: BudgetPermit,
     arriving: PartialMessage,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -91,9 +81,9 @@ impl PartialMessage {
     }
 }
 
-impl<B> LimitedBody<B> {
+impl<B> PeerBody<B> {
     /// Limits `body`.
-    pub fn new(body: B, limits: BodyLimits) -> Self {
+    pub fn new(body: B, limits: PeerBodyLimits) -> Self {
         let permit = BudgetPermit::empty(&limits.budget);
         Self { body, limits, permit, arriving: PartialMessage::default(), deadline: None }
     }
@@ -109,7 +99,7 @@ impl<B> LimitedBody<B> {
     }
 }
 
-impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<B> {
+impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for PeerBody<B> {
     type Data = Bytes;
     type Error = Status;
 
@@ -123,7 +113,8 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
         self.permit.shrink_to(arriving);
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Pending if self.is_timed_out(context) => {
-                return Poll::Ready(Some(Err((self.limits.to_status)(BodyError::TimedOut))));
+                let status = Status::deadline_exceeded(BodyError::Incomplete.to_string());
+                return Poll::Ready(Some(Err(status)));
             }
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Some(Ok(frame))) => frame,
@@ -134,7 +125,8 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for LimitedBody<
         };
         if let Some(data) = frame.data_ref() {
             if !self.permit.grow(data.len()) {
-                return Poll::Ready(Some(Err((self.limits.to_status)(BodyError::BudgetExhausted))));
+                let status = Status::resource_exhausted(BodyError::BudgetExhausted.to_string());
+                return Poll::Ready(Some(Err(status)));
             }
             if self.arriving.advance(data) && self.limits.is_stream {
                 self.deadline = None;
@@ -179,18 +171,14 @@ mod tests {
         [&head[..], &vec![7; bytes]].concat()
     }
 
-    fn limited(budget: &Budget, is_stream: bool, pieces: &[Vec<u8>]) -> LimitedBody<Pieces> {
-        let to_status = |error| match error {
-            BodyError::BudgetExhausted => Status::unavailable("budget exhausted"),
-            BodyError::TimedOut => Status::deadline_exceeded("timed out"),
-        };
+    fn limited(budget: &Budget, is_stream: bool, pieces: &[Vec<u8>]) -> PeerBody<Pieces> {
         let (budget, timeout) = (budget.clone(), Duration::from_secs(10));
         let pieces = pieces.iter().rev().cloned().map(Bytes::from).collect();
-        LimitedBody::new(Pieces(pieces), BodyLimits { budget, timeout, is_stream, to_status })
+        PeerBody::new(Pieces(pieces), PeerBodyLimits { budget, timeout, is_stream })
     }
 
     /// The length of the next frame, or the code with which the body fails.
-    async fn read(body: &mut LimitedBody<Pieces>) -> Result<usize, tonic::Code> {
+    async fn read(body: &mut PeerBody<Pieces>) -> Result<usize, tonic::Code> {
         let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
         let frame = frame.expect("the body has another frame").map_err(|status| status.code())?;
         Ok(frame.data_ref().map_or(0, Bytes::len))
@@ -209,7 +197,7 @@ mod tests {
             "the previous message no longer counts"
         );
         let mut other = limited(&budget, false, &[part(90, 90)]);
-        assert_eq!(read(&mut other).await, Err(tonic::Code::Unavailable));
+        assert_eq!(read(&mut other).await, Err(tonic::Code::ResourceExhausted));
         assert_eq!(budget.used_bytes(), 95, "a failed request takes nothing");
         drop(stream);
         assert_eq!(budget.used_bytes(), 0);
