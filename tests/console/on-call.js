@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { SQS } from "@aws-sdk/client-sqs";
 
+import { eventually } from "../web/browser.js";
 import {
   DESKTOP,
   PHONE,
@@ -157,7 +158,7 @@ async function sortsQueues() {
     ["orders.fifo", "parked", "jobs"],
   ]) {
     await press("Visible");
-    assert.deepEqual(await names(), expected);
+    await eventually(async () => (await names()).join(), expected.join());
   }
 }
 

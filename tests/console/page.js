@@ -8,7 +8,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { promisify } from "node:util";
 
-import { assertAccessible, collectErrors, launchBrowser } from "../web/browser.js";
+import { TIMEOUT_MS, assertAccessible, collectErrors, launchBrowser } from "../web/browser.js";
 
 const [program, clusterDir, screenshotDir] = process.argv.slice(2);
 export const DESKTOP = { width: 1180, height: 900 };
@@ -30,7 +30,7 @@ export const address = JSON.parse(readFileSync(join(clusterDir, "cluster.json"),
   .http;
 const browser = await launchBrowser();
 export const page = await browser.newPage({ viewport: DESKTOP, reducedMotion: "reduce" });
-page.setDefaultTimeout(60_000);
+page.setDefaultTimeout(TIMEOUT_MS);
 const errors = collectErrors(page);
 export const dialog = page.getByRole("dialog");
 

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 
-import { PASSWORD, Phone, eventually, scanQrCode } from "./phone.js";
+import { eventually } from "../web/browser.js";
+import { FIRST_FEN, PASSWORD, Phone, scanQrCode } from "./phone.js";
 
-export const FIRST_FEN = 100_000;
 const BAD_TOKEN = 20_004;
 const PASSKEY_REJECTED = 20_039;
 
@@ -12,7 +12,7 @@ export async function signUpAndJoinByQrCode(world) {
   const ann = (world.ann = await Phone.open(world.browser, world.url));
   await ann.button("Sign in with a passkey").waitFor();
   await ann.inspect("sign-in");
-  world.recoveryCode = await ann.signUp("Ann");
+  await ann.signUp("Ann");
   await ann.follow("New chat");
   await ann.fill({ "Chat name": "Family" });
   await ann.press("Create");

@@ -1,20 +1,9 @@
 // Steps about red packets and chats.
 
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
 
-import { FIRST_FEN } from "./accounts.js";
-import { PIN, SCREEN, eventually, toFen } from "./phone.js";
-
-const newId = () => randomBytes(16).toString("hex");
-
-/** Sends a packet through the API, for what the form cannot do or would take long to do. */
-async function sendByApi(phone, chat, fields) {
-  const packet = { order: newId(), kind: "lucky", chat, total_fen: 10, shares: 1, ...fields };
-  const reply = await phone.api("/api/send", { ...packet, pay_password: PIN });
-  assert.ok(reply.packet, JSON.stringify(reply));
-  return reply.packet;
-}
+import { eventually } from "../web/browser.js";
+import { FIRST_FEN, PIN, SCREEN, toFen } from "./phone.js";
 
 export async function sendAndOpen({ ann, ben, chen, chat }) {
   await ann.preparePacket(chat, { Total: "88.88", Quantity: "3", Greeting: "Happy New Year" });
@@ -134,7 +123,7 @@ export async function explainRefusals({ ann, ben, chen, chat }) {
 
   // The late refusal of one packet does not appear on the envelope of another. The name of a cover
   // and a greeting are text, never markup.
-  await sendByApi(ann, chat, { greeting: "<b>In time</b>", cover: "red envelope-flap" });
+  await ann.sendByApi(chat, { greeting: "<b>In time</b>", cover: "red envelope-flap" });
   const release = await chen.holdResponses("**/api/grab");
   await chen.card("Only one").click();
   await chen.press("关闭");
@@ -220,7 +209,7 @@ export async function sendToChosenPeople({ ann, ben, chen, chat }) {
 export async function refundExpiredPacket({ ann, chat }) {
   const balance = await ann.balance();
   await ann.go(`chat/${chat}`);
-  await sendByApi(ann, chat, { total_fen: 123, greeting: "Short-lived", lifetime_ms: 1000 });
+  await ann.sendByApi(chat, { total_fen: 123, greeting: "Short-lived", lifetime_ms: 1000 });
   await ann.sees("Your red packet expired. ¥1.23 came back to you");
   await ann.card("Short-lived").click();
   await ann.sees("This packet has expired");
@@ -229,8 +218,7 @@ export async function refundExpiredPacket({ ann, chat }) {
 }
 
 export async function loadOlderPackets({ ben, chen, chat }) {
-  for (let count = 0; count < 40; count++)
-    await sendByApi(chen, chat, { greeting: `No. ${count}` });
+  for (let count = 0; count < 40; count++) await chen.sendByApi(chat, { greeting: `No. ${count}` });
   await ben.go(`chat/${chat}`);
   await ben.card("No. 39").waitFor();
   assert.equal(await ben.card("Best wishes").count(), 0, "it is on an older page");
@@ -249,79 +237,8 @@ export async function catchUpAfterOffline({ ann, ben, chat }) {
   await ben.sees("You are offline");
   await ben.inspect("offline");
   // U+2028 ends a line in JavaScript, but not in the event stream.
-  await sendByApi(ann, chat, { greeting: "While you were away\u2028from us" });
+  await ann.sendByApi(chat, { greeting: "While you were away\u2028from us" });
   await ben.page.context().setOffline(false);
   await ben.card("While you were away").waitFor();
   await ben.page.getByText("You are offline").waitFor({ state: "detached" });
-}
-
-/** The wallet cannot accept the credit, so it waits until an operator books it. */
-export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
-  const { user } = JSON.parse((await ben.storage()).session);
-  const balance = await ben.balance();
-  await app("account", "set-limit", user, "1.00");
-  await sendByApi(chen, chat, { total_fen: 1688, greeting: "Peace and health" });
-  await ben.go(`chat/${chat}`);
-  await ben.card("Peace and health").click();
-  await ben.press("Open the red packet");
-  await ben.sees("Waiting: it is safe");
-  await ben.page.locator(".share", { hasText: "16.88" }).waitFor();
-  await ben.sees("1 of 1 opened");
-  await ben.inspect("waiting");
-
-  await app("account", "set-limit", user, "99999");
-  // The exit code is 1 while there are any.
-  const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch((error) => error);
-  const [{ shard, number }] = JSON.parse(stdout);
-  await app("ledger", "suspense", "retry", String(shard), String(number));
-  assert.equal(await ben.arrivedShare(), 1688);
-  await ben.hasBalance(balance + 1688);
-}
-
-/** The node that leads the first ledger shard, if any. */
-async function ledgerLeader(tercet) {
-  // An unhealthy cluster has another exit code, and the same output.
-  const { stdout } = await tercet("cluster", "status", "-o", "json").catch((error) => error);
-  const leads = ({ shard, role }) => shard === 1 && role === "leader";
-  const { nodes } = JSON.parse(stdout);
-  return nodes.find(({ node, shards }) => node.startsWith("a") && shards?.some(leads))?.node;
-}
-
-/** The leader hangs while packets are opened. A credit can be faster than the page, so it repeats. */
-export async function waitWhileTheLedgerLeaderIsDown({ ann, ben, chen, chat, home, tercet, app }) {
-  const phones = [ann, ben, chen];
-  await app("degrade", "set", "credits=queued");
-  for (let round = 1, hasWaited = false; !hasWaited; round++) {
-    assert.ok(round <= 6, "no credit has been shown as waiting");
-    const greeting = `Round ${round}`;
-    await sendByApi(chen, chat, { total_fen: 2800, shares: 3, greeting });
-    for (const phone of phones) {
-      await phone.go(`chat/${chat}`);
-      await phone.card(greeting).click();
-      await phone.page.locator(".coin").waitFor();
-    }
-    await eventually(async () => ![home, undefined].includes(await ledgerLeader(tercet)), true);
-    const leader = await ledgerLeader(tercet);
-    await tercet("dev", "kill", leader, "--signal", "STOP");
-    const open = async ({ page }) => {
-      // The state may be shown only for a moment.
-      await page.evaluate(() => {
-        const seen = (Object(window).seen = { credit: "" });
-        new MutationObserver(() => {
-          seen.credit ||=
-            document.querySelector(".credit.waiting, .credit.arrived")?.className ?? "";
-        }).observe(document.body, { subtree: true, childList: true, attributes: true });
-      });
-      await page.locator(".coin").click();
-      const firstState = () => page.evaluate(() => Object(window).seen.credit);
-      await eventually(async () => (await firstState()) !== "", true);
-      return (await firstState()).includes("waiting");
-    };
-    hasWaited = (await Promise.all(phones.map(open))).includes(true);
-    await tercet("dev", "kill", leader);
-    const shares = await Promise.all(phones.map((phone) => phone.arrivedShare()));
-    assert.equal(shares[0] + shares[1] + shares[2], 2800);
-    await tercet("dev", "start", leader);
-  }
-  await app("degrade", "set", "credits=direct");
 }

@@ -8,7 +8,8 @@ import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
-import { PIN, Phone, TIMEOUT_MS, eventually, scanQrCode } from "./phone.js";
+import { TIMEOUT_MS, eventually } from "../web/browser.js";
+import { PIN, Phone, scanQrCode } from "./phone.js";
 
 const repositoryPath = (path) => fileURLToPath(new URL(`../../${path}`, import.meta.url));
 
@@ -208,8 +209,10 @@ export async function followTheMerchantGuide({ ben, url }) {
   }
 }
 
-export async function findAnEntryInTheStatement({ ann, orderNumber }) {
-  const balance = await ann.balance();
+export async function findAnEntryInTheStatement({ ann, chat, orderNumber }) {
+  const balance = (await ann.balance()) - 8888;
+  await ann.sendByApi(chat, { total_fen: 8888, greeting: "Happy New Year" });
+  await ann.hasBalance(balance);
   const rows = () => ann.page.getByRole("listitem").count();
   await ann.follow("Statement");
   await ann.sees("Red packet sent · Happy New Year");

@@ -1,25 +1,34 @@
 // A phone in the test: a browser context of its own, and the things that its user does.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import jsQR from "jsqr";
 
-import { assertAccessible, collectErrors } from "../web/browser.js";
+import { TIMEOUT_MS, assertAccessible, collectErrors, eventually } from "../web/browser.js";
 
-/** Generous, because the machine may be loaded. */
-export const TIMEOUT_MS = 60_000;
 export const PASSWORD = "correct horse battery";
 export const PIN = "135790";
+export const FIRST_FEN = 100_000;
 export const SCREEN = { width: 375, height: 720 };
 
-/** Retries `read` until it returns `expected`. */
-export async function eventually(read, expected) {
-  const deadline = Date.now() + TIMEOUT_MS;
-  while (Date.now() < deadline && (await read()) !== expected) await sleep(100);
-  assert.equal(await read(), expected);
+const apiUrl = (url, path) => new URL(path, url.replace("localhost", "127.0.0.1"));
+
+/** Calls the API of the server at `url`, until its result is final. */
+export async function callApi(url, path, fields, session) {
+  const { user, token } = session;
+  const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+  const request = { method: "POST", headers, body: JSON.stringify({ user, ...fields }) };
+  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(200)) {
+    const response = await fetch(apiUrl(url, path), request);
+    const isFinal = response.status < 500 && response.status !== 429;
+    if (isFinal || Date.now() > deadline) return response.json();
+  }
 }
+
+export const newId = () => randomBytes(16).toString("hex");
 
 export const toFen = (text) => Number(text.replace(/\D/g, ""));
 
@@ -175,14 +184,27 @@ export class Phone {
     return toFen(await this.page.locator(".share").getAttribute("aria-label"));
   }
 
-  async balance() {
+  async shownBalance() {
     // A payment navigates when its sheet closes.
     await this.page.getByRole("dialog").waitFor({ state: "detached" });
     await this.go("wallet");
     return toFen(await this.page.locator(".balance .amount").innerText());
   }
 
-  hasBalance = (fen) => eventually(() => this.balance(), fen);
+  hasBalance = (fen) => eventually(() => this.shownBalance(), fen);
+
+  /** The balance, once the wallet shows what the server has. The page may lag behind at first. */
+  async balance() {
+    const { user, token } = JSON.parse((await this.storage()).session);
+    const url = apiUrl(this.page.url(), `/api/balance?user=${user}`);
+    let shown = 0;
+    await eventually(async () => {
+      shown = await this.shownBalance();
+      const response = await fetch(url, { headers: { authorization: `Bearer ${token}` } });
+      return (await response.json()).balance_fen === shown;
+    }, true);
+    return shown;
+  }
 
   /** Presses Tab until the element has the focus. */
   async tabTo(locator) {
@@ -216,16 +238,15 @@ export class Phone {
 
   /** Calls the API with this phone's session, to prepare or to verify. */
   async api(path, fields, session = undefined) {
-    const { user, token } = session ?? JSON.parse((await this.storage()).session);
-    const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
-    const body = JSON.stringify({ user, ...fields });
-    for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(200)) {
-      const response = await fetch(
-        new URL(path, this.page.url().replace("localhost", "127.0.0.1")),
-        { method: "POST", headers, body },
-      );
-      if ((response.status < 500 && response.status !== 429) || Date.now() > deadline)
-        return response.json();
-    }
+    const caller = session ?? JSON.parse((await this.storage()).session);
+    return callApi(this.page.url(), path, fields, caller);
+  }
+
+  /** Sends a packet through the API, for what the form cannot do or would take long to do. */
+  async sendByApi(chat, fields) {
+    const packet = { order: newId(), kind: "lucky", chat, total_fen: 10, shares: 1, ...fields };
+    const reply = await this.api("/api/send", { ...packet, pay_password: PIN });
+    assert.ok(reply.packet, JSON.stringify(reply));
+    return reply.packet;
   }
 }

@@ -1,55 +1,71 @@
 // Drives phones and a shop through the phone page in Chromium, against a local cluster.
 //
-//   node tests/phone/run.js TERCET_BINARY CLUSTER_FOLDER
+//   node tests/phone/run.js TERCET_BINARY CLUSTER_FOLDER STORY
 //
-// With TERCET_PICTURES=FOLDER it saves screenshots there; phone.png is the one of the README.
+// Each story needs a new cluster. With TERCET_PICTURES=FOLDER it saves screenshots there. After the
+// stories `packets` and `credits`, phone.png is the one of the README.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
-import { launchBrowser } from "../web/browser.js";
+import { TIMEOUT_MS, launchBrowser } from "../web/browser.js";
 import * as accounts from "./accounts.js";
+import * as credits from "./credits.js";
+import { startAsFamily } from "./family.js";
 import * as packets from "./packets.js";
 import * as payments from "./payments.js";
-import { Phone, SCREEN, TIMEOUT_MS } from "./phone.js";
+import { Phone, SCREEN } from "./phone.js";
 
-const [binary, folder] = process.argv.slice(2);
+const [binary, folder, story] = process.argv.slice(2);
 const appBinary = join(dirname(binary), "redpacket-app");
 const pictures = process.env.TERCET_PICTURES;
-// The second node leads the first ledger shard. The phones use the first, which is never stopped.
+// The phones use the first node, which is never stopped.
 const [home] = JSON.parse(readFileSync(join(folder, "cluster.json"), "utf8")).app;
 
-/** Each step builds on the ones before it, and adds to `world` what later ones need. */
-const STEPS = [
-  accounts.signUpAndJoinByQrCode,
-  packets.sendAndOpen,
-  packets.explainRefusals,
-  packets.useKeyboardAlone,
-  packets.sendToChosenPeople,
-  packets.refundExpiredPacket,
-  packets.loadOlderPackets,
-  packets.catchUpAfterOffline,
-  payments.payOnceDespiteLostResponses,
-  payments.topUpAndWithdraw,
-  payments.buyAtTheShop,
-  payments.followTheMerchantGuide,
-  payments.findAnEntryInTheStatement,
-  accounts.removeAndLeave,
-  accounts.usePasskey,
-  accounts.endSessions,
-  accounts.recoverAccount,
-  accounts.changePassword,
-  accounts.installAndStartOffline,
-  packets.waitForSuspendedCredit,
-  packets.waitWhileTheLedgerLeaderIsDown,
-];
+/** Within a story, each step builds on those before it, and adds to `world` what later ones need. */
+const STORIES = {
+  packets: [
+    accounts.signUpAndJoinByQrCode,
+    packets.sendAndOpen,
+    packets.explainRefusals,
+    packets.useKeyboardAlone,
+    packets.sendToChosenPeople,
+    packets.refundExpiredPacket,
+    packets.loadOlderPackets,
+    packets.catchUpAfterOffline,
+  ],
+  payments: [
+    startAsFamily("ann", "ben"),
+    payments.payOnceDespiteLostResponses,
+    payments.topUpAndWithdraw,
+    payments.buyAtTheShop,
+    payments.followTheMerchantGuide,
+    payments.findAnEntryInTheStatement,
+  ],
+  accounts: [
+    startAsFamily("ann", "ben"),
+    accounts.removeAndLeave,
+    accounts.usePasskey,
+    accounts.endSessions,
+    accounts.recoverAccount,
+    accounts.changePassword,
+    accounts.installAndStartOffline,
+  ],
+  credits: [
+    startAsFamily("ann", "ben", "chen"),
+    credits.waitForSuspendedCredit,
+    credits.waitWhileTheLedgerLeaderIsDown,
+  ],
+};
+assert.ok(story in STORIES, `the story must be one of: ${Object.keys(STORIES).join(", ")}`);
 
 async function composeReadmePicture(browser, folder) {
   const names = ["chat", "payment-sheet", "envelope", "waiting", "packet-dark"];
+  if (!names.every((name) => existsSync(join(folder, `${name}.png`)))) return;
   const images = names.map((name) => {
     const png = readFileSync(join(folder, `${name}.png`), "base64");
     const style = `width: ${SCREEN.width}px; border-radius: 16px; outline: 1px solid #8886`;
@@ -77,7 +93,7 @@ const world = {
   app: (...args) => promisify(execFile)(appBinary, [...args, "--dir", folder]),
 };
 try {
-  for (const step of STEPS) {
+  for (const step of STORIES[story]) {
     const start = Date.now();
     await withDeadline(step.name, step(world));
     assert.deepEqual(

@@ -3,11 +3,26 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 /** @typedef {import("playwright-core").Page} Page */
+
+/** Generous, because the machine may be loaded. */
+export const TIMEOUT_MS = 60_000;
+
+/** Retries `read` until it returns `expected`. That need not last, so it is not read again. */
+export async function eventually(read, expected) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  let actual = await read();
+  while (actual !== expected && Date.now() < deadline) {
+    await sleep(100);
+    actual = await read();
+  }
+  assert.equal(actual, expected);
+}
 
 /** Starts a headless Chromium that resolves no name but `localhost`. */
 export function launchBrowser() {

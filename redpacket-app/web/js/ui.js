@@ -1,13 +1,6 @@
 // Components and hooks that several screens use.
 
-import {
-  html,
-  useEffect,
-  useId,
-  useLayoutEffect,
-  useRef,
-  useState,
-} from "../vendor/preact.js";
+import { html, useEffect, useId, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { yuan } from "./format.js";
 import { activePayment, isOffline, session, unconfirmedPayments, useStore } from "./state.js";
