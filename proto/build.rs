@@ -10,13 +10,12 @@ use std::path::PathBuf;
 use prost::Message as _;
 use prost_types::{FileDescriptorSet, MethodDescriptorProto};
 
-const CONTRACTS: [&str; 11] = [
+const CONTRACTS: [&str; 10] = [
     "tercet/queue/v1/queue.proto",
     "tercet/queue/v1/topic.proto",
     "tercet/queue/v1/history.proto",
     "tercet/queue/v1/schedule.proto",
     "tercet/queue/v1/migration.proto",
-    "tercet/queue/v1/partitions.proto",
     "tercet/admin/v1/admin.proto",
     "tercet/admin/v1/backup.proto",
     "tercet/admin/v1/keys.proto",

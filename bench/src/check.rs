@@ -107,7 +107,7 @@ impl MessageCheck {
         // Time in which the queue cannot be created counts as an outage.
         let (mut interrupts, start) = (interrupts()?, Instant::now());
         let cluster = ClusterDir::open(&self.dir)?.cluster()?;
-        let (client, queue) = create_queue(&cluster, "check", 1).await?;
+        let (client, queue) = create_queue(&cluster, "check").await?;
         let (clients, batch) = (usize::from(self.clients), usize::from(self.batch));
         // `--rate` counts messages, but `LoadShape::rate` counts calls.
         let rate = self.rate.div_ceil(u64::from(self.batch));

@@ -121,7 +121,7 @@ mod tests {
                 "queue --dir D --producers 4 --window 64 --batch 1 --size 1024 --secs 5 -o json",
                 true,
             ),
-            ("queue --dir D --rate 2000 --partitions 3", true),
+            ("queue --dir D --rate 2000", true),
             ("queue --dir D --backlog 1000000 --delayed", true),
             ("queue --dir D --delayed", false),
             ("ledger --dir D --accounts 1000 --batch 500 --random-ids", true),

@@ -36,9 +36,6 @@ pub(crate) struct QueueBenchmark {
     /// Bytes of a message.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(32..=1_048_576))]
     size: u32,
-    /// Partitions of the queue.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
-    partitions: u32,
     /// Messages that are in the queue before anything is measured.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=50_000_000))]
     backlog: Option<u64>,
@@ -57,7 +54,7 @@ impl QueueBenchmark {
             return Err(Error::Other(text));
         }
         let cluster = ClusterDir::open(&self.load.dir)?.cluster()?;
-        let (client, queue) = create_queue(&cluster, "bench", self.partitions).await?;
+        let (client, queue) = create_queue(&cluster, "bench").await?;
         let result = tokio::select! {
             result = Box::pin(self.measure(&cluster, &queue)) => result,
             interrupted = interruption() => Err(interrupted),
@@ -108,12 +105,11 @@ impl QueueBenchmark {
 pub(crate) async fn create_queue(
     cluster: &ClusterFile,
     prefix: &str,
-    partitions: u32,
 ) -> Result<(Client, String), Error> {
     let config = connection::client_config(cluster.addresses(NodeKind::Queue));
     let client = Client::new(config).map_err(Error::call("queue"))?;
     let queue = format!("{prefix}-{:08x}", rand::random::<u32>());
-    let created = client.create_partitioned_queue(&queue, partitions, QueueAttributes::default());
+    let created = client.create_queue(&queue, QueueAttributes::default());
     created.await.map_err(Error::call("create queue"))?;
     Ok((client, queue))
 }

@@ -4,7 +4,7 @@ use super::command_line;
 
 /// Command lines that scripts use.
 const SCRIPT_COMMAND_LINES: &str = "
-    queue create orders --partitions 3 --visibility-timeout 20s --retention 24h --rewind 10m --trace --dir D
+    queue create orders --visibility-timeout 20s --retention 24h --rewind 10m --trace --dir D
     queue create orders --dead-letter-queue dead --dead-letter-after 3 --max-messages 9 --wait 5s
     queue list or -o json
     queue describe orders --server H:1 --server H:2
@@ -28,7 +28,6 @@ const SCRIPT_COMMAND_LINES: &str = "
     queue redrive start dead --to orders --from paid --attribute a=b --max 5 --rate 10 --dry-run
     queue redrive status dead
     queue redrive cancel dead
-    queue scale orders --partitions 3
     queue migrate start orders --to 2 --wait
     queue migrate status orders
     queue migrate cancel orders

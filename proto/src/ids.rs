@@ -1,7 +1,5 @@
 //! The `MessageId` of SQS: a UUID that contains the numeric id of a message.
 
-use crate::partitions::mix_bits;
-
 const LOW_48_BITS: u128 = (1 << 48) - 1;
 
 /// Formats 128 bits as a UUID. The version and variant bits are set to those of a random UUID
@@ -45,6 +43,13 @@ pub fn parse_message_id(text: &str) -> Result<u64, String> {
     parse_uuid(text).and_then(in_uuid).or_else(|| text.parse().ok()).ok_or_else(|| {
         format!("\"{text:.60}\" is not the id of a message; give its MessageId, which is a UUID")
     })
+}
+
+/// Mixes all bits. Source: the final steps of SplitMix64.
+const fn mix_bits(bits: u64) -> u64 {
+    let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The gRPC contracts of the queue, and their generated code. The modules define what protobuf cannot
-//! express: limits, credentials, outcomes, trace headers, the choice of a partition, and the text
-//! forms of message ids and of the settings that control delivery.
+//! express: limits, credentials, outcomes, trace headers, and the text forms of message ids and of
+//! the settings that control delivery.
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 
@@ -10,7 +10,6 @@ pub mod credentials;
 pub mod ids;
 pub mod limits;
 pub mod outcome;
-pub mod partitions;
 pub mod rpc;
 pub mod traces;
 

@@ -21,15 +21,15 @@ use crate::config::ClientConfig;
 use crate::error::Error;
 use crate::limits::{MAX_CALL_TIMEOUT, MAX_RECEIVE_MESSAGES, POLL_SLACK};
 use crate::requests::RetryableRequest;
-use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled, sleep_after_cancel};
+use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled};
 use crate::state::ClientState;
 
 /// A client of one cluster. Clones share connections and sessions.
 ///
 /// Every call returns a reply, or an [`Error`] after the call timeout. Until then it follows
-/// redirects to the leader and retries. Locating the queue may take one more call timeout. A
-/// dropped call may or may not have been applied. Messages of a dropped receive are redelivered
-/// when their leases expire, so cancel a waiting receive with [`Receive::cancel`] instead.
+/// redirects to the leader and retries. A dropped call may or may not have been applied. Messages
+/// of a dropped receive are redelivered when their leases expire, so cancel a waiting receive with
+/// [`Receive::cancel`] instead.
 #[derive(Clone, Debug)]
 pub struct Client {
     state: Arc<ClientState>,
@@ -118,8 +118,7 @@ impl Client {
     /// Sends messages, all or none. The reply means that a majority of replicas has fsynced them.
     ///
     /// Takes 1 to 128 messages and returns their ids in order. The current trace is propagated in a
-    /// header. In a partitioned queue, "all or none" holds for each partition. If only some
-    /// partitions store their messages, the error is `Unknown`.
+    /// header.
     pub async fn send(
         &self,
         queue: &str,
@@ -132,10 +131,6 @@ impl Client {
         );
         let sending = async {
             messages.iter_mut().for_each(|message| traces::inject(&mut message.headers));
-            let partitions = self.partition_count(queue).await?;
-            if partitions > 1 {
-                return self.send_partitioned((queue, partitions), messages).await;
-            }
             let call = SendRequest { queue: queue.to_owned(), messages, ..SendRequest::default() };
             self.run(call, CallTarget::Queue(queue)).await
         };
@@ -146,30 +141,8 @@ impl Client {
     /// wait. The call timeout starts when the wait ends.
     pub async fn receive(&self, queue: &str, mut receive: Receive) -> Result<Vec<Message>, Error> {
         receive.wait = receive.wait.min(Duration::from_millis(u64::from(MAX_WAIT_MS)));
-        // A repeated call cannot be cancelled at this stage. That would report `NotApplied`,
-        // although the original call may have been applied.
-        let cancel = receive.cancel.clone().filter(|_| self.repeated_id.is_none());
-        let partitions = tokio::select! {
-            biased;
-            partitions = self.partition_count(queue) => partitions?,
-            () = sleep_after_cancel(cancel, self.state.config.attempt_timeout) => {
-                let reason = "cancelled before the queue was located".to_owned();
-                return Err(Error::NotApplied { reason });
-            }
-        };
-        match partitions {
-            1 => self.receive_from(queue, receive).await,
-            partitions => self.receive_partitioned((queue, partitions), receive).await,
-        }
-    }
-
-    /// Receives from a queue without partitions, or from one partition.
-    pub(crate) async fn receive_from(
-        &self,
-        queue: &str,
-        receive: Receive,
-    ) -> Result<Vec<Message>, Error> {
-        let (call, until) = (receive_request(queue, &receive), Instant::now() + receive.wait);
+        let call = receive_request(queue, &receive);
+        let until = Instant::now() + receive.wait;
         let reply = self
             .poll(call, queue, (until, receive.cancel), |reply| reply.messages.is_empty())
             .await?;
@@ -203,8 +176,9 @@ impl Client {
     /// Acknowledges messages. Returns one result for each receipt, in order. The receipt of an
     /// expired lease is refused.
     pub async fn ack(&self, queue: &str, receipts: &[u64]) -> Result<Vec<ReceiptResult>, Error> {
-        let build_request = |queue, receipts| AckRequest { request: None, queue, receipts };
-        self.settle(queue, receipts, build_request, |reply| reply.results).await
+        let call =
+            AckRequest { request: None, queue: queue.to_owned(), receipts: receipts.to_vec() };
+        Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
     /// Sets leases to end `lease` from now. One result for each receipt, in order.
@@ -214,10 +188,13 @@ impl Client {
         receipts: &[u64],
         lease: Duration,
     ) -> Result<Vec<ReceiptResult>, Error> {
-        let lease_ms = millis(lease);
-        let build_request =
-            |queue, receipts| ExtendRequest { request: None, queue, receipts, lease_ms };
-        self.settle(queue, receipts, build_request, |reply| reply.results).await
+        let call = ExtendRequest {
+            request: None,
+            queue: queue.to_owned(),
+            receipts: receipts.to_vec(),
+            lease_ms: millis(lease),
+        };
+        Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
     /// Returns messages to the queue before their leases end. One result for each receipt, in
@@ -228,10 +205,14 @@ impl Client {
         receipts: &[u64],
         options: Release,
     ) -> Result<Vec<ReceiptResult>, Error> {
-        let (delay_ms, failed) = (millis(options.delay), options.failed);
-        let build_request =
-            |queue, receipts| ReleaseRequest { request: None, queue, receipts, delay_ms, failed };
-        self.settle(queue, receipts, build_request, |reply| reply.results).await
+        let call = ReleaseRequest {
+            request: None,
+            queue: queue.to_owned(),
+            receipts: receipts.to_vec(),
+            delay_ms: millis(options.delay),
+            failed: options.failed,
+        };
+        Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
     /// Shows messages without receiving them. `after`: the cursor of the previous page, empty for
@@ -250,26 +231,6 @@ impl Client {
 
     pub(crate) fn state(&self) -> &ClientState {
         &self.state
-    }
-
-    /// The number of partitions of `queue`. Fails if the queue cannot be located.
-    ///
-    /// A client made by [`Self::repeating`] ignores that error and assumes one partition. It needs
-    /// no location, because its call goes to the shard named in the request id.
-    pub(crate) async fn partition_count(&self, queue: &str) -> Result<u32, Error> {
-        let partitions =
-            ClientState::partition_count(&self.state, queue, Instant::now() + self.timeout).await;
-        if self.repeated_id.is_some() { Ok(partitions.unwrap_or(1)) } else { partitions }
-    }
-
-    /// The request id that this client's calls repeat.
-    pub(crate) const fn repeated_id(&self) -> Option<RequestId> {
-        self.repeated_id
-    }
-
-    /// The same client without a request id to repeat.
-    pub(crate) fn without_repeat(&self) -> Self {
-        Self { repeated_id: None, ..self.clone() }
     }
 
     /// Options of a call that waits. The call timeout starts when the wait ends.
@@ -295,7 +256,7 @@ impl Client {
 }
 
 /// Builds the request for a receive.
-pub(crate) fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest {
+fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest {
     ReceiveRequest {
         request: None,
         queue: queue.to_owned(),

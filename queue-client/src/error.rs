@@ -22,9 +22,8 @@ pub enum Error {
         reason: String,
     },
     /// The call may have been applied. [`crate::Client::repeating`] repeats it safely under the
-    /// same request id. That is not possible for a message that a producer sent in a batch, or for
-    /// a call to several partitions: they have no request id of their own. A message with a
-    /// `dedup_id` can be sent again.
+    /// same request id. That is not possible for a message that a producer sent in a batch: it has
+    /// no request id of its own. A message with a `dedup_id` can be sent again.
     #[error("unknown (request {} of session {} of shard {}): {reason}", request.sequence, request.session, request.shard)]
     Unknown {
         /// The id under which the call can be repeated. Its session is 0 if the call has no id.

@@ -22,7 +22,6 @@ mod history;
 pub mod limits;
 mod multiplexed_stream;
 mod node;
-mod partitions;
 mod producer;
 mod queues;
 mod requests;

@@ -46,14 +46,6 @@ pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// Longest pause between tries.
 pub const BACKOFF_CAP: Duration = Duration::from_secs(2);
 
-/// Age at which a queue's number of partitions is refreshed, so that consumers find new ones.
-pub const PARTITION_COUNT_TTL: Duration = Duration::from_secs(3);
-/// A partition that does not answer a receive within this time is skipped.
-pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest pause of a partitioned receive before it retries, for example after another consumer
-/// took the messages.
-pub const PARTITION_BACKOFF_CAP: Duration = Duration::from_millis(200);
-
 /// Time for which a failed node is skipped, even if followers still redirect to it.
 pub const SUSPECT_DURATION: Duration = Duration::from_millis(300);
 /// Time between attempts while the leader of a shard is unknown.

@@ -11,7 +11,6 @@ use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
 use tercet_proto::queue::v1::exchange_request::Call;
 use tercet_proto::queue::v1::history_client::HistoryClient;
 use tercet_proto::queue::v1::migrations_client::MigrationsClient;
-use tercet_proto::queue::v1::partitions_client::PartitionsClient;
 use tercet_proto::queue::v1::queue_client::QueueClient;
 use tercet_proto::queue::v1::schedules_client::SchedulesClient;
 use tercet_proto::queue::v1::topics_client::TopicsClient;
@@ -35,7 +34,6 @@ pub(crate) struct Node {
     pub(crate) topics: TopicsClient<Authorized>,
     pub(crate) history: HistoryClient<Authorized>,
     pub(crate) migrations: MigrationsClient<Authorized>,
-    pub(crate) partitions: PartitionsClient<Authorized>,
     pub(crate) schedules: SchedulesClient<Authorized>,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
@@ -72,7 +70,6 @@ impl Node {
             .max_encoding_message_size(MAX_WIRE_BYTES);
         let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
         let migrations = MigrationsClient::new(channel.clone());
-        let partitions = PartitionsClient::new(channel.clone());
         let schedules =
             SchedulesClient::new(channel.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
         let history = HistoryClient::new(channel).max_decoding_message_size(MAX_WIRE_BYTES);
@@ -82,7 +79,6 @@ impl Node {
             topics,
             history,
             migrations,
-            partitions,
             schedules,
             stream: Mutex::new(None),
         })

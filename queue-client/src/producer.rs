@@ -10,11 +10,8 @@
 //! idle queue gets each message at once, a busy one gets large batches. `submit` waits while the
 //! buffer is full.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
-use tercet_proto::partitions::partition_of_message;
 use tercet_proto::queue::v1::{Durability, NewMessage, RequestId, SendReply};
 use tercet_proto::traces;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -30,8 +27,8 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerConfig {
     /// Maximum number of concurrent send calls. A higher value hides latency, and a lower value
-    /// makes batches larger. With 1, the messages of each partition keep their order. The order
-    /// within a message group is always kept.
+    /// makes batches larger. With 1, all messages keep their order. The order within a message
+    /// group is always kept.
     pub max_sends: usize,
 }
 
@@ -198,25 +195,7 @@ struct BatchSender {
 }
 
 impl BatchSender {
-    /// Sends a batch, split by partition. A refusal by one partition does not delay the others.
     async fn send(&self, batch: Vec<PendingMessage>) {
-        let partitions = match self.client.partition_count(&self.queue).await {
-            // If the queue cannot be located, `send_to_partition` gets the same error and reports
-            // it.
-            Ok(1) | Err(_) => return self.send_to_partition(batch).await,
-            Ok(partitions) => batch
-                .iter()
-                .map(|pending| partition_of_message(&pending.message, partitions))
-                .collect::<Vec<_>>(),
-        };
-        let mut by_partition: BTreeMap<Option<u32>, Vec<PendingMessage>> = BTreeMap::new();
-        for (partition, pending) in partitions.into_iter().zip(batch) {
-            by_partition.entry(partition).or_default().push(pending);
-        }
-        join_all(by_partition.into_values().map(|batch| self.send_to_partition(batch))).await;
-    }
-
-    async fn send_to_partition(&self, batch: Vec<PendingMessage>) {
         let messages = batch.iter().map(|pending| pending.message.clone()).collect();
         match self.client.send(&self.queue, messages).await {
             // The queue refuses a whole batch for one invalid message. So each message is retried

@@ -22,27 +22,13 @@ impl Client {
         queue: &str,
         attributes: QueueAttributes,
     ) -> Result<CreateQueueReply, Error> {
-        self.create_partitioned_queue(queue, 1, attributes).await
-    }
-
-    /// Creates a queue with several partitions, distributed over the shards, for more load than one
-    /// shard can take. It is used like any other queue. Messages of different partitions have no
-    /// common order.
-    pub async fn create_partitioned_queue(
-        &self,
-        queue: &str,
-        partitions: u32,
-        attributes: QueueAttributes,
-    ) -> Result<CreateQueueReply, Error> {
-        let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.state().invalidate_queue_route(&queue);
-        Box::pin(
-            self.run(
-                CreateQueueRequest { request: None, queue, attributes, partitions },
-                DIRECTORY,
-            ),
-        )
-        .await
+        self.state().invalidate_queue_route(queue);
+        let call = CreateQueueRequest {
+            request: None,
+            queue: queue.to_owned(),
+            attributes: Some(attributes),
+        };
+        Box::pin(self.run(call, DIRECTORY)).await
     }
 
     /// Lists the queues that have `search` in their name, sorted by name. `after` is the `next`

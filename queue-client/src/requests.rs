@@ -4,7 +4,7 @@
 //!
 //! | macro | session | sent as | requests |
 //! |---|---|---|---|
-//! | unary | none | unary call | get, list, search, scale |
+//! | unary | none | unary call | get, list, search |
 //! | unary | `Poll` | unary call | receive, transaction checks |
 //! | change | `Shared` | unary call | changes of queues, publish, confirm |
 //! | multiplexed | `Shared` | multiplexed stream | send, ack, extend, release |
@@ -166,18 +166,6 @@ unary!(TakeTransactionChecksRequest, queues.take_transaction_checks, TakeTransac
     fn set_wait(&mut self, remaining: Duration) {
         self.wait_ms = wait_ms(remaining);
     }
-});
-
-unary!(FindReadyRequest, partitions.find_ready, FindReadyReply, {
-    fn set_wait(&mut self, remaining: Duration) {
-        self.wait_ms = wait_ms(remaining);
-    }
-});
-
-// Scaling is idempotent, so it needs no request id. It is still a write: without a reply, its
-// outcome is unknown.
-unary!(ScaleQueueRequest, partitions.scale_queue, ScaleQueueReply, {
-    const IS_WRITE: bool = true;
 });
 
 unary!(ChangeMessagesRequest, history.change_messages, ChangeMessagesReply, {

@@ -31,7 +31,7 @@ use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST};
 use crate::node::Node;
 use crate::requests::RetryableRequest;
 use crate::session::{Permit, Session, SessionKind};
-use crate::state::{CachedPartitionCount, ClientState, NameKind, Route};
+use crate::state::{ClientState, NameKind};
 
 /// Which node can answer a call.
 #[derive(Clone, Copy, Debug)]
@@ -382,45 +382,12 @@ pub(crate) async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, gr
 impl ClientState {
     /// The shard of `name`, from the cache or else from a `Locate` call.
     async fn shard_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
-        match self.route(kind, name) {
-            Some(route) => Ok(route.shard),
-            None => Ok(self.locate_and_cache(kind, name, deadline).await?.shard),
+        if let Some(shard) = self.route(kind, name) {
+            return Ok(shard);
         }
-    }
-
-    /// Locates a name and caches the result.
-    async fn locate_and_cache(
-        &self,
-        kind: NameKind,
-        name: &str,
-        deadline: Instant,
-    ) -> Result<Route, Error> {
-        let route = self.locate(kind, name, deadline).await?;
-        self.cache_route(kind, name, route);
-        Ok(route)
-    }
-
-    /// The number of partitions. A stale value is still returned, and is refreshed in the
-    /// background.
-    pub(crate) async fn partition_count(
-        state: &Arc<Self>,
-        queue: &str,
-        deadline: Instant,
-    ) -> Result<u32, Error> {
-        let Some(CachedPartitionCount { partitions, must_refresh }) =
-            state.cached_partition_count(queue)
-        else {
-            return Ok(state.locate_and_cache(NameKind::Queue, queue, deadline).await?.partitions);
-        };
-        if must_refresh {
-            let (state, queue) = (Arc::clone(state), queue.to_owned());
-            tokio::spawn(async move {
-                if let Ok(route) = state.locate(NameKind::Queue, &queue, deadline).await {
-                    state.set_partition_count(&queue, route.partitions);
-                }
-            });
-        }
-        Ok(partitions)
+        let shard = self.locate(kind, name, deadline).await?;
+        self.cache_route(kind, name, shard);
+        Ok(shard)
     }
 
     /// A new request id in `shard`. Errors: no session could be opened, or no sequence number was
@@ -460,7 +427,7 @@ impl ClientState {
         kind: NameKind,
         name: &'a str,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Route, Error>> {
+    ) -> BoxFuture<'a, Result<u32, Error>> {
         async move {
             let call = match kind {
                 NameKind::Queue => LocateRequest { queue: name.to_owned(), topic: String::new() },
@@ -470,11 +437,7 @@ impl ClientState {
                 RetryLoop::new(self, call, CallTarget::Anywhere, CallOptions::until(deadline))
                     .run()
                     .await?;
-            Ok(Route {
-                shard: reply.shard,
-                partitions: reply.partitions.max(1),
-                fetched_at: Instant::now(),
-            })
+            Ok(reply.shard)
         }
         .boxed()
     }

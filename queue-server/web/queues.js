@@ -36,9 +36,7 @@ const COLUMNS = [
   countColumn("Deleted", "deleted_rate", formatRate),
   countColumn("Redelivered", "redelivered"),
   failureColumn("Dead letters", "dead_lettered"),
-  countColumn("Shard", "shard", (shard, { partitions }) =>
-    partitions > 1 ? `${partitions} partitions` : shard,
-  ),
+  countColumn("Shard", "shard", String),
 ];
 
 export function QueuesPage() {

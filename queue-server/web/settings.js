@@ -3,7 +3,7 @@
 import { html, useState } from "./vendor/preact.js";
 import { post } from "./api.js";
 import { Card, Properties, QueueLink } from "./components.js";
-import { formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";
+import { formatBytes, formatDateTime, formatDuration, route } from "./format.js";
 import { Checkbox, Field, FormDialog } from "./forms.js";
 
 /** The limits on delivery: attribute, label and example. Their values are texts, or "none". */
@@ -46,10 +46,8 @@ function parseTenants(text = "") {
 }
 
 export function Settings({ details }) {
-  const { attributes, partitions, dead_letter_sources: sources } = details;
+  const { attributes, dead_letter_sources: sources } = details;
   const policy = attributes.dead_letter;
-  const partition = ({ shard, counters }) =>
-    `shard ${shard}: ${formatCount(counters.visible)} visible`;
   const pairs = [
     ["Visibility timeout", `${attributes.lease_s} s`],
     [
@@ -73,9 +71,7 @@ export function Settings({ details }) {
     ["Timelines", attributes.trace ? "on" : "off"],
     ["Bytes sent", formatBytes(details.counters.sent_bytes)],
     ["Created", formatDateTime(details.created_ms)],
-    partitions.length
-      ? ["Partitions", partitions.map(partition).join(", ")]
-      : ["Shard", String(details.shard)],
+    ["Shard", String(details.shard)],
   ];
   return html`<${Card} title="Settings"><${Properties} pairs=${pairs} /><//>`;
 }

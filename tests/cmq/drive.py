@@ -1,7 +1,7 @@
 """Drives a cluster with Tencent's unmodified Python SDK and prints the results as JSON.
 
 Usage: drive.py SCENARIO URL,URL,... QUEUE [ID SECRET]
-Scenarios: all, partitioned, topics, permissions, produce, drain
+Scenarios: all, topics, permissions, produce, drain
 
 The script only reports. tests/tests/end_to_end/cmq_sdk.rs checks the results.
 """
@@ -232,6 +232,7 @@ def extras(urls, name, results):
         results.setdefault("delete queues", []).append(
             status(account(urls[1]).get_queue(queue).delete)
         )
+    results["misnamed"] = status(account(urls[2]).get_queue(name + ".1").get_attributes)
     results["deleted"] = status(account(urls[2]).get_queue(name).get_attributes)
     results["send to deleted"] = status(account(urls[0]).get_queue(name).send_message, Message("x"))
 
@@ -258,17 +259,6 @@ def all_actions(urls, name):
     results = {}
     for steps in (queues, messages, polls, signatures, extras):
         steps(urls, name, results)
-    return results
-
-
-def partitioned(urls, name):
-    """The message actions, on an existing partitioned queue."""
-    results = {}
-    for steps in (messages, polls):
-        steps(urls, name, results)
-    results["count"] = account(urls[0]).list_queue(searchWord=name)[0]
-    results["clear"] = raw(account(urls[1]).get_client(), "ClearQueue", {"queueName": name})["code"]
-    results["misnamed"] = status(account(urls[2]).get_queue(name + ".1").get_attributes)
     return results
 
 
@@ -377,7 +367,6 @@ def drain(urls, name):
 if __name__ == "__main__":
     scenario = {
         "all": all_actions,
-        "partitioned": partitioned,
         "topics": topics,
         "permissions": permissions,
         "produce": produce,

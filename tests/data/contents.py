@@ -23,8 +23,6 @@ dead-letter-after = 1
 [queues.PART-dead]
 [queues.PART-paused]
 paused = true
-[queues.PART-partitioned]
-partitions = 2
 [queues.PART-scheduled.schedules.leap-day]
 cron = "30 6 29 2 *"
 time-zone = "Europe/Berlin"
@@ -129,8 +127,6 @@ class Part:
         for body in ["1", "2", "3"]:
             self.send("jobs.fifo", body, MessageGroupId="group", MessageDeduplicationId=body)
         self.known["fifo_receipt"] = self.receive("jobs.fifo", 1)[0]["ReceiptHandle"]
-        for _ in range(4):
-            self.send("partitioned", "spread")
         self.send("failing", "poison")
         self.receive("failing", 1, lease_s=0)
         retry(lambda: self.receive("failing", 0) or self.expect_visible("dead", 1))
@@ -164,7 +160,7 @@ class Part:
 
     def reads(self):
         """Calls that change nothing, each as a method of `Servers` and its arguments."""
-        queues = ["plain", "jobs.fifo", "failing", "dead", "paused", "partitioned", "subscriber"]
+        queues = ["plain", "jobs.fifo", "failing", "dead", "paused", "subscriber"]
         for queue in (f"{self.name}-{queue}" for queue in queues):
             yield "sqs", "GetQueueAttributes", queue, {"AttributeNames": ["All"]}
             yield "sqs", "ListQueueTags", queue
@@ -205,7 +201,6 @@ class Part:
         self.expect_bodies("paused", [])
         self.sqs("UntagQueue", "paused", TagKeys=["tercet:paused"])
         self.expect_bodies("paused", ["once"])
-        self.expect_bodies("partitioned", ["spread"] * 4)
         self.expect_bodies("dead", ["poison"])
         self.tercet("topic publish PART-events after")
         self.expect_bodies("subscriber", ["before", "after"])

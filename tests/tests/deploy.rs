@@ -149,7 +149,7 @@ fn dashboards_and_alerts_are_valid_and_match_their_generator() {
             let targets = panel["targets"].as_array().expect("targets");
             assert!(
                 !targets.is_empty()
-                    && targets.iter().all(|target| counts_partitions_once(&target["expr"])),
+                    && targets.iter().all(|target| counts_queues_once(&target["expr"])),
                 "{panel}"
             );
         }
@@ -165,7 +165,7 @@ fn dashboards_and_alerts_are_valid_and_match_their_generator() {
             rule["labels"]["severity"].is_string() && rule["annotations"]["summary"].is_string(),
             "{rule}"
         );
-        assert!(counts_partitions_once(&rule["expr"]), "{rule}");
+        assert!(counts_queues_once(&rule["expr"]), "{rule}");
     }
     if is_installed("python3") {
         let check = Command::new(root().join("deploy/grafana/generate"))
@@ -176,12 +176,9 @@ fn dashboards_and_alerts_are_valid_and_match_their_generator() {
     }
 }
 
-/// Whether a PromQL expression counts each partition of a queue once. All replicas report the same
-/// metric, so it must take their maximum and then sum the partitions. The age of the oldest message
-/// is exempt, because ages are not summed.
-fn counts_partitions_once(expr: &Value) -> bool {
+/// Whether a PromQL expression counts each queue once. All replicas report the same metric, so it
+/// must take their maximum.
+fn counts_queues_once(expr: &Value) -> bool {
     let expr = expr.as_str().expect("an expression");
-    let is_per_queue =
-        expr.contains("tercet_queue_") && !expr.contains("tercet_queue_oldest_message_age_seconds");
-    !is_per_queue || expr.starts_with("sum by (queue) (max by (queue, partition, shard) (")
+    !expr.contains("tercet_queue_") || expr.starts_with("max by (queue) (")
 }

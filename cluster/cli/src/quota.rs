@@ -43,7 +43,7 @@ pub(crate) enum QuotaCommand {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct LimitOptions {
-    /// Maximum number of queues, or `none`. Each partition counts as one.
+    /// Maximum number of queues, or `none`.
     #[arg(long, value_name = "N", value_parser = parse_count)]
     queues: Option<Limit>,
     /// Maximum size of the stored messages, such as 10GiB, or `none`.

@@ -11,7 +11,6 @@ use tercet_admin::placement::ShardMembers;
 use tercet_proto::admin::v1::{
     QueueOverview, QueuesRequest, Role, ShardKind, ShardStatus, StatusReply,
 };
-use tercet_proto::partitions::sum_partitions;
 use tokio::time::{Instant, timeout};
 
 use crate::admin::{self, NodeView};
@@ -34,7 +33,7 @@ pub(crate) struct ClusterView {
     health: HealthReport,
     /// Queue nodes first.
     pub(crate) nodes: Vec<NodeView>,
-    /// The queues by name. The counts of a queue's partitions are added up.
+    /// The queues by name.
     queues: BTreeMap<String, QueueOverview>,
     fetched_at: Instant,
 }
@@ -62,7 +61,7 @@ impl ClusterView {
                 views.iter().map(|view| (view.node.as_str(), &view.reply)).collect();
             health.add_nodes(kind, &states);
         }
-        let queues = sum_partitions(queues).into_iter().map(|queue| (queue.queue.clone(), queue));
+        let queues = queues.into_iter().map(|queue| (queue.queue.clone(), queue));
         let nodes: Vec<NodeView> = queue.into_iter().chain(app).collect();
         health.warnings.extend(warnings(&nodes));
         Self { health, nodes, queues: queues.collect(), fetched_at: Instant::now() }
@@ -207,8 +206,6 @@ impl ClusterView {
                 .with("sent", queue.sent)
                 .wide()
                 .with("acked", queue.acked)
-                .wide()
-                .with("partitions", queue.partitions.max(1))
                 .wide()
         };
         self.queues.values().map(record).collect()

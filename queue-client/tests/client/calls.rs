@@ -7,6 +7,7 @@ use std::time::Duration;
 use tercet_client::limits::{LEADER_SEARCH_INTERVAL, MAX_CALL_BYTES, SESSION_WINDOW};
 use tercet_client::{Client, ClientConfig, Error, MessageState, QueueAttributes, Receive, Release};
 use tercet_proto::outcome::{self, Hint, QUEUE_MIGRATED, REQUEST_TOO_OLD};
+use tercet_proto::queue::v1::RequestId;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -664,4 +665,13 @@ async fn connect_requires_a_responding_node() {
         Client::new(ClientConfig::new(["no address"])),
         Err(Error::NotApplied { .. })
     ));
+}
+
+#[tokio::test]
+async fn a_send_without_a_request_id_is_not_repeated() {
+    let node = Node::start();
+    let repeating = client(&[&node]).repeating(RequestId::default());
+    let sent = with_test_timeout(repeating.send("q", vec![message(1)])).await;
+    assert_eq!(expect_unknown(sent.expect_err("the outcome is unknown")), RequestId::default());
+    assert_eq!(node.calls("Send").len(), 0);
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tercet_client::{Client, ClientConfig, Error};
 use tercet_proto::limits::MAX_WIRE_BYTES;
-use tercet_proto::queue::v1::partitions_server::PartitionsServer;
 use tercet_proto::queue::v1::queue_server::QueueServer;
 use tercet_proto::queue::v1::{Message, NewMessage, RequestId};
 use tokio::net::TcpListener;
@@ -57,8 +56,6 @@ pub(crate) struct RecordedCall {
     pub(crate) failed: bool,
     /// The delay of a release, or the wait of a receive.
     pub(crate) delay_ms: u64,
-    /// The queue or partition of send, receive, ack and release.
-    pub(crate) queue: String,
 }
 
 /// The node's state, which survives restarts.
@@ -71,8 +68,6 @@ pub(crate) struct NodeState {
     pub(crate) message_added: Notify,
     /// The shard that `Locate` reports for every queue.
     pub(crate) shard: Mutex<u32>,
-    /// Number of partitions of every queue.
-    pub(crate) partitions: Mutex<u32>,
     /// The receipts that the node refuses.
     pub(crate) expired_receipts: Mutex<Vec<u64>>,
     /// This many polls end at once without messages, as if another client had received them.
@@ -98,7 +93,6 @@ impl Node {
             leased_by_request: Mutex::default(),
             message_added: Notify::new(),
             shard: Mutex::new(SHARD),
-            partitions: Mutex::new(1),
             expired_receipts: Mutex::default(),
             empty_polls: Mutex::default(),
         };
@@ -122,12 +116,8 @@ impl Node {
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("register the listener");
             let incoming = TcpListenerStream::new(listener);
-            let service = QueueServer::new(fake.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
-            Server::builder()
-                .add_service(service)
-                .add_service(PartitionsServer::new(fake))
-                .serve_with_incoming(incoming)
-                .await
+            let service = QueueServer::new(fake).max_decoding_message_size(MAX_WIRE_BYTES);
+            Server::builder().add_service(service).serve_with_incoming(incoming).await
         });
         self.runtime = Some(runtime);
     }

@@ -3,5 +3,4 @@
 mod calls;
 mod consumer;
 mod fake;
-mod partitions;
 mod producer;

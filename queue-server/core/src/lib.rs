@@ -50,7 +50,6 @@ pub use directory::command::{
 };
 pub use directory::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, is_key_id};
 pub use directory::machine::DirectoryMachine;
-pub use directory::partition_counts::SetPartitions;
 pub use directory::quotas::Quota;
 pub use history::change_message::{MessageAction, MessageChange, PreparedChange};
 pub use history::find_message::{LocatedMessage, MessageLookup};
@@ -74,8 +73,7 @@ pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin};
 pub use model::message_attributes::{MessageAttribute, append_attributes};
 pub use model::metadata::Metadata;
-pub use model::names::{is_fifo, is_queue_name, is_topic_name, matches_search, stored_name};
-pub use model::partition::{partition_address, partition_name, split_partition_name};
+pub use model::names::{is_fifo, is_queue_name, is_topic_name, matches_search};
 pub use model::pattern::{Teams, matches_pattern, pattern_prefix};
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;

@@ -5,7 +5,7 @@
 //! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
 //! documentation defines the terms lane, position, tick, unsettled and half message.
 
-/// Names of queues, partitions and topics in the directory: about 200 bytes of memory each.
+/// Names of queues and topics in the directory: about 200 bytes of memory each.
 pub const MAX_NAMES: usize = 100_000;
 /// How long after its assignment, or after its queue or topic was deleted, a name is checked and
 /// freed if it is unused. Until then, a retry of the call still finds the shard with its reply.
@@ -30,18 +30,16 @@ pub const MAX_TOPIC_NAME_CHARS: usize = 256;
 pub const MAX_ARN_BYTES: usize = MAX_TOPIC_NAME_CHARS + 128;
 /// Bytes of the origin in the filter of a redrive. The longest origin is `topic/subscription`.
 pub const MAX_ORIGIN_BYTES: usize = MAX_TOPIC_NAME_CHARS + 1 + MAX_NAME_CHARS;
-/// Partitions of one queue.
-pub const MAX_PARTITIONS: u32 = 64;
 /// Bits of a queue id in a message id and in a delivery number.
 pub const QUEUE_ID_BITS: u32 = 20;
 /// Largest queue id.
 pub const MAX_QUEUE_ID: u32 = (1 << QUEUE_ID_BITS) - 1;
 /// Largest id that is assigned to a queue or topic; the next one is the lowest free id. The upper
-/// half of the ids marks receipts of partitions, and message ids from the pool (see `id_pool`).
+/// half of the ids marks message ids from the pool (see `id_pool`).
 pub const MAX_ASSIGNED_QUEUE_ID: u32 = MAX_QUEUE_ID >> 1;
 /// Bits of the counter in a block of message ids from the pool.
 pub const ID_BLOCK_BITS: u32 = 26;
-/// Messages after which a queue or partition gets no further ids, so that its positions cannot
+/// Messages after which a queue gets no further ids, so that its positions cannot
 /// overflow: 412 billion, or 3,000 a second for four years.
 pub const MAX_MESSAGES_PER_QUEUE_LIFE: u64 = (1 << LANE_NUMBER_BITS) - (2 << MESSAGE_BITS);
 /// Bits of the shard in a message id.

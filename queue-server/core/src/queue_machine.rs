@@ -8,7 +8,6 @@ use tercet_machine::{ShardId, TimestampMs};
 use crate::migration::state::{IncomingMigration, OutgoingMigration};
 use crate::model::filter::Filter;
 use crate::model::ids::{QueueId, TopicId};
-use crate::model::names::stored_name;
 use crate::model::redrive::RedriveJob;
 use crate::model::refusal::Refusal;
 use crate::model::subscription::Subscription;
@@ -70,7 +69,7 @@ impl QueueMachine {
     /// The id of the queue `name`.
     #[must_use]
     pub fn queue_id(&self, name: &str) -> Option<QueueId> {
-        self.names.get(stored_name(name)).copied()
+        self.names.get(name).copied()
     }
 
     /// Whether the queue `name` is in this shard, or was migrated from here and has a redirect.
@@ -81,11 +80,8 @@ impl QueueMachine {
     /// The id of the queue `name` if it is being migrated here and cannot be used yet.
     #[must_use]
     pub fn incoming_queue_id(&self, name: &str) -> Option<QueueId> {
-        let wanted_name = stored_name(name);
-        let has_name = |id: &QueueId| {
-            self.live_queue(*id)
-                .is_some_and(|queue| stored_name(&queue.definition.name) == wanted_name)
-        };
+        let has_name =
+            |id: &QueueId| self.live_queue(*id).is_some_and(|queue| queue.definition.name == name);
         let not_open = self.incoming.iter().rev().filter(|(_, migration)| !migration.is_open);
         not_open.map(|(id, _)| *id).find(has_name)
     }
@@ -102,7 +98,7 @@ impl QueueMachine {
     /// The finished or cut-over migration of the queue `name`, if any. It redirects requests to the
     /// shard that owns the queue now.
     pub(crate) fn redirect(&self, name: &str) -> Option<&OutgoingMigration> {
-        self.outgoing.get(stored_name(name)).filter(|migration| migration.phase.is_cut_over())
+        self.outgoing.get(name).filter(|migration| migration.phase.is_cut_over())
     }
 
     /// As [`Self::redirect`], by the id that the queue had here.

@@ -1,8 +1,8 @@
 //! Why a call to the service failed. Each protocol maps these errors to its own.
 //!
 //! Invariant: a call that may have been applied fails with [`ServiceError::Unknown`], and only such
-//! a call does. The exception is a call of several steps, such as the creation of a partitioned
-//! queue: if a later step is refused, the call may return that refusal, and earlier steps remain.
+//! a call does. The exception is a call of several steps, such as a long rewind:
+//! if a later step is refused, the call may return that refusal, and earlier steps remain.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
     QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
-use tercet_queue_core::limits::{MAX_PARTITIONS, MAX_QUOTAS};
+use tercet_queue_core::limits::MAX_QUOTAS;
 use tercet_queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
 use tercet_replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
@@ -86,13 +86,6 @@ pub(crate) enum ServiceRefusal {
     /// The change would leave too few replicas, or the node id is in use.
     #[error("the membership change was refused")]
     MembershipChangeRefused = 32,
-    #[error(
-        "message groups and deduplication ids of these messages belong to several partitions of \
-         the queue: send each partition's messages in a separate call"
-    )]
-    SeveralPartitions = 33,
-    #[error("a queue has 1 to {} partitions", MAX_PARTITIONS)]
-    PartitionsOutOfRange = 34,
     #[error("several names differ from this one only in the case of letters: use the exact name")]
     NameAmbiguous = 36,
     #[error("a quota allows no further queue")]
@@ -112,20 +105,10 @@ pub(crate) enum ServiceRefusal {
     NoClusterKey = 41,
     #[error("a field of the request would have no effect")]
     FieldUnusable = 42,
-    #[error(
-        "a partitioned queue can deduplicate only within a message group; turn on dedup_per_group \
-         (in SQS: DeduplicationScope messageGroup)"
-    )]
-    DedupAcrossPartitions = 43,
     #[error("the link is invalid, or its subscription no longer exists")]
     LinkInvalid = 44,
     #[error("an attribute whose name begins with \"tercet.\" is invalid")]
     ControlInvalid = 45,
-    #[error(
-        "a partitioned queue cannot limit its messages in flight or its rate, because each \
-         partition delivers by itself; use a queue with one partition"
-    )]
-    LimitAcrossPartitions = 46,
     #[error("the cron expression or the time zone is invalid")]
     ScheduleInvalid = 47,
 }
@@ -253,7 +236,6 @@ impl From<DirectoryRefusal> for ServiceError {
     fn from(refusal: DirectoryRefusal) -> Self {
         match refusal {
             DirectoryRefusal::NameInvalid => Refusal::NameInvalid.into(),
-            DirectoryRefusal::TooManyPartitions => ServiceRefusal::PartitionsOutOfRange.into(),
             DirectoryRefusal::QuotaExceeded => ServiceRefusal::QueueQuotaExceeded.into(),
             DirectoryRefusal::QuotaInvalid => ServiceRefusal::QuotaInvalid.into(),
             DirectoryRefusal::QuotaMissing => ServiceRefusal::QuotaMissing.into(),

@@ -11,9 +11,9 @@
 //! for a queue or a topic runs at the leader of the shard that holds it. The leader's reply or
 //! refusal reaches the caller unchanged.
 //!
-//! A method with the suffix `_in` runs *in* one shard, on that shard's leader: `send` runs on any
-//! node, chooses the partition and routes the request; `send_in` then proposes it. The table in
-//! `calls/table.rs` maps each request to its `_in` method.
+//! A method with the suffix `_in` runs *in* one shard, on that shard's leader: any node routes a
+//! send to that leader, and `send_in` then proposes it. The table in `calls/table.rs` maps each
+//! request to its `_in` method.
 //!
 //! To add a protocol, add a folder in `api/`. The protocol gets a [`Caller`] from
 //! [`KeyRing::authenticate`], counts the call against the caller's rate limit,
@@ -42,7 +42,6 @@ mod tests;
 mod topics;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use futures::FutureExt as _;
@@ -83,8 +82,6 @@ struct ServiceState {
     waiters: Arc<Waiters>,
     request_durations: RequestDurations,
     load_shedder: LoadShedder,
-    /// Round-robin counter for calls that may go to any partition of a queue.
-    next_partition: AtomicU32,
 }
 
 impl QueueService {
@@ -94,7 +91,6 @@ impl QueueService {
             waiters: Arc::default(),
             request_durations: RequestDurations::default(),
             load_shedder: LoadShedder::default(),
-            next_partition: AtomicU32::new(0),
         }))
     }
 
@@ -122,10 +118,6 @@ impl QueueService {
 
     fn waiters(&self) -> &Arc<Waiters> {
         &self.0.waiters
-    }
-
-    fn next_partition(&self) -> u32 {
-        self.0.next_partition.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Runs an operation for a caller, and records it in the audit log if its request says so.

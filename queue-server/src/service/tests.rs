@@ -19,9 +19,9 @@ impl TestNode {
         reply.unwrap_or_else(|error| panic!("{} fails: {error}", O::NAME))
     }
 
-    async fn create(&self, queue: &str, attributes: QueueAttributes, partitions: u32) {
-        let (queue, attributes) = (queue.to_owned(), Some(attributes));
-        self.run(CreateQueueRequest { request: None, queue, attributes, partitions }).await;
+    async fn create(&self, queue: &str, attributes: QueueAttributes) {
+        let queue = queue.to_owned();
+        self.run(CreateQueueRequest { request: None, queue, attributes: Some(attributes) }).await;
     }
 
     /// The first request id of a new session in the shard of a queue.
@@ -36,33 +36,12 @@ impl TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partitioned_queue_deduplicates_only_within_message_groups() {
-    let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
-    let per_group = |is_on| QueueAttributes { dedup_per_group: Some(is_on), ..Default::default() };
-    node.create("one.fifo", per_group(false), 1).await;
-    node.create("two.fifo", per_group(true), 2).await;
-    let create =
-        CreateQueueRequest { queue: "new.fifo".into(), partitions: 2, ..Default::default() };
-    let scale = ScaleQueueRequest { queue: "one.fifo".into(), partitions: 2 };
-    let attributes = Some(per_group(false));
-    let set =
-        SetQueueAttributesRequest { queue: "two.fifo".into(), attributes, ..Default::default() };
-    for error in [
-        node.service.call(&caller, create).await.err(),
-        node.service.call(&caller, scale).await.err(),
-        node.service.call(&caller, set).await.err(),
-    ] {
-        assert_eq!(error, Some(ServiceRefusal::DedupAcrossPartitions.into()));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
+async fn repeats_with_a_key_get_the_first_reply() {
     let node = TestNode::start().await;
-    for (name, partitions, group) in [("1.fifo", 1, "g"), ("2.fifo", 3, "g"), ("standard", 3, "")] {
+    for (name, group) in [("jobs.fifo", "g"), ("standard", "")] {
         let (group_batches, dedup_per_group) = (Some(true), Some(true));
         let attributes = QueueAttributes { group_batches, dedup_per_group, ..Default::default() };
-        node.create(name, attributes, partitions).await;
+        node.create(name, attributes).await;
         let (data_type, value) = ("Binary".to_owned(), vec![0, 255].into());
         let message = NewMessage {
             body: "body".into(),
@@ -124,18 +103,19 @@ async fn repeats_with_a_key_get_the_first_reply_also_in_a_partitioned_queue() {
 async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_messages() {
     let (node, caller) = (TestNode::start().await, Caller::keyless("test", Origin::LOCAL));
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
-    node.create("q", attributes, 1).await;
+    node.create("q", attributes).await;
     let receive = ReceiveRequest { queue: "q".to_owned(), max_messages: 129, ..Default::default() };
     let reply = timeout(Duration::from_secs(10), node.service.call(&caller, receive));
     assert_eq!(reply.await.expect("the receive ends"), Err(Refusal::CountOutOfRange.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_over_several_partitions_fits_into_a_reply() {
+async fn a_page_of_large_messages_fits_into_a_reply() {
     let node = TestNode::start().await;
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };
-    node.create("q", attributes, 2).await;
-    for queue in ["q.0", "q.1"].map(str::to_owned) {
+    node.create("q", attributes).await;
+    for _ in 0..2 {
+        let queue = "q".to_owned();
         let messages = vec![NewMessage { body: vec![7; 1 << 20].into(), ..Default::default() }; 11];
         node.run(SendRequest { queue, messages, ..Default::default() }).await;
     }
@@ -144,7 +124,7 @@ async fn a_page_over_several_partitions_fits_into_a_reply() {
     let first = node.run(peek.clone()).await;
     assert!(tercet_proto::Message::encoded_len(&first) <= tercet_proto::limits::MAX_WIRE_BYTES);
     let second = node.run(PeekRequest { after: first.next, ..peek }).await;
-    assert_eq!((first.messages.len(), second.messages.len(), second.next.len()), (11, 11, 0));
+    assert_eq!((first.messages.len() + second.messages.len(), second.next.len()), (22, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,7 +133,7 @@ async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
     for (name, dedup_window_s, expected) in
         [("a", None, (0, false)), ("a.fifo", None, (300, true)), ("b.fifo", Some(60), (60, true))]
     {
-        node.create(name, QueueAttributes { dedup_window_s, ..Default::default() }, 1).await;
+        node.create(name, QueueAttributes { dedup_window_s, ..Default::default() }).await;
         let attributes = node.service.queue_attributes(name).await;
         assert_eq!(
             attributes.map(|attributes| (attributes.dedup_window_s(), attributes.group_batches())),
@@ -164,12 +144,12 @@ async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
+async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() {
     let node = TestNode::start().await;
     let entry = |key: &str| (key.to_owned(), "v".to_owned());
     let with_metadata =
         |key| QueueAttributes { metadata: [entry(key)].into(), ..Default::default() };
-    node.create("q", with_metadata("old"), 2).await;
+    node.create("q", with_metadata("old")).await;
     let queue = || "q".to_owned();
     let set = SetQueueAttributesRequest {
         request: None,
@@ -203,7 +183,7 @@ async fn metadata_and_redrives_of_a_partitioned_queue_are_shown_as_one() {
 async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
     let node = TestNode::start().await;
     for name in ["orders", "Orders", "Mails", "mails", "other"] {
-        node.create(name, QueueAttributes::default(), 1).await;
+        node.create(name, QueueAttributes::default()).await;
     }
     node.run(DeleteQueueRequest { request: None, queue: "mails".to_owned() }).await;
     for (name, expected) in [
@@ -248,7 +228,7 @@ fn send_request(count: usize, delay_ms: Option<u64>) -> SendRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_waiting_receive_leases_a_burst_in_the_log_entry_of_its_sends() {
     let node = Arc::new(TestNode::start().await);
-    node.create("q", QueueAttributes::default(), 1).await;
+    node.create("q", QueueAttributes::default()).await;
     let test = async move {
         let route = node.service.router().resolve(NameKind::Queue, "q").await.expect("it exists");
         let shard = route.shard.replica.expect("it is local");
@@ -284,7 +264,7 @@ async fn a_waiting_receive_leases_a_burst_in_the_log_entry_of_its_sends() {
 async fn a_wait_that_ends_during_a_send_leaves_no_message_leased() {
     const MESSAGES: usize = 30;
     let node = TestNode::start().await;
-    node.create("q", QueueAttributes::default(), 1).await;
+    node.create("q", QueueAttributes::default()).await;
     let receive = |wait_ms| {
         let (queue, lease_ms) = ("q".to_owned(), Some(3_600_000));
         ReceiveRequest { queue, max_messages: 128, wait_ms, lease_ms, ..Default::default() }
@@ -311,7 +291,7 @@ async fn a_wait_that_ends_during_a_send_leaves_no_message_leased() {
 async fn a_waiting_receive_that_is_not_polled_does_not_block_the_next_one() {
     const PAUSE: Duration = Duration::from_millis(200);
     let node = TestNode::start().await;
-    node.create("q", QueueAttributes::default(), 1).await;
+    node.create("q", QueueAttributes::default()).await;
     let (queue, wait_ms) = (|| "q".to_owned(), Some(30_000));
     let receive = ReceiveRequest { queue: queue(), max_messages: 1, wait_ms, ..Default::default() };
     let mut first = Box::pin(node.run(receive.clone()));
@@ -335,7 +315,7 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
     // Each message has its own message group, so the rewind needs three log entries.
     const MESSAGES: u64 = 2_100;
     let node = TestNode::start().await;
-    node.create("q", QueueAttributes { rewind_s: Some(600), ..Default::default() }, 1).await;
+    node.create("q", QueueAttributes { rewind_s: Some(600), ..Default::default() }).await;
     let queue = || "q".to_owned();
     for first in (0..MESSAGES).step_by(100) {
         let message = |number: u64| NewMessage {
@@ -373,13 +353,13 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_rewind_purge_or_deletion_changes_no_partition() {
+async fn a_repeated_rewind_purge_or_deletion_changes_nothing() {
     let node = TestNode::start().await;
     let attributes = QueueAttributes { rewind_s: Some(600), ..Default::default() };
-    node.create("q", attributes.clone(), 2).await;
-    let (queue, second) = (|| "q".to_owned(), || "q.1".to_owned());
+    node.create("q", attributes.clone()).await;
+    let queue = || "q".to_owned();
     let messages = vec![NewMessage { body: "x".into(), ..Default::default() }];
-    let send = SendRequest { queue: second(), messages, ..Default::default() };
+    let send = SendRequest { queue: queue(), messages, ..Default::default() };
     let visible = async || {
         node.run(GetQueueRequest { queue: queue() }).await.counters.unwrap_or_default().visible
     };
@@ -387,9 +367,9 @@ async fn a_repeated_rewind_purge_or_deletion_changes_no_partition() {
     node.run(send.clone()).await;
     let request = Some(node.new_request_id("q").await);
     for expected in [1, 0] {
-        let receive = ReceiveRequest { queue: second(), max_messages: 1, ..Default::default() };
+        let receive = ReceiveRequest { queue: queue(), max_messages: 1, ..Default::default() };
         let receipts = vec![node.run(receive).await.messages[0].receipt];
-        node.run(AckRequest { request: None, queue: second(), receipts }).await;
+        node.run(AckRequest { request: None, queue: queue(), receipts }).await;
         node.run(RewindRequest { request, queue: queue(), to_ms: 1 }).await;
         assert_eq!(visible().await, expected, "rewind");
     }
@@ -404,16 +384,16 @@ async fn a_repeated_rewind_purge_or_deletion_changes_no_partition() {
     let delete =
         DeleteQueueRequest { request: Some(node.new_request_id("q").await), queue: queue() };
     node.run(delete.clone()).await;
-    node.create("q", attributes, 2).await;
+    node.create("q", attributes).await;
     node.run(send).await;
     node.run(delete).await;
-    assert_eq!(visible().await, 1, "the new queue keeps its partitions");
+    assert_eq!(visible().await, 1, "the new queue stays");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_applied_change_of_attributes_is_not_refused_after_the_queue_is_deleted() {
     let node = TestNode::start().await;
-    node.create("q", QueueAttributes::default(), 1).await;
+    node.create("q", QueueAttributes::default()).await;
     let set = SetQueueAttributesRequest {
         request: Some(node.new_request_id("q").await),
         queue: "q".to_owned(),
@@ -426,9 +406,9 @@ async fn an_applied_change_of_attributes_is_not_refused_after_the_queue_is_delet
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_request_id_of_the_old_shard_is_refused_after_the_first_partition_has_migrated() {
+async fn a_new_request_id_of_the_old_shard_is_refused_after_the_queue_has_migrated() {
     let node = TestNode::start_with_shards(2).await;
-    node.create("q", QueueAttributes::default(), 2).await;
+    node.create("q", QueueAttributes::default()).await;
     let (queue, request) = (|| "q".to_owned(), node.new_request_id("q").await);
     let shard = if request.shard == 1 { 2 } else { 1 };
     node.run(MigrateQueueRequest { request: None, queue: queue(), shard }).await;
@@ -478,17 +458,6 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
     ];
     let moved = |shard| Some(super::ServiceError::Migrated { shard: Some(shard) });
     assert_eq!(errors, shards.map(moved));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deletion_includes_the_partitions_of_an_interrupted_scaling() {
-    let node = TestNode::start().await;
-    node.create("q", QueueAttributes::default(), 3).await;
-    // As if the node had died before it counted the partitions.
-    node.service.router().set_partitions("q", 0).await.expect("the directory serves");
-    node.run(DeleteQueueRequest { request: None, queue: "q".to_owned() }).await;
-    let shard = node.service.node().shard(tercet_machine::ShardId(1)).expect("it exists");
-    assert_eq!(shard.with_machine(|machine| machine.queue_names().count()), Ok(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -41,7 +41,7 @@ fn just_accepts_the_justfile() {
 }
 
 #[test]
-fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
+fn promtool_accepts_the_alerts_and_queues_are_counted_once() {
     lint("promtool", &["check", "rules", "deploy/grafana/alerts.json"]);
     let dashboard: Value =
         serde_json::from_str(&read("deploy/grafana/dashboard.json")).expect("JSON");
@@ -52,18 +52,13 @@ fn promtool_accepts_the_alerts_and_partitions_are_counted_once() {
         let series = format!("tercet_queue_messages_visible{{queue=\"orders\",{labels}}}");
         json!({ "series": series, "values": values })
     };
-    // The first partition has two replicas, and one of them lags. Two more partitions share a
-    // shard. The panel must show 7 + 5 + 4 messages.
-    let input = [
-        series(r#"shard="1",instance="a""#, "7 7"),
-        series(r#"shard="1",instance="b""#, "7 6"),
-        series(r#"partition="1",shard="2",instance="a""#, "5 5"),
-        series(r#"partition="2",shard="2",instance="a""#, "4 4"),
-    ];
+    // The queue has two replicas, and they differ.
+    let input =
+        [series(r#"shard="1",instance="a""#, "7 7"), series(r#"shard="1",instance="b""#, "7 6")];
     let case = json!({
         "expr": visible_panel["targets"][0]["expr"],
         "eval_time": "1m",
-        "exp_samples": [{ "labels": r#"{queue="orders"}"#, "value": 16 }],
+        "exp_samples": [{ "labels": r#"{queue="orders"}"#, "value": 7 }],
     });
     let test = json!({ "interval": "1m", "input_series": input, "promql_expr_test": [case] });
     run_promtool_test(&test);

@@ -4,7 +4,7 @@
 //! The scenarios are in `tests/cmq/drive.py`. Each prints the results of its steps as JSON, and the
 //! tests here compare them with the expected results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -159,6 +159,7 @@ fn expected_results() -> Vec<(&'static str, Value)> {
         ("rewind to the start", ok.clone()),
         ("received again and deleted", json!([["one", "two"], "ok"])),
         ("unknown action", json!("(10430)action name Dance is not existed")),
+        ("misnamed", json!("4000 (10020)queue name format error")),
         ("delete queues", json!(["ok", "ok", "ok"])),
         ("deleted", json!(missing)),
         ("send to deleted", json!(missing)),
@@ -171,47 +172,6 @@ fn each_node_serves_each_sdk_action() {
     let results = finish(start_scenario(&cluster, "all", "orders"));
     for (step, expected) in &expected_results() {
         assert_eq!(&results[*step], expected, "{step}: {results}");
-    }
-}
-
-/// A cluster with three shards and a queue with three partitions.
-fn partitioned_cluster() -> LocalCluster {
-    let cluster = LocalCluster::empty();
-    cluster.run_ok(&["dev", "up", "--queue-shards", "3"]);
-    cluster.run_ok(&[
-        "queue",
-        "create",
-        "orders",
-        "--partitions",
-        "3",
-        "--visibility-timeout",
-        "20s",
-        "--max-message-bytes",
-        "65536",
-    ]);
-    cluster
-}
-
-#[test]
-fn partitioned_queue_behaves_like_a_plain_queue() {
-    let cluster = partitioned_cluster();
-    let results = finish(start_scenario(&cluster, "partitioned", "orders"));
-    let expected_results: BTreeMap<_, _> = expected_results().into_iter().collect();
-    let overrides = [
-        ("count", json!(1)),
-        ("clear", json!(0)),
-        ("misnamed", json!("4000 (10020)queue name format error")),
-    ];
-    let steps = results.as_object().expect("JSON object");
-    assert!(steps.len() > 25, "{results}");
-    for (step, value) in steps {
-        let overridden =
-            overrides.iter().find(|(name, _)| name == step).map(|(_, expected)| expected);
-        assert_eq!(
-            Some(value),
-            overridden.or_else(|| expected_results.get(step.as_str())),
-            "{step}: {results}"
-        );
     }
 }
 
@@ -242,11 +202,6 @@ fn acknowledged_sends_survive_a_leader_failover() {
     let created = create_queue(&cluster, &node);
     assert_eq!(created["code"], 0, "{created}");
     check_failover(&cluster);
-}
-
-#[test]
-fn acknowledged_sends_to_a_partitioned_queue_survive_a_leader_failover() {
-    check_failover(&partitioned_cluster());
 }
 
 /// Waits until 100 more messages are in the queue.

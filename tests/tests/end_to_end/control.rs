@@ -1,17 +1,16 @@
 //! Control of delivery: limits, pauses, unique keys, schedules, and changes of messages by their ids.
 //! The programs of the unmodified clients are in `tests/sqs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_client::{
     ChangeMessagesRequest, Client, Error, MessageAttribute, MessageChange, MessageState,
-    NewMessage, QueueAttributes, QueueBackoff, Rate, Receive, Schedule, TenantLimits,
+    NewMessage, QueueAttributes, Receive, Schedule,
 };
 use tercet_proto::controls::UNIQUE_KEY;
-use tercet_proto::outcome::API_REFUSALS;
 use tercet_queue_core::Refusal;
 use tercet_tests::local::{LocalCluster, binary, temp_dir};
 use tercet_tests::single_node::SingleNode;
@@ -23,8 +22,6 @@ use crate::fixtures::{bodies, message, numbered_message};
 use crate::sqs::{ClientProcess, TIMEOUT, install, nodes, program, run_load_balancer};
 
 const QUEUE: &str = "orders";
-const PARTITIONS: u32 = 3;
-const LIMIT_ACROSS_PARTITIONS: u16 = API_REFUSALS + 46;
 
 #[test]
 fn boto3_controls_delivery_with_tags_and_attributes() {
@@ -71,23 +68,19 @@ fn limits_hold_and_a_schedule_sends_once_while_leaders_are_killed() {
     load.finish_within(TIMEOUT);
 }
 
-/// A node with an empty queue that has a partition in each of its shards.
-async fn partitioned_queue() -> (SingleNode, Client) {
-    let node = SingleNode::keyless(&["--shards", &PARTITIONS.to_string()]).wait_until_ready();
+/// A node with two shards and an empty queue. The next queue is created in the other shard.
+async fn node_with_queue() -> (SingleNode, Client) {
+    let node = SingleNode::keyless(&["--shards", "2"]).wait_until_ready();
     let client = node.client().await;
-    let created = client.create_partitioned_queue(QUEUE, PARTITIONS, QueueAttributes::default());
-    created.await.expect("create the queue");
+    client.create_queue(QUEUE, QueueAttributes::default()).await.expect("create the queue");
     (node, client)
 }
 
-/// Sends one message to each partition in turn, and returns their bodies.
-async fn fill_partitions(client: &Client, count: u64) -> BTreeSet<String> {
+/// Sends `count` messages, and returns their bodies.
+async fn fill(client: &Client, count: u64) -> BTreeSet<String> {
     for number in 0..count {
         client.send(QUEUE, vec![numbered_message(number)]).await.expect("send");
     }
-    let partitions = client.get_queue(QUEUE).await.expect("get the queue").partitions;
-    let used = partitions.iter().filter_map(|it| it.counters).filter(|it| it.visible > 0);
-    assert_eq!(used.count(), PARTITIONS as usize, "{partitions:?}");
     (0..count).map(|number| number.to_string()).collect()
 }
 
@@ -103,57 +96,15 @@ async fn receive(client: &Client, queue: &str, count: usize) -> BTreeSet<String>
     received
 }
 
-#[track_caller]
-fn assert_refused(result: &Result<impl Debug, Error>, expected: u16) {
-    let is_expected = matches!(result, Err(Error::Refused { number, .. }) if *number == expected);
-    assert!(is_expected, "{result:?}");
-}
-
-fn for_tenant(limits: TenantLimits) -> QueueAttributes {
-    let tenants = BTreeMap::from([("acme".to_owned(), limits)]);
-    QueueAttributes { tenants, ..QueueAttributes::default() }
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partitioned_queue_refuses_limits_on_counts_and_rates() {
-    let (_node, client) = partitioned_queue().await;
-    let (none, rate) = (QueueAttributes::default, Some(Rate { count: 10, period_s: 1 }));
-    let limits = [
-        QueueAttributes { max_in_flight: Some(5), ..none() },
-        QueueAttributes { max_rate: rate, ..none() },
-        QueueAttributes { tenant_max_in_flight: Some(5), ..none() },
-        QueueAttributes { tenant_max_rate: rate, ..none() },
-        for_tenant(TenantLimits { max_in_flight: Some(5), ..TenantLimits::default() }),
-        for_tenant(TenantLimits { max_rate: rate, ..TenantLimits::default() }),
-    ];
-    for (index, limit) in limits.into_iter().enumerate() {
-        let name = format!("limited-{index}");
-        let created = client.create_partitioned_queue(&name, 2, limit.clone()).await;
-        assert_refused(&created, LIMIT_ACROSS_PARTITIONS);
-        for partition in [QUEUE, "orders.1"] {
-            let updated = client.set_queue_attributes(partition, limit.clone()).await;
-            assert_refused(&updated, LIMIT_ACROSS_PARTITIONS);
-        }
-        client.create_queue(&name, limit).await.expect("the refusal has left the name free");
-        assert_refused(&client.scale_queue(&name, 2).await, LIMIT_ACROSS_PARTITIONS);
-    }
-    let backoff = Some(QueueBackoff { min_ms: 1_000, max_ms: 2_000 });
-    let set = client.set_queue_attributes(QUEUE, QueueAttributes { backoff, ..none() }).await;
-    assert_eq!(set.expect("set a backoff").backoff, backoff);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_pause_holds_in_all_partitions_and_in_new_ones() {
-    let (_node, client) = partitioned_queue().await;
+async fn a_paused_queue_keeps_its_messages_until_it_is_resumed() {
+    let (_node, client) = node_with_queue().await;
     let pause = async |is_paused| {
         let attributes = QueueAttributes { paused: Some(is_paused), ..QueueAttributes::default() };
         client.set_queue_attributes(QUEUE, attributes).await.expect("pause or resume");
     };
     pause(true).await;
-    let mut sent = fill_partitions(&client, 6).await;
-    client.scale_queue(QUEUE, PARTITIONS + 1).await.expect("add a partition");
-    client.send("orders.3", vec![message("new")]).await.expect("send");
-    sent.insert("new".to_owned());
+    let sent = fill(&client, 6).await;
     let briefly = Receive { wait: Duration::from_millis(300), ..Receive::default() };
     assert_eq!(client.receive(QUEUE, briefly).await, Ok(Vec::new()));
     pause(false).await;
@@ -161,19 +112,14 @@ async fn a_pause_holds_in_all_partitions_and_in_new_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_unique_key_holds_across_partitions() {
-    let (_node, client) = partitioned_queue().await;
+async fn a_unique_key_holds_until_its_message_is_deleted() {
+    let (_node, client) = node_with_queue().await;
     let (name, data_type) = (UNIQUE_KEY.to_owned(), "String".to_owned());
     let attributes = vec![MessageAttribute { name, data_type, value: "key".into() }];
     let unique = NewMessage { attributes, ..message("report") };
     let first = client.send(QUEUE, vec![unique.clone()]).await.expect("send");
-    for _ in 0..PARTITIONS {
-        let again = client.send(QUEUE, vec![message("other"), unique.clone()]).await.expect("send");
-        assert_eq!((again.ids[1], again.duplicates), (first.ids[0], vec![1]));
-    }
-    let in_group = NewMessage { group: "acme".to_owned(), ..unique.clone() };
-    let refused = client.send(QUEUE, vec![in_group]).await;
-    assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+    let again = client.send(QUEUE, vec![message("other"), unique.clone()]).await.expect("send");
+    assert_eq!((again.ids[1], again.duplicates), (first.ids[0], vec![1]));
 
     let deleted = change(&client, vec![first.ids[0].to_string()], MessageChange::Delete, "").await;
     assert_eq!(deleted, [0]);
@@ -190,10 +136,10 @@ async fn change(client: &Client, ids: Vec<String>, change: MessageChange, to: &s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_are_changed_by_id_in_any_partition_and_move_to_another_shard() {
-    let (_node, client) = partitioned_queue().await;
+async fn messages_are_changed_by_id_and_move_to_another_shard() {
+    let (_node, client) = node_with_queue().await;
     client.create_queue("parked", QueueAttributes::default()).await.expect("create the queue");
-    let sent = fill_partitions(&client, 6).await;
+    let sent = fill(&client, 6).await;
     let peek = async |queue, state| {
         let messages = client.peek(queue, state, &[], 100).await.expect("peek").messages;
         messages.into_iter().map(|it| it.message_id).collect::<Vec<_>>()
@@ -203,14 +149,14 @@ async fn messages_are_changed_by_id_in_any_partition_and_move_to_another_shard()
     assert_eq!(change(&client, ids.clone(), MessageChange::Retry, "").await, [0; 6]);
     assert_eq!(peek(QUEUE, MessageState::Visible).await, ids);
 
-    // Two of the three partitions are in another shard than the target.
+    // The target is in another shard.
     assert_eq!(receive(&client, QUEUE, 6).await, sent);
     assert_eq!(change(&client, ids.clone(), MessageChange::Move, "parked").await, [0; 6]);
     let moved = peek("parked", MessageState::Visible).await;
     assert_eq!(BTreeSet::from_iter(&moved), BTreeSet::from_iter(&ids));
     assert_eq!(receive(&client, "parked", 6).await, sent);
 
-    fill_partitions(&client, 3).await;
+    fill(&client, 3).await;
     let mut deleted = peek(QUEUE, MessageState::Visible).await;
     deleted.insert(1, ids[0].clone());
     let missing = Refusal::MessageMissing.number().into();
@@ -219,9 +165,13 @@ async fn messages_are_changed_by_id_in_any_partition_and_move_to_another_shard()
     assert_eq!(counters.map(|it| (it.visible, it.leased, it.delayed)), Some((0, 0, 0)));
 }
 
-fn yearly(body: String, group: &str) -> Schedule {
-    let (name, cron, group) = ("yearly".to_owned(), "@yearly".to_owned(), group.to_owned());
-    Schedule { name, cron, group, body: body.into(), ..Schedule::default() }
+fn yearly(body: String) -> Schedule {
+    Schedule {
+        name: "yearly".to_owned(),
+        cron: "@yearly".to_owned(),
+        body: body.into(),
+        ..Schedule::default()
+    }
 }
 
 #[track_caller]
@@ -235,35 +185,23 @@ fn assert_unusable<T: Debug>(result: Result<T, Error>, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_schedule_is_refused_if_its_filled_body_is_too_large() {
-    let (_node, client) = partitioned_queue().await;
+    let (_node, client) = node_with_queue().await;
     let small = QueueAttributes { max_message_bytes: Some(1_024), ..QueueAttributes::default() };
     client.create_queue("small", small).await.expect("create the queue");
     // Each placeholder of 13 bytes becomes 36.
     let put =
-        async |count| client.put_schedule("small", yearly("<tercet.uuid>".repeat(count), "")).await;
+        async |count| client.put_schedule("small", yearly("<tercet.uuid>".repeat(count))).await;
     put(28).await.expect("1,008 bytes fit");
     assert_unusable(put(29).await, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partitioned_fifo_queue_refuses_what_would_break_its_order() {
-    let (_node, client) = partitioned_queue().await;
-    let per_group = QueueAttributes { dedup_per_group: Some(true), ..QueueAttributes::default() };
-    client.create_queue("jobs.fifo", per_group).await.expect("create the queue");
-    let put =
-        async |group| client.put_schedule("jobs.fifo", yearly("tick".to_owned(), group)).await;
-    put("acme").await.expect("one partition has all groups");
-    assert_unusable(
-        client.scale_queue("jobs.fifo", PARTITIONS).await,
-        "cannot name a message group",
-    );
-    put("").await.expect("replace the schedule");
-    client.scale_queue("jobs.fifo", PARTITIONS).await.expect("add partitions");
-    assert_unusable(put("acme").await, "cannot name a message group");
-
+async fn a_message_of_a_standard_queue_cannot_move_to_a_fifo_queue() {
+    let (_node, client) = node_with_queue().await;
+    client.create_queue("jobs.fifo", QueueAttributes::default()).await.expect("create the queue");
     let sent = client.send(QUEUE, vec![message("without a group")]).await.expect("send");
     let (ids, change) = (vec![sent.ids[0].to_string()], MessageChange::Move.into());
-    let (queue, target) = (QUEUE.to_owned(), "jobs.fifo.1".to_owned());
+    let (queue, target) = (QUEUE.to_owned(), "jobs.fifo".to_owned());
     let request = ChangeMessagesRequest { queue, ids, change, target, scope: None };
     assert_unusable(client.change_messages(request).await, "only the messages of a FIFO queue");
 }

@@ -31,7 +31,7 @@ const POLLS_PER_PROTOCOL: usize = 100;
 pub(crate) fn create_targets(node: &SingleNode) {
     for line in [
         "queue create evil-dead",
-        "queue create evil-q --partitions 2 --trace --rewind 1m --dedup-window 1m --dedup-per-group",
+        "queue create evil-q --trace --rewind 1m --dedup-window 1m --dedup-per-group",
         "topic create evil-t --routing",
         "subscription create evil-t s --queue evil-dead --filter #",
     ] {

@@ -38,7 +38,6 @@ mod on_call;
 mod operations;
 mod ordering;
 mod parameters;
-mod partitions;
 mod permissions;
 mod phone;
 mod placement;

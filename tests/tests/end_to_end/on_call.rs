@@ -173,12 +173,12 @@ fn messages_are_moved_and_delayed_ones_are_cancelled() {
 }
 
 #[test]
-fn a_partitioned_queue_prints_the_ids_that_it_stores() {
+fn a_send_of_several_messages_prints_the_ids_that_it_stores() {
     let operator = Operator::start(&[]);
-    operator.text("queue create wide --partitions 2");
+    operator.text("queue create work");
     for group in ["a", "b", "c"] {
-        for id in operator.send(&format!("wide x y --group {group}")) {
-            assert_eq!(operator.show("wide", &id)["id"], id);
+        for id in operator.send(&format!("work x y --group {group}")) {
+            assert_eq!(operator.show("work", &id)["id"], id);
         }
     }
 }

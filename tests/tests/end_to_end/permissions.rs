@@ -111,10 +111,6 @@ fn queue_methods() -> Vec<MethodCase> {
         "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
         "CancelMigration" "" CancelMigrationRequest { queue: name(), ..Default::default() };
         "GetMigration" "srmv" GetMigrationRequest { queue: name() };
-
-        ["queue.v1.Partitions"]
-        "ScaleQueue" "m" ScaleQueueRequest { queue: name(), partitions: 65 };
-        "FindReady" "r" FindReadyRequest { queue: name(), ..FindReadyRequest::default() };
     }
 }
 

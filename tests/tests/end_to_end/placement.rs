@@ -13,9 +13,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tercet_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
 use tercet_proto::queue::v1::queue_client::QueueClient;
-use tercet_proto::queue::v1::{
-    AckRequest, ConfirmHalfRequest, GetQueueRequest, ReceiveRequest, SendRequest, TransactionPolicy,
-};
+use tercet_proto::queue::v1::{ConfirmHalfRequest, GetQueueRequest, TransactionPolicy};
 use tercet_tests::local::LocalCluster;
 use tonic::transport::Endpoint;
 
@@ -26,8 +24,8 @@ use crate::traffic::{QUEUES, Traffic, drain};
 /// Queues without background traffic. Queues created in succession are in different shards.
 const IDLE_QUEUES: [&str; 2] = ["quiet-0", "quiet-1"];
 
-/// A queue with two partitions in different shards.
-const PARTITIONED_QUEUE: &str = "wide";
+/// A queue that takes half messages.
+const TRANSACTIONAL_QUEUE: &str = "halves";
 
 /// The voters of each queue shard.
 fn voters_by_shard(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
@@ -86,21 +84,19 @@ async fn check_node(grpc: &str, http: &str) {
     cmq_ok(http, &format!("Action=DeleteMessage&queueName=quiet-1&receiptHandle={handle}")).await;
 }
 
-/// Uses the partitioned queue through one node with a plain gRPC client. The node may not host all
-/// partitions.
-async fn check_partitioned_queue(grpc: &str) {
+/// Uses the transactional queue through one node with a plain gRPC client. The node may not host
+/// the queue's shard; it forwards the calls that it does not redirect.
+async fn check_transactional_queue(client: &Client, grpc: &str) {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
     let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
-    let (queue, mut half_ids) = (|| PARTITIONED_QUEUE.to_owned(), Vec::new());
+    let queue = || TRANSACTIONAL_QUEUE.to_owned();
+    let mut half_ids = Vec::new();
     // Send two ordinary messages and two half messages, which stay invisible until they are
     // committed.
     for half in [false, false, true, true] {
         let message =
             NewMessage { body: Bytes::from_static(b"hello"), half, ..NewMessage::default() };
-        let sent = node
-            .send(SendRequest { queue: queue(), messages: vec![message], ..Default::default() })
-            .await;
-        let ids = sent.expect("send").into_inner().ids;
+        let ids = client.send(TRANSACTIONAL_QUEUE, vec![message]).await.expect("send").ids;
         half_ids.extend(ids.into_iter().filter(|_| half));
     }
     let confirm = ConfirmHalfRequest { request: None, queue: queue(), ids: half_ids, commit: true };
@@ -111,65 +107,11 @@ async fn check_partitioned_queue(grpc: &str) {
         .await
         .expect("get the queue")
         .into_inner();
-    assert_eq!(
-        (described.partitions.len(), described.counters.map(|counters| counters.visible)),
-        (2, Some(4)),
-        "{described:?}"
-    );
-    let mut receipts = Vec::new();
-    while receipts.len() < 4 {
-        let call = ReceiveRequest {
-            queue: queue(),
-            max_messages: 4,
-            wait_ms: Some(5_000),
-            ..Default::default()
-        };
-        let received = node.receive(call).await.expect("call").into_inner().messages;
-        assert!(!received.is_empty(), "a long poll must cover all partitions");
-        receipts.extend(received.iter().map(|message| message.receipt));
-    }
-    let acked =
-        node.ack(AckRequest { queue: queue(), receipts, request: None }).await.expect("call");
-    assert!(acked.into_inner().results.iter().all(|result| result.refusal == 0));
-    let call =
-        ReceiveRequest { queue: queue(), max_messages: 4, wait_ms: Some(0), ..Default::default() };
-    assert!(
-        node.receive(call)
-            .await
-            .expect("receive from an empty queue")
-            .into_inner()
-            .messages
-            .is_empty()
-    );
-}
-
-/// Checks that each node receives from both partitions while both have a backlog, even if it hosts
-/// only one of them.
-async fn check_no_partition_starves(client: &Client, nodes: impl Iterator<Item = String>) {
-    // Each receive starts at a random partition, so a few are enough.
-    const MAX_RECEIVES: usize = 40;
-    for partition in 0..2 {
-        let name = format!("{PARTITIONED_QUEUE}.{partition}");
-        let message = NewMessage { body: Bytes::from(name.clone()), ..NewMessage::default() };
-        client.send(&name, vec![message; 2 * MAX_RECEIVES]).await.expect("send");
-    }
-    for grpc in nodes {
-        let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
-        let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));
-        let (mut bodies, mut receives) = (BTreeSet::new(), 0);
-        while bodies.len() < 2 {
-            assert!(receives < MAX_RECEIVES, "{grpc} receives only from {bodies:?}");
-            receives += 1;
-            let call = ReceiveRequest {
-                queue: PARTITIONED_QUEUE.to_owned(),
-                max_messages: 1,
-                wait_ms: Some(5_000),
-                ..Default::default()
-            };
-            let received = node.receive(call).await.expect("call").into_inner().messages;
-            bodies.extend(received.iter().map(|message| message.body.clone()));
-        }
-    }
+    assert_eq!(described.counters.map(|counters| counters.visible), Some(4), "{described:?}");
+    let received = client.receive(TRANSACTIONAL_QUEUE, Receive::default()).await.expect("receive");
+    let receipts: Vec<u64> = received.iter().map(|message| message.receipt).collect();
+    let results = client.ack(TRANSACTIONAL_QUEUE, &receipts).await.expect("ack");
+    assert!(results.len() == 4 && results.iter().all(|result| result.refusal == 0), "{results:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,10 +123,7 @@ async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
     }
     let transaction = Some(TransactionPolicy { first_check_s: 60, max_checks: 3 });
     let attributes = QueueAttributes { transaction, ..QueueAttributes::default() };
-    client
-        .create_partitioned_queue(PARTITIONED_QUEUE, 2, attributes)
-        .await
-        .expect("create the queue");
+    client.create_queue(TRANSACTIONAL_QUEUE, attributes).await.expect("create the queue");
     let traffic = Traffic::start(&client);
     run_blocking(&cluster, &["node", "add"]).await;
     run_blocking(&cluster, &["node", "add"]).await;
@@ -208,9 +147,8 @@ async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
     cmq_ok(&first_http, &format!("{subscribe}&notifyContentFormat=SIMPLIFIED")).await;
     for node in nodes {
         check_node(&address(node, "grpc"), &address(node, "http")).await;
-        check_partitioned_queue(&address(node, "grpc")).await;
+        check_transactional_queue(&client, &address(node, "grpc")).await;
     }
-    check_no_partition_starves(&client, nodes.iter().map(|node| address(node, "grpc"))).await;
     // Under load the replicas are at different indexes, so the check has to align them.
     run_blocking(&cluster, &["check", "replicas"]).await;
     let sent = traffic.stop().await;

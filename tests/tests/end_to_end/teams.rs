@@ -251,7 +251,7 @@ async fn the_audit_log_names_key_and_address_and_believes_only_named_proxies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_counts_partitions_and_copies_and_follows_messages_that_move() {
+async fn a_quota_counts_queues_and_copies_and_follows_messages_that_move() {
     let node = SingleNode::with_keys(&["--shards", "2"]).wait_until_ready();
     let key = create_key(&node, &["--grant", "bill-*=send,receive,manage"]);
     let mut client = RawClient::connect(&node.grpc, Some(&key)).await;
@@ -261,13 +261,11 @@ async fn a_quota_counts_partitions_and_copies_and_follows_messages_that_move() {
         let text = output_text(&output);
         assert!(!output.status.success() && text.contains("quota bill-*"), "{line:.50}: {text}");
     };
-    run("quota set bill-* --queues 3 --stored-bytes 100000");
+    run("quota set bill-* --queues 2 --stored-bytes 100000");
     run("queue create bill-dead");
     run("queue create bill-1 --dead-letter-queue bill-dead --dead-letter-after 1");
-    assert_over_quota("queue scale bill-1 --partitions 4");
-    assert_over_quota("queue create bill-2 --partitions 2");
-    assert_eq!(list(&node, "quota")[0]["queues"], 2, "a refusal leaves no partition behind");
-    run("queue scale bill-dead --partitions 2");
+    assert_over_quota("queue create bill-2");
+    assert_eq!(list(&node, "quota")[0]["queues"], 2, "a refusal leaves no name behind");
 
     // Three copies of this message exceed the quota.
     run("topic create bill-t");
@@ -286,7 +284,7 @@ async fn a_quota_counts_partitions_and_copies_and_follows_messages_that_move() {
         wait_until("it counts once", || list(&node, "quota")[0]["stored_bytes"] == 60_128);
         let refused = send(&mut client.clone(), "bill-1", 60_000).await;
         assert_refused(refused, Code::ResourceExhausted, "bill-*");
-        describe().expect("JSON")["shard_ids"][0].as_u64().expect("a shard")
+        describe().expect("JSON")["shard"].as_u64().expect("a shard")
     };
     let shard = assert_counted_in("bill-1").await;
     run(&format!("queue migrate start bill-1 --to {} --wait", 3 - shard));

@@ -21,7 +21,6 @@ fn descriptor_set_holds_every_service() {
         "tercet.queue.v1.History",
         "tercet.queue.v1.Schedules",
         "tercet.queue.v1.Migrations",
-        "tercet.queue.v1.Partitions",
         "tercet.admin.v1.Admin",
         "tercet.admin.v1.Backups",
         "tercet.admin.v1.Keys",

@@ -53,7 +53,6 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("backoff", MAX_BACKOFF_MS / 1_000),
         row!("limits of single tenants", MAX_TENANT_OVERRIDES),
         row!("schedules", MAX_SCHEDULES_PER_QUEUE, MAX_SCHEDULE_BYTES),
-        row!("partitions", MAX_PARTITIONS),
         row!("names of queues", MAX_NAMES),
         row!("shards", MAX_QUEUE_SHARDS, MAX_SHARDS / 2),
         row!("per shard", MAX_QUEUES, MAX_TOPICS, MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC),

@@ -39,7 +39,6 @@ pub(super) struct Definitions {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct QueueDefinition {
-    pub(super) partitions: u32,
     visibility_timeout: Seconds,
     delay: Seconds,
     wait: Seconds,
@@ -272,7 +271,6 @@ impl<'de> Deserialize<'de> for Json {
 impl Default for QueueDefinition {
     fn default() -> Self {
         Self {
-            partitions: 1,
             visibility_timeout: Seconds(30),
             delay: Seconds(0),
             wait: Seconds(0),
@@ -345,7 +343,6 @@ impl QueueDefinition {
         let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
         queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
         Self {
-            partitions: u32::try_from(reply.partitions.len()).unwrap_or(u32::MAX).max(1),
             visibility_timeout: Seconds(queue.lease_s()),
             delay: Seconds(queue.delay_s()),
             wait: Seconds(queue.poll_wait_s()),

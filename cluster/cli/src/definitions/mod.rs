@@ -240,18 +240,13 @@ async fn make_change(client: &Client, change: &Change) -> ClientResult<()> {
     };
     match change {
         Change::Queue(name, Transition { after: None, .. }) => client.delete_queue(name).await,
-        Change::Queue(name, Transition { before: None, after: Some(after) }) => client
-            .create_partitioned_queue(name, after.partitions, after.attributes())
-            .await
-            .map(drop),
+        Change::Queue(name, Transition { before: None, after: Some(after) }) => {
+            client.create_queue(name, after.attributes()).await.map(drop)
+        }
         Change::Queue(name, Transition { before: Some(before), after: Some(after) }) => {
             let attributes = after.update_of(before);
             let removed = removed(before.attributes().metadata, &attributes.metadata);
-            client.update_queue(name, attributes, removed).await?;
-            if after.partitions > before.partitions {
-                client.scale_queue(name, after.partitions).await?;
-            }
-            Ok(())
+            client.update_queue(name, attributes, removed).await.map(drop)
         }
         Change::Schedule { queue, name, transition: Transition { after: None, .. } } => {
             client.delete_schedule(queue, name).await

@@ -238,12 +238,6 @@ fn plan_queues(
         if after.content_dedup && !name.ends_with(".fifo") {
             return Err(format!("queue {name} has content-dedup, so its name must end with .fifo"));
         }
-        if before.as_ref().is_some_and(|before| before.partitions > after.partitions) {
-            return Err(format!(
-                "queue {name} has more than {} partitions, and cannot lose any",
-                after.partitions
-            ));
-        }
         before.iter().for_each(|before| keep_metadata(&before.metadata, &mut after.metadata));
         let present = before.as_mut().map(|before| std::mem::take(&mut before.schedules));
         later.extend(plan_schedules(name, present.unwrap_or_default(), &after.schedules)?);
@@ -448,7 +442,6 @@ mod tests {
             ("queues.b = {}", "topics.t.subscriptions.s.queue = 'b'", "needs the queue b"),
             ("", "topics.t.subscriptions.s = {}", "either a queue or a url"),
             ("", "topics.t.subscriptions.s.url = 'http://host/***'", "is hidden"),
-            ("queues.a.partitions = 2", "queues.a = {}", "cannot lose"),
             ("topics.t = {}", "topics.t.routing = true", "cannot be changed"),
         ] {
             let error = changes(current, wanted, true).expect_err(wanted);

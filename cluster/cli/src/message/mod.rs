@@ -12,7 +12,6 @@ use tercet_client::{
     ChangeMessagesRequest, Client, ExplainReply, MessageChange, MessageEvent, MessageResult,
 };
 use tercet_proto::ids::{parse_message_id, parse_uuid};
-use tercet_proto::partitions::queue_of;
 use tercet_proto::queue::v1::PeekedMessage;
 
 use self::records::peeked_record;
@@ -208,7 +207,7 @@ async fn find_in_other_shard(
     events: &[MessageEvent],
 ) -> Option<PeekedMessage> {
     let other = match events.last().filter(|event| !event.other_queue.is_empty()) {
-        Some(event) => queue_of(&event.other_queue).to_owned(),
+        Some(event) => event.other_queue.clone(),
         None => client.get_queue(queue).await.ok()?.attributes?.dead_letter?.queue,
     };
     client.explain(&other, id).await.ok()?.message

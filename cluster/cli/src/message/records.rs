@@ -5,7 +5,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tercet_client::{DeadLetterCount, Message, MessageAttribute, MessageState, Wait};
 use tercet_proto::ids::message_uuid;
-use tercet_proto::partitions::queue_of;
 use tercet_proto::queue::v1::{Origin, PeekedMessage};
 
 use crate::limits::BODY_CHARS_SHOWN;
@@ -77,8 +76,7 @@ pub(crate) fn with_message(record: Record, message: &Message) -> Record {
 
 /// The queue that a message has left, why it has, and its attempts there.
 fn describe_origin(origin: &Origin) -> (Value, String) {
-    let (queue, received, failed) =
-        (queue_of(&origin.queue), origin.times_received, origin.times_failed);
+    let (queue, received, failed) = (&origin.queue, origin.times_received, origin.times_failed);
     let (reason, cause) = match origin.reason() {
         DeadLetterCount::Received => ("receives", "received too often"),
         DeadLetterCount::Failed => ("failures", "failed too often"),
@@ -164,7 +162,7 @@ mod tests {
             (DeadLetterCount::Unspecified, true, "redriven; first in jobs"),
         ] {
             let origin = Origin {
-                queue: tercet_proto::partitions::partition_address("jobs", 1),
+                queue: "jobs".to_owned(),
                 times_received: 5,
                 times_failed: 4,
                 reason: reason.into(),

@@ -1,5 +1,5 @@
 //! `tercet queue`: manages queues and their messages. It uses the same client library and the same
-//! calls as any other program. Each queue, or each of its partitions, is stored in one shard.
+//! calls as any other program. Each queue is stored in one shard.
 
 mod attributes;
 mod inspect;
@@ -8,7 +8,6 @@ mod transfers;
 
 use clap::Subcommand;
 use futures::{StreamExt as _, stream};
-use serde_json::json;
 use tercet_client::{Client, GetQueueReply, QueueAttributes};
 use tercet_proto::queue::v1::QueueName;
 use tokio::time::timeout;
@@ -35,9 +34,6 @@ pub(crate) enum QueueCommand {
     Create {
         /// Name of the queue.
         queue: String,
-        /// Number of partitions, spread over the shards, for more load than one shard can take.
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
-        partitions: u32,
         #[command(flatten)]
         attributes: AttributeOptions,
     },
@@ -134,15 +130,6 @@ pub(crate) enum QueueCommand {
     /// Move dead letters back to their queues, or messages to another queue.
     #[command(subcommand)]
     Redrive(RedriveCommand),
-    /// Add partitions to a queue while it is in use. Messages stay in their partitions.
-    #[command(after_help = "Example: tercet queue scale orders --partitions 3")]
-    Scale {
-        /// Name of the queue.
-        queue: String,
-        /// Number of partitions. It can only grow.
-        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
-        partitions: u32,
-    },
     /// Migrate a queue to another shard while it is in use.
     #[command(subcommand, visible_alias = "move")]
     Migrate(MigrateCommand),
@@ -162,13 +149,11 @@ pub(crate) struct PauseOptions {
 pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Result<bool, Error> {
     let (client, output) = (options.cluster.queue_client().await?, options.output);
     match command {
-        QueueCommand::Create { queue, partitions, attributes } => {
-            let created =
-                client.create_partitioned_queue(&queue, partitions, attributes.into()).await;
-            created.map_err(Error::queue(&queue))?;
-            let shards = shards(&client.get_queue(&queue).await.map_err(Error::queue(&queue))?);
-            let text = format!("queue {queue} created in {}", describe_shards(&shards));
-            output.result(&text, &Record::default().with("queue", queue).with("shard_ids", shards));
+        QueueCommand::Create { queue, attributes } => {
+            let created = client.create_queue(&queue, attributes.into()).await;
+            let shard = created.map_err(Error::queue(&queue))?.shard;
+            let text = format!("queue {queue} created in shard {shard}");
+            output.result(&text, &Record::default().with("queue", queue).with("shard", shard));
         }
         QueueCommand::List { search } => list(&client, output, &search).await?,
         QueueCommand::Describe { queue } => {
@@ -218,12 +203,6 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             );
         }
         QueueCommand::Redrive(command) => transfers::redrive(&client, output, command).await?,
-        QueueCommand::Scale { queue, partitions } => {
-            let shards = client.scale_queue(&queue, partitions).await;
-            let shards = shards.map_err(Error::queue(&queue))?;
-            let text = format!("queue {queue} is in {}", describe_shards(&shards));
-            output.result(&text, &Record::default().with("queue", queue).with("shard_ids", shards));
-        }
         QueueCommand::Migrate(command) => {
             return transfers::migrate_queue(&client, output, command).await;
         }
@@ -255,7 +234,6 @@ async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error
         with_counts(Record::default().with("queue", listed.queue), reply.as_ref())
             .with("paused", reply.and_then(|reply| reply.attributes?.paused))
             .with("shard", listed.shard)
-            .with("partitions", listed.partitions.max(1))
     });
     output.list(&records.buffered(CONCURRENT_READS).collect::<Vec<_>>().await);
     Ok(())
@@ -303,22 +281,6 @@ async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Er
     Ok(results.len() - refused.len())
 }
 
-/// The shards that hold the partitions of a queue.
-fn shards(queue: &GetQueueReply) -> Vec<u32> {
-    if queue.partitions.is_empty() {
-        return vec![queue.shard];
-    }
-    queue.partitions.iter().map(|partition| partition.shard).collect()
-}
-
-fn describe_shards(shards: &[u32]) -> String {
-    let names: Vec<String> = shards.iter().map(u32::to_string).collect();
-    match names.len() {
-        1 => format!("shard {}", names.concat()),
-        count => format!("{count} partitions, in shards {}", names.join(", ")),
-    }
-}
-
 async fn describe(client: &Client, queue: &str) -> Result<Record, Error> {
     let reply = client.get_queue(queue).await.map_err(Error::queue(queue))?;
     Ok(queue_record(&reply))
@@ -328,7 +290,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     let counters = queue.counters.unwrap_or_default();
     let record = Record::default()
         .with("queue", queue.queue.as_str())
-        .with("shard_ids", shards(queue))
+        .with("shard", queue.shard)
         .with_time("created_ms", queue.created_ms);
     let mut record = with_counts(record, Some(queue));
     for (name, value) in [
@@ -346,22 +308,13 @@ fn queue_record(queue: &GetQueueReply) -> Record {
         record = record.with(name, value);
     }
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
-    let partitions = queue.partitions.iter().map(|partition| {
-        let (shard, counters) = (partition.shard, partition.counters.unwrap_or_default());
-        let (visible, leased) = (counters.visible, counters.leased);
-        let json = json!({"shard": shard, "visible": visible, "in_flight": leased});
-        let text = format!("shard {shard}: {visible} visible, {leased} in flight");
-        (json, text)
-    });
-    let (json, texts): (Vec<_>, Vec<_>) = partitions.unzip();
-    if !json.is_empty() {
-        record = record.with_text("partitions", json, texts.join("; "));
-    }
     with_attributes(record, &queue.attributes.clone().unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -375,8 +328,7 @@ mod tests {
             ..GetQueueReply::default()
         };
         let json = queue_record(&queue).json();
-        assert_eq!(json["shard_ids"], json!([2]));
+        assert_eq!(json["shard"], json!(2));
         assert_eq!((&json["visible"], &json["visibility_timeout_s"]), (&json!(0), &json!(90)));
-        assert_eq!(describe_shards(&[1, 2]), "2 partitions, in shards 1, 2");
     }
 }

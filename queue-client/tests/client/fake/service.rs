@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use tercet_proto::outcome;
-use tercet_proto::partitions::partition_of_receipt;
 use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
 use tercet_proto::queue::v1::exchange_request::Call;
-use tercet_proto::queue::v1::partitions_server::Partitions;
 use tercet_proto::queue::v1::queue_server::Queue;
 use tercet_proto::queue::v1::*;
 use tokio::sync::mpsc;
@@ -46,7 +44,6 @@ impl NodeState {
             numbers,
             failed: false,
             delay_ms: 0,
-            queue: String::new(),
         }
     }
 
@@ -56,7 +53,7 @@ impl NodeState {
         let behaviour =
             self.script.lock().get_mut(call).and_then(std::collections::VecDeque::pop_front);
         if matches!(behaviour, Some(Scripted::LeaseAndHang)) {
-            self.lease_messages(&recorded.queue, recorded.request, usize::MAX);
+            self.lease_messages(recorded.request, usize::MAX);
         }
         self.recorded.send_modify(|calls| calls.push(recorded));
         match behaviour {
@@ -71,22 +68,15 @@ impl NodeState {
         }
     }
 
-    /// Leases messages of a queue or partition. A repeated request gets the same messages again.
-    fn lease_messages(&self, queue: &str, request: RequestId, max_messages: usize) -> Vec<Message> {
+    /// Leases messages. A repeated request gets the same messages again.
+    fn lease_messages(&self, request: RequestId, max_messages: usize) -> Vec<Message> {
         let mut leased_by_request = self.leased_by_request.lock();
         if let Some(earlier) = leased_by_request.get(&(request.session, request.sequence)) {
             return earlier.clone();
         }
         let mut messages = self.messages.lock();
-        let mut leased = Vec::new();
-        let mut index = 0;
-        while index < messages.len() && leased.len() < max_messages {
-            if self.is_in(queue, &messages[index]) {
-                leased.extend(messages.remove(index));
-            } else {
-                index += 1;
-            }
-        }
+        let count = messages.len().min(max_messages);
+        let leased: Vec<Message> = messages.drain(..count).collect();
         if !leased.is_empty() {
             leased_by_request.insert((request.session, request.sequence), leased.clone());
         }
@@ -96,7 +86,6 @@ impl NodeState {
     async fn receive(&self, call: ReceiveRequest) -> Result<ReceiveReply, Fault> {
         let request = call.request.unwrap_or_default();
         let mut recorded = self.new_record("Receive", call.request, vec![call.max_messages.into()]);
-        recorded.queue.clone_from(&call.queue);
         recorded.delay_ms = call.wait_ms().into();
         self.run_script(recorded).await?;
         if self.take_empty_poll() {
@@ -105,11 +94,8 @@ impl NodeState {
         let wait_until = Instant::now() + Duration::from_millis(call.wait_ms().into());
         loop {
             let message_added = self.message_added.notified();
-            let messages = self.lease_messages(
-                &call.queue,
-                request,
-                usize::try_from(call.max_messages).unwrap_or(usize::MAX),
-            );
+            let messages = self
+                .lease_messages(request, usize::try_from(call.max_messages).unwrap_or(usize::MAX));
             if !messages.is_empty() || timeout_at(wait_until, message_added).await.is_err() {
                 return Ok(ReceiveReply { messages });
             }
@@ -122,14 +108,6 @@ impl NodeState {
         let is_empty = *empty_polls > 0;
         *empty_polls = empty_polls.saturating_sub(1);
         is_empty
-    }
-
-    /// Whether the message is in this queue or partition.
-    fn is_in(&self, queue: &str, message: &Message) -> bool {
-        let partition = queue.rsplit_once('.').and_then(|(_, partition)| partition.parse().ok());
-        partition.is_none_or(|partition: u32| {
-            partition_of_receipt(message.receipt, *self.partitions.lock()) == partition
-        })
     }
 
     fn results(&self, receipts: &[u64]) -> Vec<ReceiptResult> {
@@ -148,7 +126,7 @@ impl NodeState {
     async fn send(&self, call: SendRequest) -> Result<SendReply, Fault> {
         let request = call.request.unwrap_or_default();
         let recorded = self.new_record("Send", call.request, vec![call.messages.len() as u64]);
-        self.run_script(RecordedCall { queue: call.queue.clone(), ..recorded }).await?;
+        self.run_script(recorded).await?;
         if call.messages.iter().any(|message| message.body.is_empty()) {
             return Err(Fault::Failed(outcome::refused(
                 Code::InvalidArgument,
@@ -161,15 +139,13 @@ impl NodeState {
         let ids: Vec<u64> =
             (1..).map(|index| request.sequence * 1000 + index).take(call.messages.len()).collect();
         // In a send with message groups, the ids also serve as the messages' sequence numbers.
-        let has_groups = call.messages.iter().any(|message| !message.group.is_empty());
-        let sequences = if has_groups { ids.clone() } else { Vec::new() };
         let durability = Some(Durability {
             shard: request.shard,
             term: 1,
             index: request.sequence,
             replicas: 2,
         });
-        Ok(SendReply { ids, durability, sequences, ..SendReply::default() })
+        Ok(SendReply { ids, durability, ..SendReply::default() })
     }
 
     async fn exchange(&self, call: Call) -> Result<Reply, Fault> {
@@ -178,7 +154,7 @@ impl NodeState {
             Call::Receive(call) => Reply::Receive(self.receive(call).await?),
             Call::Ack(call) => {
                 let recorded = self.new_record("Ack", call.request, call.receipts.clone());
-                self.run_script(RecordedCall { queue: call.queue, ..recorded }).await?;
+                self.run_script(recorded).await?;
                 Reply::Ack(AckReply { results: self.results(&call.receipts) })
             }
             Call::Extend(call) => {
@@ -188,8 +164,8 @@ impl NodeState {
             }
             Call::Release(call) => {
                 let mut recorded = self.new_record("Release", call.request, call.receipts.clone());
-                (recorded.failed, recorded.delay_ms, recorded.queue) =
-                    (call.failed, call.delay_ms, call.queue);
+                recorded.failed = call.failed;
+                recorded.delay_ms = call.delay_ms;
                 self.run_script(recorded).await?;
                 Reply::Release(ReleaseReply { results: self.results(&call.receipts) })
             }
@@ -225,44 +201,6 @@ fn stream_only<T>() -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl Partitions for Fake {
-    async fn scale_queue(
-        &self,
-        call: Request<ScaleQueueRequest>,
-    ) -> Result<Response<ScaleQueueReply>, Status> {
-        let partitions = call.into_inner().partitions;
-        self.record("ScaleQueue", None, partitions.into()).await?;
-        *self.state.partitions.lock() = partitions;
-        Ok(Response::new(ScaleQueueReply { shards: (1..=partitions).collect() }))
-    }
-
-    async fn find_ready(
-        &self,
-        call: Request<FindReadyRequest>,
-    ) -> Result<Response<FindReadyReply>, Status> {
-        let call = call.into_inner();
-        self.record("FindReady", None, call.first.into()).await?;
-        let wait_until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        loop {
-            let message_added = self.state.message_added.notified();
-            let partitions = *self.state.partitions.lock();
-            let first = {
-                let messages = self.state.messages.lock();
-                let non_empty = messages
-                    .iter()
-                    .map(|message| partition_of_receipt(message.receipt, partitions));
-                non_empty.min_by_key(|partition| {
-                    (partition + partitions - call.first % partitions) % partitions
-                })
-            };
-            if first.is_some() || timeout_at(wait_until, message_added).await.is_err() {
-                return Ok(Response::new(FindReadyReply { partition: first }));
-            }
-        }
-    }
-}
-
-#[tonic::async_trait]
 impl Queue for Fake {
     async fn open_session(
         &self,
@@ -280,18 +218,14 @@ impl Queue for Fake {
         Ok(Response::new(OpenSessionReply { session, shard }))
     }
 
-    async fn locate(&self, call: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
+    async fn locate(&self, _: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
         self.record("Locate", None, 0).await?;
         let shard = *self.state.shard.lock();
-        // Partitions have no partitions.
-        let partitions =
-            if call.into_inner().queue.contains('.') { 1 } else { *self.state.partitions.lock() };
         Ok(Response::new(LocateReply {
             cluster_id: 1,
             shard,
             revision: shard.into(),
             leader: String::new(),
-            partitions,
         }))
     }
 

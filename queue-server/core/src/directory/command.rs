@@ -4,7 +4,6 @@
 use tercet_machine::{ShardId, Tagged};
 
 use crate::directory::key_pairs::{KeyCommand, KeyRefusal};
-use crate::directory::partition_counts::SetPartitions;
 use crate::directory::quotas::Quota;
 use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
 
@@ -66,8 +65,6 @@ pub enum DirectoryRefusal {
     NoShard = 2,
     /// The directory contains too many names.
     DirectoryFull = 3,
-    /// A queue cannot have so many partitions.
-    TooManyPartitions = 8,
     /// A quota allows no further queue.
     QuotaExceeded = 9,
     /// The team of the name has as many names as are free.
@@ -88,10 +85,6 @@ pub enum DirectoryCommand {
     /// Reply: `Location`.
     #[bilrost(1)]
     AssignLocation(AssignLocation),
-    /// Sets the number of partitions of a queue. Reply: `Partitions`. A refusal is returned in a
-    /// `Location` reply.
-    #[bilrost(6)]
-    SetPartitions(SetPartitions),
     /// Asks the shards about the names that may be unused. The leader proposes it. Reply: `Ticked`.
     #[bilrost(tag(7), message)]
     Tick,
@@ -140,9 +133,6 @@ pub enum DirectoryReply {
     /// The result of a key command.
     #[bilrost(tag(2), encoding(tercet_machine::Nested))]
     KeyDone(Result<(), KeyRefusal>),
-    /// The number of partitions that the queue has now.
-    #[bilrost(3)]
-    Partitions(u32),
     /// The tick was applied.
     #[bilrost(tag(4), message)]
     Ticked,

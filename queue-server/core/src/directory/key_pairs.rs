@@ -335,16 +335,13 @@ mod tests {
             ("orders", 1, Permission::Send, "orders", true),
             ("orders", 1, Permission::Send, "Orders", false),
             ("orders", 1, Permission::Send, "orders.fifo", false),
-            ("orders.fifo", 1, Permission::Send, "orders.fifo.2", true),
+            ("orders.fifo", 1, Permission::Send, "orders.fifo", true),
             ("orders", 1, Permission::Send, "orders2", false),
             ("orders", 1, Permission::Receive, "orders", false),
             ("or*", 6, Permission::Manage, "orders", true),
             ("or*", 6, Permission::Manage, "ORDERS", false),
             ("*", 7, Permission::Manage, "", true),
             ("or*", 7, Permission::Manage, "", false),
-            // Permissions on a queue include its partitions.
-            ("orders", 2, Permission::Receive, "orders.3", true),
-            ("orders.3", 2, Permission::Receive, "orders", false),
         ];
         for (pattern, permissions, permission, queue, expected) in table {
             let now = TimestampMs(1);

@@ -8,8 +8,8 @@
 //!
 //! ```text
 //!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
-//!  0x21 name of a topic -> `NameRow`      0x23 partitions, see `partition_counts`
-//!  0x24                 -> `DirectoryRow` 0x25 quotas, see `quotas`
+//!  0x21 name of a topic -> `NameRow`      0x25 quotas, see `quotas`
+//!  0x24                 -> `DirectoryRow`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,11 +26,9 @@ use crate::directory::command::{
 };
 use crate::directory::key_pairs::{KeyPair, KeyPairs, Permission};
 use crate::directory::name_records::{FromDirectory, ToDirectory};
-use crate::directory::partition_counts::{PartitionCounts, SetPartitions};
 use crate::directory::quotas::{Quota, Quotas};
-use crate::limits::{MAX_NAMES, MAX_PARTITIONS, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
-use crate::model::names::{is_queue_name, is_topic_name, stored_name};
-use crate::model::partition::{is_storable_name, partition_name};
+use crate::limits::{MAX_NAMES, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
+use crate::model::names::{is_queue_name, is_topic_name};
 use crate::model::pattern::{Teams, matches_pattern, pattern_prefix};
 use crate::storage::keys;
 use crate::storage::load::{read_name, scan};
@@ -81,7 +79,6 @@ pub struct DirectoryMachine {
     /// An index for lookups that ignore the case. For each name with upper-case letters it holds
     /// the kind, the name in lower case, and the name itself.
     mixed_case: BTreeSet<(NameKind, String, String)>,
-    partitions: PartitionCounts,
     keys: KeyPairs,
     quotas: Quotas,
 }
@@ -119,20 +116,13 @@ impl DirectoryMachine {
     }
 
     fn name(&self, kind: NameKind, name: &str) -> Option<NameRow> {
-        self.locations.get(&(kind, stored_name(name).to_owned())).copied()
+        self.locations.get(&(kind, name.to_owned())).copied()
     }
 
     /// The number of names in use, at most [`MAX_NAMES`].
     #[must_use]
     pub fn name_count(&self) -> usize {
         self.locations.len()
-    }
-
-    /// As [`Self::partitions`], including those that an interrupted call may have created.
-    #[must_use]
-    pub fn assigned_partitions(&self, name: &str) -> u32 {
-        let is_assigned = |number: &u32| self.location(&partition_name(name, *number)).is_some();
-        (1..MAX_PARTITIONS).rev().find(is_assigned).map_or(1, |last| last.saturating_add(1))
     }
 
     /// The names that equal `name` if the case is ignored. Their queues or topics may not exist.
@@ -144,13 +134,6 @@ impl DirectoryMachine {
             .take_while(|(entry_kind, entry_lower, _)| *entry_kind == kind && *entry_lower == lower)
             .map(|(_, _, spelling)| spelling.clone());
         mixed_case_names.chain(self.location_of(kind, &lower).map(|_| lower.clone())).collect()
-    }
-
-    /// The number of partitions of the queue `name`: 1, unless it is partitioned. The result is
-    /// also 1 if `name` addresses a single partition, such as `orders.1`.
-    #[must_use]
-    pub fn partitions(&self, name: &str) -> u32 {
-        self.partitions.get(name)
     }
 
     /// The key pair with this id.
@@ -182,7 +165,7 @@ impl DirectoryMachine {
         self.name(NameKind::Queue, name).map(|row| row.token)
     }
 
-    /// The number of queues and partitions that a quota with this pattern counts at `now`.
+    /// The number of queues that a quota with this pattern counts at `now`.
     #[must_use]
     pub fn queue_count(&self, pattern: &str, now: TimestampMs) -> u64 {
         let names = self.matching(NameKind::Queue, pattern);
@@ -222,8 +205,7 @@ impl DirectoryMachine {
         command: &AssignLocation,
         rows: &mut Rows,
     ) -> Result<Assignment, DirectoryRefusal> {
-        let is_valid =
-            if command.kind == NameKind::Topic { is_topic_name } else { is_storable_name };
+        let is_valid = if command.kind == NameKind::Topic { is_topic_name } else { is_queue_name };
         if !is_valid(&command.name) {
             return Err(DirectoryRefusal::NameInvalid);
         }
@@ -268,7 +250,6 @@ impl DirectoryMachine {
     }
 
     fn put_name(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
-        let name = stored_name(name);
         rows.put(name_key(kind, name), row.to_bytes());
         self.remove(kind, name);
         self.insert(kind, name.to_owned(), row);
@@ -349,26 +330,11 @@ impl DirectoryMachine {
         rows.delete(name_key(kind, name));
         self.remove(kind, name);
         if kind == NameKind::Queue {
-            self.partitions.set(&SetPartitions { name: name.to_owned(), partitions: 0 }, rows);
             let (token, revision) = (row.token, row.location.revision);
             for shard in self.row.shards.iter().filter(|shard| **shard != row.location.shard) {
                 FromDirectory::Freed { name: name.to_owned(), token, revision }.post(*shard, rows);
             }
         }
-    }
-
-    fn set_partitions(
-        &mut self,
-        command: &SetPartitions,
-        rows: &mut Rows,
-    ) -> Result<u32, DirectoryRefusal> {
-        if !is_queue_name(&command.name) || self.location(&command.name).is_none() {
-            return Err(DirectoryRefusal::NameInvalid);
-        }
-        if command.partitions > MAX_PARTITIONS {
-            return Err(DirectoryRefusal::TooManyPartitions);
-        }
-        Ok(self.partitions.set(command, rows))
     }
 }
 
@@ -381,9 +347,8 @@ impl Machine for DirectoryMachine {
     type Reply = DirectoryReply;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
-        let (partitions, keys) = (PartitionCounts::load(rows)?, KeyPairs::load(rows)?);
-        let mut directory =
-            Self { partitions, keys, quotas: Quotas::load(rows)?, ..Self::default() };
+        let keys = KeyPairs::load(rows)?;
+        let mut directory = Self { keys, quotas: Quotas::load(rows)?, ..Self::default() };
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
@@ -426,12 +391,6 @@ impl Machine for DirectoryMachine {
             }
             DirectoryCommand::Key(command) => {
                 DirectoryReply::KeyDone(self.keys.apply(context.now, command, rows))
-            }
-            DirectoryCommand::SetPartitions(command) => {
-                self.set_partitions(&command, rows).map_or_else(
-                    |refusal| DirectoryReply::Location(Err(refusal)),
-                    DirectoryReply::Partitions,
-                )
             }
         }
     }

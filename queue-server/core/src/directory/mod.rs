@@ -5,5 +5,4 @@ pub(crate) mod key_pairs;
 pub(crate) mod machine;
 pub(crate) mod name_records;
 pub(crate) mod name_release;
-pub(crate) mod partition_counts;
 pub(crate) mod quotas;

@@ -9,7 +9,6 @@ use tercet_machine::{Layout, Rows, ShardId};
 use crate::directory::command::NameKind;
 use crate::directory::name_records::{FromDirectory, ToDirectory};
 use crate::migration::state::OutgoingMigration;
-use crate::model::names::stored_name;
 use crate::model::refusal::Refusal;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
@@ -43,7 +42,7 @@ impl QueueMachine {
 
     /// The shard to which messages for the queue `name` are passed on, if it is not here.
     pub(crate) fn next_hop(&self, name: &str) -> Option<ShardId> {
-        self.migrated_to(name).or_else(|| self.located.get(stored_name(name)).copied())
+        self.migrated_to(name).or_else(|| self.located.get(name).copied())
     }
 
     pub(crate) fn forget_located(&mut self, name: &str, rows: &mut Rows) {

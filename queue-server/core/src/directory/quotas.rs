@@ -21,7 +21,7 @@ const ROW: u8 = 0x25;
 pub struct Quota {
     /// A name, or a prefix followed by `*`.
     pub pattern: String,
-    /// Queues. Each partition counts as one.
+    /// Queues.
     pub max_queues: Option<u64>,
     /// Bytes of the stored messages, each with [`crate::limits::MESSAGE_OVERHEAD_BYTES`].
     pub max_stored_bytes: Option<u64>,

@@ -321,7 +321,7 @@ impl SearchFilter {
         let (message, attempts) = (&view.message, &view.attempts);
         let origin = message.origin.as_ref();
         let reason = origin.and_then(|origin| origin.reason);
-        let is_from = |name: &String| origin.is_some_and(|origin| origin.is_from_queue(name));
+        let is_from = |name: &String| origin.is_some_and(|origin| origin.name == *name);
         self.id.is_none_or(|id| message.id == id)
             && self.header.as_ref().is_none_or(|header| message.headers.contains(header))
             && self.sent_from.is_none_or(|from| message.sent >= from)

@@ -23,9 +23,8 @@ use crate::migration::messages::{
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::address::check_shard;
 use crate::model::ids::QueueId;
+use crate::model::ids::delivery_count_after_migration;
 use crate::model::message::{self, MessageRow};
-use crate::model::names::stored_name;
-use crate::model::partition::delivery_count_after_migration;
 use crate::model::redrive::RedriveState;
 use crate::model::refusal::Refusal;
 use crate::queue::state::Queue;
@@ -44,7 +43,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
-        let replaces_earlier_migration = self.outgoing.contains_key(stored_name(name));
+        let replaces_earlier_migration = self.outgoing.contains_key(name);
         Refusal::TooManyQueues
             .unless(replaces_earlier_migration || self.outgoing.len() < MAX_MIGRATIONS)?;
         check_shard(Some(to))?;
@@ -105,8 +104,7 @@ impl QueueMachine {
         name: &str,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let running =
-            self.outgoing.get(stored_name(name)).filter(|outgoing| outgoing.phase.is_running());
+        let running = self.outgoing.get(name).filter(|outgoing| outgoing.phase.is_running());
         let migration = running.cloned().ok_or(Refusal::MigrationMissing)?;
         Refusal::MigrationCutOver.unless(!migration.phase.is_cut_over())?;
         self.cancel(context.now, migration, rows);
@@ -153,8 +151,8 @@ impl QueueMachine {
 
     /// Removes the record of the last migration of the queue `name`.
     pub(crate) fn remove_redirect(&mut self, name: &str, rows: &mut Rows) {
-        if self.outgoing.remove(stored_name(name)).is_some() {
-            rows.delete(keys::outgoing_migration(stored_name(name)));
+        if self.outgoing.remove(name).is_some() {
+            rows.delete(keys::outgoing_migration(name));
         }
     }
 
@@ -264,7 +262,7 @@ impl QueueMachine {
         let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
         if migration.phase == MigrationPhase::DedupIds && is_last_pack && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
-            self.names.remove(stored_name(&migration.name));
+            self.names.remove(&migration.name);
             self.forget_redrives(id, rows);
             self.change_queue(id, |queue| queue.is_cut_over = true);
             return;

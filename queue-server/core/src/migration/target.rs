@@ -22,7 +22,6 @@ use crate::migration::state::IncomingMigration;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
-use crate::model::names::stored_name;
 use crate::model::refusal::Refusal;
 use crate::queue::advance_ids::advance_deliveries;
 use crate::queue::id_pool::range_of;
@@ -97,7 +96,7 @@ impl QueueMachine {
         Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
         // An earlier queue with this name may still be migrating away from here. Opening the new
         // queue would delete the record of that migration, which is stored by name.
-        let outgoing = self.outgoing.get(stored_name(&request.name));
+        let outgoing = self.outgoing.get(&request.name);
         Refusal::QueueMigrating
             .unless(outgoing.is_none_or(|earlier| !earlier.phase.is_running()))?;
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;

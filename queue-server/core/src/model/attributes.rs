@@ -236,18 +236,6 @@ impl Attributes {
         self.tenant_max_in_flight > 0 || self.tenant_max_rate.count > 0 || !self.tenants.is_empty()
     }
 
-    /// Whether a count or a rate limits the deliveries of the queue or of a tenant.
-    #[must_use]
-    pub fn limits_deliveries(&self) -> bool {
-        let own = self.tenants.values();
-        let own = own.map(|it| (it.max_in_flight.unwrap_or(0), it.max_rate.unwrap_or_default()));
-        own.chain([
-            (self.max_in_flight, self.max_rate),
-            (self.tenant_max_in_flight, self.tenant_max_rate),
-        ])
-        .any(|(in_flight, rate)| in_flight > 0 || rate.count > 0)
-    }
-
     /// Whether the state of `throttle` is the same for both.
     pub(crate) fn has_same_limits(&self, other: &Self) -> bool {
         let limits = |it: &Self| (it.max_rate, it.tenant_max_in_flight, it.tenant_max_rate);

@@ -2,13 +2,16 @@
 //!
 //! ```text
 //!  message id       shard 8 | origin queue 20 | the queue's own count 36
-//!  delivery number  queue 20 | the queue's own count 44        of a partition: see `partition`
+//!  delivery number  queue 20 | the queue's own count 44
 //! ```
 //!
 //! Each queue has its own counter, so its messages get consecutive ids even if sends to other
 //! queues come in between. Memory can then hold the ids of a long backlog as a single range (see
 //! `run_map`). A queue that is deleted and created again gets another id, and so other
 //! delivery numbers. See `id_pool` for what happens at the end of a counter.
+//!
+//! The upper 20 bits of a delivery number are its *prefix*. A queue keeps its prefix when it
+//! migrates, so its delivery counter then holds the whole number.
 //!
 //! Invariant: no message id is used twice.
 
@@ -24,6 +27,33 @@ pub(crate) const POOL_START: u64 = 1 << (QUEUE_ID_BITS + MESSAGE_BITS - 1);
 /// Whether a message counter is in a block of the pool.
 pub(crate) const fn is_pooled(count: u64) -> bool {
     count & !(POOL_START - 1) == POOL_START
+}
+
+/// The bits of a delivery number below its prefix.
+const DELIVERY_COUNT_MASK: u64 = (1 << DELIVERY_BITS) - 1;
+/// The count in the receipts of a migrated queue starts at this value or above. A lower value
+/// therefore shows that the count has overflowed into the prefix.
+const MIN_PREFIXED_COUNT: u64 = 1 << 20;
+
+/// Whether a delivery counter is a complete receipt: it includes the prefix, and its lower bits
+/// have not overflowed. That is the case for migrated queues. Others use their id as the prefix.
+const fn has_prefix(count: u64) -> bool {
+    count >> DELIVERY_BITS != 0 && count & DELIVERY_COUNT_MASK >= MIN_PREFIXED_COUNT
+}
+
+/// The largest value that a delivery counter can reach without changing its prefix. If the counter
+/// has overflowed already, the result is less than `count`.
+pub(crate) const fn last_delivery(count: u64) -> u64 {
+    if has_prefix(count) { count | DELIVERY_COUNT_MASK } else { DELIVERY_COUNT_MASK }
+}
+
+/// The delivery count with which a queue continues after a migration. Its prefix is the queue's old
+/// id, since the new one may be smaller, and receipts must keep growing.
+pub(crate) fn delivery_count_after_migration(queue: QueueId, count: u64) -> u64 {
+    if has_prefix(count) {
+        return count;
+    }
+    u64::from(queue.0) << DELIVERY_BITS | count.max(MIN_PREFIXED_COUNT)
 }
 
 /// Id of a queue, from 1 on. A queue that is created again under the same name gets another id.
@@ -90,6 +120,11 @@ impl MessageId {
 }
 
 impl DeliveryNumber {
+    /// The number of the next delivery of `queue`, which has this delivery count.
+    pub(crate) fn from_count(queue: QueueId, count: u64) -> Option<Self> {
+        if has_prefix(count) { Some(Self(count)) } else { Self::new(queue, count) }
+    }
+
     /// The number of the `count`-th delivery of `queue`. Returns `None` if a component does not fit
     /// its bits.
     pub(crate) fn new(queue: QueueId, count: u64) -> Option<Self> {
@@ -111,9 +146,7 @@ pub(crate) const fn join_position([lane, number]: [u64; 2]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{DeliveryNumber, MessageId, QueueId};
-    use crate::limits::MAX_QUEUE_ID;
-    use tercet_machine::ShardId;
+    use super::*;
 
     #[test]
     fn message_id_consists_of_shard_queue_and_count() {
@@ -140,6 +173,22 @@ mod tests {
         ];
         for (queue, count, number) in rows {
             assert_eq!(DeliveryNumber::new(QueueId(queue), count), number.map(DeliveryNumber));
+        }
+    }
+
+    #[test]
+    fn delivery_count_ends_before_its_prefix_would_change() {
+        let max_count = (1 << DELIVERY_BITS) - 1;
+        let prefixed = 5 << DELIVERY_BITS;
+        let table = [
+            (1, max_count),
+            (max_count, max_count),
+            (max_count + 1, max_count),
+            (prefixed | MIN_PREFIXED_COUNT, prefixed | max_count),
+            ((prefixed | max_count) + 1, max_count),
+        ];
+        for (count, last) in table {
+            assert_eq!(last_delivery(count), last, "{count:#x}");
         }
     }
 }

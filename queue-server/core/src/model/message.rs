@@ -9,8 +9,6 @@ use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, 
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::ids::{MessageId, QueueId, TopicId};
-use crate::model::names::stored_name;
-use crate::model::partition::split_partition_name;
 use crate::model::subscription::{NotifyFormat, SubscriptionState};
 use crate::model::topic::SignatureVersion;
 
@@ -158,12 +156,6 @@ impl Origin {
     /// The same origin after one more redrive.
     pub(crate) fn redriven_again(self) -> Self {
         Self { redriven: self.redriven.saturating_add(1), is_redriven: true, ..self }
-    }
-
-    /// Whether the message left the queue `name`, or a partition of it.
-    pub(crate) fn is_from_queue(&self, name: &str) -> bool {
-        let name = stored_name(name);
-        self.name == name || split_partition_name(&self.name).0 == name
     }
 }
 

@@ -11,7 +11,6 @@ pub(crate) mod message;
 pub(crate) mod message_attributes;
 pub(crate) mod metadata;
 pub(crate) mod names;
-pub(crate) mod partition;
 pub(crate) mod pattern;
 pub(crate) mod queue_kind;
 pub(crate) mod redrive;

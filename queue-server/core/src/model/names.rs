@@ -41,13 +41,6 @@ fn is_stem(stem: &str) -> bool {
     !stem.is_empty() && stem.bytes().all(is_allowed)
 }
 
-/// The name under which a queue is stored. The first partition of a partitioned queue (see
-/// `partition`) can be addressed as `orders.0`, but is stored as `orders`.
-#[must_use]
-pub fn stored_name(name: &str) -> &str {
-    name.strip_suffix(".0").unwrap_or(name)
-}
-
 /// Whether `name` contains `search`, ignoring ASCII case.
 #[must_use]
 pub fn matches_search(name: &str, search: &str) -> bool {

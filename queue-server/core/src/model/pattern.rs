@@ -4,14 +4,13 @@
 use std::collections::BTreeSet;
 
 use crate::model::names::{is_name_prefix, is_topic_name};
-use crate::model::partition::split_partition_name;
 
 pub(crate) fn is_pattern(pattern: &str) -> bool {
     pattern.strip_suffix('*').map_or_else(|| is_topic_name(pattern), is_name_prefix)
 }
 
-/// Whether a pattern matches a name. The pattern of a queue also matches its partitions, and that of
-/// a topic the queues of its subscriptions, which are named `topic/subscription`.
+/// Whether a pattern matches a name. The pattern of a topic also matches the queues of its
+/// subscriptions, which are named `topic/subscription`.
 #[must_use]
 pub fn matches_pattern(pattern: &str, name: &str) -> bool {
     let name = owner_of(name);
@@ -25,7 +24,7 @@ pub fn pattern_prefix(pattern: &str) -> &str {
 }
 
 fn owner_of(name: &str) -> &str {
-    name.split_once('/').map_or_else(|| split_partition_name(name).0, |(topic, _)| topic)
+    name.split_once('/').map_or(name, |(topic, _)| topic)
 }
 
 /// The teams of a cluster. Each is a pattern that no other one contains, except for `*`.
@@ -86,7 +85,6 @@ mod tests {
             ("bill", Some("bill")),
             ("billy", None),
             ("log", Some("log*")),
-            ("orders.3", Some("orders")),
             ("orders/audit", Some("orders")),
             ("orders2", None),
             ("a", None),

@@ -11,8 +11,7 @@ use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_METADATA_BYTES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{QueueId, TopicId};
-use crate::model::names::{is_queue_name, stored_name};
-use crate::model::partition::{first_delivery, is_storable_name};
+use crate::model::names::is_queue_name;
 use crate::model::refusal::Refusal;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
@@ -30,7 +29,7 @@ impl QueueMachine {
         token: u64,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        Refusal::NameInvalid.unless(is_storable_name(&name))?;
+        Refusal::NameInvalid.unless(is_queue_name(&name))?;
         let exists = self.queue_id(&name).is_some() || self.incoming_queue_id(&name).is_some();
         Refusal::QueueExists.unless(!exists)?;
         let attributes = attributes.relative_to(context.shard);
@@ -61,11 +60,9 @@ impl QueueMachine {
         rows: &mut Rows,
     ) {
         let (created, modified) = (context.now, context.now);
-        let next_delivery = first_delivery(&name, context.now);
         let definition = QueueDefinition { name, attributes, created, modified, is_deleted: false };
         rows.put(keys::definition(id), definition.to_bytes());
         let mut queue = Queue::new(id, definition);
-        queue.counters.next_delivery = next_delivery;
         queue.counters.next_message = self.first_message_count(rows);
         queue.lanes.hash_key = context.seed;
         queue.apply_group_batches();
@@ -129,7 +126,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let id = self.find_queue(name)?;
-        self.names.remove(stored_name(name));
+        self.names.remove(name);
         self.cancel_migration_of(now, id, rows);
         self.remove_queue(now, id, rows);
         ToDirectory::Deleted { kind: NameKind::Queue, name: name.to_owned() }.post(rows);
@@ -171,7 +168,7 @@ impl QueueMachine {
 
     /// The id of the queue `name`. Refuses: `NameInvalid`, `QueueMissing`, `QueueMigrated`.
     pub(crate) fn find_queue(&self, name: &str) -> Result<QueueId, Refusal> {
-        Refusal::NameInvalid.unless(is_storable_name(name))?;
+        Refusal::NameInvalid.unless(is_queue_name(name))?;
         let missing = if self.redirect(name).is_some() {
             Refusal::QueueMigrated
         } else {
@@ -213,7 +210,7 @@ impl QueueMachine {
         if policy.shard.is_some() {
             return Refusal::DeadLetterQueueMissing.unless(is_queue_name(&policy.queue));
         }
-        Refusal::DeadLetterQueueIsItself.unless(stored_name(&policy.queue) != stored_name(name))?;
+        Refusal::DeadLetterQueueIsItself.unless(policy.queue != name)?;
         Refusal::DeadLetterQueueMissing.unless(self.has_queue_or_redirect(&policy.queue))
     }
 }

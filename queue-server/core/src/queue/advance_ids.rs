@@ -9,9 +9,7 @@
 use tercet_machine::{Layout, LoadError, RowSource, Rows};
 
 use crate::limits::{ID_SKIP_DIVISOR, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
-use crate::model::ids::QueueId;
-use crate::model::ids::is_pooled;
-use crate::model::partition::last_delivery;
+use crate::model::ids::{QueueId, is_pooled, last_delivery};
 use crate::queue::id_pool::POOL_BLOCKS;
 use crate::storage::keys;
 use crate::storage::load::{machine_row, scan};

@@ -20,7 +20,6 @@ use crate::limits::{
 };
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::ids::{POOL_START, is_pooled};
-use crate::model::partition::has_prefix;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::rows::{MachineRow, QueueCounters};
@@ -65,10 +64,8 @@ impl QueueCounters {
     /// which is a time in milliseconds. An earlier queue with this name may have had the same id in
     /// another shard, and its receipts must not match a lease here.
     pub(crate) const fn offset_deliveries(&mut self, token: u64) {
-        if !has_prefix(self.next_delivery) {
-            // 1,024 deliveries for each millisecond, in the lowest quarter of the counts.
-            self.next_delivery |= (token & 0xffff_ffff) << 10;
-        }
+        // 1,024 deliveries for each millisecond, in the lowest quarter of the counts.
+        self.next_delivery |= (token & 0xffff_ffff) << 10;
     }
 }
 

@@ -15,7 +15,6 @@ use crate::model::address::BlockedReason;
 use crate::model::attributes::Attributes;
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
-use crate::model::names::stored_name;
 use crate::model::redrive::RedriveJob;
 use crate::model::totals::QueueTotals;
 use crate::order::lanes::lane_of;
@@ -114,7 +113,7 @@ impl QueueMachine {
     /// The last migration of the queue `name` to another shard.
     #[must_use]
     pub fn outgoing_migration(&self, name: &str) -> Option<&OutgoingMigration> {
-        self.outgoing.get(stored_name(name))
+        self.outgoing.get(name)
     }
 
     /// Messages that a running migration has not sent yet.
@@ -145,12 +144,11 @@ impl QueueMachine {
     /// The local queues that have the queue `name` as their dead-letter queue, sorted by name.
     #[must_use]
     pub fn dead_letter_sources(&self, name: &str) -> Vec<QueueId> {
-        let target = stored_name(name);
         let is_source = |id: &&QueueId| {
             let policy = self
                 .live_queue(**id)
                 .and_then(|queue| queue.definition.attributes.dead_letter.as_ref());
-            policy.is_some_and(|policy| stored_name(&policy.queue) == target)
+            policy.is_some_and(|policy| policy.queue == name)
         };
         self.names.values().filter(is_source).copied().collect()
     }

@@ -23,7 +23,6 @@ use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
-use crate::model::names::stored_name;
 use crate::model::queue_kind::QueueKind;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
@@ -64,7 +63,7 @@ pub(crate) struct LeavingMessage {
 pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
     const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
     const FNV_PRIME: u32 = 0x0100_0193;
-    let hash = stored_name(name)
+    let hash = name
         .bytes()
         .fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
     let [a, b, c, d] = hash.to_be_bytes();
@@ -90,7 +89,7 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<QueueId, BlockedReason> {
         let Some(id) = self.local_queue(target) else {
-            ToDirectory::Locate { name: stored_name(target.name).to_owned() }.post(rows);
+            ToDirectory::Locate { name: target.name.to_owned() }.post(rows);
             return Err(BlockedReason::QueueMissing);
         };
         let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;

@@ -74,7 +74,7 @@ impl RedriveJob {
         let origin = row.origin.as_ref();
         let attempts = origin.map_or(attempts, |origin| origin.attempts);
         let reason = origin.and_then(|origin| origin.reason);
-        let is_from = |name: &String| origin.is_some_and(|origin| origin.is_from_queue(name));
+        let is_from = |name: &String| origin.is_some_and(|origin| origin.name == *name);
         row.enqueued <= self.started
             && self.target(queue, row).is_some()
             && filter.header.as_ref().is_none_or(|header| row.headers.contains(header))

@@ -2,6 +2,7 @@
 //! these entries, so they must not be assigned again.
 
 use tercet_machine::{Machine as _, MemoryStore, Rows};
+use tercet_queue_core::limits::DELIVERY_BITS;
 use tercet_queue_core::limits::{ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeliveryNumber, MessageId, MigrationPhase, QueueId,
@@ -31,7 +32,7 @@ fn send_and_receive(test: &mut TestShard, queue: QueueId) -> (Vec<MessageId>, Ve
 #[test]
 fn ids_and_receipts_after_the_backup_are_not_reused() {
     let mut test = TestShard::new();
-    let in_backup = ["orders", "orders.1"].map(|name| test.create(name, Attributes::default()));
+    let in_backup = ["orders", "mails"].map(|name| test.create(name, Attributes::default()));
     let copy = test.store.clone();
     let after_backup = test.create("late", Attributes::default());
     let lost =
@@ -51,28 +52,20 @@ fn ids_and_receipts_after_the_backup_are_not_reused() {
 #[test]
 fn repeated_restores_do_not_exhaust_the_ids() {
     let mut test = TestShard::new();
-    // Each queue with the top 7 bits of its receipts: a flag for partitions, and the partition's
-    // number.
-    let queues = [("orders", 0), ("orders.1", 1 << 6 | 1)]
-        .map(|(name, top_bits)| (test.create(name, Attributes::default()), top_bits));
+    let in_backup = test.create("orders", Attributes::default());
     for _ in 0..1_000 {
         let copy = test.store.clone();
         restore(&mut test, copy);
     }
-    for (queue, top_bits) in queues {
+    let after_backup = test.create("late", Attributes::default());
+    for queue in [in_backup, after_backup] {
         let (ids, receipts) = send_and_receive(&mut test, queue);
         assert_eq!((ids.len(), receipts.len()), (3, 3));
         assert!(
-            receipts.iter().all(|receipt| receipt.0 >> 57 == top_bits),
-            "receipts contain the partition: {receipts:x?}"
+            receipts.iter().all(|receipt| receipt.0 >> DELIVERY_BITS == u64::from(queue.0)),
+            "the counts have not overflowed into the queue's id: {receipts:x?}"
         );
     }
-    let after_backup = test.create("late", Attributes::default());
-    assert_eq!(
-        send_and_receive(&mut test, after_backup).1[0].0 >> 63,
-        0,
-        "the receipt of a new queue does not look like that of a partition"
-    );
 }
 
 /// Publishes two messages. Returns their ids.

@@ -26,7 +26,6 @@ mod message_traces;
 mod migrations;
 mod name_lifetime;
 mod ordering;
-mod partitions;
 mod queue_admin;
 mod random_controls;
 mod random_histories;

@@ -10,7 +10,7 @@ use tercet_queue_core::limits::NAME_CHECK_DELAY_MS;
 use tercet_queue_core::{
     AssignLocation, Assignment, Attributes, Command, DeadLetterCount, DeadLetterPolicy,
     DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind, QueueMachine, Refusal, Reply,
-    SetPartitions, TopicAttributes, TopicCommand,
+    TopicAttributes, TopicCommand,
 };
 
 use crate::golden::hex;
@@ -220,11 +220,9 @@ fn names_of_deleted_and_never_created_queues_and_topics_are_freed() {
     let mut cluster = Cluster::new();
     cluster.assign(NameKind::Queue, "Never", 1);
     cluster.assign(NameKind::Topic, "never", 2);
-    for (name, shard) in [("orders", 1), ("orders.1", 2), ("moved", 1)] {
+    for (name, shard) in [("orders", 1), ("mails", 2), ("moved", 1)] {
         cluster.create(name, shard);
     }
-    let partitions = SetPartitions { name: "orders".to_owned(), partitions: 2 };
-    cluster.directory.run(&DirectoryCommand::SetPartitions(partitions));
     let token = cluster.assign(NameKind::Topic, "news", 3).token;
     let (name, attributes) = ("news".to_owned(), TopicAttributes::default());
     cluster.shard(3).run(&Command::Topic(TopicCommand::Create { name, attributes, token }));
@@ -234,7 +232,7 @@ fn names_of_deleted_and_never_created_queues_and_topics_are_freed() {
     }
     assert_eq!(cluster.directory.host.machine().name_count(), 4, "the live ones stay");
 
-    for name in ["orders.1", "orders", "moved"] {
+    for name in ["mails", "orders", "moved"] {
         cluster.delete(name);
     }
     cluster.shard(3).run(&Command::Topic(TopicCommand::Delete { name: "news".to_owned() }));

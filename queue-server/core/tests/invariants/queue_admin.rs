@@ -81,12 +81,12 @@ fn purge_drops_leased_messages_too() {
 #[test]
 fn names_are_case_sensitive() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
-    let others = ["Orders", "orders.fifo", "orders.fifo.1"];
+    let others = ["Orders", "orders.fifo", "Orders.fifo"];
     let others = others.map(|name| test.create(name, Attributes::default()));
     assert_eq!(test.machine().queue_id("ORDERS"), None);
     test.run(&Command::DeleteQueue { name: "Orders".to_owned() });
     let remaining: Vec<_> = test.machine().queue_names().map(|(id, _)| id).collect();
-    assert_eq!(remaining, [queue, others[1], others[2]]);
+    assert_eq!(remaining, [others[2], queue, others[1]]);
 }
 
 fn metadata(entries: &[(&str, Option<&str>)]) -> AttributeChanges {

@@ -14,9 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_net::RunningCall;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{
-    NameKind, Refusal, is_queue_name, partition_address, split_partition_name,
-};
+use tercet_queue_core::{NameKind, Refusal, is_queue_name};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -120,15 +118,10 @@ impl Cmq {
     /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names
     /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
-        let (name, partition) = split_partition_name(name);
         let result = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
         let result =
             result.map_err(|_| codes::THROTTLED.because("the lookup of the name timed out"))?;
-        let name = result.map_err(|error| error_of(&error, kind))?;
-        Ok(match partition {
-            Some(partition) => partition_address(&name, partition),
-            None => name,
-        })
+        result.map_err(|error| error_of(&error, kind))
     }
 
     /// Fails with `QUEUE_MISSING` if the queue does not exist.
@@ -154,7 +147,7 @@ impl Cmq {
         idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
         let OutgoingMessages { queue, bodies, delay_s, is_half } = messages;
-        check_queue_or_partition(&queue)?;
+        check_queue_name(&queue)?;
         let message = |body| NewMessage {
             body,
             delay_ms: (delay_s > 0).then(|| u64::from(delay_s) * 1_000),
@@ -175,7 +168,7 @@ impl Cmq {
         ReceiveParams { queue, count, wait_s, lease_s }: ReceiveParams,
         client: DisconnectSignal,
     ) -> CmqResult<Vec<Message>> {
-        check_queue_or_partition(&queue)?;
+        check_queue_name(&queue)?;
         let millis = |seconds: u64| u32::try_from(seconds * 1_000).unwrap_or(u32::MAX);
         let call = ReceiveRequest {
             queue,
@@ -207,7 +200,7 @@ impl Cmq {
         queue: &str,
         handles: &[u64],
     ) -> CmqResult<Vec<Option<CmqError>>> {
-        check_queue_or_partition(queue)?;
+        check_queue_name(queue)?;
         let call =
             AckRequest { request: None, queue: queue.to_owned(), receipts: handles.to_vec() };
         let results = self.call(caller, NameKind::Queue, call).await?.results;
@@ -329,10 +322,6 @@ impl Cmq {
 
 fn is_not_transactional(error: &ServiceError) -> bool {
     *error == Refusal::NotTransactional.into()
-}
-
-fn check_queue_or_partition(name: &str) -> CmqResult<()> {
-    CmqError::ensure(is_queue_name(split_partition_name(name).0), codes::QUEUE_NAME)
 }
 
 pub(crate) fn check_queue_name(name: &str) -> CmqResult<()> {

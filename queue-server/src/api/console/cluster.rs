@@ -8,7 +8,6 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::health::disk_problem;
 use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
-use tercet_proto::partitions::sum_partitions;
 use tercet_queue_core::Permission;
 
 use super::convert::{kind_name, role_name};
@@ -138,10 +137,10 @@ fn backlog_json(pair: &OutboxBacklog) -> Value {
     })
 }
 
-/// The queues that the caller may read. The counters of a partitioned queue are summed over its partitions.
+/// The queues that the caller may read.
 pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
     let (mut queues, _) = console.service.overview(PEER_TIMEOUT).await;
     queues.retain(|queue| console.caller.may(Permission::Read, &queue.queue));
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
-    sum_partitions(queues)
+    queues
 }

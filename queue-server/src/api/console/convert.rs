@@ -11,7 +11,6 @@ use tercet_proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
     MessageState, Origin, PeekedMessage, QueueCounters, TopicName, Wait, subscription::Endpoint,
 };
-use tercet_queue_core::split_partition_name;
 
 use super::attributes;
 
@@ -83,7 +82,7 @@ fn origin(origin: &Origin) -> Value {
         DeadLetterCount::Unspecified => "moved by an operator",
     };
     json!({
-        "queue": split_partition_name(&origin.queue).0,
+        "queue": origin.queue,
         "is_dead_letter": !origin.redriven,
         "reason": reason,
         "enqueued_ms": origin.enqueued_ms,
@@ -165,7 +164,6 @@ pub(super) fn overview(queue: &QueueOverview) -> Value {
         "acked": queue.acked,
         "redelivered": queue.redelivered,
         "dead_lettered": queue.dead_lettered,
-        "partitions": queue.partitions.max(1),
         "paused": queue.paused,
         "blocked_groups": queue.blocked_groups,
         "consumers": queue.consumers,
@@ -214,9 +212,6 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "oldest_unconsumed_ms": reply.oldest_unconsumed_ms,
         "dead_letter_blocked": reply.dead_letter_blocked,
         "dead_letters_waiting": reply.dead_letters_waiting,
-        "partitions": reply.partitions.iter().map(|partition| json!({
-            "shard": partition.shard, "counters": partition.counters.as_ref().map(counters),
-        })).collect::<Vec<_>>(),
     })
 }
 

@@ -22,9 +22,6 @@ use super::limits::{MAX_BODY_BYTES, MAX_EXCERPT_BYTES};
 use super::queues::QueueForm;
 use super::request::{Authenticated, JsonResult};
 
-/// A receive waits briefly, so that it finds a message in any partition.
-const RECEIVE_WAIT_MS: u32 = 1000;
-
 /// The conditions of a search. A message must meet all of them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
@@ -192,7 +189,7 @@ pub(super) async fn receive(
     Extension(console): Authenticated,
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> JsonResult {
-    let wait_ms = Some(RECEIVE_WAIT_MS);
+    let wait_ms = Some(0);
     let call = ReceiveRequest { queue, max_messages: 1, wait_ms, ..ReceiveRequest::default() };
     let message = console.call(call).await?.messages.pop();
     let receipt = message.as_ref().map(|message| message.receipt.to_string());

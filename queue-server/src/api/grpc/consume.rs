@@ -15,7 +15,7 @@ use futures::stream::BoxStream;
 use tercet_net::{Budget, RequestMessages};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
-use tercet_queue_core::{Permission, is_queue_name, split_partition_name};
+use tercet_queue_core::{Permission, is_queue_name};
 use tonic::Status;
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
@@ -56,7 +56,7 @@ pub(super) async fn consume(
 ) -> Result<BoxStream<'static, Result<ConsumeReply, Status>>, Status> {
     let first = next_request(&mut requests).await?.unwrap_or_default();
     let ConsumeRequest { queue, credits, lease_ms } = first;
-    if !is_queue_name(split_partition_name(&queue).0) {
+    if !is_queue_name(&queue) {
         caller.authorize("Consume", &RequiredPermission::one(Permission::Receive, &queue))?;
         return Err(ServiceError::from(ServiceRefusal::QueueNotFound).into());
     }

@@ -19,7 +19,6 @@ use tercet_proto::admin::v1::quotas_server::QuotasServer;
 use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use tercet_proto::queue::v1::history_server::HistoryServer;
 use tercet_proto::queue::v1::migrations_server::MigrationsServer;
-use tercet_proto::queue::v1::partitions_server::PartitionsServer;
 use tercet_proto::queue::v1::queue_server::QueueServer;
 use tercet_proto::queue::v1::schedules_server::SchedulesServer;
 use tercet_proto::queue::v1::topics_server::TopicsServer;
@@ -109,7 +108,6 @@ fn authenticated_services(services: GrpcServices) -> Routes {
         .add_service(backups)
         .add_service(SchedulesServer::new(services.clone()))
         .add_service(MigrationsServer::new(services.clone()))
-        .add_service(PartitionsServer::new(services.clone()))
         .add_service(KeysServer::new(services.clone()))
         .add_service(QuotasServer::new(services.clone()))
         .add_service(MembersServer::new(services.clone()))

@@ -11,7 +11,6 @@ use tercet_proto::admin::v1::quotas_server::Quotas;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::history_server::History;
 use tercet_proto::queue::v1::migrations_server::Migrations;
-use tercet_proto::queue::v1::partitions_server::Partitions;
 use tercet_proto::queue::v1::queue_server::Queue;
 use tercet_proto::queue::v1::schedules_server::Schedules;
 use tercet_proto::queue::v1::topics_server::Topics;

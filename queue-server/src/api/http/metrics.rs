@@ -8,7 +8,6 @@ use tercet_proto::admin::v1::QuotaStatus;
 use tercet_queue_core::limits::MAX_NAMES;
 use tercet_queue_core::{
     DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
-    split_partition_name,
 };
 use tercet_replica::RaftGroup;
 use tercet_telemetry::{Labels, MetricsPage, seconds};
@@ -42,7 +41,7 @@ pub(super) async fn render(service: &QueueService) -> String {
     page.counter("requests_shed", help, service.load_shedder().shed_calls());
     let names =
         node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
-    page.gauge("names", "Names of queues, partitions and topics in use", names.unwrap_or(0) as u64);
+    page.gauge("names", "Names of queues and topics in use", names.unwrap_or(0) as u64);
     page.gauge("names_limit", "The most names that a cluster can have", MAX_NAMES as u64);
     let shards = node.shards();
     let queues: Vec<_> = shards.iter().flat_map(|shard| read_queues(node, shard)).collect();
@@ -84,11 +83,8 @@ fn read_topics(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<Sample<Topic
     topics.unwrap_or_default()
 }
 
-/// All partitions of a queue have the same label `queue`, so that queries can add them up.
 fn queue_labels(name: &str, shard: ShardId) -> Labels {
-    let (queue, partition) = split_partition_name(name);
-    let mut labels = vec![("queue", queue.to_owned())];
-    labels.extend(partition.map(|partition| ("partition", partition.to_string())));
+    let mut labels = vec![("queue", name.to_owned())];
     labels.extend(shard_label(shard));
     labels
 }

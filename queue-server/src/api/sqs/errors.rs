@@ -196,7 +196,6 @@ impl From<ServiceError> for SqsError {
             _ if error.is(ServiceRefusal::StorageQuotaExceeded) => Kind::OverLimit,
             _ if error.is(ServiceRefusal::PermissionDenied) => Kind::AccessDenied,
             _ if error.is(ServiceRefusal::DirectoryFull) => Kind::OverLimit,
-            _ if error.is(ServiceRefusal::SeveralPartitions) => Kind::UnsupportedOperation,
             ServiceError::Refused { number, .. } => match refusal_of((*number).into()) {
                 Some(Refusal::QueueMissing | Refusal::TopicMissing) => return Self::no_queue(),
                 Some(Refusal::QueueMigrated | Refusal::QueueMigrating | Refusal::TokenFenced) => {

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
-use tercet_queue_core::{Refusal, is_fifo, split_partition_name};
+use tercet_queue_core::{Refusal, is_fifo};
 use tokio::time::{Instant, sleep};
 
 use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
@@ -189,7 +189,7 @@ impl SqsCall<'_> {
             .filter(|origin| !origin.redriven && !origin.queue.contains('/'));
         let earlier_receives = origin.map_or(0, |origin| origin.times_received);
         let receives = message.times_received.saturating_add(earlier_receives);
-        let source = origin.map(|origin| self.queue_arn(split_partition_name(&origin.queue).0));
+        let source = origin.map(|origin| self.queue_arn(&origin.queue));
         // A standard queue stores `MessageGroupId` as the tenant.
         let group = if message.group.is_empty() { &message.tenant } else { &message.group };
         let mut attributes = vec![

@@ -21,7 +21,7 @@ use super::params::{Entries, Number, Text};
 use super::queue_attributes::{MAX_DELAY_S, MAX_MESSAGE_BYTES, has_content_deduplication};
 use super::response::find_invalid_char;
 use super::signature::header;
-use crate::service::{MessageControls, ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::{MessageControls, ServiceError, ServiceResult};
 
 /// The parameters of a send, or of one entry of a batch.
 #[derive(Default, Deserialize)]
@@ -104,7 +104,7 @@ impl SqsCall<'_> {
         let fifo_ids = FifoIds::of(std::slice::from_ref(&params));
         let ValidMessage { message, checksums } = self.parse_message(params, queue)?;
         self.check_fifo_ids(queue, fifo_ids).await?;
-        let sent = self.send(queue, vec![message], self.idempotency_key()).await;
+        let sent = self.send(queue, vec![message]).await;
         if sent.as_ref().is_err_and(is_too_large) {
             return Err(too_long(self.read_attributes(queue).await?.max_message_bytes()));
         }
@@ -155,23 +155,11 @@ impl SqsCall<'_> {
         queue: &str,
         entries: &[SqsResult<ValidMessage>],
     ) -> ServiceResult<Vec<StoredMessage>> {
-        let messages = || entries.iter().flatten().map(|valid| valid.message.clone());
         if entries.iter().all(Result::is_err) {
             return Ok(Vec::new());
         }
-        match self.send(queue, messages().collect(), self.idempotency_key()).await {
-            Err(error) if error.is(ServiceRefusal::SeveralPartitions) => {}
-            sent => return sent,
-        }
-        // The messages belong to several partitions, so they are sent one by one, without an
-        // idempotency key. This happens only in FIFO queues, where deduplication ids make a retry
-        // safe.
-        let mut stored = Vec::new();
-        for message in messages().collect::<Vec<_>>() {
-            let sent = self.send(queue, vec![message], String::new()).await;
-            stored.extend(sent.map_err(ServiceError::after_change)?);
-        }
-        Ok(stored)
+        let messages = entries.iter().flatten().map(|valid| valid.message.clone()).collect();
+        self.send(queue, messages).await
     }
 
     /// Stores all messages or none.
@@ -179,8 +167,8 @@ impl SqsCall<'_> {
         &self,
         queue: &str,
         messages: Vec<NewMessage>,
-        idempotency_key: String,
     ) -> impl Future<Output = ServiceResult<Vec<StoredMessage>>> {
+        let idempotency_key = self.idempotency_key();
         let request = SendRequest { request: None, queue: queue.into(), messages, idempotency_key };
         self.call(request).map_ok(|SendReply { ids, sequences, sent_ms, .. }| {
             self.stored_messages(&ids, &sent_ms, &sequences)

@@ -247,11 +247,6 @@ fn errors_of_the_service_show_whether_a_retry_can_help() {
         (Refusal::QueueMigrating.into(), 503, "ServiceUnavailable;Receiver"),
         (ServiceError::unknown("no reply"), 500, "InternalFailure;Receiver"),
         (Refusal::TooManyLeased.into(), 403, "OverLimit;Sender"),
-        (
-            ServiceRefusal::SeveralPartitions.into(),
-            400,
-            "AWS.SimpleQueueService.UnsupportedOperation;Sender",
-        ),
     ] {
         let encoded = SqsProtocol::Json.encode_error(SqsError::from(error), "r");
         assert_eq!((encoded.status.as_u16(), encoded.query_error), (status, Some(header.into())));

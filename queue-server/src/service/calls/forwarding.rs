@@ -35,7 +35,7 @@ use tercet_replica::{
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
-use super::router::{Route, Shard};
+use super::router::Shard;
 use crate::service::calls::table::run_forwarded;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::{QueueService, ServiceState};
@@ -91,26 +91,14 @@ pub(crate) trait NamedCall: LeaderCall {
 }
 
 impl QueueService {
-    /// Runs a call at the leader of the shard that its queue or topic is in.
-    pub(in crate::service) fn at_leader<C: NamedCall>(
+    /// Runs a call at the leader of the shard that its queue or topic is in. All that follows a
+    /// failure is boxed, so that the future of a call stays small.
+    pub(in crate::service) async fn at_leader<C: NamedCall>(
         &self,
-        call: C,
-    ) -> impl Future<Output = ServiceResult<C::Reply>> {
-        self.follow_route(None, call)
-    }
-
-    /// As [`Self::at_leader`], for a caller that has looked up the local route already. All that
-    /// follows a failure is boxed, so that the future of a call stays small.
-    pub(in crate::service) async fn follow_route<C: NamedCall>(
-        &self,
-        route: Option<Route>,
         mut call: C,
     ) -> ServiceResult<C::Reply> {
         let mut retries = Retries::new();
-        let mut shard = match route.filter(|_| call.request_id().is_none()) {
-            Some(route) => route.shard,
-            None => self.shard_of(&call).await?,
-        };
+        let mut shard = self.shard_of(&call).await?;
         loop {
             let began = Instant::now();
             let failure = match self.attempt(&shard, &call).await {
@@ -242,16 +230,13 @@ impl QueueService {
     }
 
     /// The fast path for clients that connect to leaders directly. Returns the call's shard, or
-    /// `None` if the call needs the usual routing, for example because its queue is partitioned.
+    /// `None` if the call needs the usual routing, for example because its queue has migrated.
     pub(in crate::service) fn direct_shard<C: NamedCall>(
         &self,
         call: &C,
     ) -> ServiceResult<Option<Shard>> {
         let (kind, name) = call.target();
         let Some(route) = self.router().resolve_locally(kind, name)? else { return Ok(None) };
-        if route.partitions > 1 {
-            return Ok(None);
-        }
         let is_shard_of_request = call.request_id().is_none_or(|id| id.shard == route.shard.id().0);
         if !is_shard_of_request {
             // The call is routed to the shard of its request id.

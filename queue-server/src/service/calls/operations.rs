@@ -110,8 +110,7 @@ impl ServiceOperation for StatusRequest {
 
 impl QueueService {
     /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
-    /// another node fails with `NotLeader` and the address of the leader. Calls about partitioned
-    /// queues are forwarded.
+    /// another node fails with `NotLeader` and the address of the leader.
     pub(crate) async fn call_leader<O>(
         &self,
         caller: &Caller,
@@ -146,11 +145,10 @@ impl QueueService {
         self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
     }
 
-    /// Fails with `NotLeader` unless this node leads the queue's shard. A partitioned queue always
-    /// passes, because calls about it are forwarded.
+    /// Fails with `NotLeader` unless this node leads the queue's shard.
     pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
         let route = self.router().resolve(NameKind::Queue, queue).await?;
-        let is_served_here = route.partitions > 1 || route.shard.led().is_some();
+        let is_served_here = route.shard.led().is_some();
         if is_served_here { Ok(()) } else { Err(self.router().redirect(route.shard.id()).await) }
     }
 

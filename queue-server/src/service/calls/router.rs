@@ -1,4 +1,4 @@
-//! The router: which shard a queue or topic is in, and into how many partitions a queue is divided.
+//! The router: which shard a queue or topic is in.
 //!
 //! The directory is the shard that maps names to shards. Every node has a copy of it, so
 //! routing is a local lookup. The directory is updated last when a queue migrates; until then the
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tercet_machine::{RequestId, ShardId};
 use tercet_queue_core::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal,
-    DirectoryReply, NameKind, QueueLocation, QueueMachine, Quota, SetPartitions, partition_name,
+    DirectoryReply, NameKind, QueueLocation, QueueMachine, Quota,
 };
 use tercet_replica::{RaftGroup, View};
 
@@ -55,8 +55,6 @@ pub(in crate::service) struct Route {
     pub(in crate::service) shard: Shard,
     /// Grows with each migration of the queue.
     pub(in crate::service) revision: u64,
-    /// The number of partitions. It is 1 for an ordinary queue, a single partition or a topic.
-    pub(in crate::service) partitions: u32,
 }
 
 pub(in crate::service) struct Router(Arc<Node>);
@@ -89,7 +87,7 @@ impl Router {
         kind: NameKind,
         name: &str,
     ) -> ServiceResult<Option<Route>> {
-        let entry = self.directory()?.with_machine(|directory| find(directory, kind, name));
+        let entry = self.directory()?.with_machine(|directory| directory.location_of(kind, name));
         let entry = entry.map_err(ServiceError::not_applied)?;
         entry.map(|entry| self.route(kind, name, entry)).transpose()
     }
@@ -102,7 +100,7 @@ impl Router {
     ) -> ServiceResult<Route> {
         let directory = self.directory()?;
         let entry = directory
-            .read_via_leader(DIRECTORY_TIMEOUT, |view| find(view.machine, kind, name))
+            .read_via_leader(DIRECTORY_TIMEOUT, |view| view.machine.location_of(kind, name))
             .await;
         match entry.map_err(ServiceError::not_applied)? {
             Some(entry) => self.route(kind, name, entry),
@@ -116,7 +114,7 @@ impl Router {
         &self,
         kind: NameKind,
         name: &str,
-        (mut location, partitions): (QueueLocation, u32),
+        mut location: QueueLocation,
     ) -> ServiceResult<Route> {
         for _ in 0..MAX_REDIRECTS {
             let shard = self.shard(location.shard);
@@ -131,7 +129,7 @@ impl Router {
             });
             match redirect.flatten() {
                 Some(next) => location = next,
-                None => return Ok(Route { shard, revision: location.revision, partitions }),
+                None => return Ok(Route { shard, revision: location.revision }),
             }
         }
         Err(ServiceError::Migrated { shard: None })
@@ -180,32 +178,15 @@ impl Router {
         name: &str,
         colocate_with: &str,
     ) -> ServiceResult<Assignment> {
-        let (name, colocate_with) = (name.to_owned(), colocate_with.to_owned());
-        self.assign(AssignLocation { kind, name, shards: self.shard_ids()?, colocate_with }).await
-    }
-
-    /// Assigns a partition to a shard with the fewest other partitions. `others` has the shard of
-    /// each other partition.
-    pub(in crate::service) async fn place_partition(
-        &self,
-        queue: &str,
-        partition: u32,
-        others: &[ShardId],
-    ) -> ServiceResult<Assignment> {
-        let partitions_in = |shard: &ShardId| others.iter().filter(|other| *other == shard).count();
-        let mut shards = self.shard_ids()?;
-        let fewest = shards.iter().map(partitions_in).min().unwrap_or(0);
-        shards.retain(|shard| partitions_in(shard) == fewest);
-        let name = partition_name(queue, partition);
-        let colocate_with = String::new();
-        self.assign(AssignLocation { kind: NameKind::Queue, name, shards, colocate_with }).await
-    }
-
-    async fn assign(&self, command: AssignLocation) -> ServiceResult<Assignment> {
-        let name = command.name.clone();
+        let command = AssignLocation {
+            kind,
+            name: name.to_owned(),
+            shards: self.shard_ids()?,
+            colocate_with: colocate_with.to_owned(),
+        };
         match self.propose(DirectoryCommand::AssignLocation(command)).await? {
             DirectoryReply::Location(Err(DirectoryRefusal::QuotaExceeded)) => {
-                Err(self.queue_quota_error(&name).await)
+                Err(self.queue_quota_error(name).await)
             }
             DirectoryReply::Location(assignment) => Ok(assignment?),
             other => Err(unexpected_reply(&other)),
@@ -229,26 +210,6 @@ impl Router {
         }
     }
 
-    /// The number of partitions that a queue may have, including those of an interrupted call. Call
-    /// it after [`Self::resolve_fresh`].
-    pub(in crate::service) fn assigned_partitions(&self, queue: &str) -> ServiceResult<u32> {
-        Ok(self.directory()?.with_machine(|directory| directory.assigned_partitions(queue))?)
-    }
-
-    /// Sets the number of partitions of a queue. Pass 0 when the queue was deleted.
-    pub(in crate::service) async fn set_partitions(
-        &self,
-        queue: &str,
-        partitions: u32,
-    ) -> ServiceResult<()> {
-        let change = SetPartitions { name: queue.to_owned(), partitions };
-        match self.propose(DirectoryCommand::SetPartitions(change)).await? {
-            DirectoryReply::Partitions(_) => Ok(()),
-            DirectoryReply::Location(Err(refusal)) => Err(refusal.into()),
-            other => Err(unexpected_reply(&other)),
-        }
-    }
-
     /// Proposes a change to the directory. It needs no request id: a repeat does nothing, or is
     /// refused.
     pub(in crate::service) async fn propose(
@@ -259,12 +220,6 @@ impl Router {
         let directory = self.directory()?;
         Ok(directory.propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT).await?.reply)
     }
-}
-
-/// The location of a name, and its number of partitions.
-fn find(directory: &DirectoryMachine, kind: NameKind, name: &str) -> Option<(QueueLocation, u32)> {
-    let partitions = if kind == NameKind::Queue { directory.partitions(name) } else { 1 };
-    directory.location_of(kind, name).map(|location| (location, partitions))
 }
 
 /// The error for a directory reply that does not match its command, which is a bug.

@@ -36,9 +36,8 @@ use crate::service::access::permissions::{
 };
 use crate::service::convert::target_queues;
 use crate::service::messages::by_id::CHANGE_TIMEOUT;
-use crate::service::messages::receive::{FindReceiveRequest, ReturnMessagesRequest};
+use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
-use crate::service::queues::partitions::IsRepeatRequest;
 use crate::service::quotas::monitor::QUOTA_USAGE;
 use crate::service::topics::{FencedCreateTopic, SubscriberRequest};
 use crate::service::{Caller, QueueService, ServiceError, ServiceResult};
@@ -61,12 +60,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         get_queue(GetQueueRequest) -> GetQueueReply {
             needs(Read on queue)
-            run(get_queue)
+            run(at_leader)
             leader(get_queue_in on Queue queue, idempotent |_| true)
         }
         set_queue_attributes(SetQueueAttributesRequest) -> SetQueueAttributesReply {
             needs(Manage on queue and Send to dead_letter_queue of attributes, audit, id all)
-            run(set_queue_attributes)
+            run(at_leader)
             leader(set_queue_in on Queue queue, id request)
         }
         delete_queue(DeleteQueueRequest) -> DeleteQueueReply {
@@ -76,7 +75,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         purge_queue(PurgeQueueRequest) -> PurgeQueueReply {
             needs(Manage on queue, audit, id all)
-            run(purge_queue)
+            run(at_leader)
             leader(purge_queue_in on Queue queue, id request)
         }
         peek(PeekRequest) -> PeekReply {
@@ -85,7 +84,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         confirm_half(ConfirmHalfRequest) -> ConfirmHalfReply {
             needs(Send on queue, id all)
-            run(confirm_half)
+            run(at_leader)
             leader(confirm_half_in on Queue queue, id request)
         }
         take_transaction_checks(TakeTransactionChecksRequest) -> TakeTransactionChecksReply {
@@ -96,27 +95,27 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         send(SendRequest) -> SendReply by call_leader {
             needs(Send on queue, id messages)
-            run(send)
+            run(at_leader)
             leader(send_in on Queue queue, id request, idempotent |call| !call.idempotency_key.is_empty())
         }
         ack(AckRequest) -> AckReply by call_leader {
             needs(Receive on queue, id all)
-            run(ack)
+            run(at_leader)
             leader(ack_in on Queue queue, id request)
         }
         extend(ExtendRequest) -> ExtendReply by call_leader {
             needs(Receive on queue, id all)
-            run(extend)
+            run(at_leader)
             leader(extend_in on Queue queue, id request)
         }
         release(ReleaseRequest) -> ReleaseReply by call_leader {
             needs(Receive on queue, id all)
-            run(release)
+            run(at_leader)
             leader(release_in on Queue queue, id request)
         }
         settle(SettleRequest) -> SettleReply by call_leader {
             needs(Receive on queue, id all)
-            run(settle)
+            run(at_leader)
             leader(settle_in on Queue queue, id request)
         }
         open_session(OpenSessionRequest) -> OpenSessionReply by session_call {}
@@ -208,17 +207,17 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         explain(ExplainRequest) -> ExplainReply {
             needs(Manage on queue, audit, as Read)
-            run(explain)
+            run(at_leader)
             leader(explain_in on Queue queue, idempotent |_| true)
         }
         list_events(ListEventsRequest) -> ListEventsReply {
             needs(Read on queue)
-            run(list_events)
+            run(at_leader)
             leader(list_events_in on Queue queue, idempotent |_| true)
         }
         inspect_queue(InspectQueueRequest) -> InspectQueueReply {
             needs(Manage on queue)
-            run(inspect_queue)
+            run(at_leader)
             leader(inspect_queue_in on Queue queue, idempotent |_| true)
         }
         change_messages(ChangeMessagesRequest) -> ChangeMessagesReply {
@@ -227,7 +226,7 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         rewind(RewindRequest) -> RewindReply {
             needs(Manage on queue, audit, id all)
-            run(rewind)
+            run(at_leader)
             leader(rewind_in on Queue queue, id request, wait |_| REWIND_TIMEOUT)
         }
         list_dead_letter_sources(ListDeadLetterSourcesRequest) -> ListDeadLetterSourcesReply {
@@ -241,12 +240,12 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
         }
         stop_redrive(StopRedriveRequest) -> StopRedriveReply {
             needs(Manage on queue, audit, id all)
-            run(stop_redrive)
+            run(at_leader)
             leader(stop_redrive_in on Queue queue, id request)
         }
         get_redrive(GetRedriveRequest) -> GetRedriveReply {
             needs(Read on queue)
-            run(get_redrive)
+            run(at_leader)
             leader(get_redrive_in on Queue queue, idempotent |_| true)
         }
     }
@@ -283,17 +282,6 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
             needs(Read on queue)
             run(get_migration)
             leader(get_migration_in, idempotent |_| true)
-        }
-    }
-
-    Partitions {
-        scale_queue(ScaleQueueRequest) -> ScaleQueueReply {
-            needs(Manage on queue, audit "{} in {} partitions" queue partitions)
-            run(scale_queue)
-        }
-        find_ready(FindReadyRequest) -> FindReadyReply {
-            needs(Receive on queue)
-            run(find_ready)
         }
     }
 
@@ -400,8 +388,6 @@ macro_rules! calls { ($consumer:ident) => { $consumer! {
     ;
     FencedCreateQueue -> CreateQueueReply: create_queue_in;
     GetAttributesRequest -> QueueAttributes: get_attributes_in on Queue queue, idempotent |_| true;
-    IsRepeatRequest -> bool: is_repeat_in on Queue queue, id request;
-    FindReceiveRequest -> bool: find_receive_in on Queue queue, idempotent |_| true;
     ReturnMessagesRequest -> (): return_messages_in on Queue queue;
     FencedCreateTopic -> CreateTopicReply: create_topic_in;
     SubscriberRequest -> String: answer_subscriber_in on Topic topic, idempotent |_| true;

@@ -172,10 +172,8 @@ pub(crate) fn peeked_message(
         MessageState::Delayed | MessageState::Half => due_ms = until,
         MessageState::Visible | MessageState::Rewindable | MessageState::Unspecified => {}
     }
-    let (wait, queue) = (
-        wait.map(|wait| texts.describe(wait)),
-        tercet_queue_core::split_partition_name(queue).0.to_owned(),
-    );
+    let wait = wait.map(|wait| texts.describe(wait));
+    let queue = queue.to_owned();
     PeekedMessage { message: Some(message), state: state.into(), due_ms, message_id, wait, queue }
 }
 

@@ -8,8 +8,8 @@ use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
-    Command, MessageAction, MessageId, NameKind, Permission, PreparedChange, QueueId, QueueMachine,
-    Refusal, Reply, is_fifo, partition_name, split_partition_name,
+    Command, MessageAction, MessageId, Permission, PreparedChange, QueueId, QueueMachine, Refusal,
+    Reply, is_fifo,
 };
 use tercet_replica::RaftGroup;
 use tokio::time::timeout;
@@ -20,15 +20,12 @@ use crate::service::error::{
 };
 use crate::service::{Caller, QueueService};
 
-/// How long the leader of one partition works on a call.
+/// How long the leader works on a call.
 pub(in crate::service) const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A message changes its place at most twice: when it is committed or due, and with a migration.
 const MAX_LOOKUPS: usize = 3;
 
-const MISSING: u32 = Refusal::MessageMissing.number() as u32;
-
 impl QueueService {
-    /// Asks the partitions in turn for the messages that were not found yet.
     pub(in crate::service) async fn change_messages(
         &self,
         mut call: ChangeMessagesRequest,
@@ -45,30 +42,15 @@ impl QueueService {
             is_move != call.target.is_empty(),
             "a move needs a target, and only a move",
         )?;
-        let [from, to] = [&call.queue, &call.target].map(|name| split_partition_name(name).0);
         ensure_honoured(
-            !is_fifo(to) || is_fifo(from),
+            !is_fifo(&call.target) || is_fifo(&call.queue),
             "only the messages of a FIFO queue can move to a FIFO queue",
         )?;
         if call.target == call.queue {
             return Err(Refusal::RedriveToItself.into());
         }
         caller.set_scope(&mut call.scope, Permission::Send)?;
-        let partitions =
-            self.router().resolve_fresh(NameKind::Queue, &call.queue).await?.partitions;
-        let mut results = self.at_leader(call.clone()).await?.results;
-        for partition in 1..partitions {
-            let missing: Vec<_> = results.iter_mut().filter(|it| it.refusal == MISSING).collect();
-            if missing.is_empty() {
-                break;
-            }
-            let ids = missing.iter().map(|result| result.id.clone()).collect();
-            let queue = partition_name(&call.queue, partition);
-            let reply = self.at_leader(ChangeMessagesRequest { queue, ids, ..call.clone() }).await;
-            let reply = reply.map_err(ServiceError::after_change)?;
-            missing.into_iter().zip(reply.results).for_each(|(slot, result)| *slot = result);
-        }
-        Ok(ChangeMessagesReply { results })
+        self.at_leader(call).await
     }
 
     pub(in crate::service) async fn change_messages_in(
@@ -127,9 +109,8 @@ impl QueueService {
             });
             let Some(found) = flatten(found.await)?.filter(is_meant) else { break };
             let target = found.target.unwrap_or_default();
-            let target = split_partition_name(&target).0;
-            if !target.is_empty() && !is_in_scope(scope, target) {
-                return Err(denial(Permission::Send, target));
+            if !target.is_empty() && !is_in_scope(scope, &target) {
+                return Err(denial(Permission::Send, &target));
             }
             let command = Command::ChangeMessage { queue, change: found.change };
             match self.propose(shard, RequestId::NONE, &command).await.map(|it| it.reply) {
@@ -138,7 +119,7 @@ impl QueueService {
                 Err(error) if error == Refusal::MessageMissing.into() => continue,
                 Err(error) => return Err(error),
             }
-            return Ok(target.to_owned());
+            return Ok(target);
         }
         let is_settled = shard.with_machine(|machine| {
             machine.attributes(queue).is_some() && machine.incoming_migration(queue).is_none()

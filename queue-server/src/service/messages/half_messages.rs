@@ -8,7 +8,7 @@ use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck, partition_address,
+    Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
@@ -17,21 +17,11 @@ use crate::service::QueueService;
 use crate::service::convert::stored_message;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
-use crate::service::queues::partitions::merge_half_results;
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The poll interval for a partitioned queue, where a poll calls the leader of each partition.
-const PARTITIONED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl QueueService {
-    pub(in crate::service) async fn confirm_half(
-        &self,
-        call: ConfirmHalfRequest,
-    ) -> ServiceResult<ConfirmHalfReply> {
-        Ok(merge_half_results(self.call_each_partition(&call).await?))
-    }
-
     pub(in crate::service) async fn confirm_half_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -59,33 +49,7 @@ impl QueueService {
         &self,
         call: TakeTransactionChecksRequest,
     ) -> ServiceResult<TakeTransactionChecksReply> {
-        let partitions = self.partition_count(&call.queue)?;
-        if partitions == 1 {
-            return self.poll_until_closing(call.request, Box::pin(self.at_leader(call))).await;
-        }
-        if call.wait_ms > MAX_WAIT_MS {
-            return Err(ServiceRefusal::WaitTooLong.into());
-        }
-        let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        loop {
-            for partition in 0..partitions {
-                let queue = partition_address(&call.queue, partition);
-                let partition_call = TakeTransactionChecksRequest {
-                    request: None,
-                    queue,
-                    wait_ms: 0,
-                    ..call.clone()
-                };
-                let reply = self.at_leader(partition_call).await?;
-                if !reply.messages.is_empty() {
-                    return Ok(reply);
-                }
-            }
-            if Instant::now() >= until || self.node().shutdown().is_closing() {
-                return Ok(TakeTransactionChecksReply::default());
-            }
-            sleep_until(until.min(Instant::now() + PARTITIONED_POLL_INTERVAL)).await;
-        }
+        self.poll_until_closing(call.request, Box::pin(self.at_leader(call))).await
     }
 
     pub(in crate::service) async fn take_transaction_checks_in(

@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::service::calls::forwarding::REWIND_TIMEOUT;
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
-use crate::service::queues::partitions::{QueueCall as _, merge_redrive};
 use crate::service::{Caller, QueueService, RequiredPermission, convert};
 
 const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
@@ -61,12 +60,7 @@ impl QueueService {
         call: SearchRequest,
     ) -> ServiceResult<SearchReply> {
         check_filter(call.filter.as_ref())?;
-        let limit = if call.limit == 0 { DEFAULT_MESSAGES_PER_PAGE } else { call.limit };
-        let page_request = |call, after, limit| SearchRequest { after, limit, ..call };
-        let read = |reply: SearchReply| (reply.messages, reply.next);
-        let (messages, next) =
-            self.read_page(&call, (&call.after, limit), page_request, read).await?;
-        Ok(SearchReply { messages, next })
+        self.at_leader(call).await
     }
 
     /// A peek is a search without a filter.
@@ -126,18 +120,6 @@ impl QueueService {
         Ok(shard.read_bodies(read_bodies)?)
     }
 
-    /// Returns the reply of the partition that has a record of the message.
-    pub(in crate::service) async fn explain(
-        &self,
-        call: ExplainRequest,
-    ) -> ServiceResult<ExplainReply> {
-        let mut replies = self.call_each_partition(&call).await?;
-        let index = replies.iter().position(|reply| reply.message.is_some());
-        let index =
-            index.or_else(|| replies.iter().position(|it| !it.events.is_empty())).unwrap_or(0);
-        Ok(replies.swap_remove(index))
-    }
-
     pub(in crate::service) async fn explain_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -175,18 +157,6 @@ impl QueueService {
         flatten(shard.read(read).await)
     }
 
-    pub(in crate::service) async fn list_events(
-        &self,
-        call: ListEventsRequest,
-    ) -> ServiceResult<ListEventsReply> {
-        let limit = if call.limit == 0 { DEFAULT_EVENTS_PER_PAGE } else { call.limit };
-        let page_request = |call, after, limit| ListEventsRequest { after, limit, ..call };
-        let read = |reply: ListEventsReply| (reply.events, reply.next);
-        let (events, next) =
-            self.read_page(&call, (&call.after, limit), page_request, read).await?;
-        Ok(ListEventsReply { events, next })
-    }
-
     pub(in crate::service) async fn list_events_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -210,14 +180,6 @@ impl QueueService {
             Ok(ListEventsReply { events: events.collect(), next })
         };
         flatten(shard.read(read).await)
-    }
-
-    pub(in crate::service) async fn rewind(
-        &self,
-        call: RewindRequest,
-    ) -> ServiceResult<RewindReply> {
-        let replies = self.call_each_partition_once(&call).await?;
-        Ok(RewindReply { messages: replies.iter().map(|reply| reply.messages).sum() })
     }
 
     /// Makes the messages sent since a given time visible again. It runs in rounds: a queue with
@@ -281,7 +243,6 @@ impl QueueService {
         }
     }
 
-    /// Starts a redrive in every partition, each with an equal share of the rate limit.
     pub(in crate::service) async fn start_redrive(
         &self,
         mut call: StartRedriveRequest,
@@ -298,9 +259,7 @@ impl QueueService {
             let needed = sources.iter().map(|source| (Permission::Send, source.as_str()));
             caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
         }
-        call.rate = call.rate.div_ceil(self.partition_count(&call.queue)?);
-        self.call_each_partition(&call).await?;
-        Ok(StartRedriveReply {})
+        self.at_leader(call).await
     }
 
     pub(in crate::service) async fn start_redrive_in(
@@ -316,25 +275,6 @@ impl QueueService {
         Ok(StartRedriveReply {})
     }
 
-    /// Stops the redrive in every partition. The redrive may already have ended in some of them, so
-    /// `RedriveMissing` is returned only if it runs in none.
-    pub(in crate::service) async fn stop_redrive(
-        &self,
-        call: StopRedriveRequest,
-    ) -> ServiceResult<StopRedriveReply> {
-        let partitions = self.partition_count(&call.queue)?;
-        let mut stopped = Err(Refusal::RedriveMissing.into());
-        for partition in 0..partitions {
-            match self.at_leader(call.for_partition(partition)).await {
-                Ok(reply) => stopped = Ok(reply),
-                Err(error) if error == Refusal::RedriveMissing.into() => {}
-                Err(error) if stopped.is_ok() => return Err(error.after_change()),
-                Err(error) => return Err(error),
-            }
-        }
-        stopped
-    }
-
     pub(in crate::service) async fn stop_redrive_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -344,13 +284,6 @@ impl QueueService {
         let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
         self.propose_change(shard, request, &command).await?;
         Ok(StopRedriveReply {})
-    }
-
-    pub(in crate::service) async fn get_redrive(
-        &self,
-        call: GetRedriveRequest,
-    ) -> ServiceResult<GetRedriveReply> {
-        Ok(merge_redrive(self.call_each_partition(&call).await?))
     }
 
     pub(in crate::service) async fn get_redrive_in(

@@ -9,16 +9,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use tercet_machine::{RequestId, ShardId, StoreFailure};
+use tercet_machine::{RequestId, StoreFailure};
 use tercet_proto::limits::{
     MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
 };
-use tercet_proto::partitions::partition_of_receipt;
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
-use tercet_queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PARTITIONS};
+use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 use tercet_queue_core::{
-    Attributes, Command, DeliveryNumber, LeasedMessage, NameKind, QueueId, QueueMachine, Reply,
-    SettleAction, partition_address,
+    Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Reply, SettleAction,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{Applied, Commit, ProposeError, RaftGroup, ReadError, View};
@@ -27,8 +25,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{check_refusal, request_id};
-use crate::service::calls::router::Route;
+use crate::service::calls::forwarding::check_refusal;
 use crate::service::convert::delivered_message;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::messages::spans::record_receives;
@@ -36,13 +33,10 @@ use crate::service::messages::waiters::{
     MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult, receive_command,
 };
 use crate::service::metrics::request_counters::CountedRequest;
-use crate::service::queues::partitions::round_robin;
 
 /// The number of messages that are read from the store at once. Adjacent messages share rows, and
 /// reading stops early when the reply is full.
 const READ_BATCH_SIZE: usize = 32;
-/// Pause before retrying a partition that turned out to be empty because the local replica lags.
-const REPLICA_LAG_PAUSE: Duration = Duration::from_millis(2);
 /// How long a closing node lets a poll run, so that one that has found messages delivers them.
 const CLOSING_GRACE: Duration = Duration::from_millis(250);
 /// The shortest lease of a standing receive. Its first messages wait for its last command, which a
@@ -101,19 +95,10 @@ impl Undelivered {
 impl Drop for Undelivered {
     fn drop(&mut self) {
         let receipts: Vec<u64> = self.messages.iter().map(|message| message.receipt).collect();
-        let (Some(first_receipt), Some(queue)) = (receipts.first(), self.queue.take()) else {
-            return;
-        };
+        let Some(queue) = self.queue.take().filter(|_| !receipts.is_empty()) else { return };
         // Without a runtime the process is ending, and the leases end soon.
         let Ok(runtime) = Handle::try_current() else { return };
         let service = self.service.clone();
-        // One receive takes messages from one partition.
-        let queue = match service.partition_count(&queue) {
-            Ok(partitions @ 2..) => {
-                partition_address(&queue, partition_of_receipt(*first_receipt, partitions))
-            }
-            _ => queue,
-        };
         runtime.spawn(async move {
             // If this fails they are received again when their leases end.
             let _ = service.at_leader(ReturnMessagesRequest { queue, receipts }).await;
@@ -128,15 +113,6 @@ pub(in crate::service) struct ReturnMessagesRequest {
     pub(in crate::service) queue: String,
     #[prost(uint64, repeated, tag = "2")]
     receipts: Vec<u64>,
-}
-
-/// Whether a receive with this idempotency key would repeat an earlier one. Only nodes send it.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::service) struct FindReceiveRequest {
-    #[prost(string, tag = "1")]
-    pub(in crate::service) queue: String,
-    #[prost(string, tag = "2")]
-    key: String,
 }
 
 /// The queue that a receive waits for.
@@ -187,14 +163,7 @@ impl QueueService {
         &self,
         call: ReceiveRequest,
     ) -> ServiceResult<ReceiveReply> {
-        let request = call.request;
-        let received = match self.router().resolve_locally(NameKind::Queue, &call.queue)? {
-            Some(Route { partitions: partitions @ 2.., .. }) => {
-                self.receive_from_any(call, partitions).boxed()
-            }
-            route => self.follow_route(route, call).boxed(),
-        };
-        self.poll_until_closing(request, received).await
+        self.poll_until_closing(call.request, self.at_leader(call).boxed()).await
     }
 
     /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
@@ -217,153 +186,6 @@ impl QueueService {
                 None => Ok(R::default()),
             },
         }
-    }
-
-    /// Receives from one of the partitions of a queue.
-    async fn receive_from_any(
-        &self,
-        call: ReceiveRequest,
-        partitions: u32,
-    ) -> ServiceResult<ReceiveReply> {
-        let request_for = |partition| ReceiveRequest {
-            queue: partition_address(&call.queue, partition),
-            ..call.clone()
-        };
-        if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let partition = self.partition_for_request_id(&call.queue, request, partitions).await;
-            return self.at_leader(request_for(partition)).await;
-        }
-        if !(1..=MAX_MESSAGES_PER_CALL).contains(&(call.max_messages as usize)) {
-            // The count is invalid, so any partition's state machine refuses the call.
-            return self.at_leader(request_for(0)).await;
-        }
-        let wait_ms = match call.wait_ms {
-            Some(wait_ms) if wait_ms > MAX_WAIT_MS => {
-                return Err(ServiceRefusal::WaitTooLong.into());
-            }
-            Some(wait_ms) => wait_ms,
-            None => self.queue_attributes(&call.queue).await?.poll_wait_s.unwrap_or(0) * 1_000,
-        };
-        let until = Instant::now() + Duration::from_millis(wait_ms.into());
-        let without_wait =
-            |partition| ReceiveRequest { wait_ms: Some(0), ..request_for(partition) };
-        if let Some(partition) = self.partition_for_repeated_key(&call, partitions).await? {
-            return self.at_leader(without_wait(partition)).await;
-        }
-        // A counter that other calls share could skip the same partitions in every receive.
-        let mut start = rand::random::<u32>() % partitions;
-        if let Some(reply) = self.receive_if_remote(&without_wait(start)).await? {
-            return Ok(reply);
-        }
-        while let Some(partition) = self.wait_for_ready_partition(&call.queue, start, until).await?
-        {
-            let reply = self.at_leader(without_wait(partition)).await?;
-            if !reply.messages.is_empty() {
-                return Ok(reply);
-            }
-            if Instant::now() >= until {
-                break;
-            }
-            start = partition + 1;
-            sleep(REPLICA_LAG_PAUSE).await;
-        }
-        // The local replicas may lack messages that were committed before this call, so each
-        // partition's leader is tried once before the call returns empty.
-        for partition in round_robin(partitions, start) {
-            let reply = self.at_leader(without_wait(partition)).await?;
-            if !reply.messages.is_empty() {
-                return Ok(reply);
-            }
-        }
-        Ok(ReceiveReply::default())
-    }
-
-    /// Receives from a partition if it has no local replica, so that busy local partitions do not
-    /// starve it. There is only one attempt, so that a shard without a leader does not delay the
-    /// receive. Returns `None` if nothing was received.
-    async fn receive_if_remote(
-        &self,
-        call: &ReceiveRequest,
-    ) -> ServiceResult<Option<ReceiveReply>> {
-        let shard = self.router().resolve(NameKind::Queue, &call.queue).await?.shard;
-        if shard.with_machine(|_| ()).is_some() {
-            return Ok(None);
-        }
-        match self.at_leader_of(shard.id(), call).await {
-            Ok(reply) => Ok((!reply.messages.is_empty()).then_some(reply)),
-            // A receive with a key may get leases from only one partition. Without a key, any
-            // leases that the remote partition has granted simply expire.
-            Err(error @ ServiceError::Unknown { .. }) if !call.idempotency_key.is_empty() => {
-                Err(error)
-            }
-            Err(_) => Ok(None),
-        }
-    }
-
-    /// The partition that granted leases to an earlier receive with the same idempotency key.
-    async fn partition_for_repeated_key(
-        &self,
-        call: &ReceiveRequest,
-        partitions: u32,
-    ) -> ServiceResult<Option<u32>> {
-        if call.idempotency_key.is_empty() || call.first_attempt {
-            return Ok(None);
-        }
-        for partition in 0..partitions {
-            let queue = partition_address(&call.queue, partition);
-            let key = call.idempotency_key.clone();
-            if self.at_leader(FindReceiveRequest { queue, key }).await? {
-                return Ok(Some(partition));
-            }
-        }
-        Ok(None)
-    }
-
-    pub(in crate::service) async fn find_receive_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        FindReceiveRequest { queue, key }: FindReceiveRequest,
-    ) -> ServiceResult<bool> {
-        let (queue, _) = self.resolve_ids(shard, &queue, None).await?;
-        is_repeated_receive(shard, queue, &key).await
-    }
-
-    /// The partition for a request id. A retry goes to the partition that granted the leases. For a
-    /// new id, the partitions in the id's shard take turns.
-    async fn partition_for_request_id(
-        &self,
-        queue: &str,
-        request: wire::RequestId,
-        partitions: u32,
-    ) -> u32 {
-        let shard = ShardId(request.shard);
-        let cached = request_id(Some(request), shard)
-            .ok()
-            .and_then(|id| self.node().shard(shard)?.cached_reply(id));
-        if let Some(Reply::Received { deliveries, .. }) = cached
-            && let Some(first) = deliveries.first()
-        {
-            return partition_of_receipt(first.receipt.0, partitions);
-        }
-        let start = u32::try_from(request.sequence % u64::from(MAX_PARTITIONS)).unwrap_or(0);
-        self.find_partition(queue, start, |shard| shard.0 == request.shard).await.unwrap_or(0)
-    }
-
-    /// The first partition, starting at `first`, in a shard that satisfies the predicate.
-    pub(in crate::service) async fn find_partition(
-        &self,
-        queue: &str,
-        first: u32,
-        predicate: impl Fn(ShardId) -> bool + Send + Sync,
-    ) -> Option<u32> {
-        for partition in round_robin(self.partition_count(queue).ok()?, first) {
-            let address = partition_address(queue, partition);
-            let route = self.router().resolve(NameKind::Queue, &address).await.ok();
-            if route.is_some_and(|route| predicate(route.shard.id())) {
-                return Some(partition);
-            }
-        }
-        None
     }
 
     /// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may

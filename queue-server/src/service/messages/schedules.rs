@@ -14,7 +14,6 @@ use tercet_proto::controls::DELIVER_AT;
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::{
     Command, NewMessage, QueueId, QueueMachine, Refusal, Schedule, ScheduleRun, is_fifo,
-    split_partition_name,
 };
 use tercet_replica::RaftGroup;
 use tokio::time::{Instant, sleep};
@@ -93,37 +92,13 @@ fn message_for(
     Ok(new_message(message, is_fifo(queue))?)
 }
 
-/// A schedule sends to the first partition, where the other messages of a group may not be.
-fn check_group(queue: &str, partitions: u32, schedule: &wire::Schedule) -> ServiceResult<()> {
-    ensure_honoured(
-        partitions == 1 || !is_fifo(queue) || schedule.group.is_empty(),
-        "a schedule of a partitioned FIFO queue cannot name a message group, because it sends to \
-         the first partition",
-    )
-}
-
 impl QueueService {
-    /// Refuses: `FieldUnusable`, if a schedule of the queue does not work with so many partitions.
-    pub(in crate::service) async fn check_schedules(
-        &self,
-        queue: &str,
-        partitions: u32,
-    ) -> ServiceResult<()> {
-        let reply = self.at_leader(ListSchedulesRequest { queue: queue.to_owned() }).await?;
-        let mut schedules = reply.schedules.iter().filter_map(|status| status.schedule.as_ref());
-        schedules.try_for_each(|schedule| check_group(queue, partitions, schedule))
-    }
-
     pub(in crate::service) async fn put_schedule_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
         call: PutScheduleRequest,
     ) -> ServiceResult<PutScheduleReply> {
         let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
-        ensure_honoured(
-            split_partition_name(&call.queue).1.is_none(),
-            "a partition has no schedules",
-        )?;
         let has_time = given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT);
         ensure_honoured(!has_time, "a schedule cannot have the attribute tercet.deliver-at")?;
         ensure_honoured(given.attributes.len() <= 10, "a schedule has at most 10 attributes")?;
@@ -150,11 +125,9 @@ impl QueueService {
         };
         let command = Command::PutSchedule { queue, schedule };
         command.check_sizes()?;
-        check_group(&call.queue, self.partition_count(&call.queue)?, &given)?;
         // The placeholders are shorter than what replaces them.
         let message = message_for(&call.queue, given, next)?;
         shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
-        self.check_unique_keys(&call.queue, &[message])?;
         self.propose_change(shard, RequestId::NONE, &command).await?;
         Ok(PutScheduleReply { next_ms: next.0 })
     }

@@ -6,123 +6,19 @@
 //! shard (see `forwarding.rs`).
 
 use tercet_machine::RequestId;
-use tercet_proto::partitions::{messages_by_partition, partition_of_key, receipts_by_partition};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::NameKind;
-use tercet_queue_core::{
-    Command, DeliveryNumber, QueueMachine, Refusal, Reply, is_fifo, partition_address,
-    split_partition_name,
-};
+use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, is_fifo};
 use tercet_replica::{Commit, RaftGroup};
 
 use crate::service::QueueService;
-use crate::service::calls::forwarding::{NamedCall, check_refusal};
-use crate::service::calls::router::Route;
+use crate::service::calls::forwarding::check_refusal;
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
 
-/// A request that settles received messages.
-trait SettleCall: NamedCall {
-    fn receipts(&self) -> Vec<u64>;
-
-    /// The call for one partition, with only the receipts at the given indexes. It has no request
-    /// id, because an id is valid in one shard only.
-    fn for_partition(&self, queue: String, indexes: &[usize]) -> Self;
-
-    fn results(reply: Self::Reply) -> Vec<ReceiptResult>;
-}
-
-/// Implements [`SettleCall`]. The braces list the fields that are copied to each partition's call.
-macro_rules! settle_calls {
-    ($($request:ident { $($field:ident)* } -> $reply:ident;)*) => {$(
-        impl SettleCall for $request {
-            fn receipts(&self) -> Vec<u64> {
-                self.receipts.clone()
-            }
-
-            fn for_partition(&self, queue: String, indexes: &[usize]) -> Self {
-                let receipts = pick(&self.receipts, indexes);
-                Self { request: None, queue, receipts, $($field: self.$field),* }
-            }
-
-            fn results(reply: $reply) -> Vec<ReceiptResult> {
-                reply.results
-            }
-        }
-    )*};
-}
-
-settle_calls! {
-    AckRequest {} -> AckReply;
-    ExtendRequest { lease_ms } -> ExtendReply;
-    ReleaseRequest { delay_ms failed } -> ReleaseReply;
-}
-
-impl SettleCall for SettleRequest {
-    fn receipts(&self) -> Vec<u64> {
-        self.settlements.iter().map(|settlement| settlement.receipt).collect()
-    }
-
-    fn for_partition(&self, queue: String, indexes: &[usize]) -> Self {
-        Self { request: None, queue, settlements: pick(&self.settlements, indexes) }
-    }
-
-    fn results(reply: SettleReply) -> Vec<ReceiptResult> {
-        reply.results
-    }
-}
-
-fn pick<T: Copy>(items: &[T], indexes: &[usize]) -> Vec<T> {
-    indexes.iter().filter_map(|index| items.get(*index).copied()).collect()
-}
-
 impl QueueService {
-    pub(in crate::service) async fn send(&self, call: SendRequest) -> ServiceResult<SendReply> {
-        match self.router().resolve_locally(NameKind::Queue, &call.queue)? {
-            Some(Route { partitions: partitions @ 2.., .. }) => {
-                Box::pin(self.send_to_partition(call, partitions)).await
-            }
-            route => self.follow_route(route, call).await,
-        }
-    }
-
-    async fn send_to_partition(
-        &self,
-        call: SendRequest,
-        partitions: u32,
-    ) -> ServiceResult<SendReply> {
-        let partition = self.partition_for(&call, partitions).await?;
-        let queue = partition_address(&call.queue, partition);
-        self.at_leader(SendRequest { queue, ..call }).await
-    }
-
-    /// Chooses the partition for a send. A send with a request id goes to a partition in the
-    /// shard of that id. Otherwise the message groups, the deduplication ids or the idempotency key
-    /// decide. Without any of these, the partitions that have a leader take turns.
-    ///
-    /// Refuses: `SeveralPartitions`.
-    async fn partition_for(&self, call: &SendRequest, partitions: u32) -> ServiceResult<u32> {
-        if let Some(request) = call.request.filter(|request| request.session != 0) {
-            let is_shard_of_request = |shard: tercet_machine::ShardId| shard.0 == request.shard;
-            return Ok(self.find_partition(&call.queue, 0, is_shard_of_request).await.unwrap_or(0));
-        }
-        let has_leader = |shard| self.node().replica().may_have_leader(shard);
-        let fallback = match call.idempotency_key.as_str() {
-            "" => self.find_partition(&call.queue, self.next_partition(), has_leader).await,
-            key => partition_of_key(key, partitions),
-        };
-        let mut targets =
-            messages_by_partition(&call.messages, partitions, fallback.unwrap_or(0)).into_keys();
-        let partition = targets.next().unwrap_or(0);
-        if targets.next().is_some() {
-            return Err(ServiceRefusal::SeveralPartitions.into());
-        }
-        Ok(partition)
-    }
-
     pub(in crate::service) async fn send_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -136,10 +32,9 @@ impl QueueService {
             queue.0,
             CountedRequest::send(message_count),
         );
-        let name = split_partition_name(&call.queue).0;
-        let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo(name)));
+        let is_fifo = is_fifo(&call.queue);
+        let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
         let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
-        self.check_unique_keys(&call.queue, &messages)?;
         let spans = SendSpans::start(&call.queue, &mut messages);
         let command = match call.idempotency_key {
             key if key.is_empty() => Command::Send { queue, messages },
@@ -169,84 +64,6 @@ impl QueueService {
             }),
             other => Err(other.into()),
         }
-    }
-
-    /// A partitioned queue keeps its unique keys in its first partition. Refuses: `FieldUnusable`.
-    pub(super) fn check_unique_keys(
-        &self,
-        queue: &str,
-        messages: &[tercet_queue_core::NewMessage],
-    ) -> ServiceResult<()> {
-        let (name, partition) = split_partition_name(queue);
-        for message in messages.iter().filter(|message| !message.unique_key.is_empty()) {
-            let is_hashed = !message.group.is_empty() || !message.dedup_id.is_empty();
-            ensure_honoured(
-                partition.unwrap_or(0) == 0 && (!is_hashed || self.partition_count(name)? == 1),
-                "in a partitioned queue, a message with tercet.unique-key goes to the first \
-                 partition, so it cannot have a message group or a deduplication id",
-            )?;
-        }
-        Ok(())
-    }
-
-    pub(in crate::service) async fn ack(&self, call: AckRequest) -> ServiceResult<AckReply> {
-        Ok(AckReply { results: self.route_settle(call).await? })
-    }
-
-    pub(in crate::service) async fn extend(
-        &self,
-        call: ExtendRequest,
-    ) -> ServiceResult<ExtendReply> {
-        Ok(ExtendReply { results: self.route_settle(call).await? })
-    }
-
-    pub(in crate::service) async fn release(
-        &self,
-        call: ReleaseRequest,
-    ) -> ServiceResult<ReleaseReply> {
-        Ok(ReleaseReply { results: self.route_settle(call).await? })
-    }
-
-    pub(in crate::service) async fn settle(
-        &self,
-        call: SettleRequest,
-    ) -> ServiceResult<SettleReply> {
-        Ok(SettleReply { results: self.route_settle(call).await? })
-    }
-
-    async fn route_settle<C: SettleCall>(&self, call: C) -> ServiceResult<Vec<ReceiptResult>> {
-        match self.router().resolve_locally(NameKind::Queue, call.target().1)? {
-            Some(Route { partitions: partitions @ 2.., .. }) => {
-                Box::pin(self.settle_by_partition(call, partitions)).await
-            }
-            route => self.follow_route(route, call).await.map(C::results),
-        }
-    }
-
-    /// Settles each receipt in the partition that issued it.
-    async fn settle_by_partition<C: SettleCall>(
-        &self,
-        call: C,
-        partitions: u32,
-    ) -> ServiceResult<Vec<ReceiptResult>> {
-        let queue = call.target().1;
-        let receipts = call.receipts();
-        let mut results = vec![ReceiptResult::default(); receipts.len()];
-        let mut is_first_partition = true;
-        for (partition, positions) in receipts_by_partition(&receipts, partitions) {
-            let partition_call =
-                call.for_partition(partition_address(queue, partition), &positions);
-            let settled = self.at_leader(partition_call).await;
-            let settled = settled
-                .map_err(|error| if is_first_partition { error } else { error.after_change() })?;
-            is_first_partition = false;
-            for (position, result) in positions.into_iter().zip(C::results(settled)) {
-                if let Some(slot) = results.get_mut(position) {
-                    *slot = result;
-                }
-            }
-        }
-        Ok(results)
     }
 
     pub(in crate::service) async fn ack_in(
@@ -324,10 +141,9 @@ impl QueueService {
         if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
             self.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
         }
+        let receipts: Vec<u64> = call.settlements.iter().map(|entry| entry.receipt).collect();
         let command = Command::Settle { queue, settlements };
-        Ok(SettleReply {
-            results: self.propose_settle(shard, request, command, &call.receipts()).await?,
-        })
+        Ok(SettleReply { results: self.propose_settle(shard, request, command, &receipts).await? })
     }
 
     /// Proposes a command that settles messages, and returns a result for each receipt.

@@ -86,8 +86,6 @@ struct QueueWaiters {
     wake_first: Notify,
     /// Notified while an entry that changes the queue is applied.
     changed: Notify,
-    /// Held by the first of the receives that wait for any partition of a queue.
-    first_for_any_partition: tokio::sync::Mutex<()>,
 }
 
 /// Tells the waiters of one shard which of their queues have changed.
@@ -222,11 +220,6 @@ impl Waiters {
 }
 
 impl Waiter<'_> {
-    /// Waits until this is the first of the receives that wait for any partition of the queue.
-    pub(in crate::service) async fn first_for_any_partition(&self) -> MutexGuard<'_, ()> {
-        self.queue.first_for_any_partition.lock().await
-    }
-
     /// Waits for up to `count` messages, at most until `until` or until `cancelled` completes.
     ///
     /// Not cancel-safe: the messages of piggybacked receives would stay leased.

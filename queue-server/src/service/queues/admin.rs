@@ -1,14 +1,14 @@
 //! Queue management: create, locate, get, update, purge and delete.
 //!
 //! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). The
-//! method without the suffix runs on any node, and calls the leaders of the queue's partitions.
+//! method without the suffix runs on any node, and calls that leader.
 
 use tercet_machine::{RequestId, ShardId};
 use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
-    Refusal, Reply, is_fifo, is_queue_name, partition_name, split_partition_name, stored_name,
+    Refusal, Reply, is_fifo, is_queue_name,
 };
 use tercet_replica::RaftGroup;
 
@@ -16,7 +16,6 @@ use crate::service::calls::forwarding::request_id;
 use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::queues::partitions::{check_partitioning, check_partitions, merge_queue};
 use crate::service::{Caller, QueueService};
 
 /// The deduplication interval of FIFO queues in SQS.
@@ -58,7 +57,6 @@ impl QueueService {
             shard: route.shard.id().0,
             revision: route.revision,
             leader: leader.map(|leader| leader.address).unwrap_or_default(),
-            partitions: route.partitions,
             cluster_id: self.node().cluster_id().unwrap_or_default(),
         })
     }
@@ -69,16 +67,13 @@ impl QueueService {
         &self,
         call: CreateQueueRequest,
     ) -> ServiceResult<CreateQueueReply> {
-        check_partitions(call.partitions.max(1))?;
         if !is_queue_name(&call.queue) {
             return Err(Refusal::NameInvalid.into());
         }
-        let (queue, partitions) = (call.queue.clone(), call.partitions);
+        let queue = call.queue.clone();
         let changes = call.attributes.as_ref().map(changes).transpose()?.unwrap_or_default();
         let attributes = default_attributes(&queue).changed(changes);
         attributes.check().and_then(|()| attributes.check_policies())?;
-        check_partitioning(partitions, &wire_attributes(&attributes))?;
-        self.check_partition_quota(&queue, partitions).await?;
         let policy =
             call.attributes.as_ref().and_then(|attributes| attributes.dead_letter.as_ref());
         let colocate_with = policy.map_or("", |policy| policy.queue.as_str());
@@ -90,13 +85,7 @@ impl QueueService {
         if location.revision == token && matches!(created, Err(ServiceError::Refused { .. })) {
             self.report_unused(&queue, token).await;
         }
-        let created = created?;
-        if partitions > 1 {
-            self.grow_partitions(&queue, partitions).await.map_err(ServiceError::after_change)?;
-        } else {
-            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
-        }
-        Ok(created)
+        created
     }
 
     pub(crate) async fn create_default_queue(
@@ -174,13 +163,6 @@ impl QueueService {
         Ok(Some(QueueAddress { shard, queue: queue.to_owned() }))
     }
 
-    pub(in crate::service) async fn get_queue(
-        &self,
-        call: GetQueueRequest,
-    ) -> ServiceResult<GetQueueReply> {
-        Ok(merge_queue(self.call_each_partition(&call).await?))
-    }
-
     pub(in crate::service) async fn get_queue_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -207,7 +189,6 @@ impl QueueService {
             oldest_visible_ms: visible.map_or(0, |oldest| oldest.0),
             dead_letter_blocked: blocked_text(status.dead_letter_blocked),
             oldest_unconsumed_ms: unconsumed.map_or(0, |oldest| oldest.0),
-            partitions: Vec::new(),
             dead_letters_waiting: status.blocked_dead_letters.map_or(0, |blocked| blocked.waiting),
             dead_letter_blocked_since_ms: status
                 .blocked_dead_letters
@@ -244,20 +225,6 @@ impl QueueService {
         }
     }
 
-    /// Replies with the attributes of the first partition; all partitions have the same.
-    pub(in crate::service) async fn set_queue_attributes(
-        &self,
-        call: SetQueueAttributesRequest,
-    ) -> ServiceResult<SetQueueAttributesReply> {
-        let partitions = self.partition_count(split_partition_name(&call.queue).0)?;
-        if let Some(set) = call.attributes.as_ref().filter(|_| partitions > 1) {
-            let current = changes(&self.queue_attributes(&call.queue).await?)?;
-            let changed = Attributes::default().changed(current).changed(changes(set)?);
-            check_partitioning(partitions, &wire_attributes(&changed))?;
-        }
-        Ok(self.call_each_partition(&call).await?.swap_remove(0))
-    }
-
     pub(in crate::service) async fn set_queue_in(
         &self,
         shard: &RaftGroup<QueueMachine>,
@@ -266,25 +233,14 @@ impl QueueService {
         let request = request_id(call.request, shard.id())?;
         let mut changes = self.attribute_changes(call.attributes.as_ref()).await?;
         changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
-        // Only the first partition checks the expected metadata; the others follow its result.
-        if split_partition_name(&call.queue).1.is_none_or(|partition| partition == 0) {
-            changes.expected_metadata = call.expected_metadata;
-        }
-        let name = stored_name(&call.queue).to_owned();
+        changes.expected_metadata = call.expected_metadata;
+        let name = call.queue.clone();
         self.propose_change(shard, request, &Command::SetQueueAttributes { name, changes }).await?;
         let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
         let status = status.map_err(|error| ServiceError::from(error).after_change())?;
         // The change is applied, even if the queue has been deleted or has migrated since.
         let attributes = status.map(|status| wire_attributes(&status.attributes));
         Ok(SetQueueAttributesReply { attributes })
-    }
-
-    pub(in crate::service) async fn purge_queue(
-        &self,
-        call: PurgeQueueRequest,
-    ) -> ServiceResult<PurgeQueueReply> {
-        let purged = self.call_each_partition_once(&call).await?;
-        Ok(PurgeQueueReply { purged: purged.iter().map(|reply| reply.purged).sum() })
     }
 
     pub(in crate::service) async fn purge_queue_in(
@@ -299,51 +255,20 @@ impl QueueService {
         }
     }
 
-    /// Deletes the first partition last, so that a retry still finds the queue and completes an
-    /// interrupted deletion.
+    /// Deletes the queue, and then tells the directory that its name is unused.
     pub(in crate::service) async fn delete_queue(
         &self,
         call: DeleteQueueRequest,
     ) -> ServiceResult<DeleteQueueReply> {
-        if split_partition_name(&call.queue).1.is_some() {
-            return Err(Refusal::NameInvalid.into());
-        }
         let queue = call.queue.clone();
-        let route = self.router().resolve_fresh(NameKind::Queue, &queue).await?;
-        let partitions = route.partitions.max(self.router().assigned_partitions(&queue)?);
-        let tokens: Vec<_> = self.router().directory()?.with_machine(|directory| {
-            let names = (0..partitions).map(|partition| partition_name(&queue, partition));
-            names.filter_map(|name| Some((directory.token(&name)?, name))).collect()
-        })?;
-        let deleted = self.delete_all_partitions(call, partitions).await?;
-        for (token, name) in tokens {
-            self.report_unused(&name, token).await;
+        // After this read the local directory has the latest token of the name.
+        self.router().resolve_fresh(NameKind::Queue, &queue).await?;
+        let token = self.router().directory()?.with_machine(|directory| directory.token(&queue))?;
+        let deleted = self.at_leader(call).await?;
+        if let Some(token) = token {
+            self.report_unused(&queue, token).await;
         }
         Ok(deleted)
-    }
-
-    async fn delete_all_partitions(
-        &self,
-        call: DeleteQueueRequest,
-        partitions: u32,
-    ) -> ServiceResult<DeleteQueueReply> {
-        let queue = call.queue.clone();
-        if partitions == 1 {
-            return self.at_leader(call).await;
-        }
-        if self.is_repeat(&call).await? {
-            // The partitions may be those of a new queue with the same name.
-            let deleted = self.at_leader(call).await?;
-            self.reset_stale_partition_count(&queue).await.map_err(ServiceError::after_change)?;
-            return Ok(deleted);
-        }
-        let deletion = async {
-            self.delete_partitions(&queue, partitions).await?;
-            let deleted = self.at_leader(call).await?;
-            self.router().set_partitions(&queue, 0).await?;
-            Ok::<_, ServiceError>(deleted)
-        };
-        deletion.await.map_err(ServiceError::after_change)
     }
 
     pub(in crate::service) async fn delete_queue_in(

@@ -7,9 +7,7 @@
 use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{
-    NameKind, Permission, QueueId, QueueMachine, matches_search, split_partition_name,
-};
+use tercet_queue_core::{NameKind, Permission, QueueId, QueueMachine, matches_search};
 use tercet_replica::RaftGroup;
 
 use crate::service::access::permissions::is_in_scope;
@@ -80,10 +78,7 @@ impl QueueService {
         let pages = self.in_all_shards(&call).await?;
         let total = pages.iter().map(|page| page.total).sum();
         let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
-        let (mut queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
-        for queue in &mut queues {
-            queue.partitions = self.partition_count(&queue.queue)?;
-        }
+        let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
         Ok(ListQueuesReply { total, queues, next })
     }
 
@@ -182,16 +177,13 @@ impl QueueService {
     }
 }
 
-/// A partitioned queue is listed once, by its first partition.
 fn queue_names(shard: ShardId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {
-    let is_first_partition = |(_, name): &(QueueId, String)| split_partition_name(name).1.is_none();
     let name = |(queue, name): (QueueId, String)| QueueName {
         queue: name,
         queue_id: queue.0,
         shard: shard.0,
-        partitions: 0,
     };
-    queues.into_iter().filter(is_first_partition).map(name).collect()
+    queues.into_iter().map(name).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Command, OutgoingMigration, QueueMachine, stored_name};
+use tercet_queue_core::{Command, OutgoingMigration, QueueMachine};
 use tercet_replica::RaftGroup;
 
 use crate::service::QueueService;
@@ -27,8 +27,8 @@ impl QueueService {
         call: MigrateQueueRequest,
     ) -> ServiceResult<MigrateQueueReply> {
         let request = request_id(call.request, shard.id())?;
-        let (name, to) = (stored_name(&call.queue).to_owned(), ShardId(call.shard));
-        self.propose_change(shard, request, &Command::MigrateQueue { name, to }).await?;
+        let command = Command::MigrateQueue { name: call.queue, to: ShardId(call.shard) };
+        self.propose_change(shard, request, &command).await?;
         Ok(MigrateQueueReply {})
     }
 
@@ -38,7 +38,7 @@ impl QueueService {
         call: CancelMigrationRequest,
     ) -> ServiceResult<CancelMigrationReply> {
         let request = request_id(call.request, shard.id())?;
-        let command = Command::CancelMigration { name: stored_name(&call.queue).to_owned() };
+        let command = Command::CancelMigration { name: call.queue };
         self.propose_change(shard, request, &command).await?;
         Ok(CancelMigrationReply {})
     }

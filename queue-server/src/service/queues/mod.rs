@@ -5,4 +5,3 @@ pub(super) mod inspection;
 pub(super) mod lists;
 pub(super) mod migrations;
 pub(super) mod name_matching;
-pub(super) mod partitions;

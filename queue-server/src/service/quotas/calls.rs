@@ -83,30 +83,6 @@ impl QueueService {
         })?)
     }
 
-    /// Checks that the quotas of `queue` allow all its partitions. The directory checks them one at a
-    /// time, so its refusal would leave the earlier ones behind. Refuses: `QueueQuotaExceeded`.
-    pub(in crate::service) async fn check_partition_quota(
-        &self,
-        queue: &str,
-        partitions: u32,
-    ) -> ServiceResult<()> {
-        if partitions <= 1 || !self.node().quotas.has_quota(queue) {
-            return Ok(());
-        }
-        let directory = self.router().directory()?;
-        let exceeded = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
-            let count = |pattern: &str| view.machine.queue_count(pattern, view.now);
-            let added = u64::from(partitions).saturating_sub(count(queue));
-            let mut quotas =
-                view.machine.quotas().filter(|quota| matches_pattern(&quota.pattern, queue));
-            quotas.find_map(|Quota { pattern, max_queues, .. }| {
-                let max = max_queues.filter(|max| added > 0 && count(pattern) + added > *max)?;
-                Some(format!("the quota {pattern} allows {max} queues, and each partition is one"))
-            })
-        });
-        exceeded.await?.map_or(Ok(()), |text| Err(ServiceRefusal::QueueQuotaExceeded.because(text)))
-    }
-
     /// Tells the directory that `queue` does not exist, so that its quotas have room for another one
     /// and topics stop waiting for it. If this fails, that happens a minute later, with its name.
     /// `token` is that of the name before the call that has left it unused.
