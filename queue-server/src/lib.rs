@@ -9,7 +9,8 @@
 //!                    push ── POST ──> HTTP subscribers of topics
 //! ```
 //!
-//! The state machine in `tercet-queue-core` makes all decisions about messages.
+//! The state machine in `tercet-queue-core` makes all decisions about messages. The one in
+//! `tercet-queue-directory` has the names, the key pairs and the quotas.
 
 mod api;
 mod config;

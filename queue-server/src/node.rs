@@ -9,7 +9,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
-use tercet_queue_core::{DirectoryMachine, EncryptedSecret, QueueMachine};
+use tercet_queue_core::{EncryptedSecret, QueueMachine};
+use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartError};
 use tokio::time::sleep;
 

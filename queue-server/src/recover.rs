@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use clap::Parser;
 use futures::future::LocalBoxFuture;
 use tercet_machine::ShardId;
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_core::QueueMachine;
+use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RecoverCommand, Recovery, StartError};
 
 /// Turn one surviving node into a cluster of its own, after a majority was lost for good. Without

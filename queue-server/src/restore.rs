@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
 use tercet_machine::ShardId;
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_core::QueueMachine;
+use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
 
 use crate::config::Config;

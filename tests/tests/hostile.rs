@@ -21,14 +21,15 @@ use tercet_machine::{
     Command, Destination, EntryView, EntryWriter, FeatureLevel, Host, Layout as _, LogIndex,
     Machine, MemoryStore, OutboxStream, RequestId, ShardId, SystemCommand, TimestampMs,
 };
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_core::QueueMachine;
+use tercet_queue_directory::DirectoryMachine;
 
 const QUEUE_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../queue-server/core/tests/invariants/golden.rs"),
     include_str!("../../queue-server/core/tests/invariants/golden_topics.rs"),
 ];
 const DIRECTORY_GOLDEN_SOURCES: [&str; 1] =
-    [include_str!("../../queue-server/core/src/directory/machine.rs")];
+    [include_str!("../../queue-server/directory/tests/invariants/golden.rs")];
 const LEDGER_GOLDEN_SOURCES: [&str; 2] = [
     include_str!("../../redpacket-app/ledger/tests/invariants/golden.rs"),
     include_str!("../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),

@@ -1,8 +1,8 @@
 //! The interface between the replicated state machines and the crate that replicates them.
 //!
-//! The state machines (`queue-core`, `ledger`, `packets`) depend on this crate only. `replica` runs
-//! them in shards. This crate defines what both sides share: rows, log entries, client
-//! sessions, and the outbox that carries records from one shard to another.
+//! The state machines (`queue-core`, `queue-directory`, `ledger`, `packets`) build on this crate.
+//! `replica` runs them in shards. This crate defines what both sides share: rows, log entries,
+//! client sessions, and the outbox that carries records from one shard to another.
 //!
 //! A row is a key-value pair. The payload of a queue message is stored apart from the rows, and is
 //! called a body. A [`Host`] wraps one state machine and applies log entries to it.
@@ -37,6 +37,7 @@ mod memory;
 mod outbox;
 pub mod placement;
 mod refusals;
+mod row_kinds;
 mod rows;
 mod session;
 mod split_mix;
@@ -52,6 +53,7 @@ pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
+pub use row_kinds::{key_with_name, read_name, scan_kind};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;
 pub use split_mix::mix_bits;

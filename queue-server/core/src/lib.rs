@@ -27,11 +27,11 @@
 mod collections;
 mod commands;
 mod delivery;
-mod directory;
 mod history;
 pub mod limits;
 mod migration;
 mod model;
+mod naming;
 mod order;
 mod queue;
 mod queue_machine;
@@ -44,13 +44,6 @@ pub use commands::command::{Command, NewMessage, SettleAction, Settlement};
 pub use commands::reply::{LeasedMessage, Reply, TransactionCheck};
 pub use commands::topic_command::{Publication, PublishOptions, TopicCommand};
 pub use delivery::throttle::ReachedLimit;
-pub use directory::command::{
-    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
-    QueueLocation,
-};
-pub use directory::key_pairs::{Grant, KeyCommand, KeyPair, KeyRefusal, Permission, is_key_id};
-pub use directory::machine::DirectoryMachine;
-pub use directory::quotas::Quota;
 pub use history::change_message::{MessageAction, MessageChange, PreparedChange};
 pub use history::find_message::{LocatedMessage, MessageLookup};
 pub use history::message_trace::{EventPage, MessageTrace};
@@ -74,7 +67,7 @@ pub use model::message::{Header, MessageRow, Origin, TopicOrigin};
 pub use model::message_attributes::{MessageAttribute, append_attributes};
 pub use model::metadata::Metadata;
 pub use model::names::{is_fifo, is_queue_name, is_topic_name, matches_search};
-pub use model::pattern::{Teams, matches_pattern, pattern_prefix};
+pub use model::pattern::{is_pattern, matches_pattern, owner_of, pattern_prefix};
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;
 pub use model::retry::RetryStrategy;
@@ -85,6 +78,7 @@ pub use model::subscription::{
 };
 pub use model::topic::{SignatureVersion, TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
+pub use naming::records::{FromDirectory, NameKind, QueueLocation, ToDirectory};
 pub use queue::blocked::BlockedMessages;
 pub use queue::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
 pub use queue::usage::{Measurement, MessageVolume, StoredMessages};

@@ -5,13 +5,6 @@
 //! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
 //! documentation defines the terms lane, position, tick, unsettled and half message.
 
-/// Names of queues and topics in the directory: about 200 bytes of memory each.
-pub const MAX_NAMES: usize = 100_000;
-/// How long after its assignment, or after its queue or topic was deleted, a name is checked and
-/// freed if it is unused. Until then, a retry of the call still finds the shard with its reply.
-pub const NAME_CHECK_DELAY_MS: u64 = 60_000;
-/// Names that one tick of the directory checks.
-pub const MAX_TICK_NAME_CHECKS: usize = 256;
 /// Queues of one shard: a queue takes about 5 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
 /// Topics of one shard (CMQ: 1000 per account).
@@ -302,20 +295,8 @@ pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
 /// Messages or events in one page of a list.
 pub const MAX_LIST_ITEMS: usize = 128;
 
-/// Key pairs of a cluster.
-pub const MAX_KEY_PAIRS: usize = 1_000;
-/// Grants of one key pair.
-pub const MAX_GRANTS: usize = 64;
-/// Bytes of a key's id.
-pub const MAX_KEY_ID_BYTES: usize = 64;
-/// How often the use of a key pair is recorded.
-pub const KEY_USE_INTERVAL_MS: u64 = 60_000;
-/// Quotas of a cluster.
-pub const MAX_QUOTAS: usize = 1_000;
 /// What a message counts towards a quota besides its body and headers: its row and index entries.
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 128;
-/// Bytes of a command for the directory.
-pub const MAX_DIRECTORY_COMMAND_BYTES: usize = 128 * 1024;
 /// Bytes of a command for a queue or topic that carries no messages and no metadata.
 pub const MAX_SMALL_COMMAND_BYTES: usize = 16 * 1024;
 /// Bytes of an encrypted secret.

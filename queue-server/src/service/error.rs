@@ -11,8 +11,9 @@ use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
     QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
-use tercet_queue_core::limits::MAX_QUOTAS;
-use tercet_queue_core::{DirectoryRefusal, KeyRefusal, Refusal, Reply};
+use tercet_queue_core::{Refusal, Reply};
+use tercet_queue_directory::limits::MAX_QUOTAS;
+use tercet_queue_directory::{DirectoryRefusal, KeyRefusal};
 use tercet_replica::{Leader, ProposeError, ReadError};
 use tonic::{Code, Status};
 

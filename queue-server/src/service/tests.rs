@@ -437,7 +437,7 @@ async fn an_invalid_queue_or_topic_takes_no_name() {
     assert_eq!(node.service.call(&caller, queue).await.err(), refused);
     assert_eq!(node.service.call(&caller, topic).await.err(), refused);
     let directory = node.service.router().directory().expect("the node has started");
-    assert_eq!(directory.with_machine(tercet_queue_core::DirectoryMachine::name_count), Ok(0));
+    assert_eq!(directory.with_machine(tercet_queue_directory::DirectoryMachine::name_count), Ok(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,11 +9,12 @@ use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
-    Assignment, Command, EncryptedSecret, NameKind, Permission, PublishOptions, QueueId,
-    QueueMachine, Refusal, Reply, SubscriptionChanges, SubscriptionEndpoint,
-    SubscriptionState as State, SubscriptionStatus, TopicAttributes as Attributes, TopicChanges,
-    TopicCommand, TopicId, is_fifo, is_topic_name, matches_search,
+    Command, EncryptedSecret, NameKind, PublishOptions, QueueId, QueueMachine, Refusal, Reply,
+    SubscriptionChanges, SubscriptionEndpoint, SubscriptionState as State, SubscriptionStatus,
+    TopicAttributes as Attributes, TopicChanges, TopicCommand, TopicId, is_fifo, is_topic_name,
+    matches_search,
 };
+use tercet_queue_directory::{Assignment, Permission};
 use tercet_replica::RaftGroup;
 use tercet_telemetry::AuditKind;
 
@@ -34,7 +35,7 @@ use crate::sns::{self, delivery_policy, links};
 pub(super) struct FencedCreateTopic {
     #[prost(message, required, tag = "1")]
     call: CreateTopicRequest,
-    /// See [`tercet_queue_core::Assignment::token`].
+    /// See [`tercet_queue_directory::Assignment::token`].
     #[prost(uint64, tag = "2")]
     token: u64,
 }

@@ -16,7 +16,8 @@ use tercet_machine::{
     Command, EntryWriter, FeatureLevel, Host, Layout as _, LogIndex, Machine, MemoryStore,
     OutboxStream, RequestId, ShardId, SystemCommand, TimestampMs,
 };
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_core::QueueMachine;
+use tercet_queue_directory::DirectoryMachine;
 
 const MAX_ENTRIES: u64 = 64;
 

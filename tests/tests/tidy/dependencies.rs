@@ -33,6 +33,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("tercet-queue-core", &["tercet-machine"]),
+    ("tercet-queue-directory", &["tercet-machine", "tercet-queue-core"]),
     (
         "tercet-queue-server",
         &[
@@ -43,6 +44,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-net",
             "tercet-proto",
             "tercet-queue-core",
+            "tercet-queue-directory",
             "tercet-replica",
             "tercet-telemetry",
         ],

@@ -4,6 +4,7 @@ use regex_lite::Regex;
 use tercet_machine::limits::{MAX_SESSIONS, MAX_SHARDS, SESSION_IDLE_MS};
 use tercet_proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
 use tercet_queue_core::limits::*;
+use tercet_queue_directory::limits::MAX_NAMES;
 
 use crate::assert_no_violations;
 

@@ -7,9 +7,15 @@
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
 
-const PURE_CRATES: [&str; 4] =
-    ["tercet-machine", "tercet-queue-core", "redpacket-ledger", "redpacket-packets"];
-const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "tercet-machine", "bilrost", "sha2"];
+const PURE_CRATES: [&str; 5] = [
+    "tercet-machine",
+    "tercet-queue-core",
+    "tercet-queue-directory",
+    "redpacket-ledger",
+    "redpacket-packets",
+];
+/// What a pure crate may use besides the other pure crates.
+const PURE_DEPENDENCIES: [&str; 3] = ["bytes", "bilrost", "sha2"];
 const FORBIDDEN_WORDS: [&str; 9] =
     ["async", "await", "SystemTime", "Instant", "HashMap", "HashSet", "RandomState", "f32", "f64"];
 const FORBIDDEN_STD_MODULES: [&str; 8] =
@@ -26,7 +32,8 @@ fn check_dependencies(crates: &[WorkspaceCrate]) -> Vec<String> {
     let mut violations = Vec::new();
     for member in pure_crates(crates) {
         for name in &member.dependencies {
-            if !PURE_DEPENDENCIES.contains(&name.as_str()) {
+            if !PURE_DEPENDENCIES.contains(&name.as_str()) && !PURE_CRATES.contains(&name.as_str())
+            {
                 violations.push(member.violation(&format!("a pure crate depends on {name}")));
             }
         }

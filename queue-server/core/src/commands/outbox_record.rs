@@ -5,11 +5,11 @@
 use bytes::Bytes;
 use tercet_machine::Tagged;
 
-use crate::directory::name_records::FromDirectory;
 use crate::migration::messages::MigrationMessage;
 use crate::model::address::BlockedReason;
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
+use crate::naming::records::FromDirectory;
 use crate::transfer::remote::TransferSource;
 
 /// A record from one shard to another.

@@ -12,8 +12,6 @@ use crate::commands::outbox_record::OutboxRecord;
 use crate::delivery::dedup::DedupEntry;
 use crate::delivery::half_messages::HalfMessage;
 use crate::delivery::leases::Lease;
-use crate::directory::command::QueueLocation;
-use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
 use crate::migration::messages::{
     MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
@@ -23,6 +21,7 @@ use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::model::refusal::Refusal;
+use crate::naming::records::{QueueLocation, ToDirectory};
 use crate::queue::advance_ids::advance_deliveries;
 use crate::queue::id_pool::range_of;
 use crate::queue::state::Queue;

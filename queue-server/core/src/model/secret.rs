@@ -21,7 +21,9 @@ impl EncryptedSecret {
         &self.0
     }
 
-    pub(crate) fn is_valid(&self) -> bool {
+    /// Whether the ciphertext has a length that can be stored.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
         (1..=MAX_SECRET_BYTES).contains(&self.0.len())
     }
 }

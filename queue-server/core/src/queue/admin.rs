@@ -6,13 +6,12 @@
 use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::commands::reply::Reply;
-use crate::directory::command::NameKind;
-use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_METADATA_BYTES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::names::is_queue_name;
 use crate::model::refusal::Refusal;
+use crate::naming::records::{NameKind, ToDirectory};
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;

@@ -6,13 +6,13 @@
 //! have assigned. Because it skips only a fraction of what is left, repeated restores never exhaust
 //! a counter.
 
-use tercet_machine::{Layout, LoadError, RowSource, Rows};
+use tercet_machine::{Layout, LoadError, RowSource, Rows, scan_kind};
 
 use crate::limits::{ID_SKIP_DIVISOR, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
 use crate::model::ids::{QueueId, is_pooled, last_delivery};
 use crate::queue::id_pool::POOL_BLOCKS;
 use crate::storage::keys;
-use crate::storage::load::{machine_row, scan};
+use crate::storage::load::machine_row;
 use crate::storage::rows::CountersRow;
 
 /// The largest value of the counter from which a queue or topic builds its message ids.
@@ -39,7 +39,7 @@ pub(crate) fn advance_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<()
             advance(count, MAX_MESSAGE_COUNT)
         }
     };
-    scan(rows, keys::COUNTERS, &mut |mut key, value| {
+    scan_kind(rows, keys::COUNTERS, &mut |mut key, value| {
         let queue = QueueId::decode(&mut key)?;
         let mut row = CountersRow::from_bytes(value)?;
         let counters = &mut row.counters;

@@ -44,7 +44,7 @@
 //! Queue, topic and generation are u32, all other numbers u64. They are big-endian, so keys sort as
 //! their numbers do.
 
-use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer};
+use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer, key_with_name};
 
 use crate::delivery::dedup_store::DedupPack;
 use crate::limits::PACK_SIZE;
@@ -190,18 +190,11 @@ pub(crate) fn topic(topic: TopicId) -> Key {
 }
 
 pub(crate) fn outgoing_migration(name: &str) -> Key {
-    with_name(OUTGOING_MIGRATION, name)
+    key_with_name(OUTGOING_MIGRATION, name)
 }
 
 pub(crate) fn located(name: &str) -> Key {
-    with_name(LOCATED, name)
-}
-
-pub(crate) fn with_name(kind: u8, name: &str) -> Key {
-    let mut key = Writer::with_capacity(name.len().saturating_add(1));
-    key.u8(kind);
-    key.raw(name.as_bytes());
-    key.finish()
+    key_with_name(LOCATED, name)
 }
 
 pub(crate) fn message(queue: QueueId, seq: u64) -> [u8; 13] {

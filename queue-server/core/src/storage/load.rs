@@ -7,7 +7,8 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    DecodeError, Key, Layout, LoadError, Reader, RowSource, ShardId, StoreFailure, prefix_end,
+    DecodeError, Key, Layout, LoadError, Reader, RowSource, ShardId, StoreFailure, read_name,
+    scan_kind,
 };
 
 use crate::delivery::half_messages::{HalfMessage, TransactionOutcome};
@@ -145,11 +146,11 @@ fn load_controls(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(),
         queue.unique_keys.insert(MessageId(id), &UniqueKeyRow::from_bytes(value)?);
         Ok(())
     })?;
-    scan(rows, keys::RATE_WINDOW, &mut |mut key, value| {
+    scan_kind(rows, keys::RATE_WINDOW, &mut |mut key, value| {
         queue_of(machine, &mut key)?.throttle.load(RateWindow::from_bytes(value)?);
         Ok(())
     })?;
-    scan(rows, keys::SCHEDULE, &mut |mut key, value| {
+    scan_kind(rows, keys::SCHEDULE, &mut |mut key, value| {
         let schedule = Schedule::from_bytes(value)?;
         queue_of(machine, &mut key)?.schedules.insert(schedule.name.clone(), schedule);
         Ok(())
@@ -168,14 +169,14 @@ fn load_transactions_and_events(
         queue.half_messages.load_outcome(number, TransactionOutcome::from_bytes(value)?);
         Ok(())
     })?;
-    scan(rows, keys::EVENT_LOG, &mut |mut key, value| {
+    scan_kind(rows, keys::EVENT_LOG, &mut |mut key, value| {
         queue_of(machine, &mut key)?.events = EventLog::from_bytes(value)?;
         key.end()
     })
 }
 
 fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
-    scan(rows, keys::DEFINITION, &mut |mut key, value| {
+    scan_kind(rows, keys::DEFINITION, &mut |mut key, value| {
         let id = QueueId::decode(&mut key)?;
         let definition = QueueDefinition::from_bytes(value)?;
         let is_cut_over = machine.redirect_by_id(id).is_some();
@@ -199,7 +200,7 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
         machine.queues.insert(id, queue);
         key.end()
     })?;
-    scan(rows, keys::COUNTERS, &mut |mut key, value| {
+    scan_kind(rows, keys::COUNTERS, &mut |mut key, value| {
         let queue = queue_of(machine, &mut key)?;
         let row = CountersRow::from_bytes(value)?;
         queue.lanes.load_counters(&row);
@@ -215,16 +216,16 @@ fn load_queues(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), L
 /// Loads the migrations. Call it before `load_queues`, since a migration decides whether a name
 /// resolves to a queue.
 fn load_migrations(machine: &mut QueueMachine, rows: &dyn RowSource) -> Result<(), LoadError> {
-    scan(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
+    scan_kind(rows, keys::OUTGOING_MIGRATION, &mut |_, value| {
         let migration = OutgoingMigration::from_bytes(value)?;
         machine.outgoing.insert(migration.name.clone(), migration);
         Ok(())
     })?;
-    scan(rows, keys::LOCATED, &mut |key, value| {
+    scan_kind(rows, keys::LOCATED, &mut |key, value| {
         machine.located.insert(read_name(key)?, ShardId::from_bytes(value)?);
         Ok(())
     })?;
-    scan(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {
+    scan_kind(rows, keys::INCOMING_MIGRATION, &mut |mut key, value| {
         let migration = IncomingMigration::from_bytes(value)?;
         machine.incoming.insert(QueueId::decode(&mut key)?, migration);
         key.end()
@@ -239,14 +240,14 @@ fn load_topics_and_redrives(
 ) -> Result<(), LoadError> {
     const UNKNOWN_TOPIC: DecodeError = DecodeError::Invalid("topic of a row");
     let topics = &mut machine.topics;
-    scan(rows, keys::TOPIC, &mut |mut key, value| {
+    scan_kind(rows, keys::TOPIC, &mut |mut key, value| {
         let id = TopicId::decode(&mut key)?;
         let topic = Topic::new(TopicDefinition::from_bytes(value)?);
         topics.names.insert(topic.definition.name.clone(), id);
         topics.by_id.insert(id, topic);
         key.end()
     })?;
-    scan(rows, keys::SUBSCRIPTION, &mut |mut key, value| {
+    scan_kind(rows, keys::SUBSCRIPTION, &mut |mut key, value| {
         let queue = QueueId::decode(&mut key)?;
         let subscription = Subscription::from_bytes(value)?;
         if subscription.end != Some(SubscriptionEnd::WhenDrained) {
@@ -259,12 +260,12 @@ fn load_topics_and_redrives(
         key.end()
     })?;
     let earlier = &mut machine.earlier_redrives;
-    scan(rows, keys::EARLIER_REDRIVES, &mut |mut key, value| {
+    scan_kind(rows, keys::EARLIER_REDRIVES, &mut |mut key, value| {
         earlier.insert(QueueId::decode(&mut key)?, EarlierRedrives::from_bytes(value)?.0);
         key.end()
     })?;
     let redrives = &mut machine.redrives;
-    scan(rows, keys::REDRIVE, &mut |mut key, value| {
+    scan_kind(rows, keys::REDRIVE, &mut |mut key, value| {
         redrives.insert(QueueId::decode(&mut key)?, RedriveJob::from_bytes(value)?);
         key.end()
     })
@@ -277,7 +278,7 @@ fn for_each_row(
     machine: &mut QueueMachine,
     mut load: impl FnMut(&mut Queue, u64, &Bytes) -> Result<(), DecodeError>,
 ) -> Result<(), LoadError> {
-    scan(rows, kind, &mut |mut key, value| {
+    scan_kind(rows, kind, &mut |mut key, value| {
         let queue = queue_of(machine, &mut key)?;
         let number = key.u64()?;
         key.end()?;
@@ -290,29 +291,6 @@ fn queue_of<'a>(
     key: &mut Reader,
 ) -> Result<&'a mut Queue, DecodeError> {
     machine.queues.get_mut(&QueueId::decode(key)?).ok_or(UNKNOWN_QUEUE)
-}
-
-/// Calls `load` for each row of a kind, with the rest of its key (after the first byte) and its
-/// value.
-pub(crate) fn scan(
-    rows: &dyn RowSource,
-    kind: u8,
-    load: &mut dyn FnMut(Reader, &Bytes) -> Result<(), DecodeError>,
-) -> Result<(), LoadError> {
-    let mut failure = None;
-    rows.scan(&[kind], &prefix_end(&[kind]), &mut |key, value| {
-        let mut rest = Reader::new(Bytes::copy_from_slice(key));
-        let loaded = rest.u8().and_then(|_| load(rest, &Bytes::copy_from_slice(value)));
-        failure = loaded.err().map(|error| LoadError::row(key, error));
-        failure.is_none()
-    })?;
-    failure.map_or(Ok(()), Err)
-}
-
-/// Reads the rest of a key as text.
-pub(crate) fn read_name(mut key: Reader) -> Result<String, DecodeError> {
-    let name = key.raw(key.left())?;
-    String::from_utf8(name.to_vec()).map_err(|_| DecodeError::Invalid("UTF-8"))
 }
 
 /// The failure of a read that finds a row which cannot be decoded.

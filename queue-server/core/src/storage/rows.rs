@@ -16,7 +16,7 @@ use crate::order::lane::{ServiceTime, Watermarks};
 pub(crate) struct MachineRow {
     /// The last assigned id of a queue or topic.
     pub(crate) last_queue: QueueId,
-    /// A create with a lower fencing token is refused, see `name_records`.
+    /// A create with a lower fencing token is refused, see `naming::records`.
     pub(crate) min_token: u64,
     /// The greatest token or revision that this shard has seen.
     pub(crate) last_revision: u64,

@@ -5,14 +5,13 @@ use tercet_machine::{Context, Layout, Rows};
 
 use crate::commands::reply::Reply;
 use crate::commands::topic_command::TopicCommand;
-use crate::directory::command::NameKind;
-use crate::directory::name_records::ToDirectory;
 use crate::limits::{MAX_QUEUE_SLOTS, MAX_TOPICS};
 use crate::model::ids::TopicId;
 use crate::model::names::is_topic_name;
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::topic::{Topic, TopicAttributes, TopicChanges, TopicDefinition};
+use crate::naming::records::{NameKind, ToDirectory};
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 

@@ -17,13 +17,13 @@ use tercet_machine::{Context, Destination, Key, Layout, OutboxStream, Rows, Shar
 use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
 use crate::delivery::dedup::FirstResult;
 use crate::delivery::send::Accepted;
-use crate::directory::name_records::ToDirectory;
 use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
 use crate::model::queue_kind::QueueKind;
+use crate::naming::records::ToDirectory;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::timers::due_work::WorkOutcome;

@@ -24,7 +24,6 @@ mod message_changes;
 mod message_options;
 mod message_traces;
 mod migrations;
-mod name_lifetime;
 mod ordering;
 mod queue_admin;
 mod random_controls;

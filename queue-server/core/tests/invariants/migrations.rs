@@ -6,18 +6,17 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    DeliveryReply, EntryWriter, Layout as _, LogIndex, Machine as _, MemoryStore, RequestId,
-    ShardId, SystemCommand,
+    DeliveryReply, EntryWriter, Layout as _, LogIndex, Machine as _, RequestId, ShardId,
+    SystemCommand,
 };
 use tercet_queue_core::limits::DEAD_LETTER_RETRY_MS;
 use tercet_queue_core::{
-    AssignLocation, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DirectoryCommand,
-    DirectoryMachine, DueWork, MessageId, MigrationPhase, NameKind, NewMessage, QueueId, Refusal,
-    Reply, SettleAction, TransactionPolicy,
+    Attributes, Command, DeadLetterCount, DeadLetterPolicy, DueWork, MessageId, MigrationPhase,
+    NewMessage, QueueId, Refusal, Reply, SettleAction, TransactionPolicy,
 };
 
 use crate::golden::hex;
-use crate::test_shard::{SHARD, START, TestShard, message, settled_ok, with_dead_letter_queue};
+use crate::test_shard::{SHARD, TestShard, message, settled_ok, with_dead_letter_queue};
 
 pub(crate) const REMOTE: ShardId = ShardId(9);
 
@@ -601,64 +600,6 @@ fn migration_refusals_are_checked_in_order() {
         Reply::Refused(Refusal::QueueMigrating),
         "it is not complete yet"
     );
-}
-
-/// The records for the directory.
-fn directory_records(test: &TestShard) -> Vec<SystemCommand> {
-    let streams = test
-        .host
-        .outbox_status()
-        .into_iter()
-        .filter(|status| status.target.shard == ShardId::DIRECTORY);
-    let deliver = |status: tercet_machine::OutboxStatus| {
-        let records = test
-            .host
-            .outbox_records(status.target, 1 << 20, &test.store)
-            .expect("rows can be read");
-        let records = records.into_iter().map(|record| record.bytes).collect();
-        let (source, stream, incarnation) =
-            (test.shard, status.target.stream, test.host.outbox_incarnation());
-        SystemCommand::Deliver { source, stream, incarnation, first: status.first, records }
-    };
-    streams.map(deliver).collect()
-}
-
-#[test]
-fn directory_keeps_the_last_location_in_any_order_of_updates() {
-    let (mut local, _, mut remote) = two_shards(Attributes::default());
-    start_migration(&mut local, REMOTE);
-    run_until_idle(&mut local, &mut remote);
-    remote.advance_ms(5);
-    local.advance_ms(5);
-    start_migration(&mut remote, SHARD);
-    run_until_idle(&mut local, &mut remote);
-    let (first, second) = (directory_records(&remote), directory_records(&local));
-    assert_eq!((first.len(), second.len()), (1, 1));
-    for (updates, expected) in
-        [([&first, &second], SHARD), ([&second, &first], SHARD), ([&first, &first], REMOTE)]
-    {
-        let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-        let (name, shards) = ("orders".to_owned(), vec![SHARD]);
-        let command =
-            AssignLocation { kind: NameKind::Queue, name, shards, colocate_with: String::new() };
-        store
-            .run(&mut host, LogIndex(1), START, &DirectoryCommand::AssignLocation(command))
-            .expect("a location is assigned");
-        for (index, update) in (2..).zip(updates.into_iter().flatten()) {
-            let mut entry = EntryWriter::default();
-            entry.push(RequestId::NONE, &tercet_machine::Command::System(update.clone()));
-            let outcome = host
-                .apply(&[(LogIndex(index), entry.finish(START, 1))], &store)
-                .expect("rows can be read");
-            store.commit(&outcome.rows);
-        }
-        let location = host.machine().location("orders").expect("it has a location");
-        assert_eq!(location.shard, expected);
-        assert!(location.revision > 1, "a migration raises the revision of the location");
-        let reloaded = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
-        assert_eq!(reloaded.machine(), host.machine());
-    }
 }
 
 /// All records of a migration in their order, including those for the directory.

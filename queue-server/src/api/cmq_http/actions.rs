@@ -3,8 +3,9 @@
 //! Names are case-insensitive: a Java SDK sends `ClearSUbscriptionFIlterTags`.
 
 use tercet_proto::queue::v1::ListSubscriptionsRequest;
+use tercet_queue_core::NameKind;
 use tercet_queue_core::limits::MAX_SUBSCRIPTIONS_PER_TOPIC;
-use tercet_queue_core::{NameKind, Permission};
+use tercet_queue_directory::Permission;
 
 use super::form::Parameter;
 use super::params::Params;

@@ -14,7 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
 use sha1::Sha1;
 use tercet_net::Budget;
-use tercet_queue_core::Grant;
+use tercet_queue_directory::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 use tercet_proto::queue::v1::Message;
-use tercet_queue_core::{NameKind, Permission, is_queue_name};
+use tercet_queue_core::{NameKind, is_queue_name};
+use tercet_queue_directory::Permission;
 
 use super::wire::{self, Envelope};
 use super::{cmd, result};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
 use sha1::Sha1;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::Grant;
+use tercet_queue_directory::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::connection::serve;

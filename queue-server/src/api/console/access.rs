@@ -149,7 +149,7 @@ mod tests {
     use crate::service::pair;
     use crate::service::test_node::TestNode;
     use axum::http::HeaderValue;
-    use tercet_queue_core::{Grant, Permission};
+    use tercet_queue_directory::{Grant, Permission};
 
     fn keys() -> Arc<KeyRing> {
         let partial_grants =

@@ -6,7 +6,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::backup::to_hex;
 use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
-use tercet_queue_core::Permission;
+use tercet_queue_directory::Permission;
 
 use super::error::ConsoleError;
 use super::limits::AUDIT_TIMEOUT;

@@ -8,7 +8,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use tercet_admin::health::disk_problem;
 use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
-use tercet_queue_core::Permission;
+use tercet_queue_directory::Permission;
 
 use super::convert::{kind_name, role_name};
 use super::limits::{MAX_SNAPSHOT_GAP, PEER_TIMEOUT, SNAPSHOT_TTL};

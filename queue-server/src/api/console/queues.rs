@@ -10,7 +10,7 @@ use tercet_proto::queue::v1::{
     CreateQueueRequest, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
     ListDeadLetterSourcesRequest, PurgeQueueRequest, SetQueueAttributesRequest,
 };
-use tercet_queue_core::Permission;
+use tercet_queue_directory::Permission;
 
 use super::attributes::AttributesForm;
 use super::cluster::{self, now_ms};

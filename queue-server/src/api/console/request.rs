@@ -9,7 +9,7 @@ use axum::{Extension, Json};
 use serde_json::Value;
 use tercet_proto::credentials::Credentials;
 use tercet_proto::ids::message_uuid;
-use tercet_queue_core::Permission;
+use tercet_queue_directory::Permission;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 

@@ -15,7 +15,8 @@ use futures::stream::BoxStream;
 use tercet_net::{Budget, RequestMessages};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
-use tercet_queue_core::{Permission, is_queue_name};
+use tercet_queue_core::is_queue_name;
+use tercet_queue_directory::Permission;
 use tonic::Status;
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};

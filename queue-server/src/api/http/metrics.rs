@@ -5,10 +5,9 @@
 use tercet_machine::ShardId;
 use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
 use tercet_proto::admin::v1::QuotaStatus;
-use tercet_queue_core::limits::MAX_NAMES;
-use tercet_queue_core::{
-    DirectoryMachine, QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus,
-};
+use tercet_queue_core::{QueueId, QueueMachine, QueueStatus, TopicId, TopicStatus};
+use tercet_queue_directory::DirectoryMachine;
+use tercet_queue_directory::limits::MAX_NAMES;
 use tercet_replica::RaftGroup;
 use tercet_telemetry::{Labels, MetricsPage, seconds};
 
@@ -263,7 +262,8 @@ mod tests {
         }
 
         // The status names the same queues, but only to a key pair that manages all of them.
-        for (grants, lines) in [(vec![tercet_queue_core::Grant::everything()], 2), (Vec::new(), 0)]
+        for (grants, lines) in
+            [(vec![tercet_queue_directory::Grant::everything()], 2), (Vec::new(), 0)]
         {
             let keys =
                 crate::service::KeyRing::of(vec![crate::service::pair("AKIDx", "s", grants)]);

@@ -13,7 +13,8 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_proto::queue::v1::QueueAttributes;
-use tercet_queue_core::{Permission, is_queue_name};
+use tercet_queue_core::is_queue_name;
+use tercet_queue_directory::Permission;
 use tokio::time::timeout;
 
 use super::batch::Batch;

@@ -6,7 +6,8 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, Refusal, is_fifo};
+use tercet_queue_core::{Refusal, is_fifo};
+use tercet_queue_directory::Permission;
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};

@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, is_fifo};
+use tercet_queue_core::is_fifo;
+use tercet_queue_directory::Permission;
 
 use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, is_fifo, is_queue_name};
+use tercet_queue_core::{is_fifo, is_queue_name};
+use tercet_queue_directory::Permission;
 
 use super::actions::SqsCall;
 use super::control_tags::is_control_tag;

@@ -18,7 +18,8 @@ use tercet_proto::admin::v1::{
     CreateKeyReply, CreateKeyRequest, KeyGrant, RevokeKeyRequest, RotateKeyRequest,
 };
 use tercet_queue_core::QueueMachine;
-use tercet_queue_core::{Grant, Permission, Refusal};
+use tercet_queue_core::Refusal;
+use tercet_queue_directory::{Grant, Permission};
 use tracing::field::Field;
 use tracing::{Event, Metadata, Subscriber, span};
 
@@ -30,7 +31,7 @@ use crate::api::http::HttpConnection;
 use crate::api::{Guard, HttpApi};
 use crate::config::Config;
 use crate::service::test_node::TestNode;
-use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, pair};
+use crate::service::{Caller, KeyRing, Origin, ServiceError, pair};
 
 const HOST: &str = "queue.example:8080";
 const ADMIN: (&str, &str) = ("AKIDadmin", "secret");

@@ -10,7 +10,9 @@ use rand::distr::Alphanumeric;
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::*;
 use tercet_proto::admin::v1::{UpdateKeyReply, UpdateKeyRequest};
-use tercet_queue_core::{DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission};
+use tercet_queue_directory::{
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission,
+};
 
 use crate::service::QueueService;
 use crate::service::access::cluster_key::ClusterKeys;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use tercet_machine::key_hash;
 use tercet_proto::queue::v1::NameScope;
-use tercet_queue_core::{EncryptedSecret, KeyPair, Permission};
+use tercet_queue_core::EncryptedSecret;
+use tercet_queue_directory::{KeyPair, Permission};
 use tercet_telemetry::AuditKind;
 
 use crate::service::access::audit_log::AuditEntry;
@@ -143,7 +144,7 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     use tercet_proto::credentials::Credentials;
-    use tercet_queue_core::Grant;
+    use tercet_queue_directory::Grant;
 
     use super::*;
     use crate::service::access::key_ring::pair;

@@ -1,7 +1,7 @@
 //! What follows a call on a queue or topic: a poll's permission is checked again, and a denial by a
 //! quota goes to the audit log.
 
-use tercet_queue_core::Permission;
+use tercet_queue_directory::Permission;
 use tercet_telemetry::AuditKind;
 
 use super::permissions::{RequiredPermission, ServiceRequest};

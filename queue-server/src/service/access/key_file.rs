@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use tercet_queue_core::{Grant, KeyPair};
+use tercet_queue_directory::{Grant, KeyPair};
 
 use crate::service::access::key_ring::pair;
 
@@ -80,7 +80,7 @@ mod tests {
             assert!(
                 read.is_err()
                     || read.is_ok_and(|pair| pair.id == "AKIDop"
-                        && pair.allows(tercet_queue_core::Permission::Manage, ""))
+                        && pair.allows(tercet_queue_directory::Permission::Manage, ""))
             );
         }
         assert!(read_operator_key(&folder.path().join("none")).is_err());

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
 use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::credentials::Credentials;
-use tercet_queue_core::limits::KEY_USE_INTERVAL_MS;
-use tercet_queue_core::{DirectoryCommand, EncryptedSecret, Grant, KeyCommand, KeyPair};
+use tercet_queue_core::EncryptedSecret;
+use tercet_queue_directory::limits::KEY_USE_INTERVAL_MS;
+use tercet_queue_directory::{DirectoryCommand, Grant, KeyCommand, KeyPair};
 use tercet_telemetry::{AuditEvent, AuditKind};
 use tokio::sync::Notify;
 

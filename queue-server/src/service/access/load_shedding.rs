@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_net::{Admission, RunningCall};
-use tercet_queue_core::limits::MAX_KEY_PAIRS;
+use tercet_queue_directory::limits::MAX_KEY_PAIRS;
 
 use crate::service::Caller;
 

@@ -20,7 +20,8 @@
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{KeyPair, Permission, matches_pattern};
+use tercet_queue_core::matches_pattern;
+use tercet_queue_directory::{KeyPair, Permission};
 
 use crate::service::calls::request_ids::{contents, set_owner};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
@@ -215,8 +216,8 @@ pub(in crate::service) fn dead_letter_queue(attributes: &QueueAttributes) -> [&s
 #[cfg(test)]
 mod tests {
     use tercet_proto::queue::v1::subscription::Endpoint;
-    use tercet_queue_core::Grant;
-    use tercet_queue_core::Permission::Receive;
+    use tercet_queue_directory::Grant;
+    use tercet_queue_directory::Permission::Receive;
 
     use super::*;
     use crate::service::access::key_ring::pair;

@@ -8,7 +8,7 @@ use governor::clock::{Clock, DefaultClock};
 use governor::middleware::NoOpMiddleware;
 use governor::state::keyed::HashMapStateStore;
 use governor::{Quota, RateLimiter};
-use tercet_queue_core::limits::MAX_KEY_PAIRS;
+use tercet_queue_directory::limits::MAX_KEY_PAIRS;
 
 /// Entries of idle key pairs are removed above this count.
 const MAX_ENTRIES: usize = 2 * MAX_KEY_PAIRS;

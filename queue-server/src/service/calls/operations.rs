@@ -7,7 +7,8 @@ use futures::stream::BoxStream;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{NameKind, Permission};
+use tercet_queue_core::NameKind;
+use tercet_queue_directory::Permission;
 
 use crate::service::access::conclusion::Access;
 use crate::service::access::permissions::ServiceRequest;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_machine::{RequestId, ShardId};
-use tercet_queue_core::{
+use tercet_queue_core::{NameKind, QueueLocation, QueueMachine};
+use tercet_queue_directory::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal,
-    DirectoryReply, NameKind, QueueLocation, QueueMachine, Quota,
+    DirectoryReply, Quota,
 };
 use tercet_replica::{RaftGroup, View};
 

@@ -19,8 +19,8 @@ use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_proto::traces::TRACEPARENT;
-use tercet_queue_core::Permission::{Manage, Read, Receive, Send};
 use tercet_queue_core::{NameKind, QueueMachine};
+use tercet_queue_directory::Permission::{Manage, Read, Receive, Send};
 use tercet_replica::RaftGroup;
 use tercet_telemetry::AuditKind;
 

@@ -14,8 +14,9 @@ use tercet_admin::placement::Placement;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::outcome::Hint;
+use tercet_queue_core::QueueMachine;
 use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
-use tercet_queue_core::{DirectoryMachine, QueueMachine};
+use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{Leader, MemberChange, MemberError, RaftGroup, ShardError};
 use tokio::time::timeout;
 

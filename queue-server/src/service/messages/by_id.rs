@@ -8,9 +8,10 @@ use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
-    Command, MessageAction, MessageId, Permission, PreparedChange, QueueId, QueueMachine, Refusal,
-    Reply, is_fifo,
+    Command, MessageAction, MessageId, PreparedChange, QueueId, QueueMachine, Refusal, Reply,
+    is_fifo,
 };
+use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
 use tokio::time::timeout;
 

@@ -13,9 +13,9 @@ use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_SEARCH_TEXT_BYTES;
 use tercet_queue_core::limits::{MAX_FILTER_ATTRIBUTES, MAX_LANES, MAX_REWIND_POSITIONS};
 use tercet_queue_core::{
-    Command, MessageId, Permission, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates,
-    TopicCommand,
+    Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
 };
+use tercet_queue_directory::Permission;
 use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, timeout_at};
 

@@ -7,9 +7,10 @@ use tercet_machine::{RequestId, ShardId};
 use tercet_proto::controls::setting_of_tag;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    Assignment, AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine,
-    Refusal, Reply, is_fifo, is_queue_name,
+    AttributeChanges, Attributes, Command, NameKind, QueueAddress, QueueMachine, Refusal, Reply,
+    is_fifo, is_queue_name,
 };
+use tercet_queue_directory::Assignment;
 use tercet_replica::RaftGroup;
 
 use crate::service::calls::forwarding::request_id;
@@ -33,7 +34,7 @@ pub(in crate::service) struct GetAttributesRequest {
 pub(in crate::service) struct FencedCreateQueue {
     #[prost(message, required, tag = "1")]
     pub(in crate::service) call: CreateQueueRequest,
-    /// See [`tercet_queue_core::Assignment::token`].
+    /// See [`tercet_queue_directory::Assignment::token`].
     #[prost(uint64, tag = "2")]
     pub(in crate::service) token: u64,
 }

@@ -7,7 +7,8 @@
 use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{NameKind, Permission, QueueId, QueueMachine, matches_search};
+use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search};
+use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
 
 use crate::service::access::permissions::is_in_scope;

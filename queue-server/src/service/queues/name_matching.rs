@@ -1,6 +1,7 @@
 //! Finds queues and topics for protocols with case-insensitive names.
 
-use tercet_queue_core::{DirectoryMachine, NameKind, QueueMachine, is_queue_name};
+use tercet_queue_core::{NameKind, QueueMachine, is_queue_name};
+use tercet_queue_directory::DirectoryMachine;
 
 use crate::service::QueueService;
 use crate::service::calls::router::DIRECTORY_TIMEOUT;

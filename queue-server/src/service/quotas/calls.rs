@@ -4,9 +4,9 @@ use tercet_proto::admin::v1::{
     self as wire, DeleteQuotaReply, DeleteQuotaRequest, ListQuotasReply, ListQuotasRequest,
     QuotaStatus, SetQuotaReply, SetQuotaRequest,
 };
-use tercet_queue_core::{
-    DirectoryCommand, DirectoryMachine, DirectoryReply, Permission, Quota, matches_pattern,
-    pattern_prefix,
+use tercet_queue_core::{matches_pattern, pattern_prefix};
+use tercet_queue_directory::{
+    DirectoryCommand, DirectoryMachine, DirectoryReply, Permission, Quota,
 };
 
 use crate::service::calls::router::{DIRECTORY_TIMEOUT, unexpected_reply};

@@ -21,9 +21,8 @@ use parking_lot::{Mutex, RwLock};
 use tercet_machine::{Layout as _, RequestId, ShardId};
 use tercet_queue_core::TopicCommand;
 use tercet_queue_core::limits::MAX_BATCH;
-use tercet_queue_core::{
-    Command, MessageVolume, QueueMachine, Quota, Refusal, Teams, matches_pattern,
-};
+use tercet_queue_core::{Command, MessageVolume, QueueMachine, Refusal, matches_pattern};
+use tercet_queue_directory::{Quota, Teams};
 use tercet_replica::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
 use tercet_replica::{PendingReply, RaftGroup};
 use tokio::sync::Semaphore;

@@ -86,7 +86,7 @@ impl QueueService {
 
     /// Takes the teams and quotas from this node's directory. Returns whether there is a quota.
     pub(super) fn load_quotas(&self) -> bool {
-        let load = |directory: &tercet_queue_core::DirectoryMachine| {
+        let load = |directory: &tercet_queue_directory::DirectoryMachine| {
             self.node().quotas.replace(directory.teams(), directory.quotas().cloned().collect());
             directory.quotas().next().is_some()
         };

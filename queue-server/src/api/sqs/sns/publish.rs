@@ -7,7 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_MESSAGE_ATTRIBUTES;
-use tercet_queue_core::{Permission, Refusal, is_fifo};
+use tercet_queue_core::{Refusal, is_fifo};
+use tercet_queue_directory::Permission;
 
 use super::{invalid, parse_topic};
 use crate::api::sqs::actions::{CALL_TIMEOUT, SqsCall, with_timeout};

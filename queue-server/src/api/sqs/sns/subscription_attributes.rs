@@ -3,7 +3,8 @@
 use serde_json::{Map, Value, json};
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, is_fifo};
+use tercet_queue_core::is_fifo;
+use tercet_queue_directory::Permission;
 
 use super::{AttributeError, SnsParams, stored};
 use crate::api::sqs::actions::SqsCall;

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, Refusal, is_fifo};
+use tercet_queue_core::{Refusal, is_fifo};
+use tercet_queue_directory::Permission;
 
 use super::subscription_attributes::{ENDPOINT, PRINCIPAL};
 use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, stored, unless_refused};

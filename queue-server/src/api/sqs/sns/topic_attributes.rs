@@ -6,7 +6,8 @@ use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::{
     MAX_MESSAGE_BYTES_LOWER_BOUND, MAX_MESSAGE_BYTES_UPPER_BOUND, MAX_PUBLICATION_BYTES_DEFAULT,
 };
-use tercet_queue_core::{Permission, Refusal, is_fifo};
+use tercet_queue_core::{Refusal, is_fifo};
+use tercet_queue_directory::Permission;
 
 use super::{AttributeError, SnsParams, invalid, parse_topic, store, stored, unless_refused};
 use crate::api::sqs::actions::SqsCall;

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Permission, Refusal, is_fifo, is_topic_name};
+use tercet_queue_core::{Refusal, is_fifo, is_topic_name};
+use tercet_queue_directory::Permission;
 
 use super::topic_attributes::FIFO_TOPIC;
 use super::{PAGE_SIZE, SERVICE_PAGE_SIZE, SnsParams, invalid, parse_topic, unless_refused};

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{Layout as _, LoadError, RowSource, Rows, Tagged};
+use tercet_machine::{Layout as _, LoadError, RowSource, Rows, Tagged, key_with_name, scan_kind};
+use tercet_queue_core::is_pattern;
 
-use crate::directory::command::DirectoryRefusal;
+use crate::command::DirectoryRefusal;
 use crate::limits::MAX_QUOTAS;
-use crate::model::pattern::is_pattern;
-use crate::storage::keys;
-use crate::storage::load::scan;
 
 /// The first byte of the row key of a quota.
 const ROW: u8 = 0x25;
@@ -23,7 +21,7 @@ pub struct Quota {
     pub pattern: String,
     /// Queues.
     pub max_queues: Option<u64>,
-    /// Bytes of the stored messages, each with [`crate::limits::MESSAGE_OVERHEAD_BYTES`].
+    /// Bytes of the stored messages, each with [`tercet_queue_core::limits::MESSAGE_OVERHEAD_BYTES`].
     pub max_stored_bytes: Option<u64>,
     /// Messages that are sent or published in a second.
     pub max_sends_per_s: Option<u64>,
@@ -38,7 +36,7 @@ pub(crate) struct Quotas(BTreeMap<String, Quota>);
 impl Quotas {
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let mut quotas = BTreeMap::new();
-        scan(rows, ROW, &mut |_, value| {
+        scan_kind(rows, ROW, &mut |_, value| {
             let quota = Quota::from_bytes(value)?;
             quotas.insert(quota.pattern.clone(), quota);
             Ok(())
@@ -55,7 +53,7 @@ impl Quotas {
         if !is_pattern(&quota.pattern) || !has_room {
             return Err(DirectoryRefusal::QuotaInvalid);
         }
-        rows.put(keys::with_name(ROW, &quota.pattern), quota.to_bytes());
+        rows.put(key_with_name(ROW, &quota.pattern), quota.to_bytes());
         self.0.insert(quota.pattern.clone(), quota);
         Ok(())
     }
@@ -66,7 +64,7 @@ impl Quotas {
         rows: &mut Rows,
     ) -> Result<(), DirectoryRefusal> {
         self.0.remove(pattern).ok_or(DirectoryRefusal::QuotaMissing)?;
-        rows.delete(keys::with_name(ROW, pattern));
+        rows.delete(key_with_name(ROW, pattern));
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! A shard's part in freeing names, see `name_records`: it fences tokens, and drops redirects.
+//! A shard's part in freeing names, see `naming::records`: it fences tokens, and drops redirects.
 //!
 //! Dead-letter policies, subscriptions and dead letters store the shard of a queue. If that queue
 //! is deleted and created again in another shard, the old shard learns the new one from the
@@ -6,10 +6,9 @@
 
 use tercet_machine::{Layout, Rows, ShardId};
 
-use crate::directory::command::NameKind;
-use crate::directory::name_records::{FromDirectory, ToDirectory};
 use crate::migration::state::OutgoingMigration;
 use crate::model::refusal::Refusal;
+use crate::naming::records::{FromDirectory, NameKind, ToDirectory};
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 use crate::storage::rows::MachineRow;

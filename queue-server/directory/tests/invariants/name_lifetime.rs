@@ -1,20 +1,26 @@
 //! The life of a name: the directory and three shards exchange outbox records, which the tests
-//! deliver by hand. See `src/directory/name_records.rs` for the protocol.
+//! deliver by hand. See `naming/records.rs` of `tercet-queue-core` for the protocol.
+
+use std::ops::Range;
 
 use proptest::prelude::*;
 use tercet_machine::{
     Answer, DeliveryReply, EntryWriter, Host, Layout, LogIndex, Machine, MemoryStore, RequestId,
     ShardId, SystemCommand, TimestampMs,
 };
-use tercet_queue_core::limits::NAME_CHECK_DELAY_MS;
 use tercet_queue_core::{
-    AssignLocation, Assignment, Attributes, Command, DeadLetterCount, DeadLetterPolicy,
-    DirectoryCommand, DirectoryMachine, DirectoryReply, NameKind, QueueMachine, Refusal, Reply,
-    TopicAttributes, TopicCommand,
+    Attributes, Command, DeadLetterCount, DeadLetterPolicy, NameKind, NewMessage, QueueMachine,
+    Refusal, Reply, TopicAttributes, TopicCommand,
+};
+use tercet_queue_directory::limits::NAME_CHECK_DELAY_MS;
+use tercet_queue_directory::{
+    AssignLocation, Assignment, DirectoryCommand, DirectoryMachine, DirectoryReply,
 };
 
 use crate::golden::hex;
-use crate::test_shard::{START, message};
+
+/// The time at which a test starts.
+const START: TimestampMs = TimestampMs(1_700_000_000_000);
 
 /// A shard with any state machine.
 struct Member<M: Machine> {
@@ -185,11 +191,16 @@ impl Cluster {
 
     /// Applies ticks and delivers records until nothing changes any more.
     fn run_until_idle(&mut self) {
+        self.run_until_idle_among(0..4);
+    }
+
+    /// As [`Self::run_until_idle`]. The records for other members stay in the outboxes.
+    fn run_until_idle_among(&mut self, members: Range<u32>) {
         for _ in 0..1_000 {
             let mut is_busy = false;
-            for from in 0..4 {
+            for from in members.clone() {
                 is_busy |= self.member(from).tick();
-                (0..4).for_each(|to| is_busy |= self.deliver(from, to));
+                members.clone().for_each(|to| is_busy |= self.deliver(from, to));
             }
             if !is_busy {
                 return;
@@ -270,7 +281,8 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_shard() {
         cluster.delete("dead");
         cluster.wait_a_minute();
         cluster.create("dead", new);
-        cluster.shard(1).run(&Command::Send { queue, messages: vec![message("x", 0)] });
+        let message = NewMessage { body: "x".into(), ..NewMessage::default() };
+        cluster.shard(1).run(&Command::Send { queue, messages: vec![message] });
         cluster.shard(1).run(&Command::Receive { queue, count: 1, lease_ms: Some(1) });
         (0..2).for_each(|_| cluster.wait_a_minute());
         let machine = cluster.shard(new).host.machine();
@@ -295,6 +307,27 @@ fn dead_letters_find_a_queue_that_was_created_again_in_another_shard() {
                 assert!(records.contains(&golden.to_owned()), "{golden} in {records:?}");
             }
         }
+    }
+}
+
+#[test]
+fn directory_keeps_the_last_location_in_any_order_of_updates() {
+    // The queue migrates from shard 1 to shard 2, and back. Each shard reports its arrival.
+    for (reporters, expected) in [([2, 1], 1), ([1, 2], 1), ([2, 2], 2)] {
+        let mut cluster = Cluster::new();
+        cluster.create("orders", 1);
+        let first = cluster.directory.host.machine().location("orders").expect("it has a location");
+        for to in [2, 1] {
+            cluster.migrate("orders", to);
+            cluster.run_until_idle_among(1..3);
+            assert_eq!(cluster.holders("orders"), [ShardId(to)]);
+        }
+        for shard in reporters {
+            cluster.deliver(shard, 0);
+        }
+        let last = cluster.directory.host.machine().location("orders").expect("it has a location");
+        assert_eq!(last.shard, ShardId(expected), "{reporters:?}");
+        assert!(last.revision > first.revision, "a migration raises the revision of the location");
     }
 }
 

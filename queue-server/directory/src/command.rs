@@ -1,35 +1,15 @@
 //! The commands and replies of the directory: the state machine that records which
-//! shard holds each queue and topic, and which key pairs exist (see `directory`).
+//! shard holds each queue and topic, and which key pairs exist (see `machine`).
 
 use tercet_machine::{ShardId, Tagged};
+use tercet_queue_core::{NameKind, QueueLocation};
 
-use crate::directory::key_pairs::{KeyCommand, KeyRefusal};
-use crate::directory::quotas::Quota;
+use crate::key_pairs::{KeyCommand, KeyRefusal};
 use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
+use crate::quotas::Quota;
 
 /// Maximum number of shards that a command may list.
 const MAX_SHARDS: usize = tercet_machine::limits::MAX_SHARDS as usize;
-
-/// What a name belongs to. A queue and a topic may have the same name, and be in different shards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
-pub enum NameKind {
-    /// A queue.
-    Queue = 1,
-    /// A topic, with its subscriptions.
-    Topic = 2,
-}
-
-bilrost::empty_state_via_for_overwrite!(NameKind);
-
-/// The shard of a queue or topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
-pub struct QueueLocation {
-    /// The shard that holds the queue or topic, or will hold it once it is created.
-    pub shard: ShardId,
-    /// The version of this location. It grows with each migration of the queue, so that the
-    /// directory can ignore an outdated update.
-    pub revision: u64,
-}
 
 /// The permission to create a queue or topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]

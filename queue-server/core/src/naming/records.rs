@@ -19,28 +19,68 @@
 use tercet_machine::{Destination, Layout, OutboxStream, Rows, ShardId, Tagged};
 
 use crate::commands::outbox_record::OutboxRecord;
-use crate::directory::command::{NameKind, QueueLocation};
 
 /// All these records use one stream, so they arrive in order. None is ever rejected.
 const STREAM: OutboxStream = OutboxStream(0);
 
+/// What a name belongs to. A queue and a topic may have the same name, and be in different shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Enumeration)]
+pub enum NameKind {
+    /// A queue.
+    Queue = 1,
+    /// A topic, with its subscriptions.
+    Topic = 2,
+}
+
+bilrost::empty_state_via_for_overwrite!(NameKind);
+
+/// The shard of a queue or topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct QueueLocation {
+    /// The shard that holds the queue or topic, or will hold it once it is created.
+    pub shard: ShardId,
+    /// The version of this location. It grows with each migration of the queue, so that the
+    /// directory can ignore an outdated update.
+    pub revision: u64,
+}
+
 /// A record from a shard to the directory.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
-pub(crate) enum ToDirectory {
+pub enum ToDirectory {
     /// A queue has migrated. If it migrates twice, the later report may arrive first, so the
     /// directory keeps the location with the greater revision.
     #[bilrost(tag(1), message)]
-    Migrated { name: String, location: QueueLocation },
+    Migrated {
+        /// The name of the queue or topic.
+        name: String,
+        /// Its new location.
+        location: QueueLocation,
+    },
     /// A queue or topic was deleted.
     #[bilrost(tag(2), message)]
-    Deleted { kind: NameKind, name: String },
+    Deleted {
+        /// What the name belongs to.
+        kind: NameKind,
+        /// The name of the queue or topic.
+        name: String,
+    },
     /// The shard has nothing with this name, and refuses a create with this token or a lower one.
     #[bilrost(tag(3), message)]
-    Unused { kind: NameKind, name: String, token: u64 },
+    Unused {
+        /// What the name belongs to.
+        kind: NameKind,
+        /// The name of the queue or topic.
+        name: String,
+        /// The fencing token of the latest assignment.
+        token: u64,
+    },
     /// The shard has a message for a queue that it does not have. The queue may have been created
     /// again in another shard.
     #[bilrost(tag(4), message)]
-    Locate { name: String },
+    Locate {
+        /// The name of the queue or topic.
+        name: String,
+    },
 }
 
 tercet_machine::tagged_enum!(ToDirectory::Locate { name });
@@ -48,16 +88,35 @@ impl Tagged for ToDirectory {}
 
 /// A record from the directory to a shard.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
-pub(crate) enum FromDirectory {
+pub enum FromDirectory {
     /// Asks whether the name is unused. The shard answers only if it is.
     #[bilrost(tag(1), message)]
-    Check { kind: NameKind, name: String, token: u64 },
+    Check {
+        /// What the name belongs to.
+        kind: NameKind,
+        /// The name of the queue or topic.
+        name: String,
+        /// The fencing token of the latest assignment.
+        token: u64,
+    },
     /// The name of a queue in another shard is free. `token` and `revision` were its last ones.
     #[bilrost(tag(2), message)]
-    Freed { name: String, token: u64, revision: u64 },
+    Freed {
+        /// The name of the queue or topic.
+        name: String,
+        /// The fencing token of the latest assignment.
+        token: u64,
+        /// The revision of the last location.
+        revision: u64,
+    },
     /// The answer to `Locate`, if the name belongs to another shard.
     #[bilrost(tag(3), message)]
-    Located { name: String, shard: ShardId },
+    Located {
+        /// The name of the queue or topic.
+        name: String,
+        /// The shard of the name.
+        shard: ShardId,
+    },
 }
 
 tercet_machine::tagged_enum!(FromDirectory::Located { name, shard });
@@ -74,7 +133,8 @@ impl ToDirectory {
 }
 
 impl FromDirectory {
-    pub(crate) fn post(self, shard: ShardId, rows: &mut Rows) {
+    /// Posts the record to a shard of queues.
+    pub fn post(self, shard: ShardId, rows: &mut Rows) {
         rows.post(Destination { shard, stream: STREAM }, OutboxRecord::Directory(self).to_bytes());
     }
 }

@@ -1,16 +1,17 @@
 //! Key pairs: the credentials of clients, each a public id and a secret, like an AWS access key.
 //! The grants of a key pair define which queues the client may send to, receive from and manage.
-//! Key pairs are stored in the directory (see `directory`), since a client may connect to any node.
+//! Key pairs are stored in the directory, since a client may connect to any node.
 
 use core::fmt::{self, Debug, Formatter};
 use std::collections::BTreeMap;
 
-use tercet_machine::{Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs};
+use tercet_machine::{
+    Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs, key_with_name, scan_kind,
+};
+use tercet_queue_core::limits::MAX_NAME_CHARS;
+use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
 
-use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_NAME_CHARS};
-use crate::model::pattern::{is_pattern, matches_pattern};
-use crate::model::secret::EncryptedSecret;
-use crate::storage::load::scan;
+use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
 
 /// The first byte of the row key of a key pair.
 const ROW: u8 = 0x22;
@@ -215,7 +216,7 @@ impl KeyPairs {
 
     pub(crate) fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let mut pairs = BTreeMap::new();
-        scan(rows, ROW, &mut |_, value| {
+        scan_kind(rows, ROW, &mut |_, value| {
             let pair = KeyPair::from_bytes(value)?;
             pairs.insert(pair.id.clone(), pair);
             Ok(())
@@ -310,7 +311,7 @@ impl KeyPairs {
 }
 
 fn row_key(id: &str) -> Key {
-    [&[ROW], id.as_bytes()].concat().into()
+    key_with_name(ROW, id)
 }
 
 fn is_key_name(name: &str) -> bool {
@@ -323,44 +324,4 @@ pub fn is_key_id(id: &str) -> bool {
     let is_valid =
         |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
     id.len() <= MAX_KEY_ID_BYTES && id.strip_prefix(ID_PREFIX).is_some_and(is_valid)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn grants_apply_to_matching_names_and_secrets_are_not_printed() {
-        let table = [
-            ("orders", 1, Permission::Send, "orders", true),
-            ("orders", 1, Permission::Send, "Orders", false),
-            ("orders", 1, Permission::Send, "orders.fifo", false),
-            ("orders.fifo", 1, Permission::Send, "orders.fifo", true),
-            ("orders", 1, Permission::Send, "orders2", false),
-            ("orders", 1, Permission::Receive, "orders", false),
-            ("or*", 6, Permission::Manage, "orders", true),
-            ("or*", 6, Permission::Manage, "ORDERS", false),
-            ("*", 7, Permission::Manage, "", true),
-            ("or*", 7, Permission::Manage, "", false),
-        ];
-        for (pattern, permissions, permission, queue, expected) in table {
-            let now = TimestampMs(1);
-            let grants = vec![Grant { pattern: pattern.to_owned(), permissions }];
-            let pair = KeyPair {
-                id: "AKIDa".to_owned(),
-                secret: EncryptedSecret::new("hush".to_owned()),
-                former: None,
-                grants,
-                created: now,
-                rotated: now,
-                ..KeyPair::default()
-            };
-            assert_eq!(
-                pair.allows(permission, queue),
-                expected,
-                "{pattern} {permissions} {permission:?} {queue:?}"
-            );
-            assert!(!format!("{pair:?}").contains("hush"));
-        }
-    }
 }

@@ -3,7 +3,7 @@
 //!
 //! Only the shard of a queue records whether the queue exists; the directory does not.
 //! So a name keeps its location until that shard has confirmed that the name is unused (see
-//! `name_records`). This way, an interrupted create, or a delete during a create, cannot put one
+//! [`ToDirectory`]). This way, an interrupted create, or a delete during a create, cannot put one
 //! name into two shards. The rows, by the first byte of their keys:
 //!
 //! ```text
@@ -17,21 +17,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tercet_machine::{
     Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, Tagged,
-    TimestampMs,
+    TimestampMs, key_with_name, read_name, scan_kind,
+};
+use tercet_queue_core::{
+    FromDirectory, NameKind, QueueLocation, ToDirectory, is_queue_name, is_topic_name,
+    matches_pattern, pattern_prefix,
 };
 
-use crate::directory::command::{
-    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply, NameKind,
-    QueueLocation,
+use crate::command::{
+    AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply,
 };
-use crate::directory::key_pairs::{KeyPair, KeyPairs, Permission};
-use crate::directory::name_records::{FromDirectory, ToDirectory};
-use crate::directory::quotas::{Quota, Quotas};
+use crate::key_pairs::{KeyPair, KeyPairs, Permission};
 use crate::limits::{MAX_NAMES, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
-use crate::model::names::{is_queue_name, is_topic_name};
-use crate::model::pattern::{Teams, matches_pattern, pattern_prefix};
-use crate::storage::keys;
-use crate::storage::load::{read_name, scan};
+use crate::quotas::{Quota, Quotas};
+use crate::teams::Teams;
 
 const QUEUE_ROW: u8 = 0x20;
 const TOPIC_ROW: u8 = 0x21;
@@ -339,7 +338,7 @@ impl DirectoryMachine {
 }
 
 fn name_key(kind: NameKind, name: &str) -> Key {
-    keys::with_name(if kind == NameKind::Queue { QUEUE_ROW } else { TOPIC_ROW }, name)
+    key_with_name(if kind == NameKind::Queue { QUEUE_ROW } else { TOPIC_ROW }, name)
 }
 
 impl Machine for DirectoryMachine {
@@ -350,12 +349,12 @@ impl Machine for DirectoryMachine {
         let keys = KeyPairs::load(rows)?;
         let mut directory = Self { keys, quotas: Quotas::load(rows)?, ..Self::default() };
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
-            scan(rows, key_prefix, &mut |key, value| {
+            scan_kind(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
                 Ok(())
             })?;
         }
-        scan(rows, DIRECTORY_ROW, &mut |key, value| {
+        scan_kind(rows, DIRECTORY_ROW, &mut |key, value| {
             directory.row = DirectoryRow::from_bytes(value)?;
             key.end()
         })?;
@@ -432,228 +431,5 @@ impl Machine for DirectoryMachine {
         now: TimestampMs,
     ) -> Result<Option<DirectoryCommand>, StoreFailure> {
         Ok(self.checks.first().filter(|(at, ..)| *at <= now).map(|_| DirectoryCommand::Tick))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tercet_machine::{LogIndex, MemoryStore, TimestampMs};
-
-    use crate::directory::key_pairs::{Grant, KeyCommand, KeyRefusal};
-    use crate::model::secret::EncryptedSecret;
-
-    fn assign(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
-        assign_command(NameKind::Queue, name, shards, colocate_with)
-    }
-
-    fn assign_topic(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
-        assign_command(NameKind::Topic, name, shards, colocate_with)
-    }
-
-    fn assign_command(
-        kind: NameKind,
-        name: &str,
-        shards: &[u32],
-        colocate_with: &str,
-    ) -> DirectoryCommand {
-        let shards = shards.iter().copied().map(ShardId).collect();
-        DirectoryCommand::AssignLocation(AssignLocation {
-            kind,
-            name: name.to_owned(),
-            shards,
-            colocate_with: colocate_with.to_owned(),
-        })
-    }
-
-    fn secret(text: &str) -> EncryptedSecret {
-        EncryptedSecret::new(text.to_owned())
-    }
-
-    fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
-        vec![Grant { pattern: pattern.to_owned(), permissions }]
-    }
-
-    fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
-        DirectoryCommand::Key(KeyCommand::Create {
-            name: String::new(),
-            expires: None,
-            id: id.to_owned(),
-            secret: secret(text),
-            grants,
-        })
-    }
-
-    #[test]
-    fn names_are_assigned_once_to_the_preferred_or_the_emptiest_shard() {
-        let table = [
-            (assign("a", &[1, 2], ""), Ok(1)),
-            (assign("b", &[1, 2], ""), Ok(2)),
-            (assign("c", &[1, 2], "b"), Ok(2)),
-            (assign("a", &[2], ""), Ok(1)),
-            (assign("d", &[1, 2], ""), Ok(1)),
-            (assign("A", &[2], ""), Ok(2)),
-            (assign_topic("a", &[2], ""), Ok(2)),
-            (assign_topic("a", &[1], ""), Ok(2)),
-            (assign_topic("t", &[2], "a"), Ok(1)),
-            (assign("e", &[], ""), Err(DirectoryRefusal::NoShard)),
-            (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
-        ];
-        let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-        for (index, (command, expected)) in (1..).zip(table) {
-            let reply = store
-                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
-                .expect("command is valid");
-            let DirectoryReply::Location(location) = reply else {
-                panic!("unexpected reply to {command:?}")
-            };
-            assert_eq!(location.map(|assigned| assigned.location.shard.0), expected, "{command:?}");
-            let reloaded =
-                store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
-            assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
-        }
-        let spellings = |kind, name| host.machine().spellings(kind, name);
-        assert_eq!(spellings(NameKind::Queue, "a"), ["A", "a"]);
-        assert_eq!(spellings(NameKind::Topic, "A"), ["a"]);
-        assert!(spellings(NameKind::Queue, "t").is_empty());
-    }
-
-    #[test]
-    fn keys_can_be_created_changed_and_revoked_and_are_stored() {
-        let id = "AKIDa".to_owned();
-        let rotate = KeyCommand::Rotate { id: id.clone(), secret: secret("new"), overlap_ms: 10 };
-        let change = KeyCommand::Grant { id: id.clone(), grants: grant("*", 7) };
-        let revoke = KeyCommand::Revoke { id: id.clone() };
-        let missing = KeyCommand::Revoke { id: "AKIDb".to_owned() };
-        let table = [
-            (create("AKIDa", "old", grant("or*", 1)), Ok(())),
-            (create("AKIDa", "other", vec![]), Err(KeyRefusal::KeyExists)),
-            (create("a", "s", vec![]), Err(KeyRefusal::KeyInvalid)),
-            (create("AKID", "s", vec![]), Err(KeyRefusal::KeyInvalid)),
-            (create("AKIDb", "", vec![]), Err(KeyRefusal::KeyInvalid)),
-            (create("AKIDb", "s", grant("", 1)), Err(KeyRefusal::KeyInvalid)),
-            (create("AKIDb", "s", grant("a*b", 1)), Err(KeyRefusal::KeyInvalid)),
-            (create("AKIDb", "s", grant("a", 16)), Err(KeyRefusal::KeyInvalid)),
-            (DirectoryCommand::Key(missing), Err(KeyRefusal::KeyMissing)),
-            (DirectoryCommand::Key(rotate), Ok(())),
-            (DirectoryCommand::Key(change), Ok(())),
-            (DirectoryCommand::Key(revoke), Ok(())),
-        ];
-        let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-        for (index, (command, expected)) in (1..).zip(table) {
-            let reply = store
-                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
-                .expect("command is valid");
-            assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
-            let reloaded =
-                store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
-            assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
-            // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
-            if index == 10 {
-                let pair = host.machine().key_pair("AKIDa").expect("key exists");
-                let valid = |now| {
-                    pair.secrets(TimestampMs(now))
-                        .map(EncryptedSecret::ciphertext)
-                        .collect::<Vec<_>>()
-                };
-                assert_eq!((valid(19), valid(20)), (vec!["new", "old"], vec!["new"]));
-            }
-        }
-        assert_eq!(host.machine().key_pairs().count(), 0);
-    }
-
-    #[test]
-    fn grant_changes_only_the_given_patterns() {
-        let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-        let change = |pattern, permissions| {
-            let (id, grants) = ("AKIDa".to_owned(), grant(pattern, permissions));
-            DirectoryCommand::Key(KeyCommand::Grant { id, grants })
-        };
-        let table = [
-            (create("AKIDa", "s", grant("a", 1)), vec![("a", 1)]),
-            (change("b*", 2), vec![("a", 1), ("b*", 2)]),
-            (change("a", 4), vec![("b*", 2), ("a", 4)]),
-            (change("b*", 0), vec![("a", 4)]),
-            (change("A", 1), vec![("a", 4), ("A", 1)]),
-        ];
-        for (index, (command, expected)) in (1..).zip(table) {
-            let reply = store
-                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
-                .expect("command is valid");
-            assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
-            let pair = host.machine().key_pair("AKIDa").expect("key exists");
-            let grants =
-                pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));
-            assert_eq!(grants.collect::<Vec<_>>(), expected, "{command:?}");
-        }
-    }
-
-    #[test]
-    fn formats_are_stable() {
-        let hex =
-            |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let id = || "AKIDa".to_owned();
-        let commands = [
-            (assign("ab", &[1, 258], "c"), "050c090261620401008201050163"),
-            (
-                create("AKIDa", "s", grant("q*", 3)),
-                "211609140505414b494461050301017305060502712a0403",
-            ),
-            (
-                DirectoryCommand::Key(KeyCommand::Rotate {
-                    id: id(),
-                    secret: secret("t"),
-                    overlap_ms: 5,
-                }),
-                "21100d0e0505414b49446105030101740405",
-            ),
-            (
-                DirectoryCommand::Key(KeyCommand::Grant { id: id(), grants: grant("q", 1) }),
-                "2110110e0505414b49446105050501710401",
-            ),
-            (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
-            (DirectoryCommand::Tick, "1d00"),
-        ];
-        for (command, golden) in commands {
-            assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");
-            assert_eq!(DirectoryCommand::from_bytes(&command.to_bytes()), Ok(command));
-        }
-        let replies = [
-            (
-                DirectoryReply::Location(Ok(Assignment {
-                    location: QueueLocation { shard: ShardId(3), revision: 1 },
-                    token: 2,
-                })),
-                "050a01080504040304010402",
-            ),
-            (DirectoryReply::Location(Err(DirectoryRefusal::NoShard)), "05020402"),
-            (DirectoryReply::KeyDone(Err(KeyRefusal::KeyMissing)), "09020406"),
-            (DirectoryReply::KeyDone(Ok(())), "09020100"),
-        ];
-        for (reply, golden) in replies {
-            assert_eq!(hex(&reply.to_bytes()), golden, "{reply:?}");
-            assert_eq!(DirectoryReply::from_bytes(&reply.to_bytes()), Ok(reply));
-        }
-        let mut store = MemoryStore::default();
-        let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
-        let rotate = DirectoryCommand::Key(KeyCommand::Rotate {
-            id: id(),
-            secret: secret("t"),
-            overlap_ms: 5,
-        });
-        for (index, command) in (1..).zip([create("AKIDa", "s", grant("q*", 3)), rotate]) {
-            store
-                .run(&mut host, LogIndex(index), TimestampMs(index), &command)
-                .expect("command is valid");
-        }
-        let row = store
-            .rows()
-            .find(|(key, _)| key.first() == Some(&0x22))
-            .map(|(key, value)| (hex(key), hex(value)));
-        let golden = "0505414b494461050301017405070103010173040705060502712a040304010402";
-        assert_eq!(row, Some(("22414b494461".to_owned(), golden.replace(' ', ""))));
     }
 }

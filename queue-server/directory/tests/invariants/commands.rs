@@ -1,0 +1,46 @@
+//! Builds the commands of the tests.
+
+use tercet_machine::ShardId;
+use tercet_queue_core::{EncryptedSecret, NameKind};
+use tercet_queue_directory::{AssignLocation, DirectoryCommand, Grant, KeyCommand};
+
+pub(crate) fn assign(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
+    assign_command(NameKind::Queue, name, shards, colocate_with)
+}
+
+pub(crate) fn assign_topic(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
+    assign_command(NameKind::Topic, name, shards, colocate_with)
+}
+
+fn assign_command(
+    kind: NameKind,
+    name: &str,
+    shards: &[u32],
+    colocate_with: &str,
+) -> DirectoryCommand {
+    let shards = shards.iter().copied().map(ShardId).collect();
+    DirectoryCommand::AssignLocation(AssignLocation {
+        kind,
+        name: name.to_owned(),
+        shards,
+        colocate_with: colocate_with.to_owned(),
+    })
+}
+
+pub(crate) fn secret(text: &str) -> EncryptedSecret {
+    EncryptedSecret::new(text.to_owned())
+}
+
+pub(crate) fn grant(pattern: &str, permissions: u8) -> Vec<Grant> {
+    vec![Grant { pattern: pattern.to_owned(), permissions }]
+}
+
+pub(crate) fn create(id: &str, text: &str, grants: Vec<Grant>) -> DirectoryCommand {
+    DirectoryCommand::Key(KeyCommand::Create {
+        name: String::new(),
+        expires: None,
+        id: id.to_owned(),
+        secret: secret(text),
+        grants,
+    })
+}
