@@ -141,6 +141,7 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     };
     let temporary;
     let data = if let Some(data) = &options.data {
+        tercet_replica::check_format_version(data)?;
         store_or_check_address(data, stored, &addresses.grpc)?;
         data
     } else {

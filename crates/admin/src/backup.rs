@@ -16,9 +16,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use tercet_machine::FORMAT_VERSION;
 
-/// The format version that is written to each manifest.
-const FORMAT: &str = "tercet-backup-1";
+/// In a manifest, this precedes the [`FORMAT_VERSION`].
+const FORMAT_PREFIX: &str = "tercet-backup-";
 const MANIFEST: &str = "manifest.json";
 const CHUNKS: &str = "chunks";
 /// Size of the read buffer.
@@ -35,9 +36,18 @@ pub enum BackupError {
         /// The cause.
         source: io::Error,
     },
-    /// The backup has another format.
-    #[error("unsupported backup format {0:?}")]
-    Format(String),
+    /// The backup was written by a build with another [`FORMAT_VERSION`].
+    #[error(
+        "the backup {} has format version {found}, but this build reads only version \
+         {FORMAT_VERSION}: use the build that wrote it",
+        folder.display()
+    )]
+    OtherFormatVersion {
+        /// The folder of the backup.
+        folder: PathBuf,
+        /// Its version.
+        found: u8,
+    },
     /// The manifest is damaged.
     #[error("{}: damaged: {reason}", path.display())]
     Manifest {
@@ -154,8 +164,11 @@ impl Backup {
         let header: ManifestHeader =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         let folder = folder.to_owned();
-        if header.format != FORMAT {
-            return Err(BackupError::Format(header.format));
+        let version = header.format.strip_prefix(FORMAT_PREFIX).and_then(|it| it.parse().ok());
+        match version {
+            Some(FORMAT_VERSION) => {}
+            Some(found) => return Err(BackupError::OtherFormatVersion { folder, found }),
+            None => return Err(damaged(format!("unknown format {:?}", header.format))),
         }
         let file: ManifestFile =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
@@ -266,7 +279,7 @@ pub fn write_manifest(folder: &Path, manifest: Manifest) -> Result<(), BackupErr
     let path = folder.join(MANIFEST);
     let failed = |error: serde_json::Error| BackupError::io(&path)(error.into());
     let file = ManifestFile {
-        format: FORMAT.to_owned(),
+        format: format!("{FORMAT_PREFIX}{FORMAT_VERSION}"),
         sha256: checksum(&manifest).map_err(failed)?,
         backup: manifest,
     };
@@ -446,9 +459,14 @@ mod tests {
     #[test]
     fn another_format_is_refused() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let text = r#"{"format": "tercet-backup-2"}"#;
-        fs::write(folder.path().join(MANIFEST), text).expect("written");
-        assert!(matches!(Backup::open(folder.path()), Err(BackupError::Format(_))));
+        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+            let text = format!(r#"{{"format": "tercet-backup-{version}"}}"#);
+            fs::write(folder.path().join(MANIFEST), text).expect("written");
+            let error = Backup::open(folder.path()).expect_err("the backup is refused");
+            assert!(
+                matches!(error, BackupError::OtherFormatVersion { found, .. } if found == version)
+            );
+        }
     }
 
     #[test]

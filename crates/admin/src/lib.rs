@@ -5,3 +5,5 @@ pub mod backup;
 pub mod health;
 pub mod placement;
 pub mod replica_check;
+
+pub use tercet_machine::FORMAT_VERSION;

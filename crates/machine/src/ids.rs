@@ -27,6 +27,13 @@ impl TimestampMs {
     }
 }
 
+/// The version of all formats: of data directories, backups, local clusters, and the messages
+/// between nodes. A build refuses every other version before it reads or changes anything.
+///
+/// Until the first release, raise it with each change that would make a build misread the data of
+/// an earlier one. From then on it stays, and formats grow by [`FeatureLevel`]s.
+pub const FORMAT_VERSION: u8 = 2;
+
 /// The version of the formats that a release can read: commands, rows, records and messages.
 ///
 /// Each shard has a level too, which all of its members support. It rises when the last member is

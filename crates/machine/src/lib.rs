@@ -48,7 +48,10 @@ pub use contract::{Context, LoadError, Machine};
 pub use count::Count;
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
 pub use host::{Answer, AppliedBatch, HaltReason, Halted, Host};
-pub use ids::{BodyRef, Destination, FeatureLevel, LogIndex, OutboxStream, ShardId, TimestampMs};
+pub use ids::{
+    BodyRef, Destination, FORMAT_VERSION, FeatureLevel, LogIndex, OutboxStream, ShardId,
+    TimestampMs,
+};
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;

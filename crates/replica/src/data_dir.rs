@@ -2,7 +2,7 @@
 //! existence. Every other file has checksums.
 //!
 //! ```text
-//!  IDENTITY          the node's id, its feature level and its cluster epoch (see `identity`)
+//!  IDENTITY          format version, feature level, node id and cluster epoch (see `identity`)
 //!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
 //!  LOCK              locked while the process runs, and written to probe the disk
 //!  DRAINED           marker: an operator has drained this node, so it must lead no shard

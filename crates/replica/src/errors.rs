@@ -1,6 +1,8 @@
 //! The errors of starting a node, and of restoring or recovering its data directory.
 
-use tercet_machine::{LoadError, ShardId};
+use std::path::PathBuf;
+
+use tercet_machine::{FORMAT_VERSION, LoadError, ShardId};
 
 /// Why a node or one of its shards does not start. Each needs an operator; none is retried.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +24,19 @@ pub enum StartError {
     /// The identity file of the data directory cannot be parsed.
     #[error("the IDENTITY file of the data directory is not valid: {0:?}")]
     WrongFormat(String),
+    /// The data directory was written by a build with another [`FORMAT_VERSION`].
+    #[error(
+        "the data directory {} has format version {found}, but this build reads only version \
+         {FORMAT_VERSION}: use the build that wrote it, or start a new cluster with empty data \
+         directories",
+        .data_dir.display()
+    )]
+    OtherFormatVersion {
+        /// The data directory.
+        data_dir: PathBuf,
+        /// Its version.
+        found: u8,
+    },
     /// The data directory, or a shard in it, was written by a newer release. A feature level is the
     /// version of the formats that a release can read.
     #[error(

@@ -1,7 +1,8 @@
-//! The identity file of a data directory. It records the node's id, the feature level (the version
-//! of the stored formats), and the cluster epoch (see [`crate::cluster_epoch`]).
+//! The identity file of a data directory. It records the format version, the feature level, the
+//! node's id, and the cluster epoch (see [`crate::cluster_epoch`]).
 //!
 //! ```text
+//!  format-version 2           see `FORMAT_VERSION`; version 1 has no such line
 //!  feature-level 1
 //!  node 3
 //!  epoch 1-00000000beef       only if the cluster was recovered
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tercet_machine::FeatureLevel;
+use tercet_machine::{FORMAT_VERSION, FeatureLevel};
 use tokio::time::Instant;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
@@ -60,6 +61,20 @@ impl NodeMetadata {
     }
 }
 
+/// Fails if `data_dir` has data of another format version. Changes nothing. A node checks this
+/// itself when it opens the directory.
+pub fn check_format_version(data_dir: &Path) -> Result<(), StartError> {
+    DataDirIdentity::read(data_dir).map(drop)
+}
+
+/// The version that the first line of an identity file names.
+fn format_version(text: &str) -> Option<u8> {
+    if text.starts_with("feature-level ") {
+        return Some(1);
+    }
+    text.lines().next()?.strip_prefix("format-version ")?.parse().ok()
+}
+
 /// The content of an identity file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DataDirIdentity {
@@ -70,14 +85,22 @@ pub(crate) struct DataDirIdentity {
 
 impl DataDirIdentity {
     /// Reads the identity of a data directory. Returns `None` if the directory has no identity file
-    /// yet.
+    /// yet. Fails if it has another format version.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
-        let text = read_file(&data_dir.join(IDENTITY))?;
-        text.map(|text| Self::parse(&text).ok_or(StartError::WrongFormat(text))).transpose()
+        let Some(text) = read_file(&data_dir.join(IDENTITY))? else { return Ok(None) };
+        match format_version(&text) {
+            Some(FORMAT_VERSION) => {
+                Self::parse(&text).map(Some).ok_or(StartError::WrongFormat(text))
+            }
+            Some(found) => {
+                Err(StartError::OtherFormatVersion { data_dir: data_dir.to_owned(), found })
+            }
+            None => Err(StartError::WrongFormat(text)),
+        }
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut lines = text.lines();
+        let mut lines = text.lines().skip(1);
         let level = lines.next()?.strip_prefix("feature-level ")?.parse().ok()?;
         let node = lines.next()?.strip_prefix("node ")?.parse().ok()?;
         let cluster_epoch = match lines.next() {
@@ -89,7 +112,10 @@ impl DataDirIdentity {
 
     fn write(self, path: &Path) -> io::Result<()> {
         let Self { node, feature_level, cluster_epoch } = self;
-        let mut text = format!("feature-level {}\nnode {node}", feature_level.0);
+        let mut text = format!(
+            "format-version {FORMAT_VERSION}\nfeature-level {}\nnode {node}",
+            feature_level.0
+        );
         if cluster_epoch != ClusterEpoch::NONE {
             text.push_str(&format!("\nepoch {cluster_epoch}"));
         }
@@ -176,7 +202,12 @@ impl IdentityFile {
 mod tests {
     use super::*;
 
+    /// Opens a directory of this format version. `text` has the other lines of its identity file.
     fn open(text: &str, supported: u32) -> Result<Arc<IdentityFile>, StartError> {
+        open_exactly(&format!("format-version {FORMAT_VERSION}\n{text}"), supported)
+    }
+
+    fn open_exactly(text: &str, supported: u32) -> Result<Arc<IdentityFile>, StartError> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         replace_file(&dir.path().join(IDENTITY), text).expect("written");
         IdentityFile::open(dir.path(), 3, FeatureLevel(supported))
@@ -203,6 +234,20 @@ mod tests {
     }
 
     #[test]
+    fn an_earlier_and_a_later_format_version_are_refused() {
+        for (text, version) in
+            [("feature-level 1\nnode 3", 1), ("format-version 255\nnew lines", 255)]
+        {
+            let error = open_exactly(text, 1).err();
+            assert!(
+                matches!(error, Some(StartError::OtherFormatVersion { found, .. }) if found == version),
+                "{error:?}"
+            );
+        }
+        assert!(matches!(open_exactly("format-version x", 1), Err(StartError::WrongFormat(_))));
+    }
+
+    #[test]
     fn identity_file_has_a_golden_text() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let identity = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("a new directory");
@@ -210,7 +255,10 @@ mod tests {
         identity.set_cluster_epoch(cluster_epoch).expect("written");
         identity.level_recorder()(FeatureLevel(2)).expect("written");
         let text = std::fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
-        assert_eq!(text, "feature-level 2\nnode 3\nepoch 1-00000000beef\nsum a63211cc\n");
+        let lines = format!(
+            "format-version {FORMAT_VERSION}\nfeature-level 2\nnode 3\nepoch 1-00000000beef"
+        );
+        assert_eq!(text, format!("{lines}\nsum {:08x}\n", crc32fast::hash(lines.as_bytes())));
         let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
         let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
         assert_eq!(content, expected);

@@ -50,6 +50,7 @@ pub use cluster::{Replicas, parse_zone};
 pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
 pub use errors::StartError;
+pub use identity::check_format_version;
 pub use log::{Fsync, FsyncDurations};
 pub use net::{
     ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, PeerTraffic, ReplicationService,

@@ -1,15 +1,118 @@
-//! The data directories and backups of all releases. `tests/data/README.md` describes them.
+//! Data directories and backups that another process or another build has written.
+//! `tests/data/README.md` describes them.
 
-use std::process::Command;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
 
-use tercet_tests::local::{binary, output_text};
+use sha2::{Digest as _, Sha256};
+use tempfile::TempDir;
+use tercet_machine::FORMAT_VERSION;
+use tercet_tests::local::{binary, output_text, temp_dir};
 use tercet_tests::repository::root;
+use tokio::process::Command;
+use tokio::time::timeout;
 
-#[test]
-fn data_directories_and_backups_of_every_release_open() {
+const QUEUE_SERVER: &str = "tercet server --node 1 --member 1=127.0.0.1:1 --grpc 127.0.0.1:0 \
+                            --http 127.0.0.1:0 --keyless";
+const APP_SERVER: &str = "redpacket-app server --node 1 --member 1=127.0.0.1:1 --grpc 127.0.0.1:0 \
+                          --http 127.0.0.1:0 --queue 127.0.0.1:1";
+
+#[cfg(feature = "slow")]
+#[tokio::test]
+async fn a_data_set_of_this_build_is_written_and_opens() {
     let programs = binary("tercet").parent().expect("a directory").to_owned();
-    // The program has its own deadlines, and ends the processes that it starts.
-    let output = Command::new(root().join("tests/data/kept")).arg("check").arg(programs).output();
-    let output = output.expect("run tests/data/kept");
-    assert!(output.status.success(), "{}", output_text(&output));
+    let sets = temp_dir();
+    for action in ["write", "check"] {
+        // The program has its own deadlines, and ends the processes that it starts.
+        let mut kept = Command::new(root().join("tests/data/kept"));
+        let output = kept.arg(action).arg(&programs).arg("--sets").arg(sets.path()).output().await;
+        let output = output.expect("run tests/data/kept");
+        assert!(output.status.success(), "{action}: {}", output_text(&output));
+    }
+}
+
+/// A folder with the data directories `queue` and `app`, and the `backup`, of format version 1.
+async fn data_of_an_earlier_build() -> TempDir {
+    let folder = temp_dir();
+    for archive in ["data.tar.xz", "backup.tar.xz"] {
+        let archive = root().join("tests/data/format-version-1").join(archive);
+        let status = Command::new("tar").arg("-xf").arg(archive).current_dir(&folder).status();
+        assert!(status.await.expect("run tar").success());
+    }
+    folder
+}
+
+/// The checksum of each file below `folder`.
+fn checksums(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(folder).expect("list the folder") {
+        let path = entry.expect("read the folder").path();
+        if path.is_dir() {
+            files.extend(checksums(&path));
+        } else {
+            let checksum = Sha256::digest(fs::read(&path).expect("read the file")).to_vec();
+            files.insert(path, checksum);
+        }
+    }
+    files
+}
+
+/// Runs a command line in `folder`. It must fail because of `data`, and leave that unchanged.
+async fn assert_refused(folder: &Path, line: &str, data: &str) {
+    let before = checksums(&folder.join(data));
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(binary(words.next().expect("a program")));
+    command.args(words).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(Duration::from_secs(60), command.output()).await;
+    let output = output.unwrap_or_else(|_| panic!("{line}: still runs")).expect("run the program");
+    let text = output_text(&output);
+    let expected = format!(
+        "{data} has format version 1, but this build reads only version {FORMAT_VERSION}: use the \
+         build that wrote it"
+    );
+    assert!(!output.status.success() && text.contains(&expected), "{line}: {text}");
+    assert_eq!(checksums(&folder.join(data)), before, "{line}");
+}
+
+#[tokio::test]
+async fn data_directories_of_an_earlier_build_are_refused_and_stay_unchanged() {
+    let folder = data_of_an_earlier_build().await;
+    for (command, data) in [
+        (QUEUE_SERVER, "queue"),
+        ("tercet server recover", "queue"),
+        ("tercet server recover --yes", "queue"),
+        ("tercet dev --port 0", "queue"),
+        (APP_SERVER, "app"),
+        ("redpacket-app server recover --yes", "app"),
+    ] {
+        assert_refused(folder.path(), &format!("{command} --data {data}"), data).await;
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_an_earlier_build_is_refused() {
+    let folder = data_of_an_earlier_build().await;
+    for line in [
+        "tercet backup verify backup".to_owned(),
+        format!("{QUEUE_SERVER} --data new-queue --restore backup"),
+        format!("{APP_SERVER} --data new-app --restore backup"),
+    ] {
+        assert_refused(folder.path(), &line, "backup").await;
+    }
+}
+
+#[tokio::test]
+async fn a_local_cluster_of_an_earlier_build_is_refused_and_stays_unchanged() {
+    let folder = temp_dir();
+    let cluster = folder.path().join("local");
+    fs::create_dir(&cluster).expect("create the folder");
+    let node = r#"{"node": "1", "pid": 0, "grpc": "127.0.0.1:1", "http": "127.0.0.1:2"}"#;
+    fs::write(cluster.join("cluster.json"), format!(r#"{{"queue": [{node}]}}"#)).expect("write");
+    fs::write(cluster.join("cluster.lock"), "").expect("write");
+    for line in ["tercet dev up --app --dir local", "tercet dev start 1 --dir local"] {
+        assert_refused(folder.path(), line, "local").await;
+    }
 }

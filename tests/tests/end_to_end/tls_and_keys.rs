@@ -217,7 +217,10 @@ async fn only_members_replicate_and_forward(operator: &Operator) {
     let answer = async |node: &str, address: &str, method: &str, request: &[&[u8]]| {
         let connector = Connector::new(Some(operator.certs(node)));
         let mut raw = RawClient::connect_with(&connector, address, None).await;
-        let frame = bytes_field(1, [&[1, 0, 0, 0, 0][..], &request.concat()].concat());
+        let frame = bytes_field(
+            1,
+            [&[tercet_machine::FORMAT_VERSION, 0, 0, 0, 0][..], &request.concat()].concat(),
+        );
         let path = format!("/tercet.replica.v1.Replication/{method}");
         let response = raw.call(&path, frame.into()).await.expect("the certificate is accepted");
         String::from_utf8_lossy(&response.expect("a response")).into_owned()

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tercet_admin::FORMAT_VERSION;
 use tercet_admin::backup::{
     Backup, BackupFile, BackupShard, Chunk, ChunkWriter, Manifest, NodeKind, chunk_path, from_hex,
     to_hex,
@@ -122,6 +123,7 @@ impl Store {
             let part = part.ok_or_else(|| {
                 Error::Other(format!("{name}: node {node} did not send all files"))
             })?;
+            check_format_version(&node, part.format_version.max(1))?;
             let (is_last_part, starts_chunk) = (part.file.is_empty(), !part.chunk.is_empty());
             if is_last_part || starts_chunk {
                 writer.take().map_or(Ok(()), ChunkWriter::finish)?;
@@ -173,6 +175,17 @@ impl Store {
         self.linked_bytes += chunk.bytes;
         Ok(())
     }
+}
+
+/// The manifest names the format version of this build, so the files of `node` must have that one.
+fn check_format_version(node: &str, found: u32) -> Result<(), Error> {
+    if found == u32::from(FORMAT_VERSION) {
+        return Ok(());
+    }
+    Err(Error::Other(format!(
+        "node {node} has format version {found}, but this build writes backups of version \
+         {FORMAT_VERSION}: use the tercet of the node's build"
+    )))
 }
 
 impl Drop for Store {

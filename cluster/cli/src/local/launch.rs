@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::{FdFlags, fcntl_setfd};
+use tercet_admin::FORMAT_VERSION;
 use tokio::process::{Child, Command};
 
 use crate::cert;
@@ -29,6 +30,7 @@ pub(super) fn launch(
     kind: NodeKind,
     entry: &NodeEntry,
 ) -> Result<u32, Error> {
+    check_format_version(directory, cluster)?;
     let binary = binary(kind)?;
     let (data, log) = (directory.data(&entry.node), directory.log(&entry.node));
     fs::create_dir_all(&data).map_err(Error::on(&data))?;
@@ -57,6 +59,20 @@ pub(super) fn launch(
         what: "ended at once".to_owned(),
         tail: tail(&log),
     })
+}
+
+/// Each node would refuse its own data too, but the advice must be about the whole directory.
+fn check_format_version(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
+    let found = cluster.format_version.unwrap_or(1);
+    if found == FORMAT_VERSION {
+        return Ok(());
+    }
+    Err(Error::Other(format!(
+        "the cluster in {} has format version {found}, but this build reads only version \
+         {FORMAT_VERSION}: use the build that wrote it, delete the directory, or choose another \
+         with --dir",
+        directory.path().display()
+    )))
 }
 
 /// Starts a process that outlives this command, and appends its output to `log`.

@@ -1,7 +1,7 @@
 //! The messages of the replication protocol and their binary formats.
 //!
 //! ```text
-//!  request:    version u8 = 1 | shard u32 | kind u8 | body
+//!  request:    format version u8 | shard u32 | kind u8 | body
 //!  response:   0 | body,   or   1 | error text
 //! ```
 //! Decoding never panics. An invalid request is answered with an error.
@@ -13,7 +13,8 @@ use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tercet_machine::{
-    Answer, BodyRef, DecodeError, FeatureLevel, Layout, Reader, RequestId, ShardId, Tagged, Writer,
+    Answer, BodyRef, DecodeError, FORMAT_VERSION, FeatureLevel, Layout, Reader, RequestId, ShardId,
+    Tagged, Writer,
 };
 
 use super::vectored::{VectoredMessage, VectoredWriter};
@@ -24,7 +25,6 @@ use crate::disk_health::DiskHealth;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
 use crate::state::SnapshotFile;
 
-const VERSION: u8 = 1;
 const MAX_APPEND_ENTRIES: usize = 1 << 20;
 const MAX_SNAPSHOT_FILES: usize = 100_000;
 /// An upper bound of the bytes of a message, not counting its entries or other payload.
@@ -203,7 +203,7 @@ impl Request {
     pub(crate) fn encode_vectored(&self, shard: ShardId) -> VectoredMessage {
         let mut writer = VectoredWriter::with_capacity(self.size_hint());
         let out = &mut writer.out;
-        out.u8(VERSION);
+        out.u8(FORMAT_VERSION);
         out.u32(shard.0);
         match self {
             Self::Vote(vote) => write_vote_request(out, kind::VOTE, vote),
@@ -300,8 +300,8 @@ impl Request {
     pub(crate) fn decode(bytes: Bytes) -> Result<(ShardId, Self), DecodeError> {
         let mut input = Reader::new(bytes);
         let version = input.u8()?;
-        if version != VERSION {
-            return Err(DecodeError::Unknown { what: "protocol version", tag: version });
+        if version != FORMAT_VERSION {
+            return Err(DecodeError::Unknown { what: "format version", tag: version });
         }
         let shard = ShardId(input.u32()?);
         let request = match input.u8()? {
@@ -513,7 +513,6 @@ mod tests {
 
     const SHARD: ShardId = ShardId(7);
     /// The protocol version and the shard.
-    const HEADER: &str = "01 00000007";
     const VOTE: &str = "0000000000000005 0000000000000004 01";
     const LOG_ID: &str = "0000000000000001 0000000000000002 0000000000000003";
     const EIGHT: &str = "0000000000000008";
@@ -539,7 +538,7 @@ mod tests {
     fn request_row(request: &Request, golden: &str) -> Row {
         let encoded = request.encode(SHARD);
         let (shard, decoded) = Request::decode(encoded.clone()).expect(golden);
-        (encoded, decoded.encode(shard), format!("{HEADER} {golden}"))
+        (encoded, decoded.encode(shard), format!("{FORMAT_VERSION:02x} 00000007 {golden}"))
     }
 
     fn layout_row<T: Layout>(value: &T, golden: &str) -> Row {
@@ -724,7 +723,7 @@ mod tests {
     fn every_request_kind_has_golden_bytes() {
         let table = [raft_requests(), other_requests()].concat();
         for kind in 0..=u8::MAX {
-            let head = [VERSION, 0, 0, 0, 7, kind];
+            let head = [FORMAT_VERSION, 0, 0, 0, 7, kind];
             let decoded = Request::decode(Bytes::copy_from_slice(&head));
             let is_known = !matches!(decoded, Err(DecodeError::Unknown { .. }));
             let has_row = table.iter().any(|(encoded, ..)| encoded.starts_with(&head));

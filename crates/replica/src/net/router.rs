@@ -1,12 +1,13 @@
 //! The server side: checks the messages of peers, and routes them to their shards.
 //!
-//! A message is refused if its peer is not a member of the cluster, if it names another sender than
-//! the peer's certificate, if a data directory was replaced
-//! ([`crate::store_id`]), or if the peer has another cluster epoch
+//! A message is refused if it has another format version, if its peer is not a member of the
+//! cluster, if it names another sender than the peer's certificate, if a data directory was
+//! replaced ([`crate::store_id`]), or if the peer has another cluster epoch
 //! ([`crate::cluster_epoch`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
-use tercet_machine::{Layout as _, ShardId};
+use tercet_machine::{FORMAT_VERSION, Layout as _, ShardId};
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
@@ -82,6 +83,8 @@ pub(crate) struct ShardRouter {
     missing: MissingShards,
     closed: watch::Sender<bool>,
     epoch_guard: Arc<EpochGuard>,
+    /// A peer with another format version repeats its messages, so only the first is logged.
+    has_logged_other_format: AtomicBool,
 }
 
 /// Announces the shards that a leader replicates to this node, and that are not open. The leader
@@ -209,8 +212,25 @@ impl ShardRouter {
         write_response(response.unwrap_or_else(|| Err(ShardError::Stopping)))
     }
 
+    /// Decodes the first message of a call or a stream.
+    async fn decode(
+        &self,
+        sender: Sender,
+        message: Bytes,
+    ) -> Result<(ShardId, Request), ShardError> {
+        let Some(version) = message.first().copied().filter(|it| *it != FORMAT_VERSION) else {
+            return Ok(Request::decode(message)?);
+        };
+        let error = ShardError::OtherFormatVersion(version);
+        if !self.has_logged_other_format.swap(true, Ordering::Relaxed) {
+            tracing::error!(peer = ?sender.peer, %error, "refused a node of another build");
+        }
+        sleep(REFUSAL_DELAY).await;
+        Err(error)
+    }
+
     async fn handle(&self, sender: Sender, message: Bytes) -> Result<Bytes, ShardError> {
-        let (shard, request) = Request::decode(message)?;
+        let (shard, request) = self.decode(sender, message).await?;
         if let Request::ForwardedCall { payload } = request {
             self.check_member(sender.peer, ShardId::DIRECTORY)?;
             // A blank node does not adopt the epoch of a forwarded call.
@@ -276,7 +296,7 @@ impl ShardRouter {
         let (peer, router) = (sender.peer, Arc::clone(self));
         let mut messages = messages.take_until(self.wait_closed().boxed());
         let Some(first) = messages.next().await else { return futures::stream::empty().boxed() };
-        let opened = match Request::decode(first) {
+        let opened = match self.decode(sender, first).await {
             Ok((shard, request)) => match self.find(shard) {
                 Ok(handler) => self
                     .authorize(sender, shard, &request)
@@ -286,7 +306,7 @@ impl ShardRouter {
                     Err(self.handle_missing(sender, shard, &request).await.err().unwrap_or(error))
                 }
             },
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         };
         let (handler, shard, first) = match opened {
             Ok((handler, shard, Request::Append(first))) => (handler, shard, first),
@@ -362,6 +382,20 @@ mod tests {
         let router = Arc::new(ShardRouter::default());
         router.add(SHARD, Arc::new(Silent));
         router
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_of_an_earlier_build_is_told_both_format_versions() {
+        let router = router_with_silent_shard();
+        let mut message = Request::ReadIndex.encode(SHARD).to_vec();
+        message[0] = 1;
+        let message = Bytes::from(message);
+        let mut stream = router.stream(futures::stream::iter([message.clone()]).boxed()).await;
+        let expected = format!("format version 1 has called one with version {FORMAT_VERSION}");
+        for response in [router.call(message).await, stream.next().await.expect("a response")] {
+            let error = read_response(response).expect_err("the message is refused").to_string();
+            assert!(error.contains(&expected), "{error}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

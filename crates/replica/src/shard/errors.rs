@@ -3,7 +3,7 @@
 use std::io;
 
 use openraft::errors::{Fatal, RaftError};
-use tercet_machine::{DecodeError, SessionRefusal, ShardId, StoreFailure};
+use tercet_machine::{DecodeError, FORMAT_VERSION, SessionRefusal, ShardId, StoreFailure};
 use tokio::task::JoinError;
 
 use super::handle::READ_ONLY;
@@ -141,6 +141,12 @@ pub enum ShardError {
     /// A peer has a valid certificate, but was removed from the cluster or never added.
     #[error("node {0} is not a member of this cluster")]
     UnknownPeer(u64),
+    /// A peer runs a build with this other [`FORMAT_VERSION`].
+    #[error(
+        "a node with format version {0} has called one with version {FORMAT_VERSION}; they cannot \
+         be in one cluster: run the same build on all nodes"
+    )]
+    OtherFormatVersion(u8),
     /// A peer has another data directory than before.
     #[error("node identity mismatch: a data directory was replaced")]
     StoreMismatch,

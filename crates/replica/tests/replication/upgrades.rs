@@ -147,13 +147,15 @@ async fn older_release_rejects_newer_data_with_the_reason() {
     );
     assert!(refused.to_string().contains("start the newer release again"), "{refused}");
     // The level is also stored in the rows, so editing the identity file does not help.
-    tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
+    let identity =
+        format!("format-version {}\nfeature-level 1\nnode 3", tercet_machine::FORMAT_VERSION);
+    tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), &identity)
         .expect("the identity file is written");
     cluster.restart_at_level(3, NEW).await.expect("the newer release starts");
     let flushed = cluster.nodes[&3].replica.flush(SHARD, 0).await;
     flushed.expect("the rows are flushed");
     cluster.stop(3).await;
-    tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), "feature-level 1\nnode 3")
+    tercet_replica::replace_file(&cluster.data_dir(3).join("IDENTITY"), &identity)
         .expect("the identity file is written");
     let refused =
         cluster.restart_at_level(3, OLD).await.expect_err("the rows are of the newer release");

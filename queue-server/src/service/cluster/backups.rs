@@ -57,5 +57,6 @@ impl QueueService {
 fn to_wire_part(part: ExportPart) -> BackupPart {
     let ExportPart { index, hash, file, offset, data, chunk } = part;
     let (chunk_bytes, chunk) = chunk.unwrap_or_default();
-    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
+    let format_version = tercet_machine::FORMAT_VERSION.into();
+    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes, format_version }
 }

@@ -92,5 +92,6 @@ fn to_status(error: &ShardError) -> Status {
 fn encode(part: ExportPart) -> BackupPart {
     let ExportPart { index, hash, file, offset, data, chunk } = part;
     let (chunk_bytes, chunk) = chunk.unwrap_or_default();
-    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes }
+    let format_version = tercet_machine::FORMAT_VERSION.into();
+    BackupPart { index, hash, file, offset, data, chunk, chunk_bytes, format_version }
 }
