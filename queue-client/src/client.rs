@@ -1,6 +1,6 @@
 //! The [`Client`], and its calls that send, receive and acknowledge messages.
 //!
-//! Each call builds a request and runs it in a [`RetryLoop`], which finds the leader of the queue's
+//! Each call builds a request and runs it in the retry loop, which finds the leader of the queue's
 //! shard. A received message is *leased*: it is hidden from other consumers for a time. Its
 //! *receipt* is the number that identifies the lease.
 
@@ -21,7 +21,7 @@ use crate::config::ClientConfig;
 use crate::error::Error;
 use crate::limits::{MAX_CALL_TIMEOUT, MAX_RECEIVE_MESSAGES, POLL_SLACK};
 use crate::requests::RetryableRequest;
-use crate::retry_loop::{CallOptions, CallTarget, RetryLoop, is_cancelled};
+use crate::retry_loop::{CallOptions, CallTarget, is_cancelled};
 use crate::state::ClientState;
 
 /// A client of one cluster. Clones share connections and sessions.
@@ -161,10 +161,7 @@ impl Client {
     ) -> Result<V::Reply, Error> {
         loop {
             let options = CallOptions { cancel: cancel.clone(), ..self.options(until) };
-            let reply =
-                RetryLoop::new(&self.state, call.clone(), CallTarget::Queue(queue), options)
-                    .run()
-                    .await?;
+            let reply = self.state.request(call.clone(), CallTarget::Queue(queue), options).await?;
             let is_wait_over = until.saturating_duration_since(Instant::now()) < POLL_SLACK
                 || is_cancelled(cancel.as_ref());
             if !is_empty(&reply) || is_wait_over || self.repeated_id.is_some() {
@@ -249,9 +246,7 @@ impl Client {
         call: V,
         target: CallTarget<'_>,
     ) -> Result<V::Reply, Error> {
-        let mut options = CallOptions::until(Instant::now() + self.timeout);
-        options.repeated_id = self.repeated_id;
-        RetryLoop::new(&self.state, call, target, options).run().await
+        self.state.request(call, target, self.options(Instant::now())).await
     }
 }
 

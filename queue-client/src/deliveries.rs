@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_proto::outcome::{self, Hint, Outcome, QUEUE_MIGRATED, outcome_of};
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, Message};
@@ -18,8 +19,7 @@ use tonic::{Status, Streaming};
 use crate::client::{Client, millis};
 use crate::error::Error;
 use crate::node::{Node, reply_before};
-use crate::requests::RetryableRequest;
-use crate::retry_loop::CallTarget;
+use crate::retry_loop::{CallTarget, RetryableCall};
 
 /// Grants that wait to be sent.
 const MAX_GRANTS_WAITING: usize = 16;
@@ -140,29 +140,47 @@ impl Client {
         lease: Option<Duration>,
     ) -> Result<Deliveries, Error> {
         let lease_ms = lease.map(millis);
-        let open = OpenStream(ConsumeRequest { queue: queue.to_owned(), credits, lease_ms });
-        self.run(open, CallTarget::Queue(queue)).await
+        let request = ConsumeRequest { queue: queue.to_owned(), credits, lease_ms };
+        let mut open = OpenStream { request, deliveries: None };
+        let options = self.options(Instant::now());
+        self.state().retry(&mut open, CallTarget::Queue(queue), options).await?;
+        Ok(open.deliveries.expect("a successful attempt stores its stream"))
     }
 }
 
-/// The request that opens a stream. It needs no request id, because opening a stream leases no
-/// message by itself.
-#[derive(Clone, Debug)]
-struct OpenStream(ConsumeRequest);
+/// The call that opens a stream. It needs no request id, because opening a stream leases no message
+/// by itself.
+struct OpenStream {
+    request: ConsumeRequest,
+    deliveries: Option<Deliveries>,
+}
 
-impl RetryableRequest for OpenStream {
-    type Reply = Deliveries;
-
-    async fn attempt(&self, node: &Node, until: Instant) -> Result<Deliveries, Status> {
-        let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
-        let closed = |_| outcome::not_applied("the stream ended before it began", Hint::default());
-        grants.try_send(self.0.clone()).map_err(closed)?;
-        // Without a deadline: the stream lasts as long as it is read.
-        let mut queues = node.queues.clone();
-        let replies = reply_before(queues.consume(ReceiverStream::new(requests)), until).await?;
-        let credits = Mutex::new(Credits { at_server: self.0.credits, withheld: 0 });
-        Ok(Deliveries { grants, replies, credits })
+impl RetryableCall for OpenStream {
+    fn attempt<'a>(
+        &'a mut self,
+        node: &'a Node,
+        until: Instant,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            self.deliveries = Some(open_stream(node, &self.request, until).await?);
+            Ok(())
+        })
     }
+}
+
+async fn open_stream(
+    node: &Node,
+    request: &ConsumeRequest,
+    until: Instant,
+) -> Result<Deliveries, Status> {
+    let (grants, requests) = mpsc::channel(MAX_GRANTS_WAITING);
+    let closed = |_| outcome::not_applied("the stream ended before it began", Hint::default());
+    grants.try_send(request.clone()).map_err(closed)?;
+    // Without a deadline: the stream lasts as long as it is read.
+    let mut client = node.stream_client();
+    let replies = reply_before(client.consume(ReceiverStream::new(requests)), until).await?;
+    let credits = Mutex::new(Credits { at_server: request.credits, withheld: 0 });
+    Ok(Deliveries { grants, replies: replies.into_inner(), credits })
 }
 
 #[cfg(test)]

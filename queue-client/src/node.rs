@@ -1,25 +1,22 @@
-//! The gRPC connection to one node, with a client for each service. Sends and acknowledgements
-//! share one [`MultiplexedStream`] on it. After a failure, the next call opens the connection and
-//! the stream again.
+//! The gRPC connection to one node. Sends and acknowledgements share one [`MultiplexedStream`] on
+//! it. After a failure, the next call opens the connection and the stream again.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tercet_proto::credentials::{Authorized, CallCredentials};
 use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
 use tercet_proto::outcome::{self, Hint};
 use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
 use tercet_proto::queue::v1::exchange_request::Call;
-use tercet_proto::queue::v1::history_client::HistoryClient;
-use tercet_proto::queue::v1::migrations_client::MigrationsClient;
 use tercet_proto::queue::v1::queue_client::QueueClient;
-use tercet_proto::queue::v1::schedules_client::SchedulesClient;
-use tercet_proto::queue::v1::topics_client::TopicsClient;
+use tercet_proto::rpc;
 use tercet_tls::Connector;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use crate::config::ClientConfig;
 use crate::error::Error;
@@ -30,11 +27,7 @@ use crate::multiplexed_stream::MultiplexedStream;
 #[derive(Debug)]
 pub(crate) struct Node {
     address: String,
-    pub(crate) queues: QueueClient<Authorized>,
-    pub(crate) topics: TopicsClient<Authorized>,
-    pub(crate) history: HistoryClient<Authorized>,
-    pub(crate) migrations: MigrationsClient<Authorized>,
-    pub(crate) schedules: SchedulesClient<Authorized>,
+    channel: Authorized,
     stream: Mutex<Option<Arc<MultiplexedStream>>>,
 }
 
@@ -65,28 +58,31 @@ impl Node {
         let credentials =
             CallCredentials::new(config.credentials.as_ref(), address, !connector.is_plain());
         let channel = InterceptedService::new(connector.channel(&endpoint), credentials);
-        let queues = QueueClient::new(channel.clone())
-            .max_decoding_message_size(MAX_WIRE_BYTES)
-            .max_encoding_message_size(MAX_WIRE_BYTES);
-        let topics = TopicsClient::new(channel.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
-        let migrations = MigrationsClient::new(channel.clone());
-        let schedules =
-            SchedulesClient::new(channel.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
-        let history = HistoryClient::new(channel).max_decoding_message_size(MAX_WIRE_BYTES);
-        Ok(Self {
-            address: address.to_owned(),
-            queues,
-            topics,
-            history,
-            migrations,
-            schedules,
-            stream: Mutex::new(None),
-        })
+        Ok(Self { address: address.to_owned(), channel, stream: Mutex::new(None) })
     }
 
     /// The node's address, from the configuration or from a redirect.
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Makes a unary call. The server learns the deadline too.
+    pub(crate) async fn call(
+        &self,
+        path: &'static str,
+        message: Bytes,
+        until: Instant,
+    ) -> Result<Bytes, Status> {
+        let mut request = Request::new(message);
+        request.set_timeout(until.saturating_duration_since(Instant::now()));
+        reply_before(rpc::call_encoded(self.channel.clone(), path, request), until).await
+    }
+
+    /// A client for the streaming methods.
+    pub(crate) fn stream_client(&self) -> QueueClient<Authorized> {
+        QueueClient::new(self.channel.clone())
+            .max_decoding_message_size(MAX_WIRE_BYTES)
+            .max_encoding_message_size(MAX_WIRE_BYTES)
     }
 
     /// Makes a call on the stream, which is opened if necessary.
@@ -103,7 +99,7 @@ impl Node {
             return Ok(Arc::clone(stream));
         }
         // If opening fails, the call has not been sent, so `Unknown` becomes `NotApplied`.
-        let stream = MultiplexedStream::open(self.queues.clone()).await.map_err(|status| {
+        let stream = MultiplexedStream::open(self.stream_client()).await.map_err(|status| {
             match outcome::outcome_of(&status) {
                 outcome::Outcome::Unknown(hint) => outcome::not_applied(status.message(), hint),
                 _ => status,
@@ -115,18 +111,11 @@ impl Node {
     }
 }
 
-/// Wraps `message` in a request that carries the deadline to the server.
-pub(crate) fn with_deadline<T>(message: T, until: Instant) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(until.saturating_duration_since(Instant::now()));
-    request
-}
-
-/// Waits for the reply to a unary call. If `until` passes first, the outcome is unknown.
+/// Waits for the reply to a call. If `until` passes first, the outcome is unknown.
 pub(crate) async fn reply_before<T>(
-    call: impl Future<Output = Result<Response<T>, Status>>,
+    call: impl Future<Output = Result<T, Status>>,
     until: Instant,
 ) -> Result<T, Status> {
     let timed_out = |_| Err(outcome::unknown("no answer in time", Hint::default()));
-    timeout_at(until, call).await.unwrap_or_else(timed_out).map(Response::into_inner)
+    timeout_at(until, call).await.unwrap_or_else(timed_out)
 }

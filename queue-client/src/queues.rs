@@ -28,7 +28,7 @@ impl Client {
             queue: queue.to_owned(),
             attributes: Some(attributes),
         };
-        Box::pin(self.run(call, DIRECTORY)).await
+        self.run(call, DIRECTORY).await
     }
 
     /// Lists the queues that have `search` in their name, sorted by name. `after` is the `next`

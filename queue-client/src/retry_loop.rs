@@ -15,7 +15,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tercet_proto::outcome::{
     API_REFUSALS, Hint, Outcome, QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, outcome_of,
@@ -29,9 +28,37 @@ use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::limits::{BACKOFF_CAP, BACKOFF_FIRST};
 use crate::node::Node;
-use crate::requests::RetryableRequest;
 use crate::session::{Permit, Session, SessionKind};
 use crate::state::{ClientState, NameKind};
+
+/// What the retry loop needs of a call. It does not see the types of the request and the reply, so
+/// it is compiled only once.
+pub(crate) trait RetryableCall: Send + Sync {
+    /// The kind of session that provides the request id. `None`: the call is safe to repeat without
+    /// an id.
+    fn session(&self) -> Option<SessionKind> {
+        None
+    }
+
+    /// Whether the call changes state. If so, an attempt without a reply has an unknown outcome.
+    fn is_write(&self) -> bool {
+        false
+    }
+
+    /// Sets the request id. Every call with a [`Self::session`] implements it.
+    fn set_request_id(&mut self, _id: RequestId) {}
+
+    /// Sets the remaining long-poll time.
+    fn set_wait(&mut self, _remaining: Duration) {}
+
+    /// Makes the call at `node` once, and keeps the reply. [`outcome_of`] reads from an error whether
+    /// the call may have been applied.
+    fn attempt<'a>(
+        &'a mut self,
+        node: &'a Node,
+        until: Instant,
+    ) -> BoxFuture<'a, Result<(), Status>>;
+}
 
 /// Which node can answer a call.
 #[derive(Clone, Copy, Debug)]
@@ -78,9 +105,9 @@ impl CallOptions {
 }
 
 /// One call and the state of its retries.
-pub(crate) struct RetryLoop<'a, V> {
+struct RetryLoop<'a> {
     state: &'a ClientState,
-    call: V,
+    call: &'a mut dyn RetryableCall,
     target: CallTarget<'a>,
     options: CallOptions,
     /// The request id, taken from `permit` or from `options.repeated_id`.
@@ -99,15 +126,15 @@ pub(crate) struct RetryLoop<'a, V> {
     tries_left: usize,
 }
 
-impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
-    pub(crate) fn new(
+impl<'a> RetryLoop<'a> {
+    fn new(
         state: &'a ClientState,
-        mut call: V,
+        call: &'a mut dyn RetryableCall,
         target: CallTarget<'a>,
         options: CallOptions,
     ) -> Self {
         // A call that needs no request id is repeated without one.
-        let request = options.repeated_id.filter(|_| V::SESSION.is_some());
+        let request = options.repeated_id.filter(|_| call.session().is_some());
         if let Some(request) = request {
             call.set_request_id(request);
         }
@@ -126,7 +153,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
         }
     }
 
-    pub(crate) async fn run(mut self) -> Result<V::Reply, Error> {
+    async fn run(mut self) -> Result<(), Error> {
         while Instant::now() < self.options.deadline {
             let cancel = self.options.cancel.clone();
             let grace = self.state.config.attempt_timeout;
@@ -136,7 +163,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 () = sleep_after_cancel(cancel, grace) => break,
             };
             let Some(result) = self.attempt(&node).await else {
-                if !V::IS_WRITE {
+                if !self.call.is_write() {
                     break;
                 }
                 // The wait was cancelled, but the node may already have leased messages. The next
@@ -145,11 +172,11 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 continue;
             };
             let status = match result {
-                Ok(reply) => {
+                Ok(()) => {
                     if let Some(shard) = shard {
                         self.state.cluster.set_leader(shard, &node);
                     }
-                    return Ok(reply);
+                    return Ok(());
                 }
                 Err(status) => status,
             };
@@ -195,7 +222,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 
     /// Gives the request an id from a session of `shard`, unless it has one or needs none.
     async fn assign_request_id(&mut self, shard: Option<u32>) -> Result<(), Error> {
-        let (Some(kind), Some(shard)) = (V::SESSION, shard) else { return Ok(()) };
+        let (Some(kind), Some(shard)) = (self.call.session(), shard) else { return Ok(()) };
         if self.request_id.is_some_and(|request| request.shard == shard) {
             return Ok(());
         }
@@ -231,7 +258,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
 
     /// Makes one attempt. If the caller cancels the wait meanwhile, shortens the deadline and
     /// returns `None`.
-    async fn attempt(&mut self, node: &Node) -> Option<Result<V::Reply, Status>> {
+    async fn attempt(&mut self, node: &Node) -> Option<Result<(), Status>> {
         let wait = self.options.wait_until.saturating_duration_since(Instant::now());
         self.call.set_wait(wait);
         let until =
@@ -280,7 +307,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
                 }
                 return Ok(Hint { retry_after: Some(BACKOFF_FIRST), ..Hint::default() });
             }
-            Outcome::Refused { number: REQUEST_TOO_OLD } if V::SESSION.is_some() => {
+            Outcome::Refused { number: REQUEST_TOO_OLD } if self.call.session().is_some() => {
                 if self.in_doubt {
                     return Err(self.give_up_error());
                 }
@@ -307,7 +334,7 @@ impl<'a, V: RetryableRequest> RetryLoop<'a, V> {
             }
             Outcome::NotApplied(hint) => hint,
             Outcome::Unknown(hint) => {
-                self.in_doubt |= V::IS_WRITE;
+                self.in_doubt |= self.call.is_write();
                 hint
             }
         };
@@ -370,16 +397,26 @@ pub(crate) fn is_cancelled(cancel: Option<&watch::Receiver<bool>>) -> bool {
 }
 
 /// Returns `grace` after the wait was cancelled. Never returns if `cancel` is `None`.
-pub(crate) async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, grace: Duration) {
+async fn sleep_after_cancel(cancel: Option<watch::Receiver<bool>>, grace: Duration) {
     let Some(mut cancel) = cancel else { return std::future::pending().await };
     // A dropped sender cancels too.
     let _ = cancel.wait_for(|cancelled| *cancelled).await;
     tokio::time::sleep(grace).await;
 }
 
-/// Internal calls on which other calls depend: locating a name, opening a session. Their futures
-/// are boxed, because a `RetryLoop` calls them and they run another `RetryLoop`.
 impl ClientState {
+    /// Makes attempts until one succeeds, the call is refused, or the deadline passes.
+    ///
+    /// The future is boxed, because the loop runs other loops to locate a name and to open a session.
+    pub(crate) fn retry<'a>(
+        &'a self,
+        call: &'a mut dyn RetryableCall,
+        target: CallTarget<'a>,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(RetryLoop::new(self, call, target, options).run())
+    }
+
     /// The shard of `name`, from the cache or else from a `Locate` call.
     async fn shard_of(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
         if let Some(shard) = self.route(kind, name) {
@@ -422,39 +459,19 @@ impl ClientState {
         })
     }
 
-    fn locate<'a>(
-        &'a self,
-        kind: NameKind,
-        name: &'a str,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<u32, Error>> {
-        async move {
-            let call = match kind {
-                NameKind::Queue => LocateRequest { queue: name.to_owned(), topic: String::new() },
-                NameKind::Topic => LocateRequest { queue: String::new(), topic: name.to_owned() },
-            };
-            let reply =
-                RetryLoop::new(self, call, CallTarget::Anywhere, CallOptions::until(deadline))
-                    .run()
-                    .await?;
-            Ok(reply.shard)
-        }
-        .boxed()
+    async fn locate(&self, kind: NameKind, name: &str, deadline: Instant) -> Result<u32, Error> {
+        let call = match kind {
+            NameKind::Queue => LocateRequest { queue: name.to_owned(), topic: String::new() },
+            NameKind::Topic => LocateRequest { queue: String::new(), topic: name.to_owned() },
+        };
+        let reply = self.request(call, CallTarget::Anywhere, CallOptions::until(deadline)).await?;
+        Ok(reply.shard)
     }
 
-    fn open_session(
-        &self,
-        shard: u32,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<Arc<Session>, Error>> {
-        async move {
-            let call = OpenSessionRequest { shard };
-            let reply =
-                RetryLoop::new(self, call, CallTarget::Shard(shard), CallOptions::until(deadline))
-                    .run()
-                    .await?;
-            Ok(Arc::new(Session::new(shard, reply.session)))
-        }
-        .boxed()
+    async fn open_session(&self, shard: u32, deadline: Instant) -> Result<Arc<Session>, Error> {
+        let call = OpenSessionRequest { shard };
+        let reply =
+            self.request(call, CallTarget::Shard(shard), CallOptions::until(deadline)).await?;
+        Ok(Arc::new(Session::new(shard, reply.session)))
     }
 }
