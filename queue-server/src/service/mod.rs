@@ -12,7 +12,7 @@
 //! refusal reaches the caller unchanged.
 //!
 //! A method with the suffix `_in` runs *in* one shard, on that shard's leader: any node routes a
-//! send to that leader, and `send_in` then proposes it. The table in `calls/table.rs` maps each
+//! send to that leader, and `send_in` then proposes it. The table in `calls/table` maps each
 //! request to its `_in` method.
 //!
 //! To add a protocol, add a folder in `api/`. The protocol gets a [`Caller`] from
@@ -42,26 +42,22 @@ mod tests;
 mod topics;
 
 use std::sync::Arc;
-use std::time::Instant;
-
-use futures::FutureExt as _;
 
 pub(crate) use self::access::audit_log::AuditEntry;
 pub(crate) use self::access::caller::{Caller, DEV_CALLER, Origin};
 pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
-use self::access::conclusion::Access;
 pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
 pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
 pub(crate) use self::access::load_shedding::{CallClass, LoadShedder, OVERLOADED};
 pub(crate) use self::access::permissions::RequiredPermission;
-pub(crate) use self::calls::forwarding::{ForwardedCalls, NamedCall};
+pub(crate) use self::calls::forwarded_calls::ForwardedCalls;
+pub(crate) use self::calls::leader_call::LeaderCall;
 pub(crate) use self::calls::operations::ServiceOperation;
 use self::calls::router::Router;
-pub(crate) use self::calls::table::calls;
 pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::convert::MessageControls;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
@@ -118,42 +114,5 @@ impl QueueService {
 
     fn waiters(&self) -> &Arc<Waiters> {
         &self.0.waiters
-    }
-
-    /// Runs an operation for a caller, and records it in the audit log if its request says so.
-    pub(crate) async fn call<O: ServiceOperation>(
-        &self,
-        caller: &Caller,
-        mut operation: O,
-    ) -> ServiceResult<O::Reply> {
-        let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
-        if let Err(error) = Self::admit(caller, &mut operation) {
-            let denied = Err(error);
-            self.request_durations().record(caller, O::NAME, started, &denied);
-            return denied;
-        }
-        let audit = operation
-            .audit_subject()
-            .map(|subject| AuditEntry::new(caller, O::NAME, &subject, O::AUDIT_KIND));
-        let access = Access::of(&operation).filter(|_| audit.is_none());
-        // Without the box, each caller's future would be as large as the largest operation.
-        let result = operation.run(self, caller).boxed().await;
-        let result = self.conclude::<O>(caller, access, result);
-        if let Some(mut audit) = audit {
-            if let Some(subject) = result.as_ref().ok().and_then(O::audit_subject_from_reply) {
-                audit.set_subject(subject);
-            }
-            audit.finish(&result);
-        }
-        self.request_durations().record(caller, O::NAME, started, &result);
-        result
-    }
-
-    /// Checks the caller's permission, and binds the request id to the caller.
-    fn admit<O: ServiceOperation>(caller: &Caller, operation: &mut O) -> ServiceResult<()> {
-        caller.authorize(O::NAME, &operation.permission())?;
-        operation.set_request_owner(caller.session_owner());
-        operation.identify(caller);
-        Ok(())
     }
 }

@@ -28,9 +28,7 @@ impl TestNode {
     async fn new_request_id(&self, queue: &str) -> RequestId {
         let locate = LocateRequest { queue: queue.to_owned(), ..Default::default() };
         let shard = self.run(locate).await.shard;
-        let caller = Caller::keyless("test", Origin::LOCAL);
-        let opened = self.service.open_session(&caller, OpenSessionRequest { shard }).await;
-        let session = opened.expect("the session opens").session;
+        let session = self.run(OpenSessionRequest { shard }).await.session;
         RequestId { session, sequence: 1, shard, ..Default::default() }
     }
 }

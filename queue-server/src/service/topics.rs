@@ -228,7 +228,7 @@ impl QueueService {
         let subject = format!("{} of {}", call.name, call.topic);
         let answer = self.at_leader(call).await;
         if answer.is_ok() {
-            AuditEntry::new(caller, action, &subject, AuditKind::Change).finish(&answer);
+            AuditEntry::new(caller, action, &subject, AuditKind::Change).finish(None);
         }
         answer.map_err(
             |error| if error.is_missing() { ServiceRefusal::LinkInvalid.into() } else { error },
@@ -375,7 +375,11 @@ impl QueueService {
                 Some(topic) => topic,
                 None => {
                     let missing = ServiceError::topic_not_found();
-                    return Err(self.confirm_missing(shard.id(), &call, missing).await);
+                    let topic = (NameKind::Topic, call.topic.as_str());
+                    let has_request_id = request != tercet_machine::RequestId::NONE;
+                    return Err(self
+                        .confirm_missing(shard.id(), topic, has_request_id, missing)
+                        .await);
                 }
             },
         };

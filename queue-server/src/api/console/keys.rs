@@ -116,7 +116,7 @@ pub(super) async fn revoke(
 
 /// Writes a sign-in or a sign-out to the audit log. The server keeps no session.
 pub(super) fn record_session(Extension(console): &Authenticated, operation: &str) -> Json<Value> {
-    AuditEntry::new(&console.caller, operation, "console", AuditKind::Read).finish(&Ok(()));
+    AuditEntry::new(&console.caller, operation, "console", AuditKind::Read).finish(None);
     Json(console.caller_json())
 }
 

@@ -11,17 +11,8 @@ use std::sync::Arc;
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
 use tercet_net::{ConnectionLimiter, Incoming};
-use tercet_proto::admin::v1::admin_server::AdminServer;
-use tercet_proto::admin::v1::backups_server::BackupsServer;
-use tercet_proto::admin::v1::keys_server::KeysServer;
-use tercet_proto::admin::v1::members_server::MembersServer;
-use tercet_proto::admin::v1::quotas_server::QuotasServer;
-use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use tercet_proto::queue::v1::history_server::HistoryServer;
-use tercet_proto::queue::v1::migrations_server::MigrationsServer;
-use tercet_proto::queue::v1::queue_server::QueueServer;
-use tercet_proto::queue::v1::schedules_server::SchedulesServer;
-use tercet_proto::queue::v1::topics_server::TopicsServer;
+use tercet_proto::limits::MAX_FRAME_BYTES;
+use tercet_proto::queue::v1::{history_server, queue_server, topics_server};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -37,6 +28,10 @@ use crate::api::limits::{
 };
 use crate::service::QueueService;
 
+/// The services that a health check may name. The empty name is the whole server.
+const HEALTH_NAMES: [&str; 4] =
+    ["", queue_server::SERVICE_NAME, topics_server::SERVICE_NAME, history_server::SERVICE_NAME];
+
 /// Serves until `stopped` is true, or until the server fails.
 pub(crate) async fn serve_grpc(
     service: QueueService,
@@ -45,26 +40,27 @@ pub(crate) async fn serve_grpc(
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), String> {
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<QueueServer<GrpcServices>>().await;
-    health.set_serving::<TopicsServer<GrpcServices>>().await;
-    health.set_serving::<HistoryServer<GrpcServices>>().await;
+    for name in HEALTH_NAMES {
+        health.set_service_status(name, ServingStatus::Serving).await;
+    }
     let announced = service.node().shutdown().announced();
     tokio::spawn(async move {
         announced.await;
-        health.set_service_status("", ServingStatus::NotServing).await;
-        health.set_not_serving::<QueueServer<GrpcServices>>().await;
-        health.set_not_serving::<TopicsServer<GrpcServices>>().await;
-        health.set_not_serving::<HistoryServer<GrpcServices>>().await;
+        for name in HEALTH_NAMES {
+            health.set_service_status(name, ServingStatus::NotServing).await;
+        }
     });
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(tercet_proto::FILE_DESCRIPTOR_SET)
         .build_v1()
         .map_err(|error| error.to_string())?;
     let handlers = GrpcServices::new(service.clone());
-    let services = authenticated_services(handlers.clone())
-        .add_service(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
-        .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
-        .into_axum_router()
+    let standard_services =
+        Routes::new(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
+            .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
+            .into_axum_router();
+    let services = handlers
+        .add_routes(standard_services)
         .layer(from_fn_with_state(Arc::new((authentication, handlers)), authenticate));
     let routes = Routes::from(services).add_service(service.node().replica().service());
     let incoming = Incoming::new(
@@ -93,23 +89,4 @@ pub(crate) async fn serve_grpc(
         })
         .await
         .map_err(|error| error.to_string())
-}
-
-fn authenticated_services(services: GrpcServices) -> Routes {
-    let queue = QueueServer::new(services.clone())
-        .max_decoding_message_size(MAX_WIRE_BYTES)
-        .max_encoding_message_size(MAX_WIRE_BYTES);
-    let topics = TopicsServer::new(services.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
-    let history = HistoryServer::new(services.clone()).max_encoding_message_size(MAX_WIRE_BYTES);
-    let backups = BackupsServer::new(services.clone()).max_decoding_message_size(MAX_WIRE_BYTES);
-    Routes::new(queue)
-        .add_service(topics)
-        .add_service(history)
-        .add_service(backups)
-        .add_service(SchedulesServer::new(services.clone()))
-        .add_service(MigrationsServer::new(services.clone()))
-        .add_service(KeysServer::new(services.clone()))
-        .add_service(QuotasServer::new(services.clone()))
-        .add_service(MembersServer::new(services.clone()))
-        .add_service(AdminServer::new(services))
 }

@@ -1,30 +1,147 @@
-//! The gRPC services: each rpc is one operation of the queue service.
+//! The gRPC services: each method is one operation of the queue service.
+//!
+//! tonic's generated servers would compile its whole call path once for each method. Here it handles
+//! only bytes, and a [`Method`] decodes and encodes them.
 
+use axum::Router;
+use axum::extract::Request as HttpRequest;
+use axum::response::IntoResponse as _;
+use axum::routing::post;
+use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tercet_net::{Budget, PeerInfo, RequestMessages};
-use tercet_proto::admin::v1::admin_server::Admin;
-use tercet_proto::admin::v1::backups_server::Backups;
-use tercet_proto::admin::v1::keys_server::Keys;
-use tercet_proto::admin::v1::members_server::Members;
-use tercet_proto::admin::v1::quotas_server::Quotas;
+use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
-use tercet_proto::queue::v1::history_server::History;
-use tercet_proto::queue::v1::migrations_server::Migrations;
-use tercet_proto::queue::v1::queue_server::Queue;
-use tercet_proto::queue::v1::schedules_server::Schedules;
-use tercet_proto::queue::v1::topics_server::Topics;
+use tercet_proto::codec::{BytesCodec, ExactCodec};
+use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::queue::v1::*;
-use tonic::{Request, Response, Status, Streaming};
+use tercet_proto::rpc::{Rpc, decode};
+use tonic::server::{Grpc, ServerStreamingService, UnaryService};
+use tonic::{Request, Response, Status};
 
 use super::authentication::caller_of;
 use super::long_calls::LongCalls;
 use super::response_buffer::stream_response;
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
-use crate::service::{Caller, NamedCall, QueueService, ServiceOperation, calls};
+use crate::service::{Caller, LeaderCall, QueueService, ServiceOperation};
 
-type Replies<T> = BoxStream<'static, Result<T, Status>>;
+/// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
+/// size, so the middleware serves `Consume` and `Exchange` itself.
+const BACKUP: &str = "/tercet.admin.v1.Backups/Backup";
+
+/// The unary methods.
+static METHODS: &[Method] = &[
+    leader_method::<SendRequest>(),
+    leader_method::<ReceiveRequest>(),
+    leader_method::<AckRequest>(),
+    leader_method::<ExtendRequest>(),
+    leader_method::<ReleaseRequest>(),
+    leader_method::<SettleRequest>(),
+    leader_method::<PublishRequest>(),
+    method::<ConfirmHalfRequest>(),
+    method::<TakeTransactionChecksRequest>(),
+    method::<OpenSessionRequest>(),
+    method::<LocateRequest>(),
+    method::<CreateQueueRequest>(),
+    method::<ListQueuesRequest>(),
+    method::<GetQueueRequest>(),
+    method::<SetQueueAttributesRequest>(),
+    method::<DeleteQueueRequest>(),
+    method::<PurgeQueueRequest>(),
+    method::<PutScheduleRequest>(),
+    method::<ListSchedulesRequest>(),
+    method::<DeleteScheduleRequest>(),
+    method::<MigrateQueueRequest>(),
+    method::<CancelMigrationRequest>(),
+    method::<GetMigrationRequest>(),
+    method::<CreateTopicRequest>(),
+    method::<ListTopicsRequest>(),
+    method::<GetTopicRequest>(),
+    method::<SetTopicAttributesRequest>(),
+    method::<DeleteTopicRequest>(),
+    method::<SubscribeRequest>(),
+    method::<ListSubscriptionsRequest>(),
+    method::<GetSubscriptionRequest>(),
+    method::<SetSubscriptionRequest>(),
+    method::<UnsubscribeRequest>(),
+    method::<PeekRequest>(),
+    method::<SearchRequest>(),
+    method::<ExplainRequest>(),
+    method::<ListEventsRequest>(),
+    method::<InspectQueueRequest>(),
+    method::<ChangeMessagesRequest>(),
+    method::<RewindRequest>(),
+    method::<ListDeadLetterSourcesRequest>(),
+    method::<StartRedriveRequest>(),
+    method::<StopRedriveRequest>(),
+    method::<GetRedriveRequest>(),
+    method::<CreateKeyRequest>(),
+    method::<ListKeysRequest>(),
+    method::<RotateKeyRequest>(),
+    method::<GrantKeyRequest>(),
+    method::<UpdateKeyRequest>(),
+    method::<RevokeKeyRequest>(),
+    method::<SetQuotaRequest>(),
+    method::<ListQuotasRequest>(),
+    method::<DeleteQuotaRequest>(),
+    method::<StatusRequest>(),
+    method::<TransferLeaderRequest>(),
+    method::<StateHashRequest>(),
+    method::<OutboxStatusRequest>(),
+    method::<QueuesRequest>(),
+    method::<AddMemberRequest>(),
+    method::<PromoteMemberRequest>(),
+    method::<RemoveMemberRequest>(),
+    method::<AddShardRequest>(),
+    method::<DrainRequest>(),
+    method::<PauseWritesRequest>(),
+    method::<ResumeWritesRequest>(),
+];
+
+type StatusFuture<'a, T> = BoxFuture<'a, Result<T, Status>>;
+
+struct Method {
+    path: &'static str,
+    /// Whether a call counts toward the limit of [`LongCalls`].
+    is_long: bool,
+    /// Decodes a request, runs it, and encodes its reply.
+    run: for<'a> fn(&'a QueueService, &'a Caller, Bytes) -> StatusFuture<'a, Bytes>,
+}
+
+/// A method that any node answers.
+const fn method<O: ServiceOperation + Rpc>() -> Method {
+    Method { path: O::PATH, is_long: O::IS_POLL, run: run::<O> }
+}
+
+/// A method for which a follower redirects the client. That saves a hop for each message.
+const fn leader_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
+    Method { path: O::PATH, is_long: O::IS_POLL, run: run_at_leader::<O> }
+}
+
+fn run<'a, O: ServiceOperation>(
+    service: &'a QueueService,
+    caller: &'a Caller,
+    request: Bytes,
+) -> StatusFuture<'a, Bytes> {
+    Box::pin(async move {
+        let reply = service.call(caller, decode::<O>(request)?).await?;
+        Ok(reply.encode_to_vec().into())
+    })
+}
+
+fn run_at_leader<'a, O: ServiceOperation + LeaderCall>(
+    service: &'a QueueService,
+    caller: &'a Caller,
+    request: Bytes,
+) -> StatusFuture<'a, Bytes> {
+    Box::pin(async move {
+        let reply = service.call_leader(caller, decode::<O>(request)?).await?;
+        Ok(reply.encode_to_vec().into())
+    })
+}
 
 /// All services of a node.
 #[derive(Clone)]
@@ -38,29 +155,14 @@ impl GrpcServices {
         Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
     }
 
-    async fn call<O: ServiceOperation>(&self, request: Request<O>) -> Result<O::Reply, Status> {
-        Ok(self.service.call(&caller_of(&request)?, request.into_inner()).await?)
-    }
-
-    async fn call_leader<O, R>(&self, request: Request<O>) -> Result<R, Status>
-    where
-        O: ServiceOperation<Reply = R> + NamedCall<Reply = R>,
-    {
-        Ok(self.service.call_leader(&caller_of(&request)?, request.into_inner()).await?)
-    }
-
-    async fn session_call(
-        &self,
-        request: Request<OpenSessionRequest>,
-    ) -> Result<OpenSessionReply, Status> {
-        Ok(self.service.open_session(&caller_of(&request)?, request.into_inner()).await?)
-    }
-
-    async fn long_call(&self, request: Request<ReceiveRequest>) -> Result<ReceiveReply, Status> {
-        let caller = caller_of(&request)?;
-        // The call counts toward the limit of long calls until this guard is dropped.
-        let _call = self.long_calls.begin(request.extensions().get())?;
-        Ok(self.service.call_leader(&caller, request.into_inner()).await?)
+    /// Adds a route for each method that tonic serves.
+    pub(super) fn add_routes(&self, mut router: Router) -> Router {
+        for method in METHODS {
+            let call = UnaryCall { services: self.clone(), method };
+            router = router.route(method.path, post(move |request| call.serve(request)));
+        }
+        let call = BackupCall(self.service.clone());
+        router.route(BACKUP, post(move |request| call.serve(request)))
     }
 
     pub(super) async fn consume_stream(
@@ -91,48 +193,90 @@ impl GrpcServices {
         let client = exchange::StreamClient { service, caller, long_calls, connection: Some(peer) };
         stream_response(exchange::exchange(client, budget, requests))
     }
+}
 
-    /// tonic keeps the buffers of a stream at their largest size, so the middleware serves the
-    /// streams itself.
-    #[expect(clippy::unused_async, reason = "all entries have the same form")]
-    async fn not_by_tonic<T, R>(&self, _: Request<Streaming<T>>) -> Result<Replies<R>, Status> {
-        Err(Status::internal("the stream has passed the middleware"))
-    }
+#[derive(Clone)]
+struct UnaryCall {
+    services: GrpcServices,
+    method: &'static Method,
+}
 
-    async fn backup_stream(
-        &self,
-        request: Request<BackupRequest>,
-    ) -> Result<Replies<BackupPart>, Status> {
-        Ok(self.call(request).await?.map(|part| part.map_err(Status::from)).boxed())
+impl UnaryCall {
+    async fn serve(self, request: HttpRequest) -> axum::response::Response {
+        let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(MAX_WIRE_BYTES);
+        grpc.unary(self, request).await.into_response()
     }
 }
 
-/// Implements the gRPC services from the table of calls.
-macro_rules! rpcs {
-    (
-        $($service:ident {$(
-            $rpc:ident($request:ident $(<$streamed:ident>)?) -> $reply:ident $(in $stream:ident)?
-            $(by $entry:ident)? { $($service_parts:tt)* }
-        )*})*
-        ; $($internal:tt)*
-    ) => {$(
-        #[tonic::async_trait]
-        impl $service for GrpcServices {$(
-            $(type $stream = Replies<$reply>;)?
+impl UnaryService<Bytes> for UnaryCall {
+    type Response = Bytes;
+    type Future = StatusFuture<'static, Response<Bytes>>;
 
-            async fn $rpc(
-                &self,
-                request: Request<$request $(<$streamed>)?>,
-            ) -> Result<Response<first!($({Self::$stream})? {$reply})>, Status> {
-                first!($({Self::$entry})? {Self::call})(self, request).await.map(Response::new)
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let Self { services, method } = self.clone();
+        Box::pin(async move {
+            let caller = caller_of(&request)?;
+            let client = request.extensions().get();
+            // The call counts toward the limit of long calls until this guard is dropped.
+            let _long_call =
+                method.is_long.then(|| services.long_calls.begin(client)).transpose()?;
+            let reply = (method.run)(&services.service, &caller, request.into_inner()).await?;
+            Ok(Response::new(reply))
+        })
+    }
+}
+
+#[derive(Clone)]
+struct BackupCall(QueueService);
+
+impl BackupCall {
+    async fn serve(self, request: HttpRequest) -> axum::response::Response {
+        let mut grpc = Grpc::new(ExactCodec::default()).max_decoding_message_size(MAX_WIRE_BYTES);
+        grpc.server_streaming(self, request).await.into_response()
+    }
+}
+
+impl ServerStreamingService<BackupRequest> for BackupCall {
+    type Response = BackupPart;
+    type ResponseStream = BoxStream<'static, Result<BackupPart, Status>>;
+    type Future = StatusFuture<'static, Response<Self::ResponseStream>>;
+
+    fn call(&mut self, request: Request<BackupRequest>) -> Self::Future {
+        let Self(service) = self.clone();
+        Box::pin(async move {
+            let parts = service.call_backup(&caller_of(&request)?, request.into_inner()).await?;
+            Ok(Response::new(parts.map(|part| part.map_err(Status::from)).boxed()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_types::FileDescriptorSet;
+
+    use super::*;
+
+    #[test]
+    fn each_method_of_the_contracts_is_served() {
+        let contracts = FileDescriptorSet::decode(tercet_proto::FILE_DESCRIPTOR_SET);
+        let mut declared = Vec::new();
+        for file in contracts.expect("the descriptors decode").file {
+            for service in &file.service {
+                // The middleware serves the streams of clients.
+                for method in service.method.iter().filter(|method| !method.client_streaming()) {
+                    declared.push(format!(
+                        "/{}.{}/{}",
+                        file.package(),
+                        service.name(),
+                        method.name()
+                    ));
+                }
             }
-        )*}
-    )*};
+        }
+        let mut served: Vec<&str> =
+            METHODS.iter().map(|method| method.path).chain([BACKUP]).collect();
+        declared.sort_unstable();
+        served.sort_unstable();
+        assert_eq!(served, declared);
+    }
 }
-
-/// The first of several alternatives, each in braces.
-macro_rules! first {
-    ({$($first:tt)*} $($others:tt)*) => { $($first)* };
-}
-
-calls!(rpcs);

@@ -4,7 +4,18 @@
 use tercet_telemetry::{AuditEvent, AuditKind};
 
 use crate::service::access::caller::Caller;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::ServiceError;
+
+/// What the audit log records of a request: its kind and its subject.
+///
+/// Invariant: a subject holds names and numbers, never an address or a secret.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Audit {
+    /// The request may change something.
+    Change(String),
+    /// The request shows messages.
+    Read(String),
+}
 
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
 pub(crate) struct AuditEntry {
@@ -26,9 +37,9 @@ impl AuditEntry {
         Self { event, kind }
     }
 
-    /// Logs the entry with the result of the call.
-    pub(crate) fn finish<T>(mut self, result: &ServiceResult<T>) {
-        let (event, failure) = (&mut self.event, result.as_ref().err());
+    /// Logs the entry with the error of the call, if it has failed.
+    pub(crate) fn finish(mut self, failure: Option<&ServiceError>) {
+        let event = &mut self.event;
         event.outcome = failure.map_or("done", |error| error.outcome().name());
         event.error = failure.map(ToString::to_string);
         if failure.is_some_and(|error| !matches!(error, ServiceError::Unknown { .. })) {

@@ -114,7 +114,7 @@ impl Caller {
             self.with_pair(|pair| needed.check(pair)).and_then(|denied| denied.unwrap_or(Ok(())));
         if checked.is_err() {
             AuditEntry::new(self, operation, needed.shown_name(), AuditKind::Failure)
-                .finish(&checked);
+                .finish(checked.as_ref().err());
         }
         checked
     }

@@ -1,10 +1,10 @@
 //! Who calls, what the caller may do, and the record of it.
 
+pub(super) mod admitted_call;
 pub(super) mod api_keys;
 pub(super) mod audit_log;
 pub(super) mod caller;
 pub(super) mod cluster_key;
-pub(super) mod conclusion;
 pub(super) mod key_file;
 pub(super) mod key_ring;
 pub(super) mod load_shedding;

@@ -1,5 +1,4 @@
-//! The permissions that requests need, and their subjects in the audit log. The table of calls
-//! names them for each request.
+//! The permissions that requests need. The table of calls names them for each request.
 //!
 //! | permission | requests |
 //! |---|---|
@@ -10,26 +9,13 @@
 //!
 //! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
 //! the permission to send there, too.
-//!
-//! `audit` marks requests that the audit log records: administrative changes and looks at
-//! messages, but not sends, receives and acknowledgements. `id` marks requests that may carry a request id, and defines what
-//! its digest covers (see [`crate::service::calls::request_ids`]).
-//!
-//! Invariant: the subject of an audit entry holds names and numbers, never an address or a secret.
 
-use tercet_proto::Message as _;
-use tercet_proto::admin::v1::*;
-use tercet_proto::queue::v1::*;
+use tercet_proto::queue::v1::NameScope;
 use tercet_queue_core::matches_pattern;
+use tercet_queue_directory::Permission::{Manage, Send};
 use tercet_queue_directory::{KeyPair, Permission};
 
-use crate::service::calls::request_ids::{contents, set_owner};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-
-use Permission::{Manage, Send};
-use tercet_proto::admin::v1::SetQuotaRequest;
-use tercet_proto::queue::v1::NameScope;
-use tercet_telemetry::AuditKind;
 
 /// The resource name for permissions on all queues, keys and nodes.
 pub(in crate::service) const ALL: &str = "";
@@ -73,7 +59,7 @@ impl<'a> RequiredPermission<'a> {
     }
 
     /// The queue or topic that the request is about.
-    pub(in crate::service) fn name(&self) -> &str {
+    fn name(&self) -> &str {
         match self {
             Self::AnyKey => ALL,
             Self::All(permissions) => permissions.first().map_or(ALL, |(_, name)| name),
@@ -98,128 +84,17 @@ pub(in crate::service) fn is_in_scope(scope: Option<&NameScope>, name: &str) -> 
     scope.is_none_or(|scope| scope.patterns.iter().any(|pattern| matches_pattern(pattern, name)))
 }
 
-/// A request to the service.
-pub(crate) trait ServiceRequest {
-    /// The name of the type.
-    const NAME: &'static str;
-    /// What a successful call is in the audit log, if it has an [`Self::audit_subject`].
-    const AUDIT_KIND: AuditKind = AuditKind::Change;
-
-    fn permission(&self) -> RequiredPermission<'_>;
-
-    /// The subject of the audit entry, or `None` if the request is not audited.
-    fn audit_subject(&self) -> Option<String> {
-        None
-    }
-
-    /// Adds the caller and a digest of the request to the request id, if the request has one.
-    fn set_request_owner(&mut self, owner: u64) {
-        let _ = owner;
-    }
-}
-
-/// Any key suffices: a Kubernetes pod uses this request to check whether it can stop safely, and
-/// should not need a privileged key.
-impl ServiceRequest for StatusRequest {
-    const NAME: &'static str = "StatusRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::AnyKey
-    }
-}
-
-impl ServiceRequest for LocateRequest {
-    const NAME: &'static str = "LocateRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        let name = if self.topic.is_empty() { &self.queue } else { &self.topic };
-        RequiredPermission::one(Permission::Read, name)
-    }
-}
-
-impl ServiceRequest for BackupRequest {
-    const NAME: &'static str = "BackupRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, ALL)
-    }
-
-    /// A comparison of replicas is not a backup, so it is not audited.
-    fn audit_subject(&self) -> Option<String> {
-        (!self.hash_only).then(|| format!("shard {}", self.shard))
-    }
-}
-
-impl ServiceRequest for SetQuotaRequest {
-    const NAME: &'static str = "SetQuotaRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, ALL)
-    }
-
-    fn audit_subject(&self) -> Option<String> {
-        Some(self.quota.as_ref().map(|quota| quota.pattern.clone()).unwrap_or_default())
-    }
-}
-
-impl ServiceRequest for StartRedriveRequest {
-    const NAME: &'static str = "StartRedriveRequest";
-
-    /// Without a target each message goes back to the queue that it came from, if the caller may
-    /// send there.
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
-    }
-
-    /// A dry run changes nothing.
-    fn audit_subject(&self) -> Option<String> {
-        let to = if self.target.is_empty() { "their sources" } else { self.target.as_str() };
-        (!self.dry_run).then(|| format!("{} to {to}", self.queue))
-    }
-
-    fn set_request_owner(&mut self, owner: u64) {
-        set_owner!(self: StartRedriveRequest, all, owner);
-    }
-}
-
-impl ServiceRequest for ChangeMessagesRequest {
-    const NAME: &'static str = "ChangeMessagesRequest";
-
-    /// A dead letter returns to the queue that it came from only if the caller may send there.
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
-    }
-
-    fn audit_subject(&self) -> Option<String> {
-        let (first, count) = (self.ids.first().map_or("", String::as_str), self.ids.len());
-        Some(format!("{}: {:?} {count} from {first:.36} on", self.queue, self.change()))
-    }
-}
-
-impl ServiceRequest for PutScheduleRequest {
-    const NAME: &'static str = "PutScheduleRequest";
-
-    fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.queue, Some([self.queue.as_str()]))
-    }
-
-    fn audit_subject(&self) -> Option<String> {
-        let name = self.schedule.as_ref().map_or("", |schedule| &schedule.name);
-        Some(format!("{name:.80} of {}", self.queue))
-    }
-}
-
-pub(in crate::service) fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
-    [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
-}
-
 #[cfg(test)]
 mod tests {
+    use tercet_proto::admin::v1::RevokeKeyRequest;
     use tercet_proto::queue::v1::subscription::Endpoint;
+    use tercet_proto::queue::v1::*;
     use tercet_queue_directory::Grant;
     use tercet_queue_directory::Permission::Receive;
 
     use super::*;
+    use crate::service::ServiceOperation as _;
+    use crate::service::access::audit_log::Audit;
     use crate::service::access::key_ring::pair;
 
     #[test]
@@ -291,20 +166,17 @@ mod tests {
             dry_run,
             ..StartRedriveRequest::default()
         };
-        let backup = |hash_only| BackupRequest { shard: 2, hash_only, ..BackupRequest::default() };
         let table = [
-            (PurgeQueueRequest { queue: name(), request: None }.audit_subject(), Some("orders")),
-            (GetQueueRequest { queue: name() }.audit_subject(), None),
-            (SendRequest { queue: name(), ..SendRequest::default() }.audit_subject(), None),
-            (RevokeKeyRequest { id: "AKIDx".to_owned() }.audit_subject(), Some("key AKIDx")),
-            (subscribe.audit_subject(), Some("all of news")),
-            (redrive(false).audit_subject(), Some("orders to their sources")),
-            (redrive(true).audit_subject(), None),
-            (backup(false).audit_subject(), Some("shard 2")),
-            (backup(true).audit_subject(), None),
+            (PurgeQueueRequest { queue: name(), request: None }.audit(), Some("orders")),
+            (GetQueueRequest { queue: name() }.audit(), None),
+            (SendRequest { queue: name(), ..SendRequest::default() }.audit(), None),
+            (RevokeKeyRequest { id: "AKIDx".to_owned() }.audit(), Some("key AKIDx")),
+            (subscribe.audit(), Some("all of news")),
+            (redrive(false).audit(), Some("orders to their sources")),
+            (redrive(true).audit(), None),
         ];
-        for (subject, expected) in table {
-            assert_eq!(subject.as_deref(), expected);
+        for (audit, subject) in table {
+            assert_eq!(audit, subject.map(|subject| Audit::Change(subject.to_owned())));
         }
     }
 

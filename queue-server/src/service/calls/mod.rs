@@ -1,8 +1,9 @@
 //! The table of all calls, and the way of a call to the leader that runs it.
 
+pub(super) mod forwarded_calls;
 pub(super) mod forwarding;
-mod macros;
+pub(super) mod leader_call;
 pub(super) mod operations;
-pub(super) mod request_ids;
+mod request_ids;
 pub(super) mod router;
-pub(super) mod table;
+mod table;

@@ -1,139 +1,142 @@
-//! The operations of the service. Most are implemented by the table of calls.
+//! The operations of the service, and how a protocol calls one. The table of calls implements them.
 
-use std::time::Instant;
-
-use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
+use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission;
 
-use crate::service::access::conclusion::Access;
-use crate::service::access::permissions::ServiceRequest;
-use crate::service::calls::forwarding::NamedCall;
+use super::leader_call::{LeaderCall, LeaderContext};
+use super::request_ids::bind_request_id;
+use crate::service::access::admitted_call::AdmittedCall;
+use crate::service::access::audit_log::Audit;
+use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::error::ServiceResult;
-use crate::service::metrics::consumers::consumer_name;
-use crate::service::{Caller, QueueService, Undelivered};
+use crate::service::{Caller, QueueService};
+
+/// The future of the reply to a request of type `R`. Without the box, each caller's future would be
+/// as large as the largest operation.
+pub(crate) type ReplyFuture<'a, R> = BoxFuture<'a, ServiceResult<<R as RequestMessage>::Reply>>;
 
 /// A request that any protocol may make with [`QueueService::call`].
-pub(crate) trait ServiceOperation: ServiceRequest + Sized + Send {
-    type Reply: Send;
-
+pub(crate) trait ServiceOperation: RequestMessage {
     /// Whether the call may wait for messages. Its permission is then checked again at its end.
     const IS_POLL: bool = false;
 
-    fn run(
-        self,
-        service: &QueueService,
-        caller: &Caller,
-    ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send;
+    /// What the caller's key pair must allow.
+    fn permission(&self) -> RequiredPermission<'_>;
 
-    /// Adds what the leader has to know about the caller.
-    fn identify(&mut self, caller: &Caller) {
-        let _ = caller;
-    }
-
-    /// The subject of the audit entry, for calls where only the reply names it.
-    fn audit_subject_from_reply(reply: &Self::Reply) -> Option<String> {
-        let _ = reply;
+    /// The entry in the audit log. Administrative changes and looks at messages have one. Sends,
+    /// receives and acknowledgements have none.
+    fn audit(&self) -> Option<Audit> {
         None
     }
 
+    /// The subject of the audit entry, for calls where only the reply names it.
+    fn audit_subject_from_reply(_reply: &Self::Reply) -> Option<String> {
+        None
+    }
+
+    /// The bytes that are equal in all attempts of one call. Leaves the request unchanged. See
+    /// [`super::request_ids`].
+    fn digest_input(&mut self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    /// Adds what the leader has to know about the caller.
+    fn identify(&mut self, _caller: &Caller) {}
+
     /// Undoes a poll of `queue` whose reply the caller may no longer see.
-    fn take_back(reply: Self::Reply, service: &QueueService, queue: String) {
-        let _ = (reply, service, queue);
-    }
+    fn take_back(_reply: Self::Reply, _service: &QueueService, _queue: String) {}
+
+    /// Runs the request on the node that was called, after the permission was checked.
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self>;
 }
 
-impl ServiceOperation for ReceiveRequest {
-    type Reply = ReceiveReply;
-
-    const IS_POLL: bool = true;
-
-    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<ReceiveReply> {
-        service.receive(self).await
-    }
-
-    fn identify(&mut self, caller: &Caller) {
-        self.consumer = consumer_name(caller);
-    }
-
-    fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {
-        drop(Undelivered::new(service, queue, reply.messages));
-    }
-}
-
-impl ServiceOperation for TakeTransactionChecksRequest {
-    type Reply = TakeTransactionChecksReply;
-
-    const IS_POLL: bool = true;
-
-    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<Self::Reply> {
-        service.take_transaction_checks(self).await
-    }
-}
-
-impl ServiceOperation for BackupRequest {
-    type Reply = BoxStream<'static, ServiceResult<BackupPart>>;
-
-    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<Self::Reply> {
-        service.backup(self).await
-    }
-}
-
-/// The server generates the id, so the audit entry takes it from the reply.
-impl ServiceOperation for CreateKeyRequest {
-    type Reply = CreateKeyReply;
-
-    async fn run(self, service: &QueueService, _: &Caller) -> ServiceResult<CreateKeyReply> {
-        service.create_key(self).await
-    }
-
-    fn audit_subject_from_reply(reply: &CreateKeyReply) -> Option<String> {
-        Some(format!("key {}", reply.id))
-    }
-}
-
-/// Any key pair may read the status, but the blocked messages name queues and topics.
-impl ServiceOperation for StatusRequest {
-    type Reply = StatusReply;
-
-    async fn run(self, service: &QueueService, caller: &Caller) -> ServiceResult<StatusReply> {
-        let mut reply = service.status()?;
-        if !caller.may(Permission::Read, "") {
-            reply.blocked.clear();
-        }
-        Ok(reply)
-    }
+/// The node that was called, and its caller.
+#[derive(Clone, Copy)]
+pub(crate) struct CallContext<'a> {
+    pub(super) service: &'a QueueService,
+    pub(super) caller: &'a Caller,
 }
 
 impl QueueService {
-    /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
-    /// another node fails with `NotLeader` and the address of the leader.
-    pub(crate) async fn call_leader<O>(
+    /// Runs an operation for a caller, and records it in the audit log if its request says so.
+    pub(crate) async fn call<O: ServiceOperation>(
         &self,
         caller: &Caller,
         mut operation: O,
-    ) -> ServiceResult<<O as ServiceOperation>::Reply>
-    where
-        O: ServiceOperation + NamedCall<Reply = <O as ServiceOperation>::Reply>,
-    {
-        let (started, _in_flight) = (Instant::now(), self.node().shutdown().track());
-        let admitted = Self::admit(caller, &mut operation);
-        let access = Access::of(&operation);
-        let result = match admitted.and_then(|()| self.direct_shard(&operation)) {
+    ) -> ServiceResult<O::Reply> {
+        let call = self.admit(caller, &mut operation)?;
+        let result = operation.run(CallContext { service: self, caller }).await;
+        call.conclude::<O>(result)
+    }
+
+    /// As [`Self::call`], for clients that connect to the leaders of queues directly: a call to
+    /// another node fails with `NotLeader` and the address of the leader.
+    pub(crate) async fn call_leader<O: ServiceOperation + LeaderCall>(
+        &self,
+        caller: &Caller,
+        mut operation: O,
+    ) -> ServiceResult<O::Reply> {
+        let call = self.admit(caller, &mut operation)?;
+        let result = match self.direct_shard(&operation) {
             Ok(Some(shard)) => match shard.led() {
-                Some(shard) => operation.run_at_leader(self, shard).boxed().await,
+                Some(shard) => {
+                    operation.run_at_leader(LeaderContext { service: self, shard }).await
+                }
                 None => Err(self.router().redirect(shard.id()).await),
             },
-            Ok(None) => operation.run(self, caller).boxed().await,
+            Ok(None) => operation.run(CallContext { service: self, caller }).await,
             Err(error) => Err(error),
         };
-        let result = self.conclude::<O>(caller, access, result);
-        self.request_durations().record(caller, <O as ServiceRequest>::NAME, started, &result);
-        result
+        call.conclude::<O>(result)
+    }
+
+    /// As [`Self::call`], for a backup, which has a stream in place of a reply.
+    pub(crate) async fn call_backup(
+        &self,
+        caller: &Caller,
+        request: BackupRequest,
+    ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
+        let permission = RequiredPermission::one(Permission::Manage, ALL);
+        let mut call = AdmittedCall::admit(self, caller, "BackupRequest", &permission)?;
+        // A comparison of replicas is not a backup, so it is not audited.
+        if !request.hash_only {
+            call.audit(Audit::Change(format!("shard {}", request.shard)));
+        }
+        let parts = self.backup(request).await;
+        call.finish(parts.as_ref().err());
+        parts
+    }
+
+    /// Checks the caller's permission, and binds the request to the caller.
+    fn admit<'a, O: ServiceOperation>(
+        &'a self,
+        caller: &'a Caller,
+        operation: &mut O,
+    ) -> ServiceResult<AdmittedCall<'a>> {
+        let mut call = AdmittedCall::admit(self, caller, O::NAME, &operation.permission())?;
+        if let Some(audit) = operation.audit() {
+            call.audit(audit);
+        }
+        if O::HAS_REQUEST_ID {
+            bind_request_id(operation, caller.session_owner());
+        }
+        operation.identify(caller);
+        Ok(call)
+    }
+
+    /// Any key pair may read the status, but the blocked messages name queues and topics.
+    pub(super) fn status_for(&self, caller: &Caller) -> ServiceResult<StatusReply> {
+        let mut reply = self.status()?;
+        if !caller.may(Permission::Read, ALL) {
+            reply.blocked.clear();
+        }
+        Ok(reply)
     }
 
     /// Fails with `QueueNotFound` unless the queue exists. Checks no permission.
@@ -154,13 +157,13 @@ impl QueueService {
     }
 
     /// Opens a session for the caller in a shard. The shard uses the session to recognise
-    /// retried requests. Any key suffices, because a session gives no access to a queue.
+    /// retried requests.
     ///
     /// Errors: `NotLeader`.
-    pub(crate) async fn open_session(
+    pub(super) async fn open_session(
         &self,
-        caller: &Caller,
         OpenSessionRequest { shard }: OpenSessionRequest,
+        caller: &Caller,
     ) -> ServiceResult<OpenSessionReply> {
         let (id, owner) = (ShardId(shard), caller.session_owner());
         let session = if id == ShardId::DIRECTORY {

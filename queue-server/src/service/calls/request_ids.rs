@@ -6,69 +6,78 @@
 //! leaves out what may differ between two attempts of one call: the request id itself, how long the
 //! call waits, and its trace.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tercet_machine::key_hash;
+use tercet_proto::Message;
+use tercet_proto::queue::v1::{NewMessage, NewPublication, RequestId};
+use tercet_proto::traces::TRACEPARENT;
+
+use super::operations::ServiceOperation;
+
 /// Adds the owner and the digest to the request id, if the request has one.
-macro_rules! set_owner {
-    ($request:ident: $name:ident, $digest:ident, $owner:ident) => {
-        if let Some(id) = $request.request.take().filter(|id| id.session != 0) {
-            let mut contents = contents!($request $digest);
-            contents.extend_from_slice(stringify!($name).as_bytes());
-            let digest = tercet_machine::key_hash(&contents);
-            $request.request = Some(RequestId { owner: $owner, digest, ..id });
-        }
-    };
+pub(super) fn bind_request_id<O: ServiceOperation>(request: &mut O, owner: u64) {
+    let id = request.request_id();
+    request.set_request_id(None);
+    let Some(id) = id else { return };
+    let mut input = request.digest_input();
+    input.extend_from_slice(O::NAME.as_bytes());
+    request.set_request_id(Some(RequestId { owner, digest: key_hash(&input), ..id }));
 }
 
-/// The bytes that are hashed for the digest. The second argument selects them, and comes from the
-/// table of calls.
-macro_rules! contents {
-    ($request:ident all) => {
-        $request.encode_to_vec()
-    };
-    ($request:ident all_but_wait) => {{
-        let wait_ms = std::mem::take(&mut $request.wait_ms);
-        let bytes = $request.encode_to_vec();
-        $request.wait_ms = wait_ms;
-        bytes
-    }};
-    // Bodies are hashed in place, not copied.
-    ($request:ident messages) => {{
-        let mut bytes = $request.permission().name().as_bytes().to_vec();
-        for message in &mut $request.messages {
-            let body = std::mem::take(&mut message.body);
-            let trace = message.headers.remove_entry(TRACEPARENT);
-            bytes.extend_from_slice(&tercet_machine::key_hash(&body).to_le_bytes());
-            bytes.append(&mut message.encode_length_delimited_to_vec());
-            message.body = body;
-            message.headers.extend(trace);
-        }
-        bytes
-    }};
+/// A message to a queue or a topic.
+pub(super) trait WithBody: Message {
+    fn body_and_headers(&mut self) -> (&mut Bytes, &mut BTreeMap<String, String>);
 }
 
-pub(in crate::service) use {contents, set_owner};
+impl WithBody for NewMessage {
+    fn body_and_headers(&mut self) -> (&mut Bytes, &mut BTreeMap<String, String>) {
+        (&mut self.body, &mut self.headers)
+    }
+}
+
+impl WithBody for NewPublication {
+    fn body_and_headers(&mut self) -> (&mut Bytes, &mut BTreeMap<String, String>) {
+        (&mut self.body, &mut self.headers)
+    }
+}
+
+/// The digest's input for messages to the queue or topic `name`. Their bodies are hashed in place,
+/// not copied.
+pub(super) fn digest_input_of_messages(name: &str, messages: &mut [impl WithBody]) -> Vec<u8> {
+    let mut input = name.as_bytes().to_vec();
+    for message in messages {
+        let (body, headers) = message.body_and_headers();
+        let taken_body = std::mem::take(body);
+        let taken_trace = headers.remove_entry(TRACEPARENT);
+        input.extend_from_slice(&key_hash(&taken_body).to_le_bytes());
+        input.append(&mut message.encode_length_delimited_to_vec());
+        let (body, headers) = message.body_and_headers();
+        *body = taken_body;
+        headers.extend(taken_trace);
+    }
+    input
+}
 
 #[cfg(test)]
 mod tests {
     use tercet_proto::queue::v1::*;
-    use tercet_proto::traces::TRACEPARENT;
 
-    use crate::service::access::permissions::ServiceRequest as _;
+    use super::*;
 
     const ID: RequestId = RequestId { session: 5, sequence: 6, shard: 1, owner: 1, digest: 1 };
 
     /// Returns the digest that the server computes, and checks that it changes only the request id.
-    macro_rules! digest {
-        ($request:expr) => {{
-            let mut request = $request;
-            request.request = Some(ID);
-            let before = request.clone();
-            request.set_request_owner(9);
-            let id = request.request.expect("the request keeps its id");
-            assert_eq!(id, RequestId { owner: 9, digest: id.digest, ..ID });
-            request.request = Some(ID);
-            assert_eq!(request, before, "nothing else changes");
-            id.digest
-        }};
+    fn digest<O: ServiceOperation + PartialEq + std::fmt::Debug>(mut request: O) -> u64 {
+        request.set_request_id(Some(ID));
+        let before = request.clone();
+        bind_request_id(&mut request, 9);
+        let id = request.request_id().expect("the request keeps its id");
+        assert_eq!(id, RequestId { owner: 9, digest: id.digest, ..ID });
+        request.set_request_id(Some(ID));
+        assert_eq!(request, before, "nothing else changes");
+        id.digest
     }
 
     #[test]
@@ -93,20 +102,20 @@ mod tests {
         let ack = AckRequest { queue: queue(), receipts: vec![1], request: None };
         let extend =
             ExtendRequest { queue: queue(), receipts: vec![1], ..ExtendRequest::default() };
-        let first = digest!(send("q", vec![message(b"a", "1")]));
-        assert_eq!(digest!(send("q", vec![message(b"a", "2")])), first);
-        assert_eq!(digest!(receive(1, Some(5))), digest!(receive(1, None)));
+        let first = digest(send("q", vec![message(b"a", "1")]));
+        assert_eq!(digest(send("q", vec![message(b"a", "2")])), first);
+        assert_eq!(digest(receive(1, Some(5))), digest(receive(1, None)));
         let mut digests = [
             first,
-            digest!(send("r", vec![message(b"a", "1")])),
-            digest!(send("q", vec![message(b"b", "1")])),
-            digest!(send("q", vec![message(b"a", "1"), message(b"a", "1")])),
-            digest!(receive(1, None)),
-            digest!(receive(2, None)),
-            digest!(ack),
-            digest!(extend),
-            digest!(PurgeQueueRequest { queue: queue(), request: None }),
-            digest!(DeleteQueueRequest { queue: queue(), request: None }),
+            digest(send("r", vec![message(b"a", "1")])),
+            digest(send("q", vec![message(b"b", "1")])),
+            digest(send("q", vec![message(b"a", "1"), message(b"a", "1")])),
+            digest(receive(1, None)),
+            digest(receive(2, None)),
+            digest(ack),
+            digest(extend),
+            digest(PurgeQueueRequest { queue: queue(), request: None }),
+            digest(DeleteQueueRequest { queue: queue(), request: None }),
         ];
         digests.sort_unstable();
         assert!(digests.windows(2).all(|pair| pair[0] != pair[1]), "{digests:?}");

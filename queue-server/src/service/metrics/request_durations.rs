@@ -9,7 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::service::Caller;
-use crate::service::error::ServiceResult;
+use crate::service::error::ServiceError;
 
 /// Upper bounds in seconds. The last one is the longest wait of a receive.
 const BUCKETS: [f64; 14] =
@@ -30,17 +30,17 @@ impl Default for RequestDurations {
 impl RequestDurations {
     /// Records a request that has just ended. `request` is the name of its type, such as
     /// `SendRequest`.
-    pub(in crate::service) fn record<T>(
+    pub(in crate::service) fn record(
         &self,
         caller: &Caller,
         request: &'static str,
         started: Instant,
-        result: &ServiceResult<T>,
+        failure: Option<&ServiceError>,
     ) {
         let labels = [
             ("protocol", caller.origin.protocol),
             ("operation", request.strip_suffix("Request").unwrap_or(request)),
-            ("outcome", result.as_ref().err().map_or("ok", |error| error.outcome().name())),
+            ("outcome", failure.map_or("ok", |error| error.outcome().name())),
         ];
         self.0.get_or_create(&labels).observe(started.elapsed().as_secs_f64());
     }

@@ -12,7 +12,7 @@ use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
 
 use crate::service::access::permissions::is_in_scope;
-use crate::service::calls::forwarding::LeaderCall;
+use crate::service::calls::leader_call::LeaderCall;
 use crate::service::convert::topic_summary;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::{Caller, QueueService};

@@ -1,0 +1,92 @@
+//! The calls that only nodes make.
+
+use futures::FutureExt as _;
+use tercet_proto::queue::v1::*;
+use tercet_proto::rpc::RequestMessage;
+use tercet_queue_core::NameKind;
+
+use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
+use crate::service::calls::operations::ReplyFuture;
+use crate::service::messages::receive::ReturnMessagesRequest;
+use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
+use crate::service::topics::{FencedCreateTopic, SubscriberRequest};
+
+impl RequestMessage for FencedCreateQueue {
+    type Reply = CreateQueueReply;
+
+    const NAME: &'static str = "FencedCreateQueue";
+}
+
+impl LeaderCall for FencedCreateQueue {
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.create_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl RequestMessage for GetAttributesRequest {
+    type Reply = QueueAttributes;
+
+    const NAME: &'static str = "GetAttributesRequest";
+}
+
+impl LeaderCall for GetAttributesRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.get_attributes_in(leader.shard, self).boxed()
+    }
+}
+
+impl RequestMessage for ReturnMessagesRequest {
+    type Reply = ();
+
+    const NAME: &'static str = "ReturnMessagesRequest";
+}
+
+impl LeaderCall for ReturnMessagesRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.return_messages_in(leader.shard, self).boxed()
+    }
+}
+
+impl RequestMessage for FencedCreateTopic {
+    type Reply = CreateTopicReply;
+
+    const NAME: &'static str = "FencedCreateTopic";
+}
+
+impl LeaderCall for FencedCreateTopic {
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.create_topic_in(leader.shard, self).boxed()
+    }
+}
+
+impl RequestMessage for SubscriberRequest {
+    type Reply = String;
+
+    const NAME: &'static str = "SubscriberRequest";
+}
+
+impl LeaderCall for SubscriberRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Topic, &self.topic))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.answer_subscriber_in(leader.shard, self).boxed()
+    }
+}

@@ -1,0 +1,283 @@
+//! The calls that send, receive and settle messages.
+
+use futures::FutureExt as _;
+use std::time::Duration;
+use tercet_proto::Message as _;
+use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::NameKind;
+use tercet_queue_directory::Permission::{Receive, Send};
+
+use crate::service::access::permissions::RequiredPermission;
+use crate::service::calls::forwarding::LEADER_TIMEOUT;
+use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
+use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::request_ids::digest_input_of_messages;
+use crate::service::metrics::consumers::consumer_name;
+use crate::service::{Caller, QueueService, Undelivered};
+
+impl ServiceOperation for SendRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Send, &self.queue)
+    }
+
+    fn digest_input(&mut self) -> Vec<u8> {
+        digest_input_of_messages(&self.queue, &mut self.messages)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for SendRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !self.idempotency_key.is_empty()
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.send_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for ReceiveRequest {
+    const IS_POLL: bool = true;
+
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Receive, &self.queue)
+    }
+
+    fn digest_input(&mut self) -> Vec<u8> {
+        let wait_ms = std::mem::take(&mut self.wait_ms);
+        let input = self.encode_to_vec();
+        self.wait_ms = wait_ms;
+        input
+    }
+
+    fn identify(&mut self, caller: &Caller) {
+        self.consumer = consumer_name(caller);
+    }
+
+    fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {
+        drop(Undelivered::new(service, queue, reply.messages));
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.receive(self).boxed()
+    }
+}
+
+impl LeaderCall for ReceiveRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn wait(&self) -> Duration {
+        // The queue's default wait has the same upper limit.
+        Duration::from_millis(self.wait_ms.unwrap_or(MAX_WAIT_MS).into())
+    }
+
+    fn shorten_wait(&mut self, waited: Duration) {
+        self.wait_ms = match self.wait_ms {
+            Some(wait_ms) => Some(remaining_ms(wait_ms, waited)),
+            // Only the leader knows the default wait. A poll that has used much of it waits no more.
+            None => (waited > LEADER_TIMEOUT).then_some(0),
+        };
+        self.first_attempt = false;
+    }
+
+    /// A receive without a key is a new one. Nobody gets the messages of the lost answer; they become
+    /// visible when their leases end, as they do if the client polls again.
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.receive_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for AckRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Receive, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for AckRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.ack_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for ExtendRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Receive, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for ExtendRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.extend_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for ReleaseRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Receive, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for ReleaseRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.release_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for SettleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Receive, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for SettleRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.settle_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for PublishRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Send, &self.topic)
+    }
+
+    fn digest_input(&mut self) -> Vec<u8> {
+        digest_input_of_messages(&self.topic, &mut self.messages)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for PublishRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Topic, &self.topic))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !self.idempotency_key.is_empty()
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.publish_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for ConfirmHalfRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Send, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for ConfirmHalfRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.confirm_half_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for TakeTransactionChecksRequest {
+    const IS_POLL: bool = true;
+
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Send, &self.queue)
+    }
+
+    fn digest_input(&mut self) -> Vec<u8> {
+        let wait_ms = std::mem::take(&mut self.wait_ms);
+        let input = self.encode_to_vec();
+        self.wait_ms = wait_ms;
+        input
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.take_transaction_checks(self).boxed()
+    }
+}
+
+impl LeaderCall for TakeTransactionChecksRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn wait(&self) -> Duration {
+        Duration::from_millis(self.wait_ms.into())
+    }
+
+    fn shorten_wait(&mut self, waited: Duration) {
+        self.wait_ms = remaining_ms(self.wait_ms, waited);
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.take_transaction_checks_in(leader.shard, self).boxed()
+    }
+}
+
+/// Any key suffices, because a session gives no access to a queue.
+impl ServiceOperation for OpenSessionRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::AnyKey
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.open_session(self, context.caller).boxed()
+    }
+}
+
+/// What is left of a wait.
+fn remaining_ms(wait_ms: u32, waited: Duration) -> u32 {
+    wait_ms.saturating_sub(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX))
+}

@@ -1,0 +1,301 @@
+//! The calls about queues, their schedules and their migrations.
+
+use futures::FutureExt as _;
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::NameKind;
+use tercet_queue_directory::Permission::{Manage, Read};
+
+use crate::service::access::audit_log::Audit;
+use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
+use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+
+impl ServiceOperation for LocateRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        let name = if self.topic.is_empty() { &self.queue } else { &self.topic };
+        RequiredPermission::one(Read, name)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.locate(self).boxed()
+    }
+}
+
+impl ServiceOperation for CreateQueueRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(self.queue.clone()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.create_queue(self).boxed()
+    }
+}
+
+impl ServiceOperation for ListQueuesRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::AnyKey
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.list_queues(self, context.caller).boxed()
+    }
+}
+
+impl LeaderCall for ListQueuesRequest {
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.list_queues_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for GetQueueRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Read, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for GetQueueRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.get_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for SetQueueAttributesRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(self.queue.clone()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for SetQueueAttributesRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.set_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for DeleteQueueRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(self.queue.clone()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.delete_queue(self).boxed()
+    }
+}
+
+impl LeaderCall for DeleteQueueRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.delete_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for PurgeQueueRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(self.queue.clone()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for PurgeQueueRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.purge_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for PutScheduleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::manage(&self.queue, Some([self.queue.as_str()]))
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        let name = self.schedule.as_ref().map_or("", |schedule| &schedule.name);
+        Some(Audit::Change(format!("{name:.80} of {}", self.queue)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for PutScheduleRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.put_schedule_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for ListSchedulesRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for ListSchedulesRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.list_schedules_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for DeleteScheduleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for DeleteScheduleRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.delete_schedule_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for MigrateQueueRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("{} to shard {}", self.queue, self.shard)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.migrate_queue(self).boxed()
+    }
+}
+
+impl LeaderCall for MigrateQueueRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.migrate_queue_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for CancelMigrationRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(self.queue.clone()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.at_leader(self).boxed()
+    }
+}
+
+impl LeaderCall for CancelMigrationRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.cancel_migration_in(leader.shard, self).boxed()
+    }
+}
+
+impl ServiceOperation for GetMigrationRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Read, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.get_migration(self).boxed()
+    }
+}
+
+impl LeaderCall for GetMigrationRequest {
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
+        leader.service.get_migration_in(leader.shard, self).boxed()
+    }
+}
+
+fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
+    [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
+}
