@@ -12,7 +12,9 @@
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
+use std::time::Duration;
 
+use crate::attributes::tag_attributes;
 use crate::queue::v1::{Backoff, Rate, TenantLimits};
 
 /// The message attribute with the priority, 0 to 9.
@@ -22,9 +24,6 @@ pub const DELIVER_AT: &str = "tercet.deliver-at";
 /// The message attribute with a key that only one message of a queue can have.
 pub const UNIQUE_KEY: &str = "tercet.unique-key";
 
-/// The settings of a queue. Through SQS each is the tag `tercet:NAME`.
-pub const SETTINGS: [&str; 6] =
-    ["max-in-flight", "max-rate", "tenant-max-in-flight", "tenant-max-rate", "backoff", "paused"];
 /// Metadata with this prefix is the server's own. It has the spelling of a tag of SQS.
 pub const SPELLING_PREFIX: &str = "spelling:";
 
@@ -39,7 +38,7 @@ pub fn setting_of_tag(key: &str) -> Option<&str> {
     let (prefix, name) = key.split_at_checked("tercet:".len())?;
     let is_setting = || {
         let name = name.to_ascii_lowercase();
-        SETTINGS.contains(&name.as_str()) || name.starts_with("tenant:")
+        tag_attributes().any(|attribute| attribute.name == name) || name.starts_with("tenant:")
     };
     let is_meant = prefix.eq_ignore_ascii_case("tercet:")
         || (prefix.eq_ignore_ascii_case("tercet.") && is_setting());
@@ -57,6 +56,21 @@ pub fn parse_count(text: &str) -> Result<u32, String> {
 #[must_use]
 pub fn format_count(count: u32) -> String {
     if count == 0 { NONE.to_owned() } else { count.to_string() }
+}
+
+/// Parses `30s`, `24h` or `1d 12h`.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; write a number and a unit, such as 30s or 24h"))
+}
+
+/// Parses a duration of whole seconds.
+pub fn parse_seconds(text: &str) -> Result<u32, String> {
+    let duration = parse_duration(text)?;
+    let seconds = u32::try_from(duration.as_secs()).ok();
+    seconds
+        .filter(|_| duration.subsec_nanos() == 0)
+        .ok_or_else(|| "write whole seconds, such as 30s or 24h".to_owned())
 }
 
 fn positive(text: &str) -> Option<u32> {

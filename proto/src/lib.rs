@@ -4,6 +4,7 @@
 //!
 //! See `proto/README.md` for the services and for the outcomes of failed calls.
 
+pub mod attributes;
 pub mod codec;
 pub mod controls;
 pub mod credentials;

@@ -51,9 +51,10 @@ function Notes({ queue, details }) {
   `;
 }
 
-function Buttons({ queue, details: { attributes, may_manage: mayManage } }) {
+function Buttons({ queue, details }) {
+  const { attributes, attribute_fields: fields, may_manage: mayManage } = details;
   const button = (label, dialog, className = "") =>
-    html`<${DialogButton} ...${{ label, dialog, queue, attributes }} class=${className} />`;
+    html`<${DialogButton} ...${{ label, dialog, queue, attributes, fields }} class=${className} />`;
   const tests = [button("Send", SendDialog), button("Receive", ReceiveDialog)];
   if (!mayManage) return tests;
   const toggle = () => post("queue/update", { queue, attributes: { paused: !attributes.paused } });

@@ -3,34 +3,25 @@
 import { html, useState } from "./vendor/preact.js";
 import { post } from "./api.js";
 import { Card, Properties, QueueLink } from "./components.js";
-import { formatBytes, formatDateTime, formatDuration, route } from "./format.js";
+import { formatBytes, formatCount, formatDateTime, formatDuration, route } from "./format.js";
 import { Checkbox, Field, FormDialog } from "./forms.js";
 
-/** The limits on delivery: attribute, label and example. Their values are texts, or "none". */
-const LIMITS = [
-  ["max_in_flight", "Maximum in flight", "5"],
-  ["max_rate", "Maximum rate", "10/s"],
-  ["tenant_max_in_flight", "In flight for each tenant", "5"],
-  ["tenant_max_rate", "Rate for each tenant", "600/m"],
-  ["backoff", "Backoff", "1s..10m"],
-];
-const NUMBERS = [
-  ["lease_s", "Visibility timeout in seconds"],
-  ["delay_s", "Delivery delay in seconds"],
-  ["poll_wait_s", "Receive wait time in seconds"],
-  ["retention_s", "Retention in seconds"],
-  ["max_message_bytes", "Maximum message size in bytes"],
-  ["max_messages", "Maximum number of messages"],
-  ["dedup_window_s", "Deduplication window in seconds"],
-  ["rewind_s", "Rewind in seconds"],
-];
-const SWITCHES = [
-  ["trace", "Record message timelines"],
-  ["group_batches", "Several messages of a group in one receive"],
-  ["dedup_per_group", "Deduplicate within each group"],
-];
+const formatSeconds = (seconds) =>
+  seconds > 0 && seconds % 60 === 0 ? formatDuration(seconds * 1000) : `${seconds} s`;
 
-const formatSeconds = (seconds) => seconds && formatDuration(seconds * 1000);
+/**
+ * The kinds of attributes. The server lists each attribute with its name, label and kind. A kind
+ * with an `example` is a text or "none", one with a `unit` is a number, and the rest are switches.
+ */
+const KINDS = {
+  messages: { unit: "", format: formatCount },
+  bytes: { unit: " in bytes", format: formatBytes },
+  seconds: { unit: " in seconds", format: formatSeconds },
+  limit: { example: "5", format: String },
+  rate: { example: "10/s", format: String },
+  backoff: { example: "1s..10m", format: String },
+  switch: { format: () => "on" },
+};
 
 const tenantLines = (tenants) => Object.entries(tenants).map((pair) => pair.join(": "));
 
@@ -49,7 +40,10 @@ export function Settings({ details }) {
   const { attributes, dead_letter_sources: sources } = details;
   const policy = attributes.dead_letter;
   const pairs = [
-    ["Visibility timeout", `${attributes.lease_s} s`],
+    ...details.attribute_fields
+      .filter(({ name }) => ![false, "none"].includes(attributes[name]))
+      .map(({ name, label, kind }) => [label, KINDS[kind].format(attributes[name])]),
+    ["Single tenants", tenantLines(attributes.tenants).join("; ")],
     [
       "Dead-letter queue",
       policy
@@ -61,14 +55,6 @@ export function Settings({ details }) {
       sources.length &&
         sources.map((name, index) => html`${index ? ", " : ""}<${QueueLink} name=${name} />`),
     ],
-    ...LIMITS.map(([name, label]) => [label, attributes[name] !== "none" && attributes[name]]),
-    ["Single tenants", tenantLines(attributes.tenants).join("; ")],
-    ["Delivery delay", formatSeconds(attributes.delay_s)],
-    ["Receive wait time", formatSeconds(attributes.poll_wait_s)],
-    ["Retention", formatSeconds(attributes.retention_s)],
-    ["Rewind", formatSeconds(attributes.rewind_s)],
-    ["Maximum message size", formatBytes(attributes.max_message_bytes)],
-    ["Timelines", attributes.trace ? "on" : "off"],
     ["Bytes sent", formatBytes(details.counters.sent_bytes)],
     ["Created", formatDateTime(details.created_ms)],
     ["Shard", String(details.shard)],
@@ -78,6 +64,21 @@ export function Settings({ details }) {
 
 function NumberField({ value, ...props }) {
   return html`<${Field} type="number" min="0" defaultValue=${value} ...${props} />`;
+}
+
+function AttributeField({ field: { name, label, kind }, value }) {
+  const { unit, example } = KINDS[kind];
+  if (example) {
+    return html`<${Field}
+      label=${label}
+      name=${name}
+      placeholder="none, or such as ${example}"
+      defaultValue=${value === "none" ? "" : value}
+    />`;
+  }
+  return unit === undefined
+    ? html`<${Checkbox} label=${label} name=${name} defaultChecked=${value} />`
+    : html`<${NumberField} label=${label + unit} name=${name} value=${value} required />`;
 }
 
 function DeadLetterFields({ policy }) {
@@ -105,8 +106,8 @@ const deadLetterPolicy = ({ target, unit, max_times }) =>
 
 export function CreateQueueDialog({ onClose }) {
   async function create(values) {
-    const { queue, lease_s, trace } = values;
-    const attributes = { lease_s, trace, dead_letter: deadLetterPolicy(values) };
+    const { queue, visibility_timeout_s, trace } = values;
+    const attributes = { visibility_timeout_s, trace, dead_letter: deadLetterPolicy(values) };
     await post("queue/create", { queue, attributes });
     location.hash = route("queue", queue);
   }
@@ -117,7 +118,11 @@ export function CreateQueueDialog({ onClose }) {
       </p>
       <div class="fields">
         <${Field} label="Name" name="queue" required />
-        <${NumberField} label="Visibility timeout in seconds" name="lease_s" placeholder="30" />
+        <${NumberField}
+          label="Visibility timeout in seconds"
+          name="visibility_timeout_s"
+          placeholder="30"
+        />
         <${DeadLetterFields} />
         <${Checkbox} label="Record message timelines" name="trace" />
       </div>
@@ -135,11 +140,11 @@ function changedEntries(before, after) {
 }
 
 /** Only what was edited is sent, so that the changes of others stay. */
-function editedAttributes(before, values) {
+function editedAttributes(fields, before, values) {
   const { first_check_s, max_checks = 0 } = values;
   const after = Object.fromEntries([
-    ...[...NUMBERS, ...SWITCHES, ["paused"]].map(([name]) => [name, values[name]]),
-    ...LIMITS.map(([name]) => [name, values[name] ?? "none"]),
+    // Only a text can be left empty.
+    ...fields.map(({ name }) => [name, values[name] ?? "none"]),
     ["dead_letter", deadLetterPolicy(values)],
     ["transaction", first_check_s ? { first_check_s, max_checks } : null],
   ]);
@@ -153,26 +158,20 @@ function editedAttributes(before, values) {
   };
 }
 
-export function EditQueueDialog({ queue, attributes: latest, onClose }) {
+export function EditQueueDialog({ queue, attributes: latest, fields, onClose }) {
   const [attributes] = useState(latest);
-  const save = async (values) =>
-    void (await post("queue/update", { queue, attributes: editedAttributes(attributes, values) }));
-  const limit = (/** @type {string[]} */ [name, label, example]) =>
-    html`<${Field}
-      label=${label}
-      name=${name}
-      placeholder="none, or such as ${example}"
-      defaultValue=${attributes[name] === "none" ? "" : attributes[name]}
-    />`;
-  const number = (/** @type {string[]} */ [name, label]) =>
-    html`<${NumberField} label=${label} name=${name} value=${attributes[name]} required />`;
-  const checkbox = (/** @type {string[]} */ [name, label]) =>
-    html`<${Checkbox} label=${label} name=${name} defaultChecked=${attributes[name]} />`;
+  async function save(values) {
+    await post("queue/update", { queue, attributes: editedAttributes(fields, attributes, values) });
+  }
+  const input = (field) =>
+    html`<${AttributeField} field=${field} value=${attributes[field.name]} />`;
+  const ofDelivery = fields.filter((field) => field.controls_delivery);
+  const ofMessages = fields.filter((field) => !field.controls_delivery);
   return html`
     <${FormDialog} title="Edit ${queue}" actions=${[["Save", save]]} onClose=${onClose}>
       <h3>Delivery</h3>
       <div class="fields">
-        ${LIMITS.map(limit)} ${checkbox(["paused", "Paused"])}
+        ${ofDelivery.map(input)}
         <label class="field full"
           >Limits of single tenants, one in each line<textarea
             name="tenants"
@@ -185,7 +184,7 @@ export function EditQueueDialog({ queue, attributes: latest, onClose }) {
       </div>
       <h3>Messages</h3>
       <div class="fields">
-        ${NUMBERS.map(number)}
+        ${ofMessages.filter(({ kind }) => kind !== "switch").map(input)}
         <${NumberField}
           label="First transaction check in seconds"
           name="first_check_s"
@@ -197,7 +196,7 @@ export function EditQueueDialog({ queue, attributes: latest, onClose }) {
           name="max_checks"
           value=${attributes.transaction?.max_checks}
         />
-        <div class="full">${SWITCHES.map(checkbox)}</div>
+        <div class="full">${ofMessages.filter(({ kind }) => kind === "switch").map(input)}</div>
       </div>
     <//>
   `;

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use tercet_proto::controls::{parse_duration as duration, parse_seconds as seconds};
+
 /// The end of the year 9999 in milliseconds of Unix time. RFC 3339 cannot express a later time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 pub(crate) const SECONDS_PER_DAY: u64 = 86_400;
@@ -17,21 +19,6 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("GB", 1_000_000_000),
     ("TB", 1_000_000_000_000),
 ];
-
-/// Parses `30s`, `24h` or `1d 12h`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write a number and a unit, such as 30s or 24h"))
-}
-
-/// Parses a duration of whole seconds.
-pub fn seconds(text: &str) -> Result<u32, String> {
-    let duration = duration(text)?;
-    let seconds = u32::try_from(duration.as_secs()).ok();
-    seconds
-        .filter(|_| duration.subsec_nanos() == 0)
-        .ok_or_else(|| "write whole seconds, such as 30s or 24h".to_owned())
-}
 
 /// Parses an RFC 3339 time, or a duration before now such as `-1h`. Returns milliseconds of Unix
 /// time.

@@ -4,19 +4,19 @@
 //! exports a new queue and topic, and finds no setting.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use serde::de::Error as _;
+use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tercet_client::{
     ContentFormat, DeadLetterCount, DeadLetterPolicy, Endpoint, FilterKind, FilterScope,
-    GetQueueReply, GetTopicReply, MessageAttribute, QueueAttributes, QueueBackoff, Rate,
-    RetryStrategy, Schedule, SignatureVersion, Subscription, TenantLimits, TopicAttributes,
-    TransactionPolicy,
+    GetQueueReply, GetTopicReply, MessageAttribute, QueueAttributes, RetryStrategy, Schedule,
+    SignatureVersion, Subscription, TenantLimits, TopicAttributes, TransactionPolicy,
 };
-use tercet_proto::controls::{SETTINGS, SPELLING_PREFIX, parse_count, setting_of_tag};
+use tercet_proto::attributes::{self, ATTRIBUTES, Attribute, Field, Value, tag_attributes};
+use tercet_proto::controls::{SPELLING_PREFIX, setting_of_tag};
 
 use crate::queue::{DEFAULT_ATTRIBUTE_TYPE, attribute};
 use crate::units;
@@ -26,7 +26,7 @@ pub(super) type Metadata = BTreeMap<String, String>;
 const TAG_PREFIX: &str = "tag:";
 const CONTENT_DEDUP_KEY: &str = "sqs:ContentBasedDeduplication";
 const DELIVERY_POLICY_KEY: &str = "sns:DeliveryPolicy";
-const FIFO_DEDUP_WINDOW: Seconds = Seconds(300);
+const NEEDS_UNIT: &str = "write a text with a unit, such as \"30s\"";
 
 /// Queues and topics by their names.
 #[derive(Debug, Default, Deserialize)]
@@ -36,34 +36,20 @@ pub(super) struct Definitions {
     pub(super) topics: BTreeMap<String, TopicDefinition>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+/// A queue. Its fields are read in [`QueueVisitor`].
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) struct QueueDefinition {
-    visibility_timeout: Seconds,
-    delay: Seconds,
-    wait: Seconds,
-    retention: Seconds,
-    rewind: Seconds,
-    max_messages: u64,
-    max_message_bytes: u32,
+    /// The attributes with a single value. Those that the file omits are absent until
+    /// [`Self::completed`].
+    #[serde(flatten, serialize_with = "serialize_single_values")]
+    single_values: Box<QueueAttributes>,
     pub(super) dead_letter_queue: Option<String>,
     pub(super) dead_letter_after: Option<u32>,
     dead_letter_count: Count,
-    /// This default and the next depend on the name; see [`Self::completed`].
-    dedup_window: Option<Seconds>,
-    group_batches: Option<bool>,
-    dedup_per_group: bool,
     pub(super) content_dedup: bool,
     transaction: Option<Transaction>,
-    max_in_flight: InFlightLimit,
-    max_rate: Text<Rate>,
-    tenant_max_in_flight: InFlightLimit,
-    tenant_max_rate: Text<Rate>,
     tenants: BTreeMap<String, Text<TenantLimits>>,
-    backoff: Text<QueueBackoff>,
-    /// Without one in the file, the queue keeps its own; see [`Self::keep_pauses`].
-    paused: Option<bool>,
-    trace: bool,
     tags: Metadata,
     pub(super) metadata: Metadata,
     #[serde(skip_serializing)]
@@ -201,32 +187,13 @@ impl TryFrom<toml::Value> for Seconds {
     type Error = String;
 
     fn try_from(value: toml::Value) -> Result<Self, String> {
-        units::seconds(value.as_str().ok_or("write a text with a unit, such as \"30s\"")?).map(Self)
+        units::seconds(value.as_str().ok_or(NEEDS_UNIT)?).map(Self)
     }
 }
 
 impl From<Seconds> for String {
     fn from(Seconds(seconds): Seconds) -> Self {
         units::format_duration_ms(u64::from(seconds) * 1_000)
-    }
-}
-
-/// A limit on messages in flight, written as a number or as `"none"`.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-#[serde(try_from = "toml::Value", into = "toml::Value")]
-struct InFlightLimit(u32);
-
-impl TryFrom<toml::Value> for InFlightLimit {
-    type Error = String;
-
-    fn try_from(value: toml::Value) -> Result<Self, String> {
-        parse_count(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)).map(Self)
-    }
-}
-
-impl From<InFlightLimit> for toml::Value {
-    fn from(InFlightLimit(count): InFlightLimit) -> Self {
-        if count == 0 { "none".into() } else { count.into() }
     }
 }
 
@@ -268,46 +235,129 @@ impl<'de> Deserialize<'de> for Json {
     }
 }
 
-impl Default for QueueDefinition {
-    fn default() -> Self {
-        Self {
-            visibility_timeout: Seconds(30),
-            delay: Seconds(0),
-            wait: Seconds(0),
-            retention: Seconds(4 * 86_400),
-            rewind: Seconds(0),
-            max_messages: 100_000_000,
-            max_message_bytes: 1 << 20,
-            dead_letter_queue: None,
-            dead_letter_after: None,
-            dead_letter_count: Count::Receives,
-            dedup_window: None,
-            group_batches: None,
-            dedup_per_group: false,
-            content_dedup: false,
-            transaction: None,
-            max_in_flight: InFlightLimit::default(),
-            max_rate: Text::default(),
-            tenant_max_in_flight: InFlightLimit::default(),
-            tenant_max_rate: Text::default(),
-            tenants: BTreeMap::new(),
-            backoff: Text::default(),
-            paused: None,
-            trace: false,
-            tags: Metadata::new(),
-            metadata: Metadata::new(),
-            schedules: BTreeMap::new(),
+fn serialize_single_values<S: Serializer>(
+    queue: &QueueAttributes,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let values = ATTRIBUTES.iter().filter_map(|it| Some((it.name, toml_value(&it.get(queue)?))));
+    serializer.collect_map(values)
+}
+
+fn toml_value(value: &Value) -> toml::Value {
+    match *value {
+        Value::Number(number) => i64::try_from(number).unwrap_or(i64::MAX).into(),
+        Value::Limit(count @ 1..) => count.into(),
+        Value::Switch(is_on) => is_on.into(),
+        Value::Seconds(_) | Value::Limit(0) | Value::Text(_) => value.to_string().into(),
+    }
+}
+
+/// Reads the value of an attribute into a queue.
+struct SingleValue<'a> {
+    attribute: &'static Attribute,
+    queue: &'a mut QueueAttributes,
+}
+
+impl<'de> DeserializeSeed<'de> for SingleValue<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        let text = match (toml::Value::deserialize(deserializer)?, &self.attribute.field) {
+            (toml::Value::String(text), _) => text,
+            (_, Field::Seconds(_)) => return Err(D::Error::custom(NEEDS_UNIT)),
+            (other, _) => other.to_string(),
+        };
+        self.attribute.set(self.queue, &text).map_err(D::Error::custom)
+    }
+}
+
+/// The key of a setting of a queue.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+enum QueueKey {
+    SingleValue(&'static Attribute),
+    Other(OtherKey),
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum OtherKey {
+    DeadLetterQueue,
+    DeadLetterAfter,
+    DeadLetterCount,
+    ContentDedup,
+    Transaction,
+    Tenants,
+    Tags,
+    Metadata,
+    Schedules,
+}
+
+impl TryFrom<String> for QueueKey {
+    type Error = String;
+
+    fn try_from(key: String) -> Result<Self, String> {
+        if let Some(attribute) = Attribute::named(&key) {
+            return Ok(Self::SingleValue(attribute));
         }
+        <OtherKey as ValueEnum>::from_str(&key, false).map(Self::Other).map_err(|_| {
+            let others = OtherKey::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+            let mut keys: Vec<_> = ATTRIBUTES.iter().map(|it| it.name.to_owned()).collect();
+            keys.extend(others.map(|other| other.get_name().to_owned()));
+            format!("unknown field `{key}`, expected one of `{}`", keys.join("`, `"))
+        })
+    }
+}
+
+/// Reads a queue key by key. With serde's `flatten`, an error would not point to its line.
+struct QueueVisitor;
+
+impl<'de> Visitor<'de> for QueueVisitor {
+    type Value = QueueDefinition;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a table with the settings of a queue")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut table: A) -> Result<QueueDefinition, A::Error> {
+        let mut queue = QueueDefinition::default();
+        while let Some(key) = table.next_key()? {
+            let other = match key {
+                QueueKey::SingleValue(attribute) => {
+                    let queue = &mut *queue.single_values;
+                    table.next_value_seed(SingleValue { attribute, queue })?;
+                    continue;
+                }
+                QueueKey::Other(other) => other,
+            };
+            match other {
+                OtherKey::DeadLetterQueue => queue.dead_letter_queue = table.next_value()?,
+                OtherKey::DeadLetterAfter => queue.dead_letter_after = table.next_value()?,
+                OtherKey::DeadLetterCount => queue.dead_letter_count = table.next_value()?,
+                OtherKey::ContentDedup => queue.content_dedup = table.next_value()?,
+                OtherKey::Transaction => queue.transaction = table.next_value()?,
+                OtherKey::Tenants => queue.tenants = table.next_value()?,
+                OtherKey::Tags => queue.tags = table.next_value()?,
+                OtherKey::Metadata => queue.metadata = table.next_value()?,
+                OtherKey::Schedules => queue.schedules = table.next_value()?,
+            }
+        }
+        Ok(queue)
+    }
+}
+
+impl<'de> Deserialize<'de> for QueueDefinition {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(QueueVisitor)
     }
 }
 
 impl QueueDefinition {
-    /// Fills in the defaults that the fields cannot have, and drops tenants without limits.
+    /// Fills in the defaults, which depend on the name, and drops tenants without limits.
     pub(super) fn completed(mut self, name: &str) -> Self {
-        let is_fifo = name.ends_with(".fifo");
-        self.dedup_window.get_or_insert(if is_fifo { FIFO_DEDUP_WINDOW } else { Seconds(0) });
-        self.group_batches.get_or_insert(is_fifo);
-        self.paused.get_or_insert(false);
+        let defaults = attributes::defaults(name.ends_with(".fifo"));
+        for attribute in ATTRIBUTES {
+            attribute.fill_from(&mut self.single_values, &defaults);
+        }
         self.tenants.retain(|_, Text(limits)| *limits != TenantLimits::default());
         self
     }
@@ -315,7 +365,7 @@ impl QueueDefinition {
     /// Takes over the pauses of `before`, so that a deployment does not undo what an operator did in
     /// an incident. Only `paused = false` ends the pause of a queue.
     pub(super) fn keep_pauses(&mut self, before: &Self) {
-        self.paused = self.paused.or(before.paused);
+        self.single_values.paused = self.single_values.paused.or(before.single_values.paused);
         for (tenant, _) in before.tenants.iter().filter(|(_, Text(limits))| limits.paused) {
             let Text(limits) = self.tenants.entry(tenant.clone()).or_default();
             limits.paused = true;
@@ -329,10 +379,11 @@ impl QueueDefinition {
         }
         self.tags.keys().try_for_each(|tag| {
             let Some(name) = setting_of_tag(tag) else { return Ok(()) };
+            let settings: Vec<&str> = tag_attributes().map(|attribute| attribute.name).collect();
             let setting = match name.strip_prefix("tenant:") {
                 Some(tenant) => format!("the setting tenants.{tenant:?}"),
-                None if SETTINGS.contains(&name) => format!("the setting {name}"),
-                None => format!("one of {} and tenants", SETTINGS.join(", ")),
+                None if settings.contains(&name) => format!("the setting {name}"),
+                None => format!("one of {} and tenants", settings.join(", ")),
             };
             Err(format!("the tag {tag}; in a file, use {setting}"))
         })
@@ -343,22 +394,13 @@ impl QueueDefinition {
         let policy = queue.dead_letter.take().filter(|policy| !policy.queue.is_empty());
         queue.metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
         Self {
-            visibility_timeout: Seconds(queue.lease_s()),
-            delay: Seconds(queue.delay_s()),
-            wait: Seconds(queue.poll_wait_s()),
-            retention: Seconds(queue.retention_s()),
-            rewind: Seconds(queue.rewind_s()),
-            max_messages: queue.max_messages(),
-            max_message_bytes: queue.max_message_bytes(),
+            single_values: Box::new(attributes::single_values(&queue)),
             dead_letter_after: policy.as_ref().map(|policy| policy.max_times),
             dead_letter_count: policy
                 .as_ref()
                 .map(|policy| Count::of(policy.count()))
                 .unwrap_or_default(),
             dead_letter_queue: policy.map(|policy| policy.queue),
-            dedup_window: queue.dedup_window_s.map(Seconds),
-            group_batches: queue.group_batches,
-            dedup_per_group: queue.dedup_per_group(),
             content_dedup: queue
                 .metadata
                 .remove(CONTENT_DEDUP_KEY)
@@ -367,14 +409,7 @@ impl QueueDefinition {
                 first_check: Seconds(policy.first_check_s),
                 max_checks: policy.max_checks,
             }),
-            max_in_flight: InFlightLimit(queue.max_in_flight()),
-            max_rate: Text(queue.max_rate.unwrap_or_default()),
-            tenant_max_in_flight: InFlightLimit(queue.tenant_max_in_flight()),
-            tenant_max_rate: Text(queue.tenant_max_rate.unwrap_or_default()),
             tenants: queue.tenants.iter().map(|(name, it)| (name.clone(), Text(*it))).collect(),
-            backoff: Text(queue.backoff.unwrap_or_default()),
-            paused: Some(queue.paused()),
-            trace: queue.trace(),
             tags: take_tags(&mut queue.metadata),
             metadata: queue.metadata,
             schedules: BTreeMap::new(),
@@ -388,31 +423,15 @@ impl QueueDefinition {
         });
         let content_dedup = self.content_dedup.then(|| (CONTENT_DEDUP_KEY, true.to_string()));
         QueueAttributes {
-            lease_s: Some(self.visibility_timeout.0),
-            delay_s: Some(self.delay.0),
-            poll_wait_s: Some(self.wait.0),
-            retention_s: Some(self.retention.0),
-            rewind_s: Some(self.rewind.0),
-            max_messages: Some(self.max_messages),
-            max_message_bytes: Some(self.max_message_bytes),
             dead_letter: Some(DeadLetterPolicy {
                 queue: self.dead_letter_queue.clone().unwrap_or_default(),
                 count: self.dead_letter_count.wire().into(),
                 max_times: self.dead_letter_after.unwrap_or_default(),
             }),
-            dedup_window_s: self.dedup_window.map(|window| window.0),
-            group_batches: self.group_batches,
-            dedup_per_group: Some(self.dedup_per_group),
             transaction: Some(transaction.unwrap_or_default()),
-            trace: Some(self.trace),
             metadata: all_metadata(&self.metadata, &self.tags, content_dedup),
-            max_in_flight: Some(self.max_in_flight.0),
-            max_rate: Some(self.max_rate.0),
-            tenant_max_in_flight: Some(self.tenant_max_in_flight.0),
-            tenant_max_rate: Some(self.tenant_max_rate.0),
             tenants: self.tenants.iter().map(|(name, Text(it))| (name.clone(), *it)).collect(),
-            backoff: Some(self.backoff.0),
-            paused: self.paused,
+            ..*self.single_values
         }
     }
 

@@ -419,6 +419,15 @@ mod tests {
     }
 
     #[test]
+    fn an_error_points_to_the_line_of_its_setting() {
+        for setting in ["delay = 5", "max-rate = 'fast'", "visibility = '1s'", "tags = 1"] {
+            let file = format!("[queues.a]\ntrace = true\n{setting}");
+            let error = toml::from_str::<Definitions>(&file).expect_err(setting).to_string();
+            assert!(error.contains("line 3"), "{error}");
+        }
+    }
+
+    #[test]
     fn a_plan_shows_no_password_and_no_query() {
         assert_eq!(without_secrets("https://u:pw@host/a@b?token=1"), "https://***@host/a@b?***");
         assert_eq!(without_secrets("http://host/a@b"), "http://host/a@b");

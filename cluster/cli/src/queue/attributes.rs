@@ -1,17 +1,18 @@
 //! Queue attributes as command-line options and as output fields. An attribute that is not given
 //! keeps its value, or gets the default of a new queue.
+//!
+//! The attributes with a single value follow from [`ATTRIBUTES`].
 
 use std::collections::BTreeMap;
 
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde_json::json;
-use tercet_client::{
-    DeadLetterCount, DeadLetterPolicy, QueueAttributes, QueueBackoff, Rate, TenantLimits,
-};
-use tercet_proto::controls::{SPELLING_PREFIX, format_count, parse_count};
+use tercet_client::{DeadLetterCount, DeadLetterPolicy, QueueAttributes, TenantLimits};
+use tercet_proto::attributes::{ATTRIBUTES, Attribute, Field, Value};
+use tercet_proto::controls::SPELLING_PREFIX;
 
 use super::messages::parse_name_value;
 use crate::output::Record;
-use crate::units;
 
 /// Turns message tracing on or off.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -38,75 +39,92 @@ pub(crate) fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
 /// Attributes of a queue.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct AttributeOptions {
-    /// Maximum number of messages in the queue. Sends beyond it are refused.
-    #[arg(long, value_name = "MESSAGES")]
-    max_messages: Option<u64>,
-    /// Maximum size of a message: its body and its attributes.
-    #[arg(long, value_name = "BYTES")]
-    max_message_bytes: Option<u32>,
-    /// Default time that a receive waits for the first message, up to 30s.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    wait: Option<u32>,
-    /// How long a received message stays invisible by default, up to 12h. With 0s received messages stay visible.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    visibility_timeout: Option<u32>,
-    /// Delay of messages that have none of their own, up to 15m.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    delay: Option<u32>,
-    /// Messages older than this are deleted.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    retention: Option<u32>,
-    /// Acknowledged messages are kept this long for a rewind; 0s keeps none.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    rewind: Option<u32>,
-    /// Drop a message if its deduplication id was already sent within this time; 0s turns
-    /// deduplication off.
-    #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
-    dedup_window: Option<u32>,
-    /// Compare a deduplication id only within its message group.
-    #[arg(long)]
-    dedup_per_group: bool,
-    /// Compare a deduplication id within the whole queue.
-    #[arg(long, conflicts_with = "dedup_per_group")]
-    no_dedup_per_group: bool,
-    /// Deliver several consecutive messages of a message group in one receive, as the FIFO queues
-    /// of SQS do.
-    #[arg(long)]
-    group_batches: bool,
-    /// Deliver the messages of a message group one at a time.
-    #[arg(long, conflicts_with = "group_batches")]
-    no_group_batches: bool,
-    /// Text that is stored with the queue. Repeatable.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
-    metadata: Vec<(String, String)>,
+    #[command(flatten)]
+    single_values: SingleValueOptions,
+    /// The limits of one tenant, such as 'acme: max-in-flight=2 max-rate=5/s'. They replace its
+    /// present limits and its pause; 'acme: default' removes them. Repeatable.
+    #[arg(long, value_name = "NAME: LIMITS", value_parser = parse_tenant_limits)]
+    tenant_limits: Vec<(String, TenantLimits)>,
     /// Queue for messages that were received too often. It must exist already.
     #[arg(long, value_name = "QUEUE", requires = "dead_letter_after")]
     dead_letter_queue: Option<String>,
     /// Receives after which a message goes to the dead-letter queue, as SQS's maxReceiveCount.
     #[arg(long, value_name = "RECEIVES", requires = "dead_letter_queue")]
     dead_letter_after: Option<u32>,
-    /// Maximum number of messages that consumers hold at a time, or none.
-    #[arg(long, value_name = "MESSAGES", value_parser = parse_count)]
-    max_in_flight: Option<u32>,
-    /// Maximum rate of deliveries, such as 10/s, 600/m or 1/5s, or none.
-    #[arg(long, value_name = "RATE")]
-    max_rate: Option<Rate>,
-    /// As --max-in-flight, for each tenant. The tenant of a message is its MessageGroupId.
-    #[arg(long, value_name = "MESSAGES", value_parser = parse_count)]
-    tenant_max_in_flight: Option<u32>,
-    /// As --max-rate, for each tenant.
-    #[arg(long, value_name = "RATE")]
-    tenant_max_rate: Option<Rate>,
-    /// The limits of one tenant, such as 'acme: max-in-flight=2 max-rate=5/s'. They replace its
-    /// present limits and its pause; 'acme: default' removes them. Repeatable.
-    #[arg(long, value_name = "NAME: LIMITS", value_parser = parse_tenant_limits)]
-    tenant_limits: Vec<(String, TenantLimits)>,
-    /// The first and the longest wait after a failed delivery, such as 1s..10m, or none. Each wait
-    /// is twice as long as the one before.
-    #[arg(long, value_name = "MIN..MAX")]
-    backoff: Option<QueueBackoff>,
-    #[command(flatten)]
-    trace: TraceOption,
+    /// Text that is stored with the queue. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
+    metadata: Vec<(String, String)>,
+}
+
+/// One option for each of [`ATTRIBUTES`], and the attributes that they have set.
+#[derive(Clone, Debug, Default)]
+struct SingleValueOptions {
+    given: Box<QueueAttributes>,
+}
+
+impl clap::Args for SingleValueOptions {
+    fn augment_args(command: Command) -> Command {
+        command.args(ATTRIBUTES.iter().flat_map(options_for))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for SingleValueOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut options = Self::default();
+        options.update_from_arg_matches(matches)?;
+        Ok(options)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for attribute in ATTRIBUTES {
+            if let Some(text) = given_text(attribute, matches) {
+                attribute.set(&mut self.given, &text).expect("the option has checked its value");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The option `--NAME VALUE`, or for a switch the flags `--NAME` and `--no-NAME`.
+fn options_for(attribute: &'static Attribute) -> Vec<Arg> {
+    let option = Arg::new(attribute.name).long(attribute.name).help(attribute.help);
+    let value_name = match attribute.field {
+        Field::Messages(_) | Field::Limit(_) => "MESSAGES",
+        Field::Bytes(_) => "BYTES",
+        Field::Seconds(_) => "DURATION",
+        Field::Rate(_) => "RATE",
+        Field::Backoff(_) => "MIN..MAX",
+        Field::Switch { off_help, .. } => {
+            let off = Arg::new(off_name(attribute)).long(off_name(attribute)).help(off_help);
+            let flags = [option, off.conflicts_with(attribute.name)];
+            return flags.map(|flag| flag.action(ArgAction::SetTrue)).into();
+        }
+    };
+    vec![option.value_name(value_name).value_parser(|text: &str| checked(attribute, text))]
+}
+
+fn off_name(attribute: &Attribute) -> String {
+    format!("no-{}", attribute.name)
+}
+
+/// Returns `text` if it is a value of the attribute.
+fn checked(attribute: &Attribute, text: &str) -> Result<String, String> {
+    attribute.set(&mut QueueAttributes::default(), text)?;
+    Ok(text.to_owned())
+}
+
+/// The value that the command line has for an attribute.
+fn given_text(attribute: &Attribute, matches: &ArgMatches) -> Option<String> {
+    if !matches!(attribute.field, Field::Switch { .. }) {
+        return matches.get_one::<String>(attribute.name).cloned();
+    }
+    let is_on = matches.get_flag(attribute.name);
+    let is_off = matches.get_flag(&off_name(attribute));
+    resolve_flag_pair(is_on, is_off).map(|is_on| is_on.to_string())
 }
 
 /// Parses `NAME: LIMITS`. Only the name can contain a colon.
@@ -125,27 +143,10 @@ impl From<AttributeOptions> for QueueAttributes {
             max_times,
         });
         Self {
-            max_messages: options.max_messages,
-            poll_wait_s: options.wait,
-            lease_s: options.visibility_timeout,
-            max_message_bytes: options.max_message_bytes,
-            retention_s: options.retention,
-            rewind_s: options.rewind,
             dead_letter,
-            dedup_window_s: options.dedup_window,
-            transaction: None,
-            trace: options.trace.into(),
-            delay_s: options.delay,
-            group_batches: resolve_flag_pair(options.group_batches, options.no_group_batches),
-            dedup_per_group: resolve_flag_pair(options.dedup_per_group, options.no_dedup_per_group),
             metadata: options.metadata.into_iter().collect(),
-            max_in_flight: options.max_in_flight,
-            max_rate: options.max_rate,
-            tenant_max_in_flight: options.tenant_max_in_flight,
-            tenant_max_rate: options.tenant_max_rate,
-            backoff: options.backoff,
-            paused: None,
             tenants: options.tenant_limits.into_iter().collect(),
+            ..*options.single_values.given
         }
     }
 }
@@ -163,36 +164,28 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
     });
     let mut metadata = attributes.metadata.clone();
     metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));
-    with_controls(record, attributes)
-        .with("max_messages", attributes.max_messages)
-        .with("max_message_bytes", attributes.max_message_bytes)
-        .with_seconds("poll_wait_s", attributes.poll_wait_s)
-        .with_seconds("visibility_timeout_s", attributes.lease_s)
-        .with_seconds("retention_s", attributes.retention_s)
-        .with_seconds("rewind_s", attributes.rewind_s)
-        .with_seconds("dedup_window_s", attributes.dedup_window_s)
-        .with("dedup_per_group", attributes.dedup_per_group)
-        .with_seconds("delay_s", attributes.delay_s)
-        .with("group_batches", attributes.group_batches)
-        .with_text("metadata", json!(metadata), format_pairs(&metadata, "="))
-        .with("trace", attributes.trace)
-        .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), text)
-}
-
-/// Adds the attributes that control delivery, in the forms that the options take.
-fn with_controls(record: Record, attributes: &QueueAttributes) -> Record {
-    let (of_queue, of_tenant) = (attributes.max_in_flight(), attributes.tenant_max_in_flight());
     let tenants = attributes.tenants.iter();
     let tenants: BTreeMap<String, String> =
         tenants.map(|(name, limits)| (name.clone(), limits.to_string())).collect();
-    record
-        .with("paused", attributes.paused())
-        .with_text("max_in_flight", of_queue, format_count(of_queue))
-        .with("max_rate", attributes.max_rate.unwrap_or_default().to_string())
-        .with_text("tenant_max_in_flight", of_tenant, format_count(of_tenant))
-        .with("tenant_max_rate", attributes.tenant_max_rate.unwrap_or_default().to_string())
+    ATTRIBUTES
+        .iter()
+        .fold(record, |record, attribute| with_single_value(record, attribute, attributes))
         .with_text("tenant_limits", json!(tenants), format_pairs(&tenants, ": "))
-        .with("backoff", attributes.backoff.unwrap_or_default().to_string())
+        .with_text("dead_letter_queue", policy.map(|policy| policy.queue.as_str()), text)
+        .with_text("metadata", json!(metadata), format_pairs(&metadata, "="))
+}
+
+/// Adds one attribute. Its text has the form that its option takes.
+fn with_single_value(record: Record, attribute: &Attribute, queue: &QueueAttributes) -> Record {
+    let name = attribute.json_name;
+    match attribute.get(queue) {
+        None => record.with(name, serde_json::Value::Null),
+        Some(Value::Number(number)) => record.with(name, number),
+        Some(Value::Seconds(seconds)) => record.with_seconds(name, Some(seconds)),
+        Some(limit @ Value::Limit(count)) => record.with_text(name, count, limit.to_string()),
+        Some(Value::Text(text)) => record.with(name, text),
+        Some(Value::Switch(is_on)) => record.with(name, is_on),
+    }
 }
 
 /// Names and values with `separator` between them, or `-` if there are none.

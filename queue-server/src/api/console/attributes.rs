@@ -1,11 +1,11 @@
 //! The attributes of a queue, as the page shows and edits them. Both directions have the same
-//! fields, and the limits have the text forms of [`tercet_proto::controls`].
+//! fields. Those with a single value follow from [`ATTRIBUTES`].
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tercet_proto::controls::{format_count, parse_count};
+use tercet_proto::attributes::{self, ATTRIBUTES, Attribute, Field};
 use tercet_proto::queue::v1::{
     DeadLetterCount, DeadLetterPolicy, QueueAttributes, TransactionPolicy,
 };
@@ -38,28 +38,14 @@ struct TransactionForm {
 
 /// Attributes that are absent stay as they are.
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub(super) struct AttributesForm {
-    max_messages: Option<u64>,
-    poll_wait_s: Option<u32>,
-    lease_s: Option<u32>,
-    max_message_bytes: Option<u32>,
-    retention_s: Option<u32>,
-    rewind_s: Option<u32>,
-    dedup_window_s: Option<u32>,
-    delay_s: Option<u32>,
-    trace: Option<bool>,
-    group_batches: Option<bool>,
-    dedup_per_group: Option<bool>,
     dead_letter: Option<DeadLetterForm>,
     transaction: Option<TransactionForm>,
-    max_in_flight: Option<String>,
-    max_rate: Option<String>,
-    tenant_max_in_flight: Option<String>,
-    tenant_max_rate: Option<String>,
-    backoff: Option<String>,
-    paused: Option<bool>,
     tenants: BTreeMap<String, String>,
+    /// By [`Attribute::json_name`].
+    #[serde(flatten)]
+    single_values: BTreeMap<String, Value>,
 }
 
 impl AttributesForm {
@@ -77,30 +63,55 @@ impl AttributesForm {
             TransactionPolicy { first_check_s, max_checks }
         });
         let tenants = self.tenants.into_iter().map(|(name, text)| Ok((name, text.parse()?)));
-        let count = |text: Option<String>| text.as_deref().map(parse_count).transpose();
-        Ok(QueueAttributes {
-            max_messages: self.max_messages,
-            poll_wait_s: self.poll_wait_s,
-            lease_s: self.lease_s,
-            max_message_bytes: self.max_message_bytes,
-            retention_s: self.retention_s,
-            rewind_s: self.rewind_s,
-            dedup_window_s: self.dedup_window_s,
-            delay_s: self.delay_s,
-            trace: self.trace,
-            group_batches: self.group_batches,
-            dedup_per_group: self.dedup_per_group,
-            dead_letter,
-            transaction,
-            max_in_flight: count(self.max_in_flight)?,
-            max_rate: self.max_rate.as_deref().map(str::parse).transpose()?,
-            tenant_max_in_flight: count(self.tenant_max_in_flight)?,
-            tenant_max_rate: self.tenant_max_rate.as_deref().map(str::parse).transpose()?,
-            backoff: self.backoff.as_deref().map(str::parse).transpose()?,
-            paused: self.paused,
-            tenants: tenants.collect::<Result<_, String>>()?,
-            metadata: BTreeMap::new(),
-        })
+        let tenants = tenants.collect::<Result<_, String>>()?;
+        let mut queue =
+            QueueAttributes { dead_letter, transaction, tenants, ..QueueAttributes::default() };
+        for (name, value) in self.single_values {
+            let attribute = ATTRIBUTES.iter().find(|attribute| attribute.json_name == name);
+            let attribute =
+                attribute.ok_or_else(|| format!("a queue has no attribute {name:?}"))?;
+            match (value, &attribute.field) {
+                (Value::Null, _) => {}
+                (Value::String(text), _) => attribute.set(&mut queue, &text)?,
+                (seconds, Field::Seconds(_)) => {
+                    attribute.set(&mut queue, &format!("{seconds}s"))?;
+                }
+                (other, _) => attribute.set(&mut queue, &other.to_string())?,
+            }
+        }
+        Ok(queue)
+    }
+}
+
+/// What the page needs to show and edit the attributes with a single value.
+pub(super) fn form_fields() -> Value {
+    ATTRIBUTES.iter().map(form_field).collect()
+}
+
+fn form_field(attribute: &Attribute) -> Value {
+    let kind = match attribute.field {
+        Field::Messages(_) => "messages",
+        Field::Bytes(_) => "bytes",
+        Field::Seconds(_) => "seconds",
+        Field::Limit(_) => "limit",
+        Field::Rate(_) => "rate",
+        Field::Backoff(_) => "backoff",
+        Field::Switch { .. } => "switch",
+    };
+    json!({
+        "name": attribute.json_name,
+        "label": attribute.label,
+        "kind": kind,
+        "controls_delivery": attribute.is_tag,
+    })
+}
+
+fn value_to_json(value: &attributes::Value) -> Value {
+    match *value {
+        attributes::Value::Number(number) => number.into(),
+        attributes::Value::Seconds(seconds) => seconds.into(),
+        attributes::Value::Switch(is_on) => is_on.into(),
+        attributes::Value::Limit(_) | attributes::Value::Text(_) => value.to_string().into(),
     }
 }
 
@@ -114,28 +125,16 @@ pub(super) fn to_json(attributes: &QueueAttributes) -> Value {
         |policy| json!({"first_check_s": policy.first_check_s, "max_checks": policy.max_checks}),
     );
     let tenants = attributes.tenants.iter().map(|(name, limits)| (name, limits.to_string()));
-    json!({
-        "max_messages": attributes.max_messages,
-        "poll_wait_s": attributes.poll_wait_s,
-        "lease_s": attributes.lease_s,
-        "max_message_bytes": attributes.max_message_bytes,
-        "retention_s": attributes.retention_s,
-        "rewind_s": attributes.rewind_s,
-        "dedup_window_s": attributes.dedup_window_s,
-        "delay_s": attributes.delay_s,
-        "trace": attributes.trace,
-        "group_batches": attributes.group_batches,
-        "dedup_per_group": attributes.dedup_per_group,
+    let mut shown = json!({
         "dead_letter": dead_letter,
         "transaction": transaction,
-        "max_in_flight": format_count(attributes.max_in_flight()),
-        "max_rate": attributes.max_rate.unwrap_or_default().to_string(),
-        "tenant_max_in_flight": format_count(attributes.tenant_max_in_flight()),
-        "tenant_max_rate": attributes.tenant_max_rate.unwrap_or_default().to_string(),
-        "backoff": attributes.backoff.unwrap_or_default().to_string(),
-        "paused": attributes.paused,
         "tenants": tenants.collect::<BTreeMap<_, _>>(),
-    })
+    });
+    for attribute in ATTRIBUTES {
+        shown[attribute.json_name] =
+            attribute.get(attributes).as_ref().map_or(Value::Null, value_to_json);
+    }
+    shown
 }
 
 #[cfg(test)]
@@ -149,7 +148,7 @@ mod tests {
     #[test]
     fn what_is_shown_can_be_saved_and_what_is_absent_stays() {
         let form = json!({
-            "lease_s": 5, "max_in_flight": "3", "max_rate": "600/m", "backoff": "1s..10m",
+            "visibility_timeout_s": 5, "max_in_flight": "3", "max_rate": "600/m", "backoff": "1s..10m",
             "tenant_max_in_flight": "none", "tenant_max_rate": "1/5s", "paused": true,
             "tenants": {"acme": "paused max-in-flight=2"},
             "dead_letter": {"queue": "dead", "unit": "failures", "max_times": 4},
@@ -163,5 +162,6 @@ mod tests {
         assert_eq!(parse(shown), Ok(attributes));
         assert_eq!(parse(json!({})), Ok(QueueAttributes::default()));
         assert!(parse(json!({"max_rate": "fast"})).is_err());
+        assert!(parse(json!({"visibility": 5})).is_err());
     }
 }

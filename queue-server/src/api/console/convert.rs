@@ -206,6 +206,7 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "queue": reply.queue,
         "shard": reply.shard,
         "attributes": reply.attributes.as_ref().map(attributes::to_json),
+        "attribute_fields": attributes::form_fields(),
         "counters": reply.counters.as_ref().map(counters),
         "created_ms": reply.created_ms,
         "modified_ms": reply.modified_ms,

@@ -7,18 +7,21 @@
 
 use std::collections::BTreeMap;
 
-use tercet_proto::controls::{SPELLING_PREFIX, format_count, parse_count, setting_of_tag};
+use tercet_proto::attributes::{Attribute, tag_attributes};
+use tercet_proto::controls::{SPELLING_PREFIX, setting_of_tag};
 use tercet_proto::queue::v1::QueueAttributes;
 
+const PREFIX: &str = "tercet:";
 const TENANT: &str = "tercet:tenant:";
-const MAX_IN_FLIGHT: &str = "tercet:max-in-flight";
-const MAX_RATE: &str = "tercet:max-rate";
-const TENANT_MAX_IN_FLIGHT: &str = "tercet:tenant-max-in-flight";
-const TENANT_MAX_RATE: &str = "tercet:tenant-max-rate";
-const BACKOFF: &str = "tercet:backoff";
-const PAUSED: &str = "tercet:paused";
-const KEYS: [&str; 6] =
-    [MAX_IN_FLIGHT, MAX_RATE, TENANT_MAX_IN_FLIGHT, TENANT_MAX_RATE, BACKOFF, PAUSED];
+
+/// The keys of all tags but those of single tenants.
+fn keys() -> impl Iterator<Item = String> {
+    tag_attributes().map(|attribute| format!("{PREFIX}{}", attribute.name))
+}
+
+fn attribute_of(key: &str) -> Option<&'static Attribute> {
+    Attribute::named(key.strip_prefix(PREFIX)?).filter(|attribute| attribute.is_tag)
+}
 
 /// Whether a tag is reserved.
 pub(super) fn is_control_tag(key: &str) -> bool {
@@ -27,46 +30,30 @@ pub(super) fn is_control_tag(key: &str) -> bool {
 
 /// The value that an absent tag stands for.
 fn default_of(key: &str) -> &'static str {
-    match key {
-        PAUSED => "false",
-        _ if key.starts_with(TENANT) => "default",
-        _ => "none",
-    }
+    attribute_of(key).map_or("default", |attribute| attribute.default)
 }
 
 /// Errors: a sentence about the key or the value.
 fn parse(attributes: &mut QueueAttributes, key: &str, text: &str) -> Result<(), String> {
-    match (key, key.strip_prefix(TENANT)) {
-        (MAX_IN_FLIGHT, _) => attributes.max_in_flight = Some(parse_count(text)?),
-        (MAX_RATE, _) => attributes.max_rate = Some(text.parse()?),
-        (TENANT_MAX_IN_FLIGHT, _) => attributes.tenant_max_in_flight = Some(parse_count(text)?),
-        (TENANT_MAX_RATE, _) => attributes.tenant_max_rate = Some(text.parse()?),
-        (BACKOFF, _) => attributes.backoff = Some(text.parse()?),
-        (PAUSED, _) => {
-            let paused = text.to_ascii_lowercase().parse();
-            attributes.paused =
-                Some(paused.map_err(|_| format!("{text:?} is neither true nor false"))?);
-        }
-        (_, Some(tenant)) => drop(attributes.tenants.insert(tenant.to_owned(), text.parse()?)),
-        _ => return Err(format!("it is none of {} and {TENANT}NAME", KEYS.join(", "))),
+    if let Some(attribute) = attribute_of(key) {
+        return attribute.set(attributes, text);
     }
+    let Some(tenant) = key.strip_prefix(TENANT) else {
+        let keys: Vec<String> = keys().collect();
+        return Err(format!("it is none of {} and {TENANT}NAME", keys.join(", ")));
+    };
+    attributes.tenants.insert(tenant.to_owned(), text.parse()?);
     Ok(())
 }
 
 /// The usual form of a tag's value.
 fn format(attributes: &QueueAttributes, key: &str) -> String {
-    match key {
-        MAX_IN_FLIGHT => format_count(attributes.max_in_flight()),
-        MAX_RATE => attributes.max_rate.unwrap_or_default().to_string(),
-        TENANT_MAX_IN_FLIGHT => format_count(attributes.tenant_max_in_flight()),
-        TENANT_MAX_RATE => attributes.tenant_max_rate.unwrap_or_default().to_string(),
-        BACKOFF => attributes.backoff.unwrap_or_default().to_string(),
-        PAUSED => attributes.paused().to_string(),
-        _ => {
-            let limits = key.strip_prefix(TENANT).and_then(|tenant| attributes.tenants.get(tenant));
-            limits.copied().unwrap_or_default().to_string()
-        }
+    if let Some(attribute) = attribute_of(key) {
+        let value = attribute.get(attributes);
+        return value.map_or_else(|| attribute.default.to_owned(), |value| value.to_string());
     }
+    let limits = key.strip_prefix(TENANT).and_then(|tenant| attributes.tenants.get(tenant));
+    limits.copied().unwrap_or_default().to_string()
 }
 
 /// The key of the metadata with a tag's spelling.
@@ -107,7 +94,7 @@ pub(super) fn check_same(
 /// The tags that stand for these attributes.
 pub(super) fn list(attributes: &QueueAttributes) -> BTreeMap<String, String> {
     let of_tenants = attributes.tenants.keys().map(|tenant| format!("{TENANT}{tenant}"));
-    let keys = KEYS.into_iter().map(str::to_owned).chain(of_tenants);
+    let keys = keys().chain(of_tenants);
     let usual = keys.map(|key| (format(attributes, &key), key));
     let usual = usual.filter(|(text, key)| text != default_of(key)).map(|(text, key)| (key, text));
     let spelled = attributes.metadata.iter().filter_map(|(key, text)| {
@@ -122,11 +109,14 @@ pub(super) fn list(attributes: &QueueAttributes) -> BTreeMap<String, String> {
 mod tests {
     use super::*;
 
+    const BACKOFF: &str = "tercet:backoff";
+    const PAUSED: &str = "tercet:paused";
+
     #[test]
     fn a_tag_reads_back_as_it_was_written_until_its_attribute_changes() {
         let written = [
             (BACKOFF, "60s..600s"),
-            (MAX_RATE, "10/s"),
+            ("tercet:max-rate", "10/s"),
             (PAUSED, "false"),
             ("tercet:tenant:a:b", "paused"),
         ];
