@@ -13,6 +13,8 @@ needs_python=""
 needs_node=""
 needs_browser=""
 needs_packaging=""
+# Cleared by a caller that builds no server.
+needs_libclang=yes
 # Packages to install, and the purpose of each.
 packages=()
 purposes=()
@@ -160,7 +162,7 @@ find_missing_packages() {
         need "C++ compiler and linker" g++ libc6-dev
     fi
     has make || need "builds jemalloc" make
-    if [[ -z "${LIBCLANG_PATH:-}" && -z "$(installed_libclang)" ]]; then
+    if [[ -n "$needs_libclang" && -z "${LIBCLANG_PATH:-}" && -z "$(installed_libclang)" ]]; then
         version="$(available_libclang)"
         need "reads RocksDB's C header" "libclang1-$version" "libclang-common-$version-dev"
     fi

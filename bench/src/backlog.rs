@@ -17,26 +17,27 @@ use rand::RngCore as _;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
-use tercet_bench::load::LoadShape;
-use tercet_bench::messages::MessageSummary;
-use tercet_bench::process::ProcessUsage;
-use tercet_bench::queue::{DeliveryRecorder, HEADER_BYTES, QueueClient, QueueLoad, QueueLoadShape};
-use tercet_bench::recorder::PhaseResult;
-use tercet_bench::sqs::is_ready;
-use tercet_bench::tercet_queue::TercetQueue;
 use tercet_cli::cluster_dir::{ClusterDir, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::local::{self, LocalClusterOptions, NodeSelector, ServerFlags};
 use tercet_cli::output::{self, Output};
 use tercet_cli::{connection, units};
 use tercet_client::{Client, NewMessage, QueueAttributes};
+use tercet_load::engine::LoadShape;
+use tercet_load::messages::MessageSummary;
+use tercet_load::process::ProcessUsage;
+use tercet_load::queue::{DeliveryRecorder, HEADER_BYTES, QueueClient, QueueLoad, QueueLoadShape};
+use tercet_load::recorder::PhaseResult;
+use tercet_load::sqs::is_ready;
+use tercet_load::tercet_queue::TercetQueue;
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::faults::Fault;
+use crate::goal::Goal;
 use crate::limits::FIRST_SHARD;
 use crate::queue_benchmark::connect;
-use crate::soak::Goal;
 use crate::temporary_cluster::{NodeUsage, TemporaryCluster, allocated_bytes};
 
 /// Clients of the backlog, and the sends in flight of each.
@@ -389,9 +390,8 @@ async fn replace_a_follower(directory: &ClusterDir) -> Result<String, Error> {
 async fn restart_each_node(directory: &ClusterDir) -> Result<(), Error> {
     for entry in directory.cluster()?.queue {
         operate(directory, &["node", "check-stop", &entry.node, "--wait", "30m"]).await?;
-        local::kill_node(directory, &entry.node, Signal::TERM).await?;
         let deadline = Instant::now() + START_TIMEOUT;
-        match local::start_killed(directory, &entry.node).await {
+        match Fault::Restart.hold(directory, &entry.node, Duration::ZERO).await {
             // A deep queue may need more time than the start allows.
             Err(error @ Error::NotReady { .. }) => {
                 while !is_ready(&entry.http).await {
@@ -403,7 +403,7 @@ async fn restart_each_node(directory: &ClusterDir) -> Result<(), Error> {
                     sleep(SAMPLE_INTERVAL).await;
                 }
             }
-            result => drop(result?),
+            result => result?,
         }
     }
     Ok(())
@@ -411,7 +411,7 @@ async fn restart_each_node(directory: &ClusterDir) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use tercet_bench::messages::MessageLog;
+    use tercet_load::messages::MessageLog;
 
     use super::*;
 

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use serde_json::json;
-use tercet_bench::load::LoadShape;
-use tercet_bench::messages::MessageSummary;
-use tercet_bench::queue::{QueueLoad, QueueLoadShape};
-use tercet_bench::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
 use tercet_cli::cluster_dir::{ClusterDir, DirOption, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interrupts;
 use tercet_cli::output::{self, Output, Progress};
+use tercet_load::engine::LoadShape;
+use tercet_load::messages::MessageSummary;
+use tercet_load::queue::{QueueLoad, QueueLoadShape};
+use tercet_load::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
 use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::faults::{TestAccount, longest_outage};
+use crate::outage::{TestAccount, longest_outage};
 use crate::queue_benchmark::{connect, create_queue};
-use crate::users;
+use crate::users::SmallLoad;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -201,11 +201,12 @@ impl PaymentCheck {
         let (mut interrupts, stop) = (interrupts()?, Notify::new());
         let cluster = ClusterDir::open(&self.dir)?.cluster()?;
         let account = TestAccount::open(&cluster).await?;
-        let load = users::run_small_load(&cluster, self.seed.unwrap_or_else(rand::random), async {
+        let load = async {
+            let load = SmallLoad::start(&cluster, self.seed.unwrap_or_else(rand::random)).await?;
             let end = timeout(Duration::from_secs(self.secs), stop.notified());
             let (_, outage) = longest_outage(async || account.write().await, end).await;
-            Ok(outage)
-        });
+            Ok::<_, Error>((load.finish(&cluster).await?, outage))
+        };
         let interrupted_twice = async {
             interrupts.recv().await;
             stop.notify_one();

@@ -20,13 +20,12 @@ use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_cli::output;
 use tokio::time::{Instant, sleep_until};
 
-use crate::faults::{FaultResult, LocalFault, inject};
-use crate::payments::{PaymentResults, seconds};
+use crate::outage::{Outage, OutageResult, inject};
 use crate::temporary_cluster::default_parent;
-use crate::users::run_small_load;
+use crate::users::{PaymentResults, SmallLoad, seconds};
 
 /// The example shop. It is compiled in, so that the demo needs no checkout.
-const SHOP_SCRIPT: &str = include_str!("../../../redpacket-app/shop.mjs");
+const SHOP_SCRIPT: &str = include_str!("../../redpacket-app/shop.mjs");
 
 /// Show that payments survive failures: send red packets on a local cluster, stop parts of it.
 ///
@@ -61,7 +60,7 @@ struct DemoReport {
     /// How long the paused ledger shard accepted no writes.
     paused: Duration,
     /// The results of killing a queue server and a ledger server, in this order.
-    kills: [FaultResult; 2],
+    kills: [OutageResult; 2],
 }
 
 impl Demo {
@@ -148,28 +147,26 @@ async fn run_demo(
     let shop_url = if has_shop { start_shop(directory).await } else { None };
     let pages = pages(&cluster, shop_url.as_deref());
     output::out(&pages);
-    let faults = async {
-        let start = Instant::now();
-        let sleep_until_percent =
-            |percent: u64| sleep_until(start + Duration::from_millis(secs * 1000 * percent / 100));
-        let note =
-            |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
-        sleep_until_percent(10).await;
-        note("The leader of the queue is killed");
-        let queue_kill = inject(LocalFault::KillQueue, directory, &cluster).await?;
-        note("It is running again");
-        sleep_until_percent(40).await;
-        note("Half of the accounts accept no payments now: phones show \"waiting\"");
-        let paused = inject(LocalFault::PauseLedger, directory, &cluster).await?.outage;
-        note("They accept payments again: \"waiting\" becomes \"arrived\"");
-        sleep_until_percent(70).await;
-        note("The leader of the ledger is killed");
-        let ledger_kill = inject(LocalFault::KillLedger, directory, &cluster).await?;
-        note("It is running again");
-        sleep_until_percent(100).await;
-        Ok::<_, Error>((paused, [queue_kill, ledger_kill]))
-    };
-    let (payments, (paused, kills)) = Box::pin(run_small_load(&cluster, seed, faults)).await?;
+    let load = Box::pin(SmallLoad::start(&cluster, seed)).await?;
+    let start = Instant::now();
+    let sleep_until_percent =
+        |percent: u64| sleep_until(start + Duration::from_millis(secs * 1000 * percent / 100));
+    let note = |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
+    sleep_until_percent(10).await;
+    note("The leader of the queue is killed");
+    let queue_kill = inject(Outage::KillQueue, directory, &cluster).await?;
+    note("It is running again");
+    sleep_until_percent(40).await;
+    note("Half of the accounts accept no payments now: phones show \"waiting\"");
+    let paused = inject(Outage::PauseLedger, directory, &cluster).await?.outage;
+    note("They accept payments again: \"waiting\" becomes \"arrived\"");
+    sleep_until_percent(70).await;
+    note("The leader of the ledger is killed");
+    let ledger_kill = inject(Outage::KillLedger, directory, &cluster).await?;
+    note("It is running again");
+    sleep_until_percent(100).await;
+    let payments = Box::pin(load.finish(&cluster)).await?;
+    let kills = [queue_kill, ledger_kill];
     Ok((DemoReport { seed, payments, paused, kills }, pages))
 }
 
@@ -221,11 +218,11 @@ mod tests {
     use redpacket_proto::admin::v1::{AuditItem, AuditReply};
 
     use super::*;
-    use crate::reference_model::{PaymentTotals, StatementDifferences};
+    use crate::users::{PaymentTotals, StatementDifferences};
 
     fn report() -> DemoReport {
         let item = AuditItem { number: 1, name: "sum".to_owned(), ok: true, detail: String::new() };
-        let kill = |node: &str| FaultResult {
+        let kill = |node: &str| OutageResult {
             node: Some(node.to_owned()),
             outage: Duration::from_millis(840),
         };

@@ -1,9 +1,9 @@
 //! `tercet-bench ledger`: transfers between accounts of one shard, or from one shard to another.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
@@ -13,12 +13,13 @@ use redpacket_client::{
 };
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
-use tercet_bench::process::CostMeasurement;
-use tercet_bench::recorder::{PhaseResult, Recorder};
 use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::output;
+use tercet_load::engine::{Caller, Turn};
+use tercet_load::process::CostMeasurement;
+use tercet_load::recorder::{PhaseResult, Recorder};
 use tercet_proto::admin::v1::OutboxStatusRequest;
 use tokio::time::sleep;
 
@@ -85,6 +86,28 @@ enum TransferClient {
     Calls(Arc<Endpoints>),
 }
 
+/// The transfers of one phase.
+struct TransferPhase {
+    clients: Arc<[TransferClient]>,
+    accounts: Arc<BenchmarkAccounts>,
+    batch: usize,
+    /// Whether all transfers go to the same account.
+    is_single_payee: bool,
+    recorder: Recorder,
+}
+
+impl Caller for TransferPhase {
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let transfers = (0..self.batch).map(|_| self.accounts.transfer(self.is_single_payee));
+            match turn.choose(&self.clients).book(&transfers.collect::<Vec<_>>()).await {
+                Ok(count) => self.recorder.record(turn.intended.elapsed(), count),
+                Err(error) => self.recorder.fail(&error),
+            }
+        })
+    }
+}
+
 impl LedgerBenchmark {
     /// Runs and prints all phases. Returns `false` if no transfer succeeded in one of them.
     pub(crate) async fn run(self) -> Result<bool, Error> {
@@ -105,70 +128,48 @@ impl LedgerBenchmark {
             false => TransferClient::Calls(endpoints),
         };
         let clients: Arc<[TransferClient]> = endpoints.into_iter().map(client).collect();
+        let phases = match self.transfers {
+            Some(_) => (0..GROWTH_PHASES).map(|_| ("transfer", false)).collect(),
+            None => vec![("transfer", false), ("transfer to one account", true)],
+        };
         let mut is_ok = true;
-        if let Some(transfers) = self.transfers {
-            for _ in 0..GROWTH_PHASES {
-                let result = self.run_phase(
-                    "transfer",
-                    &cluster,
-                    (&clients, &accounts, false),
-                    async |recorder| {
-                        while recorder.operations() < transfers / GROWTH_PHASES {
-                            sleep(POLL_INTERVAL).await;
-                        }
-                    },
-                );
-                is_ok &= self.load.print(&result.await?);
-            }
-            return Ok(is_ok);
-        }
-        for (name, is_single_payee) in [("transfer", false), ("transfer to one account", true)] {
-            let target = (&clients, &accounts, is_single_payee);
-            let timer = async |_: &Recorder| sleep(self.load.duration()).await;
-            is_ok &= self.load.print(&self.run_phase(name, &cluster, target, timer).await?);
+        for (name, is_single_payee) in phases {
+            let phase = TransferPhase {
+                clients: Arc::clone(&clients),
+                accounts: Arc::clone(&accounts),
+                batch: self.load.batch(),
+                is_single_payee,
+                recorder: Recorder::default(),
+            };
+            is_ok &= self.load.print(&self.run_phase(name, &cluster, Arc::new(phase)).await?);
         }
         Ok(is_ok)
     }
 
-    /// Measures one phase: transfers money until the future `until` completes. With
-    /// `is_single_payee`, all transfers go to the same account.
+    /// Measures one phase: transfers money for `--secs`, or until its part of `--transfers` is made.
     async fn run_phase(
         &self,
         name: &str,
         cluster: &ClusterFile,
-        (clients, accounts, is_single_payee): (
-            &Arc<[TransferClient]>,
-            &Arc<BenchmarkAccounts>,
-            bool,
-        ),
-        until: impl AsyncFn(&Recorder),
+        phase: Arc<TransferPhase>,
     ) -> Result<PhaseResult, Error> {
         let servers: Vec<u32> = cluster.of(NodeKind::App).iter().map(|node| node.pid).collect();
-        let (recorder, costs) = (Arc::new(Recorder::default()), CostMeasurement::start(&servers));
-        let (stop, batch) = (Arc::new(AtomicBool::new(false)), self.load.batch());
-        let (clients, accounts, call_recorder) =
-            (Arc::clone(clients), Arc::clone(accounts), Arc::clone(&recorder));
-        let call = move |producer: usize, intended: Instant| {
-            let (clients, accounts, call_recorder) =
-                (Arc::clone(&clients), Arc::clone(&accounts), Arc::clone(&call_recorder));
-            async move {
-                let transfers = (0..batch).map(|_| accounts.transfer(is_single_payee));
-                match clients[producer].book(&transfers.collect::<Vec<_>>()).await {
-                    Ok(count) => call_recorder.record(intended.elapsed(), count),
-                    Err(error) => call_recorder.fail(&error),
+        let costs = CostMeasurement::start(&servers);
+        let load = self.load.shape().load().start(phase.clone());
+        match self.transfers {
+            Some(transfers) => {
+                while phase.recorder.operations() < transfers / GROWTH_PHASES {
+                    sleep(POLL_INTERVAL).await;
                 }
             }
-        };
-        let timer = async {
-            until(&recorder).await;
-            stop.store(true, Ordering::Relaxed);
-        };
-        tokio::join!(self.load.shape().run(&stop, call), timer);
+            None => sleep(self.load.duration()).await,
+        }
+        load.stop().await;
         if self.across {
             wait_until_arrived(cluster).await?;
-            recorder.extend_to_now();
+            phase.recorder.extend_to_now();
         }
-        let mut result = recorder.result(name);
+        let mut result = phase.recorder.result(name);
         result.costs = costs.finish(result.operations);
         Ok(result)
     }

@@ -9,6 +9,7 @@
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
+//!  fault, volume   the fault injector, for the scripts in cluster/chaos
 //!  simulate        seeds of the deterministic simulation
 //! ```
 
@@ -16,20 +17,18 @@ mod backlog;
 mod check;
 mod demo;
 mod faults;
+mod goal;
 mod ledger;
 mod limits;
-mod packet_client;
-mod payments;
+mod outage;
 mod peak;
 mod queue_benchmark;
-mod reference_model;
 mod sets;
 mod settings;
 mod simulate;
 mod soak;
 mod temporary_cluster;
 mod users;
-mod volume;
 
 use std::process::ExitCode;
 
@@ -81,6 +80,10 @@ enum BenchCommand {
     Soak(soak::Soak),
     /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
     Backlog(backlog::BacklogBenchmark),
+    /// Inject a fault into nodes of a local cluster, and heal it when stdin is closed.
+    Fault(faults::FaultCommand),
+    /// Manage the file system of its own that a node needs for disk faults. Needs root.
+    Volume(faults::VolumeCommand),
     /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.
     Simulate(simulate::Simulate),
 }
@@ -102,6 +105,8 @@ impl BenchCommand {
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
+            Self::Fault(fault) => Box::pin(fault.run()).await,
+            Self::Volume(volume) => volume.run(),
             Self::Simulate(simulate) => simulate.run(),
         }
     }
@@ -150,6 +155,9 @@ mod tests {
             ("soak --payments --users 100 --app-flag --linger-ms=2", true),
             ("soak --payments --size 200", false),
             ("backlog --messages 1000 --groups fifo --delay 20m -o json", true),
+            ("fault hanging-disk 1 a2 --dir D", true),
+            ("fault kill", false),
+            ("volume create 1 --mib 512 --dir D", true),
             ("simulate --seeds 1000 --from 7 --jobs 2", true),
             ("", false),
         ] {

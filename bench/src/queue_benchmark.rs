@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use tercet_bench::queue::{QueueLoad, QueueLoadShape};
-use tercet_bench::tercet_queue::TercetQueue;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
 use tercet_client::{Client, QueueAttributes};
+use tercet_load::queue::{QueueLoad, QueueLoadShape};
+use tercet_load::tercet_queue::TercetQueue;
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tokio::time::sleep;
 

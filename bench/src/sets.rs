@@ -1,53 +1,35 @@
 //! The ids of users, accounts, merchants and chats. Their first 16 bits are the number of their set.
 
 use std::num::NonZeroU16;
-use std::time::{Duration, Instant};
 
 use rand::Rng;
-use serde::Deserialize;
-use tercet_bench::http;
+use redpacket_client::Id;
+use redpacket_client::phone::PhoneClient;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::connection;
 use tercet_cli::error::Error;
-use tokio::time::sleep;
 
-use crate::limits::{POLL_INTERVAL, READY_TIMEOUT};
-use crate::packet_client::Id;
+use crate::limits::CALL_TIMEOUT;
 
-/// The next node is asked after this time.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The number of the app's sets, as `GET /api/settings` reports it.
-#[derive(Clone, Copy, Debug, Deserialize)]
+/// The number of the app's sets.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Sets {
-    #[serde(rename = "sets", default = "one")]
     pub(crate) count: NonZeroU16,
 }
 
-const fn one() -> NonZeroU16 {
-    NonZeroU16::MIN
+/// A client of the HTTP API of all app nodes.
+pub(crate) fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> {
+    let addresses = cluster.app.iter().map(|node| node.http.clone()).collect();
+    let client = PhoneClient::new(addresses, &connection::connector()).map_err(|_| Error::NoApp)?;
+    Ok(client.with_timeout(CALL_TIMEOUT))
 }
 
 impl Sets {
-    /// Asks the app's nodes in turn until one responds.
+    /// Asks the app.
     pub(crate) async fn of(cluster: &ClusterFile) -> Result<Self, Error> {
-        let (connector, deadline) = (connection::connector(), Instant::now() + READY_TIMEOUT);
-        for node in cluster.app.iter().cycle() {
-            let response = http::get(&connector, &node.http, "/api/settings", ATTEMPT_TIMEOUT);
-            let reason = match response.await {
-                Ok(response) if response.status == 200 => {
-                    let sets = serde_json::from_slice(&response.body);
-                    return sets.map_err(Error::call("read the app's settings"));
-                }
-                Ok(response) => format!("status {}", response.status),
-                Err(error) => error.to_string(),
-            };
-            if Instant::now() >= deadline {
-                return Err(Error::call("read the app's settings")(reason));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Err(Error::NoApp)
+        let settings = phone_client(cluster)?.settings().await;
+        let sets = settings.map_err(Error::call("read the app's settings"))?.sets;
+        Ok(Self { count: NonZeroU16::new(sets).unwrap_or(NonZeroU16::MIN) })
     }
 
     /// A random id. Consecutive values of `turn` select the sets in turn.
@@ -68,9 +50,9 @@ pub(crate) const fn set_of(id: Id) -> u16 {
     u16::from_be_bytes([id[0], id[1]])
 }
 
-/// One of `count` choices, such as a node. It is the same for each id, and independent of its set.
-pub(crate) fn choice_of(id: Id, count: usize) -> usize {
-    usize::from(u16::from_be_bytes([id[14], id[15]])) % count
+/// An id as 32 hexadecimal digits.
+pub(crate) fn hex(id: &Id) -> String {
+    format!("{:032x}", u128::from_be_bytes(*id))
 }
 
 #[cfg(test)]
@@ -79,8 +61,8 @@ mod tests {
 
     #[test]
     fn ids_name_the_sets_in_turn() {
-        for (settings, expected) in [("{}", [0, 0, 0, 0]), (r#"{"sets": 3}"#, [0, 1, 2, 0])] {
-            let sets: Sets = serde_json::from_str(settings).expect("valid settings");
+        for (count, expected) in [(1, [0, 0, 0, 0]), (3, [0, 1, 2, 0])] {
+            let sets = Sets { count: NonZeroU16::new(count).expect("it is not 0") };
             assert_eq!([0, 1, 2, 3].map(|turn| set_of(sets.id(turn, &mut rand::rng()))), expected);
         }
         assert_eq!(id_in_set(0x0102, &mut rand::rng())[..2], [1, 2]);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tercet_bench::load::LoadShape;
-use tercet_bench::recorder::PhaseResult;
 use tercet_cli::cluster_dir::DirOption;
 use tercet_cli::output::{self, Output};
+use tercet_load::engine::LoadShape;
+use tercet_load::recorder::PhaseResult;
 
 /// How much load, and for how long.
 #[derive(Clone, Debug, clap::Args)]

@@ -8,16 +8,16 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
-use tercet_bench::process::ProcessUsage;
 use tercet_cli::cluster_dir::ClusterDir;
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
 use tercet_cli::limits::DEFAULT_NODES;
 use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_cli::output;
+use tercet_load::process::ProcessUsage;
 
 use crate::demo::clean_up;
-use crate::volume::{FILLER, NodeVolume};
+use crate::faults::{FILLER, NodeVolume};
 
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -123,6 +123,11 @@ impl NodeUsage {
         };
         after.iter().map(since).sum()
     }
+}
+
+/// The processor time of this process so far, in milliseconds.
+pub(crate) fn own_cpu_ms() -> u64 {
+    ProcessUsage::of(&[std::process::id()]).map_or(0, |own| own.cpu_ms())
 }
 
 /// The space that the files under `path` take. Files that vanish meanwhile count as empty.

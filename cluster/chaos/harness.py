@@ -1,10 +1,13 @@
 """What the fault scripts share: access to a local cluster, common options, and cleanup.
 
-Each script registers the undoing of its faults with `Undo`, which runs however the script exits.
+Kills, pauses, and hanging and full disks come from `tercet-bench fault`, the injector of the demo and
+the soak test; see `Cluster.fault`. A script registers the undoing of anything else with `Undo`,
+which runs however the script exits.
 """
 
 import argparse
 import atexit
+import contextlib
 import json
 import os
 import pathlib
@@ -143,6 +146,35 @@ class Cluster:
         if check and result.returncode != 0:
             raise RuntimeError(f"tercet {' '.join(args)}: {result.stderr.strip()}")
         return result.returncode == 0
+
+    @contextlib.contextmanager
+    def fault(self, kind, names):
+        """Holds a fault of `tercet-bench fault` during a `with` block. It starts no node."""
+        # The injector heals when its stdin is closed, even if this script is killed.
+        injector = subprocess.Popen(
+            [binary("tercet-bench"), "fault", kind, *names, "--dir", str(self.dir)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        try:
+            if not injector.stdout.readline():
+                die(f"{kind}: {injector.stderr.read().strip()}")
+            yield
+        finally:
+            _, errors = injector.communicate()
+        if injector.returncode != 0:
+            raise RuntimeError(f"{kind}: {errors.strip()}")
+
+    def kill(self, *names):
+        """Kills those of the nodes that are running. Returns their number."""
+        running = [name for name in names if self.is_alive(name)]
+        if running:
+            with self.fault("kill", running):
+                pass
+        return len(running)
 
     def start(self, name, check=True):
         """Starts a node unless it is running. Returns whether it is running.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_bench::queue::{DeliveryRecorder, QueueClient};
-use tercet_cli::error::Error;
+use tercet_load::queue::{DeliveryRecorder, QueueClient};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::error::Error;
 use crate::servers::{Placement, QUEUE, Servers};
 
 /// A send fails if it gets no reply within this time. Tests with a fault use the shorter timeout.

@@ -1,7 +1,7 @@
 //! The goals for Tercet's speed. Each is a ratio of two results, so that it depends little on the
 //! machine.
 
-use tercet_bench::queue::END_TO_END;
+use tercet_load::queue::END_TO_END;
 
 use crate::points::{MESSAGE_CHECK, Point};
 use crate::results::{Figure, RATE, Results, SERVER_CPU_US, Series};

@@ -2,7 +2,7 @@
 //! program, one system after the other.
 //!
 //! ```text
-//!  for each repeat, point and system:  start three servers ──> phases (tercet-bench) ──> stop them
+//!  for each repeat, point and system:  start three servers ──> phases (tercet-load)  ──> stop them
 //!                                                                 └──> JSON lines ──> table, goals, plot
 //! ```
 //!
@@ -11,6 +11,7 @@
 //! other programs on the machine.
 
 mod connection;
+mod error;
 mod goals;
 mod nats;
 mod plot;
@@ -29,10 +30,9 @@ use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Parser, ValueEnum};
-use tercet_bench::recorder::PhaseResult;
-use tercet_cli::error::Error;
-use tercet_cli::interrupt::interruption;
+use tercet_load::recorder::PhaseResult;
 
+use crate::error::{Error, interruption};
 use crate::points::Point;
 use crate::results::{Measurement, Results};
 use crate::servers::{Servers, System};

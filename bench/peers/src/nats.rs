@@ -15,12 +15,12 @@ use async_nats::{Client, HeaderMap, Request};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use serde_json::Value;
-use tercet_bench::queue::DeliveryRecorder;
-use tercet_cli::error::Error;
+use tercet_load::queue::DeliveryRecorder;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{PeerConnection, STOP_CHECK_INTERVAL};
+use crate::error::Error;
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
 use crate::servers::{QUEUE, SERVERS, log_path};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum as _;
-use tercet_bench::plot::{self, Chart};
+use tercet_load::plot::{self, Chart};
 
 use crate::points::Point;
 use crate::results::{PERCENTILES_MS, RATE, Results, Series, is_sustained};

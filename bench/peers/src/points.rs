@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tercet_bench::load::LoadShape;
-use tercet_bench::process::CostMeasurement;
-use tercet_bench::queue::{QueueClient, QueueLoad, QueueLoadShape};
-use tercet_bench::recorder::PhaseResult;
-use tercet_cli::error::Error;
+use tercet_load::engine::LoadShape;
+use tercet_load::process::CostMeasurement;
+use tercet_load::queue::{QueueClient, QueueLoad, QueueLoadShape};
+use tercet_load::recorder::PhaseResult;
 use tokio::time::sleep;
 
 use crate::Args;
 use crate::connection::PeerClient;
+use crate::error::Error;
 use crate::nats::NatsConnection;
 use crate::rabbit::RabbitConnection;
 use crate::results::is_sustained;

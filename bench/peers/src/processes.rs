@@ -8,8 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
-use tercet_cli::error::Error;
 use tokio::time::sleep;
+
+use crate::error::Error;
 
 /// Servers are ready within this time.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(90);

@@ -14,11 +14,11 @@ use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
-use tercet_bench::queue::DeliveryRecorder;
-use tercet_cli::error::Error;
+use tercet_load::queue::DeliveryRecorder;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{PeerConnection, STOP_CHECK_INTERVAL};
+use crate::error::Error;
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, wait_for_port};
 use crate::servers::{QUEUE, SERVERS, log_path};
 

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use tercet_bench::recorder::PhaseResult;
-use tercet_cli::error::Error;
+use tercet_load::recorder::PhaseResult;
 
+use crate::error::Error;
 use crate::name;
 use crate::points::Point;
 use crate::servers::System;
@@ -147,7 +147,7 @@ impl Results {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use tercet_bench::process::ResourceCosts;
+    use tercet_load::process::ResourceCosts;
 
     use super::*;
 

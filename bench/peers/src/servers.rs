@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
-use tercet_cli::error::Error;
 use tokio::time::sleep;
 
+use crate::error::Error;
 use crate::points::Point;
 use crate::processes::{POLL_INTERVAL, Processes, READY_TIMEOUT, to_pid};
 use crate::tercet::TercetServers;
@@ -204,7 +204,7 @@ impl Servers {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(Error::NoLeader { shard: "the queue" })
+        Err(Error::Other("the queue has no leader".to_owned()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The results as a table in Markdown.
 
-use tercet_bench::queue::END_TO_END;
+use tercet_load::queue::END_TO_END;
 
 use crate::name;
 use crate::points::Point;

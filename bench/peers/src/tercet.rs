@@ -1,23 +1,38 @@
 //! Tercet as the queue under test: a local cluster of `tercet dev up`, and clients of its two APIs.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use serde_json::json;
-use tercet_bench::sqs::{LOCAL_KEY, SqsClient};
-use tercet_bench::sqs_queue::SqsQueue;
-use tercet_bench::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
-use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
-use tercet_cli::error::Error;
-use tercet_cli::{admin, local};
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tercet_client::{Client, ClientConfig, QueueAttributes};
+use tercet_load::sqs::{LOCAL_KEY, SqsClient};
+use tercet_load::sqs_queue::SqsQueue;
+use tercet_load::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
 use tercet_tls::{CertReloader, Connector};
 use tokio::process::Command;
 
 use crate::MAX_BODY_BYTES;
 use crate::connection::{REPLY_TIMEOUT, REPLY_TIMEOUT_DURING_FAULT};
+use crate::error::Error;
 use crate::servers::{Placement, QUEUE, System};
+
+/// The file `cluster.json` of a local cluster.
+#[derive(Debug, Default, Deserialize)]
+struct ClusterFile {
+    queue: Vec<NodeEntry>,
+}
+
+/// The name, the process and the addresses of a node.
+#[derive(Debug, Deserialize)]
+struct NodeEntry {
+    node: String,
+    pid: u32,
+    grpc: String,
+    http: String,
+}
 
 /// Three nodes.
 pub(crate) struct TercetServers {
@@ -46,29 +61,45 @@ impl TercetServers {
         self.system == System::TercetSqsTls
     }
 
+    /// A command of the program `tercet` for this cluster.
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(arguments).arg("--dir").arg(&self.folder).stdin(Stdio::null());
+        command
+    }
+
+    fn cluster_file(&self) -> PathBuf {
+        self.folder.join("cluster.json")
+    }
+
+    fn grpc_addresses(&self) -> Vec<String> {
+        self.cluster.queue.iter().map(|node| node.grpc.clone()).collect()
+    }
+
     /// Starts the nodes. Returns their process ids and addresses.
     pub(crate) async fn start(&mut self) -> Result<(Vec<u32>, Vec<String>), Error> {
-        let mut up = Command::new(&self.program);
-        up.args(["dev", "up", "--dir"]).arg(&self.folder);
+        let mut up = self.command(&["dev", "up"]);
         if self.has_tls() {
             // An AWS SDK has no client certificate.
             up.args(["--tls", "--queue-flag=--tls-open=http"]);
         }
-        let status = up.stdin(Stdio::null()).stdout(Stdio::null()).status().await;
+        let status = up.stdout(Stdio::null()).status().await;
         if !status.map_err(Error::on(&self.program))?.success() {
             let folder = self.folder.display();
             return Err(Error::Other(format!("the nodes do not start; see {folder}")));
         }
-        // `ClusterDir::open` would set this cluster's certificates for all later clusters too.
-        self.cluster = ClusterDir::create(&self.folder)?.cluster()?;
+        let path = self.cluster_file();
+        let text = fs::read(&path).map_err(Error::on(&path))?;
+        self.cluster = serde_json::from_slice(&text).map_err(Error::call("cluster.json"))?;
         let pids = self.cluster.queue.iter().map(|node| node.pid).collect();
-        Ok((pids, self.cluster.addresses(NodeKind::Queue)))
+        Ok((pids, self.grpc_addresses()))
     }
 
     /// Stops the nodes, if there are any.
     pub(crate) async fn stop(&self) {
-        if let Ok(directory) = ClusterDir::create(&self.folder) {
-            let _ = local::stop_all(&directory).await;
+        if self.cluster_file().exists() {
+            // The command prints its own error.
+            let _ = self.command(&["dev", "down"]).stdout(Stdio::null()).status().await;
         }
     }
 
@@ -95,13 +126,16 @@ impl TercetServers {
     /// The node that leads the standard queue, in a cluster without TLS.
     pub(crate) async fn leader(&self) -> Result<Option<usize>, Error> {
         let queue = self.grpc_client()?.get_queue(QUEUE).await.map_err(Error::call("queue"))?;
-        let nodes = &self.cluster.queue;
-        let leader = admin::leader_of(&admin::fetch_statuses(nodes).await, queue.shard);
-        Ok(nodes.iter().position(|node| Some(&node.node) == leader.as_ref()))
+        let output = self.command(&["cluster", "status", "-o", "json"]).output().await;
+        let output = output.map_err(Error::on(&self.program))?;
+        let status = serde_json::from_slice(&output.stdout);
+        let status = status.map_err(Error::call("tercet cluster status"))?;
+        let leader = leader_of(&status, queue.shard);
+        Ok(self.cluster.queue.iter().position(|node| Some(node.node.as_str()) == leader))
     }
 
     fn grpc_config(&self) -> ClientConfig {
-        ClientConfig::new(self.cluster.addresses(NodeKind::Queue))
+        ClientConfig::new(self.grpc_addresses())
     }
 
     fn grpc_client(&self) -> Result<Client, Error> {
@@ -138,4 +172,15 @@ impl TercetServers {
         };
         Ok(SqsQueue::new(client?, self.queue_url.clone(), senders))
     }
+}
+
+/// The name of the node that leads a shard, from the output of `tercet cluster status`. If several
+/// claim that, the one with the highest term is right.
+fn leader_of(status: &Value, shard: u32) -> Option<&str> {
+    let claims = status["nodes"].as_array()?.iter().filter_map(|node| {
+        let replica =
+            node["shards"].as_array()?.iter().find(|replica| replica["shard"] == shard)?;
+        (replica["role"] == "leader").then_some((replica["term"].as_u64(), node["node"].as_str()?))
+    });
+    claims.max().map(|(_, node)| node)
 }

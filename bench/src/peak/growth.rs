@@ -11,12 +11,12 @@ use serde_json::json;
 use tercet_cli::error::Error;
 use tercet_cli::limits::MAX_NODES;
 use tercet_cli::output::{self, Record};
+use tercet_load::plot::{self, Chart};
 
+use super::period::{Figure as _, Period};
 use super::report::Report;
-use super::tally::{Figure as _, Tally};
 use super::testbed::{Testbed, TestbedSettings, TestbedSize};
-use crate::soak::Goal;
-use tercet_bench::plot::{self, Chart};
+use crate::goal::Goal;
 
 /// The first search for the capacity begins at this rate. Units: requests per second.
 const FIRST_RATE: f64 = 400.0;
@@ -69,7 +69,7 @@ struct Costs {
     idle: UsageRates,
     loaded: UsageRates,
     operations_per_s: f64,
-    tally: Tally,
+    period: Period,
 }
 
 impl Growth {
@@ -106,14 +106,14 @@ impl Growth {
             let start = capacities.last().map_or(FIRST_RATE, |(_, capacity)| *capacity);
             let measure = async |testbed: &Testbed| {
                 let before = testbed.counters().await?;
-                let tally = testbed.find_capacity(start).await?;
+                let period = testbed.find_capacity(start).await?;
                 let after = testbed.counters().await?;
-                let row = tally
+                let row = period
                     .describe(Record::default().with("nodes", nodes), testbed.workload.kinds())
-                    .figure("busiest_node_cores", tally.busiest_node_cores(), 3, "")
+                    .figure("busiest_node_cores", period.busiest_node_cores(), 3, "")
                     .with("most_leaders", after.most_leaders)
                     .with("elections", after.elections_since(&before));
-                Ok((tally.goodput(), row))
+                Ok((period.goodput(), row))
             };
             let size = TestbedSize { nodes, nodes_for_users: nodes, is_capped: true };
             if let Some((capacity, row)) =
@@ -140,9 +140,9 @@ impl Growth {
                 testbed.offer_steadily(0.0, secs / 2).await?;
                 let (idle, _) = usage(testbed, 0.0, secs).await?;
                 testbed.offer_steadily(self.rate.into(), secs / 2).await?;
-                let (loaded, tally) = usage(testbed, self.rate.into(), 3 * secs).await?;
-                let operations_per_s = tally.per_s(tally.answers[testbed.workload.kinds().main]);
-                Ok(Costs { nodes, idle, loaded, operations_per_s, tally })
+                let (loaded, period) = usage(testbed, self.rate.into(), 3 * secs).await?;
+                let operations_per_s = period.per_s(period.answers[testbed.workload.kinds().main]);
+                Ok(Costs { nodes, idle, loaded, operations_per_s, period })
             };
             let size = TestbedSize { nodes, nodes_for_users: self.cost_nodes[0], is_capped: false };
             all_costs.extend(keep(nodes, self.testbed.run(size, measure).await, goals)?);
@@ -191,13 +191,13 @@ fn keep<T>(
 }
 
 /// Offers a rate, and measures what the nodes use meanwhile.
-async fn usage(testbed: &Testbed, rate: f64, secs: u32) -> Result<(UsageRates, Tally), Error> {
+async fn usage(testbed: &Testbed, rate: f64, secs: u32) -> Result<(UsageRates, Period), Error> {
     let (start, before) = (Instant::now(), testbed.counters().await?);
-    let tally = Tally::sum(&testbed.offer_steadily(rate, secs).await?);
+    let period = Period::sum(&testbed.offer_steadily(rate, secs).await?);
     let (elapsed_s, after) = (start.elapsed().as_secs_f64(), testbed.counters().await?);
     let per_s = |after: u64, before: u64| after.saturating_sub(before) as f64 / elapsed_s;
     let (bytes, calls) = (per_s(after.bytes, before.bytes), per_s(after.calls, before.calls));
-    Ok((UsageRates { cores: tally.server_cores(), bytes, calls }, tally))
+    Ok((UsageRates { cores: period.server_cores(), bytes, calls }, period))
 }
 
 impl Costs {
@@ -217,7 +217,7 @@ impl Costs {
         let gross = self.per_operation(UsageRates { cores: 0.0, bytes: 0.0, calls: 0.0 });
         Record::default()
             .with("nodes", self.nodes)
-            .figure("answered_per_s", self.tally.goodput(), 0, "")
+            .figure("answered_per_s", self.period.goodput(), 0, "")
             .figure("operations_per_s", self.operations_per_s, 1, "")
             .figure("cpu_us", cpu_us, 0, " µs")
             .figure("bytes", bytes, 0, "")
@@ -225,7 +225,7 @@ impl Costs {
             .figure("cpu_with_idle_us", gross[0], 0, " µs")
             .figure("bytes_with_idle", gross[1], 0, "")
             .figure("calls_with_idle", gross[2], 1, "")
-            .figure("busiest_node_cores", self.tally.busiest_node_cores(), 3, "")
+            .figure("busiest_node_cores", self.period.busiest_node_cores(), 3, "")
             .figure("idle_cores", self.idle.cores, 3, "")
             .figure("idle_bytes_per_s", self.idle.bytes, 0, "")
             .figure("idle_calls_per_s", self.idle.calls, 0, "")
@@ -253,8 +253,8 @@ fn cost_goals(smaller: &Costs, larger: &Costs) -> Vec<Goal> {
         Goal::new(name, before.is_finite() && after <= MAX_COST_FACTOR * before, detail)
     };
     let [before, after] = [smaller, larger].map(|costs| costs.per_operation(costs.idle));
-    let share = smaller.tally.answered_share().min(larger.tally.answered_share());
-    let error = larger.tally.last_error.as_ref().or(smaller.tally.last_error.as_ref());
+    let share = smaller.period.answered_share().min(larger.period.answered_share());
+    let error = larger.period.total().last_error.or(smaller.period.total().last_error);
     let error = error.map(|error| format!("; {error}")).unwrap_or_default();
     vec![
         goal("µs of processor time per operation", before[0], after[0]),
@@ -290,7 +290,7 @@ mod tests {
             idle: UsageRates { cores: 0.1, bytes: 10.0, calls: idle_calls },
             loaded: UsageRates { cores: 0.5, bytes: 900.0, calls: idle_calls + calls },
             operations_per_s: 30.0,
-            tally: Tally::default(),
+            period: Period::default(),
         };
         for (larger, missed) in [
             (costs(30, 300.0, 140.0), ""),

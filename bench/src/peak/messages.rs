@@ -8,19 +8,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tercet_bench::sqs::{LOCAL_KEY, SqsClient};
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_client::{Client, QueueAttributes};
+use tercet_load::sqs::{LOCAL_KEY, SqsClient};
+use tercet_load::tally::Outcome;
 use tokio::time::sleep;
 
-use super::driver::REPLY_TIMEOUT;
-use super::tally::{Outcome, RequestKinds};
+use super::period::RequestKinds;
+use super::workload::{REPLY_TIMEOUT, Workload};
+use crate::goal::Goal;
 use crate::limits::CALL_TIMEOUT;
 
 const QUEUES_PER_SHARD: usize = 3;
@@ -114,7 +116,7 @@ impl Messages {
     }
 
     /// Makes the next request.
-    pub(super) async fn request(&self) -> (usize, Outcome) {
+    async fn next_request(&self) -> (usize, Outcome) {
         let (kind, index, handle) = {
             let mut state = self.state.lock();
             let send = (SEND, rand::random_range(0..self.queues.len()), String::new());
@@ -159,8 +161,8 @@ impl Messages {
         (kind, outcome)
     }
 
-    /// Whether the queues hold what was sent and not deleted, and a sentence with the numbers.
-    pub(super) async fn check(&self) -> Result<(bool, String), Error> {
+    /// Met if the queues hold what was sent and not deleted.
+    async fn count_messages(&self) -> Result<Goal, Error> {
         let MessageState { answered, uncertain, empty, .. } = *self.state.lock();
         let left = answered[SEND] - answered[DELETE];
         let expected = left.saturating_sub(uncertain[DELETE])..=left + uncertain[SEND];
@@ -178,10 +180,25 @@ impl Messages {
                     expected.start(),
                     expected.end()
                 );
-                return Ok((expected.contains(&count) && answered[DELETE] > 0, detail));
+                let is_met = expected.contains(&count) && answered[DELETE] > 0;
+                return Ok(Goal::new("accounting", is_met, detail));
             }
             sleep(COUNT_PAUSE).await;
         }
+    }
+}
+
+impl Workload for Messages {
+    fn kinds(&self) -> RequestKinds {
+        Self::KINDS
+    }
+
+    fn request(&self) -> BoxFuture<'_, (usize, Outcome)> {
+        Box::pin(self.next_request())
+    }
+
+    fn check<'a>(&'a self, _: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {
+        Box::pin(self.count_messages())
     }
 }
 

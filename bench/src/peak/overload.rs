@@ -10,12 +10,13 @@
 use serde_json::json;
 use tercet_cli::error::Error;
 use tercet_cli::output;
+use tercet_load::plot::{self, Chart};
+use tercet_load::tally::Tally;
 
+use super::period::{Period, RequestKinds};
 use super::report::Phase;
-use super::tally::{RequestKinds, Tally};
 use super::testbed::{Testbed, TestbedSettings, TestbedSize};
-use crate::soak::Goal;
-use tercet_bench::plot::{self, Chart};
+use crate::goal::Goal;
 
 const NODES: u8 = 3;
 /// The search for the capacity begins at this rate. Units: requests per second.
@@ -73,36 +74,35 @@ impl Overload {
             testbed.offer_steadily(LOW_LOAD * capacity, RECOVERY_SECS).await?;
             let before = testbed.counters().await?;
             let seconds = testbed.offer(Phase::rates(&phases)).await?;
-            let tallies = report.phases(&phases, &seconds, kinds);
+            let periods = report.phases(&phases, &seconds, kinds);
             // Nodes that have collapsed may not serve their metrics.
             let elections = testbed.counters().await.map(|after| after.elections_since(&before));
-            Ok((capacity, tallies, kinds, elections.ok()))
+            Ok((capacity, periods, kinds, elections.ok()))
         };
         let size = TestbedSize { nodes: NODES, nodes_for_users: NODES, is_capped: true };
-        let ((capacity, tallies, kinds, elections), accounting) =
+        let ((capacity, periods, kinds, elections), accounting) =
             self.testbed.run(size, measure).await?;
         let summary = json!({"capacity_per_s": capacity, "elections": elections});
         report.text(&format!("Capacity: {capacity} a second; elections: {}", summary["elections"]));
-        let (rising, falling) = tallies.split_at(STEPS.len() + 2);
+        let (rising, falling) = periods.split_at(STEPS.len() + 2);
         let mut goals = goals(capacity, [&rising[0], &rising[STEPS.len() + 1], &falling[1]], kinds);
         goals.push(accounting);
         report.finish(&goals, summary, Some(self.plot(capacity, rising, kinds)))
     }
 
-    fn plot(&self, capacity: f64, tallies: &[Tally], kinds: RequestKinds) -> String {
-        let line = |name: &str, value: &dyn Fn(&Tally) -> Option<f64>| {
-            (name.to_owned(), tallies.iter().map(value).collect())
+    fn plot(&self, capacity: f64, periods: &[Period], kinds: RequestKinds) -> String {
+        let line = |name: &str, value: &dyn Fn(&Period) -> Option<f64>| {
+            (name.to_owned(), periods.iter().map(value).collect())
         };
-        let offered = |tally: &Tally| tally.per_s(tally.offered);
         let goodput = vec![
-            line("answered", &|tally| Some(tally.goodput())),
-            line("ideal", &|tally| Some(offered(tally).min(capacity))),
+            line("answered", &|period| Some(period.goodput())),
+            line("ideal", &|period| Some(period.offered().min(capacity))),
         ];
         let latency = vec![
-            line(&format!("admitted {}", kinds.main_name), &|tally| {
-                tally.admitted[kinds.main].ms(99)
+            line(&format!("admitted {}", kinds.main_name), &|period| {
+                period.latency_ms(kinds.main, 99.0)
             }),
-            line("refusal", &|tally| tally.refusals.ms(99)),
+            line("refusal", &|period| period.total().refusals.ms(99.0)),
         ];
         let charts = [
             Chart { title: "requests a second".to_owned(), is_logarithmic: false, lines: goodput },
@@ -110,7 +110,7 @@ impl Overload {
         ];
         let (system, cap) = (self.testbed.system.name(), self.testbed.cap_text());
         let title = format!("The {system} under overload: {NODES} nodes, {cap}");
-        let offered: Vec<f64> = tallies.iter().map(offered).collect();
+        let offered: Vec<f64> = periods.iter().map(Period::offered).collect();
         plot::svg(&title, "requests offered a second", &offered, &charts)
     }
 }
@@ -129,15 +129,17 @@ fn phases(capacity: f64, secs: u32) -> Vec<Phase> {
     phases
 }
 
-fn goals(capacity: f64, [before, peak, after]: [&Tally; 3], kinds: RequestKinds) -> Vec<Goal> {
+fn goals(capacity: f64, [before, peak, after]: [&Period; 3], kinds: RequestKinds) -> Vec<Goal> {
     let at_most = |name: &str, ms: Option<f64>, limit: f64| match ms {
         Some(ms) => Goal::new(name, ms <= limit, format!("{ms:.1} ms; at most {limit:.1}")),
         None => Goal::new(name, false, "there was none".to_owned()),
     };
     let (name, share) = (kinds.main_name, peak.goodput() / capacity);
-    let median = |tally: &Tally| tally.admitted[kinds.main].ms(50);
+    let median = |period: &Period| period.latency_ms(kinds.main, 50.0);
     let median_limit = median(before).unwrap_or(0.0) * MEDIAN_FACTOR + MEDIAN_SLACK_MS;
-    let Tally { unknown, timed_out, failed, offered, .. } = peak;
+    let total = peak.total();
+    let Tally { unknown, timed_out, failed, .. } = total;
+    let offered = total.calls();
     vec![
         Goal::new(
             "goodput at the peak",
@@ -150,13 +152,13 @@ fn goals(capacity: f64, [before, peak, after]: [&Tally; 3], kinds: RequestKinds)
         ),
         at_most(
             &format!("p99 of an admitted {name}"),
-            peak.admitted[kinds.main].ms(99),
+            peak.latency_ms(kinds.main, 99.0),
             MAX_ADMITTED_P99_MS,
         ),
-        at_most("p99 of a refusal", peak.refusals.ms(99).or(Some(0.0)), MAX_REFUSAL_P99_MS),
+        at_most("p99 of a refusal", total.refusals.ms(99.0).or(Some(0.0)), MAX_REFUSAL_P99_MS),
         Goal::new(
             "refusals say not applied",
-            peak.errors() as f64 <= MAX_ERROR_SHARE * *offered as f64,
+            total.errors() as f64 <= MAX_ERROR_SHARE * offered as f64,
             format!(
                 "of {offered} requests {unknown} are unknown, {timed_out} timed out, {failed} failed"
             ),
@@ -171,7 +173,7 @@ fn goals(capacity: f64, [before, peak, after]: [&Tally; 3], kinds: RequestKinds)
                 100.0 * MIN_ANSWERED_SHARE
             ),
         ),
-        at_most("p99 of the load generator's delay", peak.lateness.ms(99), MAX_LATENESS_P99_MS),
+        at_most("p99 of the load generator's delay", peak.lateness.ms(99.0), MAX_LATENESS_P99_MS),
     ]
 }
 
@@ -179,33 +181,36 @@ fn goals(capacity: f64, [before, peak, after]: [&Tally; 3], kinds: RequestKinds)
 mod tests {
     use std::time::Duration;
 
+    use tercet_load::tally::Outcome;
+
     use super::*;
     use crate::peak::messages::Messages;
-    use crate::peak::tally::Outcome;
 
     /// A second with `answers` answers that take `ms`, and 400 requests with another outcome.
-    fn tally(answers: u64, ms: u64, others: Option<(Outcome, u64)>) -> Tally {
-        let mut tally = Tally { secs: 1, answers: [answers, 0, 0], ..Tally::default() };
-        tally.lateness.add(Duration::ZERO);
-        (0..answers).for_each(|_| tally.count(0, Outcome::Answered, Duration::from_millis(ms)));
-        for (outcome, ms) in others.into_iter().cycle().take(400) {
-            tally.count(1, outcome, Duration::from_millis(ms));
+    fn period(answers: u64, ms: u64, others: Option<(Outcome, u64)>) -> Period {
+        let mut period = Period { secs: 1, answers: [answers, 0, 0], ..Period::default() };
+        period.lateness.record(Duration::ZERO, 1);
+        for _ in 0..answers {
+            period.requests[0].count(Outcome::Answered, Some(Duration::from_millis(ms)));
         }
-        tally
+        for (outcome, ms) in others.into_iter().cycle().take(400) {
+            period.requests[1].count(outcome, Some(Duration::from_millis(ms)));
+        }
+        period
     }
 
     #[test]
     fn each_kind_of_collapse_misses_its_goal() {
         let refused = |ms| Some((Outcome::NotApplied, ms));
-        let calm = || tally(30, 10, None);
+        let calm = || period(30, 10, None);
         for (peak, after, missed) in [
-            (tally(90, 200, refused(5)), calm(), ""),
-            (tally(70, 200, refused(5)), calm(), "goodput at the peak"),
-            (tally(90, 2000, refused(5)), calm(), "p99 of an admitted send"),
-            (tally(90, 200, refused(500)), calm(), "p99 of a refusal"),
-            (tally(90, 200, Some((Outcome::TimedOut, 5))), calm(), "refusals say not applied"),
-            (tally(90, 200, refused(5)), tally(30, 50, None), "median send after the peak"),
-            (tally(90, 200, refused(5)), tally(30, 10, refused(5)), "answers after the peak"),
+            (period(90, 200, refused(5)), calm(), ""),
+            (period(70, 200, refused(5)), calm(), "goodput at the peak"),
+            (period(90, 2000, refused(5)), calm(), "p99 of an admitted send"),
+            (period(90, 200, refused(500)), calm(), "p99 of a refusal"),
+            (period(90, 200, Some((Outcome::TimedOut, 5))), calm(), "refusals say not applied"),
+            (period(90, 200, refused(5)), period(30, 50, None), "median send after the peak"),
+            (period(90, 200, refused(5)), period(30, 10, refused(5)), "answers after the peak"),
         ] {
             let goals = goals(100.0, [&calm(), &peak, &after], Messages::KINDS);
             let names = goals.into_iter().filter(|goal| !goal.is_met).map(|goal| goal.name);

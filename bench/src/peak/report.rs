@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tercet_cli::error::Error;
 use tercet_cli::output::{self, Output, Record};
 
-use super::tally::{RequestKinds, Tally};
-use crate::soak::Goal;
+use super::period::{Period, RequestKinds};
+use crate::goal::Goal;
 
 /// Where results go.
 #[derive(Clone, Debug, clap::Args)]
@@ -76,14 +76,14 @@ impl Report {
         }
     }
 
-    /// Prints the seconds of a run, and its phases. Returns the tally of each phase.
+    /// Prints the seconds of a run, and its phases. Returns the sum of each phase.
     pub(super) fn phases(
         &mut self,
         phases: &[Phase],
-        mut seconds: &[Tally],
+        mut seconds: &[Period],
         kinds: RequestKinds,
-    ) -> Vec<Tally> {
-        let (mut second_rows, mut phase_rows, mut tallies) = (Vec::new(), Vec::new(), Vec::new());
+    ) -> Vec<Period> {
+        let (mut second_rows, mut phase_rows, mut periods) = (Vec::new(), Vec::new(), Vec::new());
         for Phase { name, rates } in phases {
             let own = seconds.split_off(..rates.len()).unwrap_or_default();
             let row = Record::default().with("phase", name.as_str());
@@ -91,18 +91,18 @@ impl Report {
                 second_rows
                     .push(second.describe(row.clone().with("second", second_rows.len()), kinds));
             }
-            let tally = Tally::sum(own);
-            phase_rows.push(tally.describe(row, kinds));
-            tallies.push(tally);
+            let period = Period::sum(own);
+            phase_rows.push(period.describe(row, kinds));
+            periods.push(period);
         }
         self.table("seconds", &second_rows);
         self.table("phases", &phase_rows);
-        for (Phase { name, .. }, tally) in phases.iter().zip(&tallies) {
-            if let Some(error) = &tally.last_error {
+        for (Phase { name, .. }, period) in phases.iter().zip(&periods) {
+            if let Some(error) = period.total().last_error {
                 self.text(&format!("The last error of phase {name}: {error}"));
             }
         }
-        tallies
+        periods
     }
 
     /// Prints the goals and the `summary`, which is a JSON object, and writes the files. Returns

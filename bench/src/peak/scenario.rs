@@ -13,27 +13,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt as _};
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use redpacket_proto::packet::v1::{GetPacketReply, PacketKind};
+use futures::future::BoxFuture;
+use redpacket_client::Id;
+use redpacket_client::phone::PacketDetails;
 use serde_json::json;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, DirOption};
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
 use tercet_cli::output;
+use tercet_load::engine::{Caller, Load, Turn};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::driver::Workload;
+use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Phase, Report, ReportSettings, whole};
-use super::tally::Tally;
-use crate::faults::{FaultResult, LocalFault, inject};
+use super::workload::{Workload as _, offer};
+use crate::goal::Goal;
 use crate::limits::raise_open_file_limit;
-use crate::packet_client::{Id, PacketOffer};
-use crate::soak::Goal;
-use crate::users::{SimulatedChat, SimulatedUsers, create_chat};
+use crate::outage::{Outage, OutageResult, inject};
+use crate::users::{SimulatedChat, SimulatedUsers, UserAction};
 
 /// The lowest acceptable ratio of opens per second at the peak to those in the steady stage.
 const MIN_OVERLOAD_RATIO: f64 = 0.9;
@@ -70,9 +69,9 @@ pub(crate) struct Scenario {
     /// Requests per second at the peak, as a multiple of the rate.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     peak: u32,
-    /// Fault before the peak: kill-queue, kill-ledger or pause-ledger.
-    #[arg(long)]
-    fault: Option<LocalFault>,
+    /// Fault before the peak.
+    #[arg(long, value_enum)]
+    fault: Option<Outage>,
     /// Requests for a single packet after the peak.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     hot_requests: u32,
@@ -136,21 +135,24 @@ impl Scenario {
         let mut report = Report::new(&self.report, "scenario".to_owned())?;
         let directory = ClusterDir::open(&self.dir)?;
         let cluster = directory.cluster()?;
-        let mut rng = StdRng::seed_from_u64(self.seed.unwrap_or_else(rand::random));
+        let seed = self.seed.unwrap_or_else(rand::random);
         let count = usize::try_from(self.users).unwrap_or(usize::MAX);
         let phones = tokio::select! {
-            phones = Box::pin(Phones::start(&cluster, count, self.phones, &mut rng)) => phones?,
+            phones = Box::pin(Phones::start(&cluster, count, self.phones, seed)) => phones?,
             interrupted = interruption() => return Err(interrupted),
         };
-        let popular = match self.hot_requests {
+        let popular_chat = match self.hot_requests {
             0 => None,
-            _ => Some(PopularPacket::create_chat(&phones.users, &mut rng).await?),
+            _ => {
+                let members = phones.users.ids().take(POPULAR_MEMBERS).collect();
+                Some(phones.users.create_chat("Everybody".to_owned(), members).await?)
+            }
         };
         let (stop, stopped) = watch::channel(false);
         let load = async {
             let measure = async {
-                let measured = self.measure(&directory, &phones, popular, &mut report).await?;
-                Ok((measured, phones.check(&cluster).await?))
+                let measured = self.measure(&directory, &phones, popular_chat, &mut report).await?;
+                Ok((measured, phones.check_accounts(&cluster).await?))
             };
             let result = tokio::select! {
                 result = Box::pin(measure) => result,
@@ -164,19 +166,16 @@ impl Scenario {
         let ((stages, popular_errors), payments) = result?;
 
         let kinds = phones.kinds();
-        let per_s = |stage: &Tally| stage.per_s(stage.answers[kinds.main]);
+        let per_s = |stage: &Period| stage.per_s(stage.answers[kinds.main]);
         let peak_ratio = per_s(&stages[PEAK]) / per_s(&stages[STEADY]).max(f64::MIN_POSITIVE);
         let ratio = format!("{peak_ratio:.1} times the {}s per second before", kinds.main_name);
-        let accounting = format!("{} {}", payments.sent_text(), payments.arrived_text());
-        let mut goals = vec![
-            Goal::new("peak", peak_ratio >= MIN_OVERLOAD_RATIO, ratio),
-            Goal::new("accounting", payments.errors().is_empty(), accounting),
-        ];
+        let mut goals =
+            vec![Goal::new("peak", peak_ratio >= MIN_OVERLOAD_RATIO, ratio), payments.goal()];
         goals.extend(popular_errors.iter().map(|error| Goal::new("popular", false, error.clone())));
         let mut summary = payments.json();
         summary["peak_ratio"] = json!(peak_ratio);
         summary["popular_packet_errors"] = json!(popular_errors);
-        if let Some((fault, FaultResult { outage, .. })) = fault {
+        if let Some((fault, OutageResult { outage, .. })) = fault {
             (summary["fault"], summary["outage_ms"]) =
                 (json!(fault.name()), json!(outage.as_millis()));
             report.text(&format!("{}: no write for {} ms", fault.name(), outage.as_millis()));
@@ -195,7 +194,7 @@ impl Scenario {
         directory: &ClusterDir,
         cluster: &ClusterFile,
         mut stopped: watch::Receiver<bool>,
-    ) -> Result<Option<FaultResult>, Error> {
+    ) -> Result<Option<OutageResult>, Error> {
         let Some(fault) = self.fault else { return Ok(None) };
         let delay = self.profile().delay(FAULT);
         if timeout(delay, stopped.wait_for(|is_stopped| *is_stopped)).await.is_ok() {
@@ -207,91 +206,89 @@ impl Scenario {
         Ok(Some(result))
     }
 
-    /// Runs and prints the load. Returns the tally of each stage, and the errors of the popular
+    /// Runs and prints the load. Returns the sum of each stage, and the errors of the popular
     /// packet.
     async fn measure(
         &self,
         directory: &ClusterDir,
         phones: &Arc<Phones>,
-        popular: Option<PopularPacket>,
+        popular_chat: Option<Arc<SimulatedChat>>,
         report: &mut Report,
-    ) -> Result<(Vec<Tally>, Vec<String>), Error> {
-        let (phases, workload) = (self.profile().phases(), Workload::Phones(Arc::clone(phones)));
+    ) -> Result<(Vec<Period>, Vec<String>), Error> {
+        let phases = self.profile().phases();
         output::note("The load begins");
         let popular_load = async {
-            let Some(popular) = &popular else { return Ok(Vec::new()) };
+            let Some(chat) = &popular_chat else { return Ok(Vec::new()) };
             sleep(self.profile().delay(RECOVERY)).await;
-            popular.request(phones, self.hot_requests).await
+            request_popular_packet(&phones.users, chat, self.hot_requests).await
         };
         let (seconds, popular_errors) =
-            tokio::join!(workload.offer(directory, Phase::rates(&phases)), popular_load);
+            tokio::join!(offer(phones.clone(), directory, Phase::rates(&phases)), popular_load);
         Ok((report.phases(&phases, &seconds?, phones.kinds()), popular_errors?))
     }
 }
 
 /// One packet that many users request at the same time.
 struct PopularPacket {
-    chat: SimulatedChat,
-    offer: PacketOffer,
+    users: Arc<SimulatedUsers>,
+    /// All users, including those outside its chat.
+    requesters: Vec<Id>,
+    packet: Id,
 }
 
-impl PopularPacket {
-    async fn create_chat(users: &SimulatedUsers, rng: &mut StdRng) -> Result<Self, Error> {
-        let members: Vec<Id> = users.ids().take(POPULAR_MEMBERS).collect();
-        let chat = SimulatedChat::new(members, rng);
-        let sender = chat.members.first().copied().unwrap_or_default();
-        let created = create_chat(&users.control_client()?, "Everybody", &chat).await;
-        created.map_err(Error::call("create a chat"))?;
-        let offer = PacketOffer {
-            order: rng.random(),
-            sender,
-            kind: PacketKind::GroupLucky,
-            chat: chat.id,
-            total_fen: POPULAR_FEN,
-            shares: POPULAR_SHARES,
-            lifetime_ms: 0,
-        };
-        Ok(Self { chat, offer })
+impl Caller for PopularPacket {
+    /// Opens the packet if a share is left, as the page does after a tap.
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        let index = usize::try_from(turn.number).unwrap_or(0) % self.requesters.len();
+        let user = self.requesters[index];
+        let packet = self.packet;
+        Box::pin(async move {
+            if self.users.perform(UserAction::Grab { user, packet }).await.is_ok() {
+                // The reference model records the result, and the claims are checked at the end.
+                let _ = self.users.perform(UserAction::Open { user, packet }).await;
+            }
+        })
     }
+}
 
-    /// Sends the packet, and lets the users make `requests` requests for it. Returns the errors
-    /// that are found in its shares afterwards.
-    async fn request(&self, phones: &Phones, requests: u32) -> Result<Vec<String>, Error> {
-        let (users, sender) = (&phones.users, phones.users.control_client()?);
-        let sent = sender.send(&self.offer, phones.pay_password).await;
-        let packet = sent.map_err(Error::call("send a packet"))?;
-        users.add_packet(&self.offer, true);
-        let user_ids: Vec<Id> = users.ids().collect();
-        let requests =
-            user_ids.iter().cycle().take(usize::try_from(requests).unwrap_or(usize::MAX));
-        // The reference model records the results, and `errors` checks the claims.
-        let request = |user: &Id| phones.grab_and_open(*user, packet);
-        stream::iter(requests).for_each_concurrent(POPULAR_IN_FLIGHT, request).await;
-        let reply = sender.get_packet(self.offer.sender, packet).await;
-        Ok(self.errors(&reply.map_err(Error::call("read a packet"))?))
-    }
+/// Sends the popular packet, and lets the users make `requests` requests for it. Returns the errors
+/// that are found in its shares afterwards.
+async fn request_popular_packet(
+    users: &Arc<SimulatedUsers>,
+    chat: &SimulatedChat,
+    requests: u32,
+) -> Result<Vec<String>, Error> {
+    let sender = chat.members[0];
+    let sent = users.send_packet(sender, &chat.new_packet(POPULAR_FEN, POPULAR_SHARES)).await;
+    let packet = sent.map_err(Error::call("send a packet"))?;
+    let popular =
+        PopularPacket { users: Arc::clone(users), requesters: users.ids().collect(), packet };
+    let load = Load::Closed { in_flight: POPULAR_IN_FLIGHT, calls: Some(requests.into()) };
+    load.start(Arc::new(popular)).finish().await;
+    let reply = users.read_packet(sender, packet).await.map_err(Error::call("read a packet"))?;
+    Ok(popular_packet_errors(&reply, &chat.members))
+}
 
-    fn errors(&self, reply: &GetPacketReply) -> Vec<String> {
-        let openers: BTreeSet<&[u8]> = reply.claims.iter().map(|claim| &claim.user[..]).collect();
-        let left_fen = reply.packet.as_ref().map_or(0, |packet| packet.left_fen);
-        let opened_fen: i64 = reply.claims.iter().map(|claim| claim.fen).sum();
-        let mut errors = Vec::new();
-        if openers.len() != reply.claims.len() {
-            errors.push("a user has two shares of the popular packet".to_owned());
-        }
-        if openers.iter().any(|user| !self.chat.members.iter().any(|member| &member[..] == *user)) {
-            errors.push("a user outside the chat has a share of the popular packet".to_owned());
-        }
-        if opened_fen + left_fen != POPULAR_FEN {
-            errors.push(format!("{opened_fen} fen opened and {left_fen} left of {POPULAR_FEN}"));
-        }
-        errors
+fn popular_packet_errors(reply: &PacketDetails, members: &[Id]) -> Vec<String> {
+    let openers: BTreeSet<Id> = reply.claims.iter().map(|claim| claim.user).collect();
+    let left_fen = reply.packet.left_fen;
+    let opened_fen: i64 = reply.claims.iter().map(|claim| claim.fen).sum();
+    let mut errors = Vec::new();
+    if openers.len() != reply.claims.len() {
+        errors.push("a user has two shares of the popular packet".to_owned());
     }
+    if openers.iter().any(|user| !members.contains(user)) {
+        errors.push("a user outside the chat has a share of the popular packet".to_owned());
+    }
+    if opened_fen + left_fen != POPULAR_FEN {
+        errors.push(format!("{opened_fen} fen opened and {left_fen} left of {POPULAR_FEN}"));
+    }
+    errors
 }
 
 #[cfg(test)]
 mod tests {
-    use redpacket_proto::packet::v1::{Claim, Packet};
+    use redpacket_client::phone::{Claim, Packet};
 
     use super::*;
 
@@ -304,34 +301,20 @@ mod tests {
 
     #[test]
     fn wrong_shares_of_the_popular_packet_are_found() {
-        let offer = PacketOffer {
-            order: [1; 16],
-            sender: [1; 16],
-            kind: PacketKind::GroupLucky,
-            chat: [9; 16],
-            total_fen: POPULAR_FEN,
-            shares: 2,
-            lifetime_ms: 0,
-        };
-        let chat = SimulatedChat { id: [9; 16], members: vec![[1; 16], [2; 16]] };
-        let popular = PopularPacket { chat, offer };
         for (name, claims, left_fen, errors) in [
             ("correct", vec![(1, 60_000), (2, 30_000)], 10_000, 0),
             ("two shares", vec![(1, 60_000), (1, 40_000)], 0, 1),
             ("not in the chat", vec![(1, 60_000), (3, 40_000)], 0, 1),
             ("money is missing", vec![(1, 60_000)], 39_999, 1),
         ] {
-            let claim = |(user, fen): (u8, i64)| Claim {
-                user: vec![user; 16].into(),
-                fen,
-                ..Claim::default()
-            };
-            let reply = GetPacketReply {
-                packet: Some(Packet { left_fen, ..Packet::default() }),
+            let claim =
+                |(user, fen): (u8, i64)| Claim { user: [user; 16], fen, ..Claim::default() };
+            let reply = PacketDetails {
+                packet: Packet { left_fen, ..Packet::default() },
                 claims: claims.into_iter().map(claim).collect(),
-                ..GetPacketReply::default()
+                ..PacketDetails::default()
             };
-            assert_eq!(popular.errors(&reply).len(), errors, "{name}");
+            assert_eq!(popular_packet_errors(&reply, &[[1; 16], [2; 16]]).len(), errors, "{name}");
         }
     }
 }

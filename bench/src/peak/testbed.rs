@@ -3,26 +3,25 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::value_parser;
 use futures::future::try_join_all;
-use rand::SeedableRng as _;
-use rand::rngs::StdRng;
-use tercet_bench::http;
 use tercet_cli::cluster_dir::{ClusterDir, NodeEntry, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::local::{LocalClusterOptions, ServerFlags};
 use tercet_cli::{connection, output};
+use tercet_load::http;
 
 use super::cpu_cap::{CpuCaps, MIN_CORES};
-use super::driver::Workload;
 use super::messages::Messages;
+use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Report, ReportSettings, whole};
-use super::tally::Tally;
+use super::workload::{Workload, offer};
+use crate::goal::Goal;
 use crate::limits::{CALL_TIMEOUT, raise_open_file_limit};
-use crate::soak::Goal;
 use crate::temporary_cluster::TemporaryCluster;
 
 /// A rate is within the capacity if this share of it is answered, and the median of the main kind
@@ -149,13 +148,12 @@ impl TestbedSettings {
         let temporary = TemporaryCluster { parent: self.dir.clone(), options, volume_mib: None };
         let measure = async move |directory: &ClusterDir| {
             let cluster = directory.cluster()?;
-            let workload = match self.system {
-                System::Queue => Workload::Messages(Messages::start(&cluster, nodes).await?),
+            let workload: Arc<dyn Workload> = match self.system {
+                System::Queue => Messages::start(&cluster, nodes).await?,
                 System::App => {
                     let users =
                         usize::from(size.nodes_for_users) * usize::from(self.users_per_node);
-                    let rng = &mut StdRng::from_os_rng();
-                    Workload::Phones(Phones::start(&cluster, users, self.phones, rng).await?)
+                    Phones::start(&cluster, users, self.phones, rand::random()).await?
                 }
             };
             let measured = cluster.of(self.system.node_kind()).to_vec();
@@ -166,58 +164,58 @@ impl TestbedSettings {
             let testbed = Testbed { directory, workload, nodes: measured, secs };
             let result = measure(&testbed).await?;
             drop(caps);
-            Ok((result, testbed.workload.check(&cluster).await))
+            let accounting = testbed.workload.check(&cluster).await;
+            Ok((result, accounting.unwrap_or_else(|error| Goal::failed_accounting(&error))))
         };
         Box::pin(temporary.run(measure, |(_, accounting)| accounting.is_met)).await
     }
 }
 
 /// A running cluster with its workload.
-#[derive(Debug)]
 pub(super) struct Testbed {
     directory: ClusterDir,
-    pub(super) workload: Workload,
+    pub(super) workload: Arc<dyn Workload>,
     /// The nodes of the measured system.
     nodes: Vec<NodeEntry>,
     secs: u32,
 }
 
 impl Testbed {
-    /// As [`Workload::offer`].
-    pub(super) async fn offer(&self, rates: Vec<u32>) -> Result<Vec<Tally>, Error> {
-        self.workload.offer(&self.directory, rates).await
+    /// As [`offer`].
+    pub(super) async fn offer(&self, rates: Vec<u32>) -> Result<Vec<Period>, Error> {
+        offer(Arc::clone(&self.workload), &self.directory, rates).await
     }
 
     /// Offers one rate for `secs` seconds.
-    pub(super) async fn offer_steadily(&self, rate: f64, secs: u32) -> Result<Vec<Tally>, Error> {
+    pub(super) async fn offer_steadily(&self, rate: f64, secs: u32) -> Result<Vec<Period>, Error> {
         self.offer((0..secs).map(|_| whole(rate)).collect()).await
     }
 
-    /// The tally of the highest rate that the nodes keep up with. The search begins at `start`
+    /// The measurements at the highest rate that the nodes keep up with. The search begins at `start`
     /// requests per second.
-    pub(super) async fn find_capacity(&self, start: f64) -> Result<Tally, Error> {
+    pub(super) async fn find_capacity(&self, start: f64) -> Result<Period, Error> {
         let kinds = self.workload.kinds();
-        let keeps_up = |tally: &Tally, rate: f64| {
-            tally.goodput() >= MIN_ANSWERED_SHARE * rate
-                && tally.admitted[kinds.main].ms(50) <= Some(MAX_MEDIAN_MS)
+        let keeps_up = |period: &Period, rate: f64| {
+            period.goodput() >= MIN_ANSWERED_SHARE * rate
+                && period.latency_ms(kinds.main, 50.0) <= Some(MAX_MEDIAN_MS)
         };
         let try_rate = async |rate: f64| {
             // In the first second the requests in flight are still building up.
-            let tally = Tally::sum(&self.offer_steadily(rate, self.secs).await?[1..]);
-            let error = tally.last_error.as_ref().map(|error| format!("; {error}"));
+            let period = Period::sum(&self.offer_steadily(rate, self.secs).await?[1..]);
+            let error = period.total().last_error.map(|error| format!("; {error}"));
             output::note(&format!(
                 "{rate:>7.0} offered, {:>7.0} answered; median {} {:.0} ms; {:.2} cores{}",
-                tally.goodput(),
+                period.goodput(),
                 kinds.main_name,
-                tally.admitted[kinds.main].ms(50).unwrap_or(f64::NAN),
-                tally.server_cores(),
+                period.latency_ms(kinds.main, 50.0).unwrap_or(f64::NAN),
+                period.server_cores(),
                 error.unwrap_or_default()
             ));
-            if keeps_up(&tally, rate) {
-                return Ok(Some(tally));
+            if keeps_up(&period, rate) {
+                return Ok(Some(period));
             }
             for _ in 0..MAX_RECOVERY_SECS {
-                let calm = Tally::sum(&self.offer_steadily(rate / 8.0, 1).await?);
+                let calm = Period::sum(&self.offer_steadily(rate / 8.0, 1).await?);
                 if calm.answered_share() >= MIN_ANSWERED_SHARE && keeps_up(&calm, rate / 10.0) {
                     break;
                 }

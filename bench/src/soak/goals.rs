@@ -10,6 +10,7 @@ use serde::Serialize;
 use tercet_cli::cluster_dir::{NodeEntry, NodeKind};
 
 use super::faults::FaultRecord;
+use crate::goal::Goal;
 
 /// In a longer run the baseline stays where it is in a run of this length. Units: seconds.
 const FULL_RUN_S: f64 = 3600.0;
@@ -109,37 +110,18 @@ pub(super) struct SoakHistory {
     pub(super) samples: Vec<SoakSample>,
 }
 
-/// One condition of a good run.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Goal {
-    pub(crate) name: String,
-    pub(crate) is_met: bool,
-    pub(crate) detail: String,
+fn unmeasured(name: &str) -> Goal {
+    Goal::new(name, false, "too few samples between faults".to_owned())
 }
 
-impl Goal {
-    pub(crate) fn new(name: &str, is_met: bool, detail: String) -> Self {
-        Self { name: name.to_owned(), is_met, detail }
-    }
-
-    /// One line for a terminal.
-    pub(crate) fn text(&self) -> String {
-        format!("{:<7}{}: {}", if self.is_met { "ok" } else { "MISSED" }, self.name, self.detail)
-    }
-
-    fn unmeasured(name: &str) -> Self {
-        Self::new(name, false, "too few samples between faults".to_owned())
-    }
-
-    /// A figure may rise only within its tolerance.
-    fn bounded(name: &str, figures: Option<(f64, f64)>, tolerance: Tolerance, unit: &str) -> Self {
-        let Some((before, after)) = figures else { return Self::unmeasured(name) };
-        let limit = tolerance.limit(before);
-        let digits = if limit < 100.0 { 2 } else { 0 };
-        let detail =
-            format!("{before:.digits$} {unit}, then {after:.digits$}; at most {limit:.digits$}");
-        Self::new(name, after <= limit, detail)
-    }
+/// A figure may rise only within its tolerance.
+fn bounded(name: &str, figures: Option<(f64, f64)>, tolerance: Tolerance, unit: &str) -> Goal {
+    let Some((before, after)) = figures else { return unmeasured(name) };
+    let limit = tolerance.limit(before);
+    let digits = if limit < 100.0 { 2 } else { 0 };
+    let detail =
+        format!("{before:.digits$} {unit}, then {after:.digits$}; at most {limit:.digits$}");
+    Goal::new(name, after <= limit, detail)
 }
 
 impl SoakHistory {
@@ -158,8 +140,8 @@ impl SoakHistory {
                 of(&baseline).zip(of(&last))
             };
             let (p50, p99) = (medians(|step| step.p50_ms), medians(|step| step.p99_ms));
-            goals.push(Goal::bounded(&format!("p50 of {step}"), p50, MEDIAN_LATENCY_MS, "ms"));
-            goals.push(Goal::bounded(&format!("p99 of {step}"), p99, P99_LATENCY_MS, "ms"));
+            goals.push(bounded(&format!("p50 of {step}"), p50, MEDIAN_LATENCY_MS, "ms"));
+            goals.push(bounded(&format!("p99 of {step}"), p99, P99_LATENCY_MS, "ms"));
         }
         for kind in [NodeKind::Queue, NodeKind::App] {
             let mut nodes = self.samples.iter().flat_map(|sample| sample.disk_mib.keys());
@@ -168,7 +150,7 @@ impl SoakHistory {
             }
         }
         let idle = Some((self.idle.before_cores, self.idle.after_cores));
-        goals.push(Goal::bounded("idle load", idle, IDLE_CORES, "cores"));
+        goals.push(bounded("idle load", idle, IDLE_CORES, "cores"));
         goals
     }
 
@@ -211,7 +193,7 @@ impl SoakHistory {
 
     fn rate_goal(&self, last: &[&SoakSample]) -> Goal {
         if last.is_empty() {
-            return Goal::unmeasured("rate");
+            return unmeasured("rate");
         }
         let secs: f64 = last.iter().map(|sample| sample.end_s - sample.start_s).sum();
         let rate = last.iter().map(|sample| self.operations(sample)).sum::<f64>() / secs;
@@ -227,7 +209,7 @@ impl SoakHistory {
         };
         let name = format!("CPU per {}", self.workload.operation);
         let Some((before, after)) = cpu_us(baseline).zip(cpu_us(last)) else {
-            return Goal::unmeasured(&name);
+            return unmeasured(&name);
         };
         let change = after / before - 1.0;
         let detail = format!("{before:.0} µs, then {after:.0}: {:+.0} %", change * 100.0);
@@ -244,16 +226,16 @@ impl SoakHistory {
         };
         let [middle, last] = [2.0, 3.0].map(|third| peak(third, |sample| &sample.memory_mib));
         let memory =
-            Goal::bounded(&format!("memory of {kind} nodes"), middle.zip(last), MEMORY_MIB, "MiB");
+            bounded(&format!("memory of {kind} nodes"), middle.zip(last), MEMORY_MIB, "MiB");
         let [first, middle, last] =
             [1.0, 2.0, 3.0].map(|third| peak(third, |sample| &sample.disk_mib));
         let disk = if self.workload.keeps_journal {
             let growth = first.zip(middle).zip(last);
             let growth =
                 growth.map(|((first, middle), last)| ((middle - first).max(0.0), last - middle));
-            Goal::bounded(&format!("disk growth of {kind} nodes"), growth, DISK_GROWTH_MIB, "MiB")
+            bounded(&format!("disk growth of {kind} nodes"), growth, DISK_GROWTH_MIB, "MiB")
         } else {
-            Goal::bounded(&format!("disk of {kind} nodes"), middle.zip(last), DISK_MIB, "MiB")
+            bounded(&format!("disk of {kind} nodes"), middle.zip(last), DISK_MIB, "MiB")
         };
         [memory, disk]
     }
@@ -268,12 +250,12 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::soak::faults::NodeFault;
+    use crate::faults::Fault;
 
     /// A good run: 1,000 messages a second, and 29 faults in which every figure is bad.
     pub(in crate::soak) fn good_run(secs: f64) -> SoakHistory {
         let fault = |number: u32| FaultRecord {
-            fault: NodeFault::HangingDisk,
+            fault: Fault::HangingDisk,
             node: "1".to_owned(),
             led_shards: vec![1],
             start_s: secs * f64::from(number) / 30.0,

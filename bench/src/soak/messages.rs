@@ -9,22 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::{Value, json};
-use tercet_bench::deliveries::{DeliveryChecker, DeliverySummary, ObservedDelivery};
-use tercet_bench::recorder::Recorder;
-use tercet_bench::sqs::{
-    IncomingMessage, LOCAL_KEY, OutgoingMessage, SqsCallError, SqsClient, queue_arn,
-};
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
+use tercet_load::deliveries::{DeliveryChecker, DeliverySummary, ObservedDelivery};
+use tercet_load::engine::{Caller, Turn};
+use tercet_load::recorder::Recorder;
+use tercet_load::sqs::{
+    IncomingMessage, LOCAL_KEY, OutgoingMessage, SqsCallError, SqsClient, queue_arn,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::goals::{Goal, WorkloadTerms};
+use super::goals::WorkloadTerms;
 use super::{Pace, Soak, Workload};
+use crate::goal::Goal;
 
 /// A consumer of the standard queue drops one in this many messages once, as if it had crashed.
 const DROP_ONE_IN: u64 = 100;
@@ -186,34 +188,14 @@ struct BacklogSchedule {
 }
 
 impl Workload for MessageWorkload {
-    const TERMS: WorkloadTerms = WorkloadTerms {
-        name: "messages",
-        operation: "message",
-        steps: ["send", "delivery"],
-        steps_per_operation: 2.0,
-        keeps_journal: false,
-    };
-
-    async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error> {
-        let visibility_timeout = Duration::from_secs(settings.timeout_secs);
-        let addresses = cluster.queue.iter().map(|node| node.http.clone()).collect();
-        let mut workload = Self {
-            client: SqsClient::new(addresses, LOCAL_KEY.0, LOCAL_KEY.1, visibility_timeout / 3),
-            queues: Vec::new(),
-            dead_letter_url: String::new(),
-            topic_arns: Default::default(),
-            bodies: Bodies::new(settings.size.into()),
-            visibility_timeout,
-            consumers: settings.consumers,
-            open_groups: Default::default(),
-            operations: AtomicU64::new(0),
-            is_closed_loop: AtomicBool::new(false),
-            is_draining: AtomicBool::new(false),
-            epoch: Instant::now(),
-            steps: Default::default(),
-        };
-        workload.create_queues().await.map_err(Error::call("create the queues"))?;
-        Ok(workload)
+    fn terms(&self) -> WorkloadTerms {
+        WorkloadTerms {
+            name: "messages",
+            operation: "message",
+            steps: ["send", "delivery"],
+            steps_per_operation: 2.0,
+            keeps_journal: false,
+        }
     }
 
     fn start(self: Arc<Self>, pace: Option<Pace>) -> JoinSet<()> {
@@ -247,6 +229,48 @@ impl Workload for MessageWorkload {
         tasks
     }
 
+    fn steps(&self) -> &[Recorder; 2] {
+        &self.steps
+    }
+
+    fn backlog(&self) -> Option<u64> {
+        Some(self.queues.iter().map(|queue| queue.checker.lock().outstanding()).sum())
+    }
+
+    fn check<'a>(&'a self, _: &'a ClusterFile) -> BoxFuture<'a, Result<(Goal, Value), Error>> {
+        Box::pin(self.account())
+    }
+}
+
+impl Caller for MessageWorkload {
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        Box::pin(self.operate(turn.intended))
+    }
+}
+
+impl MessageWorkload {
+    pub(super) async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error> {
+        let visibility_timeout = Duration::from_secs(settings.timeout_secs);
+        let addresses = cluster.queue.iter().map(|node| node.http.clone()).collect();
+        let mut workload = Self {
+            client: SqsClient::new(addresses, LOCAL_KEY.0, LOCAL_KEY.1, visibility_timeout / 3),
+            queues: Vec::new(),
+            dead_letter_url: String::new(),
+            topic_arns: Default::default(),
+            bodies: Bodies::new(settings.size.into()),
+            visibility_timeout,
+            consumers: settings.consumers,
+            open_groups: Default::default(),
+            operations: AtomicU64::new(0),
+            is_closed_loop: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
+            epoch: Instant::now(),
+            steps: Default::default(),
+        };
+        workload.create_queues().await.map_err(Error::call("create the queues"))?;
+        Ok(workload)
+    }
+
     async fn operate(&self, intended: Instant) {
         while self.is_closed_loop.load(Ordering::Relaxed)
             && self.queues[0].checker.lock().outstanding() > MAX_CAPACITY_BACKLOG
@@ -264,15 +288,7 @@ impl Workload for MessageWorkload {
         }
     }
 
-    fn steps(&self) -> &[Recorder; 2] {
-        &self.steps
-    }
-
-    fn backlog(&self) -> Option<u64> {
-        Some(self.queues.iter().map(|queue| queue.checker.lock().outstanding()).sum())
-    }
-
-    async fn check(&self, _: &ClusterFile) -> Result<(Goal, Value), Error> {
+    async fn account(&self) -> Result<(Goal, Value), Error> {
         self.is_draining.store(true, Ordering::Relaxed);
         let (mut least, mut last_progress) = (self.backlog(), Instant::now());
         let are_empty = loop {
@@ -295,9 +311,7 @@ impl Workload for MessageWorkload {
         let summaries: BTreeMap<_, _> = summaries.collect();
         Ok((accounting_goal(&summaries), json!(summaries)))
     }
-}
 
-impl MessageWorkload {
     fn attributes(&self, flow: Flow) -> Value {
         let mut attributes =
             json!({"VisibilityTimeout": self.visibility_timeout.as_secs().to_string()});

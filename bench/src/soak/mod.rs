@@ -15,31 +15,31 @@ mod plot;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ValueEnum as _, value_parser};
-use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use rustix::process::geteuid;
 use serde::Serialize;
 use serde_json::Value;
-use tercet_bench::load::{LoadShape, open_loop};
-use tercet_bench::process::ProcessUsage;
-use tercet_bench::recorder::Recorder;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::local::{LocalClusterOptions, ServerFlags};
 use tercet_cli::output;
+use tercet_load::engine::{Caller, Load, Rate};
+use tercet_load::recorder::Recorder;
+use tercet_load::tally::Tally;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::faults::{FaultRecord, NodeFault, start_stopped_nodes};
-pub(crate) use self::goals::Goal;
+use self::faults::{FaultRecord, start_stopped_nodes, strike};
 use self::goals::{IDLE_CORES, IdleLoad, SoakHistory, SoakSample, StepSample, WorkloadTerms};
 use self::messages::MessageWorkload;
 use self::payments::PaymentWorkload;
+use crate::faults::Fault;
+use crate::goal::Goal;
 use crate::limits::raise_open_file_limit;
-use crate::temporary_cluster::{NodeUsage, TemporaryCluster};
+use crate::temporary_cluster::{NodeUsage, TemporaryCluster, own_cpu_ms};
 
 /// Samples of a run: one in ten seconds of an hour.
 const SAMPLES: u32 = 360;
@@ -74,7 +74,7 @@ pub(crate) struct Soak {
     rate: Option<u32>,
     /// The faults that strike in turn; without a value, none [default: all].
     #[arg(long, value_enum, value_delimiter = ',', num_args = 0..)]
-    faults: Option<Vec<NodeFault>>,
+    faults: Option<Vec<Fault>>,
     /// Time from one fault to the next. A fault lasts a sixth of it. Units: seconds.
     #[arg(long, default_value_t = 120, value_parser = value_parser!(u64).range(2..=86_400))]
     fault_every_secs: u64,
@@ -107,19 +107,13 @@ pub(crate) struct Soak {
     flags: ServerFlags,
 }
 
-/// A load that accounts for everything it does.
-trait Workload: Sized + Send + Sync + 'static {
-    const TERMS: WorkloadTerms;
-
-    /// Creates the queues or users.
-    async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error>;
+/// A load that accounts for everything it does. Each call is one operation.
+trait Workload: Caller {
+    fn terms(&self) -> WorkloadTerms;
 
     /// Starts the tasks that run beside the operations, such as consumers. `pace` is absent while
     /// the capacity is measured.
     fn start(self: Arc<Self>, pace: Option<Pace>) -> JoinSet<()>;
-
-    /// Makes one operation. Its latency counts from `intended`.
-    fn operate(&self, intended: std::time::Instant) -> impl Future<Output = ()> + Send;
 
     /// The recorders of [`WorkloadTerms::steps`].
     fn steps(&self) -> &[Recorder; 2];
@@ -130,7 +124,8 @@ trait Workload: Sized + Send + Sync + 'static {
     }
 
     /// Accounts for everything after the last operation. Returns the goal and its figures.
-    async fn check(&self, cluster: &ClusterFile) -> Result<(Goal, Value), Error>;
+    fn check<'a>(&'a self, cluster: &'a ClusterFile)
+    -> BoxFuture<'a, Result<(Goal, Value), Error>>;
 }
 
 /// The operations per second of a run, and its length.
@@ -171,15 +166,21 @@ impl Soak {
             options: LocalClusterOptions { app, flags, ..LocalClusterOptions::default() },
             volume_mib: needs_volumes.then_some(self.volume_mib),
         };
-        if self.payments {
-            Box::pin(self.run_workload::<PaymentWorkload>(&cluster)).await
-        } else {
-            Box::pin(self.run_workload::<MessageWorkload>(&cluster)).await
-        }
+        Box::pin(self.run_on(&cluster)).await
     }
 
-    fn faults(&self) -> &[NodeFault] {
-        self.faults.as_deref().unwrap_or(NodeFault::value_variants())
+    /// Creates the queues or users.
+    async fn prepare(&self, directory: &ClusterDir) -> Result<Arc<dyn Workload>, Error> {
+        let cluster = directory.cluster()?;
+        Ok(if self.payments {
+            Arc::new(PaymentWorkload::prepare(self, &cluster).await?)
+        } else {
+            Arc::new(MessageWorkload::prepare(self, &cluster).await?)
+        })
+    }
+
+    fn faults(&self) -> &[Fault] {
+        self.faults.as_deref().unwrap_or(Fault::value_variants())
     }
 
     fn duration(&self) -> Duration {
@@ -197,18 +198,18 @@ impl Soak {
         (interval / 6, interval / 4)
     }
 
-    async fn run_workload<W: Workload>(&self, cluster: &TemporaryCluster) -> Result<bool, Error> {
+    async fn run_on(&self, cluster: &TemporaryCluster) -> Result<bool, Error> {
         let (capacity, rate) = match self.rate {
             Some(rate) => (None, f64::from(rate)),
             // The run gets a new cluster, so that it starts without history.
             None => {
-                let measure = async |directory: &ClusterDir| self.capacity::<W>(directory).await;
+                let measure = async |directory: &ClusterDir| self.capacity(directory).await;
                 let capacity = cluster.run(measure, |_| true).await?;
                 (Some(capacity.round()), (capacity / 2.0).round())
             }
         };
         let soak = async |directory: &ClusterDir| {
-            let (history, goal, accounting) = self.soak::<W>(directory, rate).await?;
+            let (history, goal, accounting) = self.soak(directory, rate).await?;
             let goals: Vec<Goal> = std::iter::once(goal).chain(history.goals()).collect();
             let ok = goals.iter().all(|goal| goal.is_met);
             self.publish(&SoakReport { ok, goals, capacity, accounting, history })
@@ -217,28 +218,18 @@ impl Soak {
     }
 
     /// Operations per second in a closed loop.
-    async fn capacity<W: Workload>(&self, directory: &ClusterDir) -> Result<f64, Error> {
-        let workload = Arc::new(W::prepare(self, &directory.cluster()?).await?);
-        let (_tasks, stop) = (Arc::clone(&workload).start(None), Arc::default());
-        let shared = Arc::clone(&workload);
-        let shape = LoadShape { clients: 1, window: CAPACITY_IN_FLIGHT, rate: 0 };
-        let load = shape.run(&stop, move |_, intended| {
-            let workload = Arc::clone(&shared);
-            async move { workload.operate(intended).await }
-        });
-        let measure = async {
-            sleep(self.measurement()).await;
-            workload.steps().iter().for_each(Recorder::restart);
-            sleep(self.measurement()).await;
-            workload.steps().iter().map(Recorder::operations).sum::<u64>()
-        };
-        let steps = tokio::select! {
-            () = load => 0,
-            steps = measure => steps,
-        };
-        let capacity =
-            steps as f64 / W::TERMS.steps_per_operation / self.measurement().as_secs_f64();
-        output::note(&format!("The capacity is {capacity:.0} {}s a second", W::TERMS.operation));
+    async fn capacity(&self, directory: &ClusterDir) -> Result<f64, Error> {
+        let workload = self.prepare(directory).await?;
+        let _tasks = Arc::clone(&workload).start(None);
+        let load = Load::Closed { in_flight: CAPACITY_IN_FLIGHT, calls: None };
+        let _load = load.start(workload.clone());
+        sleep(self.measurement()).await;
+        workload.steps().iter().for_each(Recorder::restart);
+        sleep(self.measurement()).await;
+        let steps: u64 = workload.steps().iter().map(Recorder::operations).sum();
+        let terms = workload.terms();
+        let capacity = steps as f64 / terms.steps_per_operation / self.measurement().as_secs_f64();
+        output::note(&format!("The capacity is {capacity:.0} {}s a second", terms.operation));
         if capacity < 2.0 {
             return Err(Error::Other("the cluster handles no load".to_owned()));
         }
@@ -246,53 +237,42 @@ impl Soak {
     }
 
     /// Returns the measurements, and the goal and the figures of the accounting.
-    async fn soak<W: Workload>(
+    async fn soak(
         &self,
         directory: &ClusterDir,
         rate: f64,
     ) -> Result<(SoakHistory, Goal, Value), Error> {
-        let workload = Arc::new(W::prepare(self, &directory.cluster()?).await?);
+        let workload = self.prepare(directory).await?;
         sleep(self.measurement() / 3).await;
         let before_cores = idle_cores(directory, self.measurement()).await?;
 
         let (start, duration) = (Instant::now(), self.duration());
         let tasks = Arc::clone(&workload).start(Some(Pace { rate, duration }));
-        let stop = Arc::new(AtomicBool::new(false));
-        let load = open_loop(
-            move |_| rate,
-            MAX_IN_FLIGHT,
-            &stop,
-            |intended| {
-                let (workload, stop) = (Arc::clone(&workload), Arc::clone(&stop));
-                async move {
-                    // A cluster that cannot keep up does not prolong the run.
-                    if !stop.load(Ordering::Relaxed) {
-                        workload.operate(intended).await;
-                    }
-                }
-            },
-        );
-        let samples = async {
-            let samples = self.take_samples(&*workload, directory, start).await;
-            stop.store(true, Ordering::Relaxed);
-            samples
+        let load = Load::Open {
+            rate: Rate::Steady(rate),
+            max_in_flight: MAX_IN_FLIGHT,
+            tick: Duration::ZERO,
         };
-        let load = load.map(Ok);
-        let (samples, faults, ()) =
-            tokio::try_join!(samples, self.inject_faults(directory, start), load)?;
+        let load = load.start(workload.clone());
+        let samples = async {
+            let samples = self.take_samples(&*workload, directory, start).await?;
+            load.stop().await;
+            Ok(samples)
+        };
+        let (samples, faults) = tokio::try_join!(samples, self.inject_faults(directory, start))?;
 
         output::note("The load has ended. Accounting for everything");
         let mut node_errors = start_stopped_nodes(directory, None).await?;
         let checked = workload.check(&directory.cluster()?).await;
-        let failed =
-            |error: Error| (Goal::new("accounting", false, error.to_string()), Value::Null);
-        let (goal, accounting) = checked.unwrap_or_else(failed);
+        let (goal, accounting) =
+            checked.unwrap_or_else(|error| (Goal::failed_accounting(&error), Value::Null));
+        let terms = workload.terms();
         drop((tasks, workload));
         let idle = self.wait_until_idle(directory, before_cores).await?;
         node_errors.extend(start_stopped_nodes(directory, None).await?);
         let (secs, recovery_s) = (duration.as_secs_f64(), self.fault_times().1.as_secs_f64());
         let history = SoakHistory {
-            workload: W::TERMS,
+            workload: terms,
             secs,
             rate,
             recovery_s,
@@ -322,7 +302,7 @@ impl Soak {
             let kind = if self.payments && turn % 4 != 3 { NodeKind::App } else { NodeKind::Queue };
             // The second term gives each kind of fault another leader in each round.
             let target = (kind, turn + turn / self.faults().len());
-            let record = fault.strike(directory, target, length, start).await?;
+            let record = strike(*fault, directory, target, length, start).await?;
             let FaultRecord { node, start_s, end_s, errors, .. } = &record;
             let errors: String = errors.iter().flat_map(|error| ["; ", error]).collect();
             output::note(&format!(
@@ -334,36 +314,27 @@ impl Soak {
         Ok(records)
     }
 
-    async fn take_samples<W: Workload>(
+    async fn take_samples(
         &self,
-        workload: &W,
+        workload: &dyn Workload,
         directory: &ClusterDir,
         start: Instant,
     ) -> Result<Vec<SoakSample>, Error> {
-        let client_cpu_ms =
-            || ProcessUsage::of(&[std::process::id()]).map_or(0, |own| own.cpu_ms());
         let interval = MIN_SAMPLE_INTERVAL.max(self.duration() / SAMPLES);
-        let mut before = (NodeUsage::of_all(directory).await?, client_cpu_ms());
+        let mut before = (NodeUsage::of_all(directory).await?, own_cpu_ms());
         let (mut samples, mut due) = (Vec::<SoakSample>::new(), start);
         while due + interval / 2 < start + self.duration() {
             due = (due + interval).max(Instant::now() + interval / 2);
             sleep_until(due).await;
-            let now = (NodeUsage::of_all(directory).await?, client_cpu_ms());
-            let recorders = workload.steps().each_ref().map(Recorder::take);
-            let results = recorders.each_ref().map(|recorder| recorder.result(""));
-            let step = |index: usize| StepSample {
-                count: results[index].operations,
-                p50_ms: results[index].p50_us as f64 / 1000.0,
-                p99_ms: results[index].p99_us as f64 / 1000.0,
-                slowest_ms: recorders[index].slowest().as_micros() as f64 / 1000.0,
-            };
+            let now = (NodeUsage::of_all(directory).await?, own_cpu_ms());
+            let tallies = workload.steps().each_ref().map(|recorder| recorder.take().tally());
             let memory = |node: &NodeUsage| Some((node.node.clone(), node.process?.resident_mib()));
             let sample = SoakSample {
                 start_s: samples.last().map_or(0.0, |previous| previous.end_s),
                 end_s: start.elapsed().as_millis() as f64 / 1000.0,
-                steps: [step(0), step(1)],
-                failed_calls: results.iter().map(|result| result.errors).sum(),
-                last_error: results.iter().find_map(|result| result.last_error.clone()),
+                steps: tallies.each_ref().map(step_sample),
+                failed_calls: tallies.iter().map(Tally::errors).sum(),
+                last_error: tallies.iter().find_map(|tally| tally.last_error.clone()),
                 backlog: workload.backlog(),
                 server_cpu_ms: NodeUsage::cpu_ms_between(&before.0, &now.0),
                 client_cpu_ms: now.1 - before.1,
@@ -371,7 +342,7 @@ impl Soak {
                 disk_mib: now.0.iter().map(|node| (node.node.clone(), node.disk_mib)).collect(),
             };
             if samples.len() % SAMPLES_PER_NOTE == SAMPLES_PER_NOTE - 1 {
-                output::note(&progress_text(&sample, W::TERMS));
+                output::note(&progress_text(&sample, workload.terms()));
             }
             samples.push(sample);
             before = now;
@@ -429,6 +400,15 @@ async fn idle_cores(directory: &ClusterDir, length: Duration) -> Result<f64, Err
     sleep(length).await;
     let cpu_ms = NodeUsage::cpu_ms_between(&before, &NodeUsage::of_all(directory).await?);
     Ok(cpu_ms as f64 / 1000.0 / start.elapsed().as_secs_f64())
+}
+
+fn step_sample(tally: &Tally) -> StepSample {
+    StepSample {
+        count: tally.answered,
+        p50_ms: tally.latencies.ms(50.0).unwrap_or(0.0),
+        p99_ms: tally.latencies.ms(99.0).unwrap_or(0.0),
+        slowest_ms: tally.latencies.ms(100.0).unwrap_or(0.0),
+    }
 }
 
 fn progress_text(sample: &SoakSample, terms: WorkloadTerms) -> String {

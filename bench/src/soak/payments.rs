@@ -4,23 +4,22 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use futures::future::BoxFuture;
+use redpacket_client::phone::PhoneError;
 use serde_json::Value;
-use tercet_bench::recorder::Recorder;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
+use tercet_load::engine::{Caller, Turn};
+use tercet_load::recorder::Recorder;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::goals::{Goal, WorkloadTerms};
+use super::goals::WorkloadTerms;
 use super::{Pace, Soak, Workload};
-use crate::limits::CALL_TIMEOUT;
-use crate::users::{SimulatedUsers, UserAction, UserSettings};
+use crate::goal::Goal;
+use crate::users::{Attempts, SimulatedUsers, UserAction, UserSettings};
 
 const USERS_PER_CHAT: usize = 20;
-/// Connections that all users share.
-const CONNECTIONS: usize = 24;
 /// One in this many requests sends a packet. The others open one, or read if none is left to open.
 const SEND_ONE_IN: u32 = 8;
 /// One in this many packets has fewer openers than shares, and expires with a refund.
@@ -41,24 +40,14 @@ pub(super) struct PaymentWorkload {
 }
 
 impl Workload for PaymentWorkload {
-    const TERMS: WorkloadTerms = WorkloadTerms {
-        name: "payments",
-        operation: "request",
-        steps: ["send", "open"],
-        steps_per_operation: 1.0,
-        keeps_journal: true,
-    };
-
-    async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error> {
-        let user_settings = UserSettings {
-            chats: usize::from(settings.users).div_ceil(USERS_PER_CHAT),
-            users_per_chat: USERS_PER_CHAT,
-            connections: CONNECTIONS,
-            call_timeout: CALL_TIMEOUT,
-        };
-        let users =
-            SimulatedUsers::register(cluster, user_settings, &mut StdRng::from_os_rng()).await?;
-        Ok(Self { users, max_lifetime_ms: settings.timeout_secs * 1000, steps: Default::default() })
+    fn terms(&self) -> WorkloadTerms {
+        WorkloadTerms {
+            name: "payments",
+            operation: "request",
+            steps: ["send", "open"],
+            steps_per_operation: 1.0,
+            keeps_journal: true,
+        }
     }
 
     fn start(self: Arc<Self>, _: Option<Pace>) -> JoinSet<()> {
@@ -72,25 +61,57 @@ impl Workload for PaymentWorkload {
         tasks
     }
 
+    fn steps(&self) -> &[Recorder; 2] {
+        &self.steps
+    }
+
+    fn check<'a>(
+        &'a self,
+        cluster: &'a ClusterFile,
+    ) -> BoxFuture<'a, Result<(Goal, Value), Error>> {
+        Box::pin(self.account(cluster))
+    }
+}
+
+impl Caller for PaymentWorkload {
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        Box::pin(self.operate(turn.intended))
+    }
+}
+
+impl PaymentWorkload {
+    pub(super) async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error> {
+        let user_settings = UserSettings {
+            chats: usize::from(settings.users).div_ceil(USERS_PER_CHAT),
+            users_per_chat: USERS_PER_CHAT,
+            attempts: Attempts::UntilKnown,
+            has_pay_passwords: false,
+            seed: rand::random(),
+        };
+        let users = SimulatedUsers::sign_up(cluster, user_settings).await?;
+        Ok(Self { users, max_lifetime_ms: settings.timeout_secs * 1000, steps: Default::default() })
+    }
+
     async fn operate(&self, intended: Instant) {
-        let action = self.next_action(&mut StdRng::from_rng(&mut rand::rng()));
+        let action = self.next_action();
         let step = match action {
             UserAction::Send { .. } => Some(SEND),
             UserAction::Open { .. } => Some(OPEN),
             _ => None,
         };
-        match (self.users.perform(action).await, step) {
+        let result = match self.users.perform(action).await {
+            // A refusal is a valid reply: the packet may be empty.
+            Err(PhoneError::Refused { .. }) => Ok(()),
+            result => result,
+        };
+        match (result, step) {
             (Ok(()), Some(step)) => self.steps[step].record(intended.elapsed(), 1),
             (Ok(()), None) => self.steps[SEND].count(1),
             (Err(error), step) => self.steps[step.unwrap_or(SEND)].fail(&error),
         }
     }
 
-    fn steps(&self) -> &[Recorder; 2] {
-        &self.steps
-    }
-
-    async fn check(&self, cluster: &ClusterFile) -> Result<(Goal, Value), Error> {
+    async fn account(&self, cluster: &ClusterFile) -> Result<(Goal, Value), Error> {
         self.users.repeat_unanswered_opens().await;
         sleep(Duration::from_millis(self.max_lifetime_ms)).await;
         let refunds = self.users.expect_refunds();
@@ -102,17 +123,16 @@ impl Workload for PaymentWorkload {
         json["refunds"] = refunds.into();
         Ok((Goal::new("accounting", is_met, detail), json))
     }
-}
 
-impl PaymentWorkload {
-    fn next_action(&self, rng: &mut StdRng) -> UserAction {
-        if !rng.random_ratio(1, SEND_ONE_IN) {
-            return self.users.open_action(rng);
+    fn next_action(&self) -> UserAction {
+        if !rand::random_ratio(1, SEND_ONE_IN) {
+            return self.users.open_action();
         }
-        let mut action = self.users.send_action(rng);
-        if let UserAction::Send { offer, openers, .. } = &mut action {
-            offer.lifetime_ms = rng.random_range(self.max_lifetime_ms / 3..=self.max_lifetime_ms);
-            if rng.random_ratio(1, REFUND_ONE_IN) {
+        let mut action = self.users.send_action();
+        if let UserAction::Send { packet, openers, .. } = &mut action {
+            packet.lifetime_ms =
+                rand::random_range(self.max_lifetime_ms / 3..=self.max_lifetime_ms);
+            if rand::random_ratio(1, REFUND_ONE_IN) {
                 openers.truncate(openers.len() / 2);
             }
         }

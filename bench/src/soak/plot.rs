@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::faults::NodeFault;
+use tercet_load::plot::{Chart, LEFT, RIGHT, TITLE_HEIGHT, XAxis, begin, round_up, text};
+
 use super::goals::{SoakHistory, SoakSample};
-use tercet_bench::plot::{Chart, LEFT, RIGHT, TITLE_HEIGHT, XAxis, begin, round_up, text};
+use crate::faults::Fault;
 
 /// The layout. Units: pixels.
 const HEADER_HEIGHT: f64 = 62.0;
@@ -117,14 +118,14 @@ fn time(secs: f64) -> String {
     if secs >= 120.0 { format!("{:.0} minutes", secs / 60.0) } else { format!("{secs:.0} s") }
 }
 
-const fn letter(fault: NodeFault) -> &'static str {
+const fn letter(fault: Fault) -> &'static str {
     match fault {
-        NodeFault::Kill => "K",
-        NodeFault::HangingDisk => "H",
-        NodeFault::Restart => "R",
-        NodeFault::LowDisk => "L",
-        NodeFault::Pause => "P",
-        NodeFault::FullDisk => "F",
+        Fault::Kill => "K",
+        Fault::HangingDisk => "H",
+        Fault::Restart => "R",
+        Fault::LowDisk => "L",
+        Fault::Pause => "P",
+        Fault::FullDisk => "F",
     }
 }
 

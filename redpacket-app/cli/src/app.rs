@@ -12,9 +12,3 @@ pub fn app_endpoints(addresses: Vec<String>, first: usize) -> Result<Endpoints, 
     let nodes = addresses.into_iter().map(connect).collect::<Result<Vec<_>, Error>>()?;
     Endpoints::new(nodes, first).map_err(|_| Error::NoApp)
 }
-
-/// New connections to the addresses of `endpoints`. Calls start at the address with the index
-/// `first`.
-pub fn reconnect(endpoints: &Endpoints, first: usize) -> Result<Endpoints, Error> {
-    app_endpoints(endpoints.addresses().map(str::to_owned).collect(), first)
-}

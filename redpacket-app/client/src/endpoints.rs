@@ -60,11 +60,6 @@ impl Endpoints {
         }
     }
 
-    /// The addresses, in order.
-    pub fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.endpoints.iter().map(|(address, _)| address.as_str())
-    }
-
     /// Repeats a call until the server replies or refuses, or until too little of `timeout` is left
     /// for another attempt. `attempt` must send the same ids each time. If the future is dropped,
     /// the outcome is unknown.

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use tercet_tests::local::{LocalCluster, binary};
 
@@ -21,13 +22,17 @@ fn script(name: &str) -> PathBuf {
 }
 
 pub(crate) fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> Output {
+    script_command(cluster, name, args).output().expect("run the script")
+}
+
+fn script_command(cluster: &LocalCluster, name: &str, args: &[&str]) -> Command {
     let mut command = Command::new(script(name));
     command
         .args(args)
         .arg("--dir")
         .arg(cluster.path())
         .env("TERCET_BIN", binary("tercet").with_file_name(""));
-    command.output().expect("run the script")
+    command
 }
 
 #[test]
@@ -56,6 +61,31 @@ fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
     }
     load.stop_and_check();
     cluster.wait_until_healthy();
+}
+
+#[test]
+fn pause_ends_when_its_script_is_killed() {
+    let cluster = LocalCluster::start();
+    let stat = format!("/proc/{}/stat", cluster.cluster_file()["queue"][0]["pid"]);
+    let mut script = script_command(&cluster, "pause", &["--target", "1", "--secs", "3600"]);
+    let mut script = script.spawn().expect("start the script");
+    let has_paused = wait_for_pause(&stat, true);
+    script.kill().expect("kill the script");
+    script.wait().expect("wait for the script");
+    assert!(has_paused, "the node was never paused");
+    assert!(wait_for_pause(&stat, false), "the node stays paused");
+}
+
+/// Waits until a process is paused, or until it is not. `stat` is the path of its state in `/proc`.
+fn wait_for_pause(stat: &str, is_paused: bool) -> bool {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while std::fs::read_to_string(stat).expect("the node runs").contains(") T ") != is_paused {
+        if Instant::now() > deadline {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    true
 }
 
 #[test]

@@ -77,6 +77,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-telemetry",
         ],
     ),
+    ("tercet-load", &["tercet-client", "tercet-tls"]),
     (
         "tercet-bench",
         &[
@@ -87,11 +88,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-admin",
             "tercet-cli",
             "tercet-client",
+            "tercet-load",
             "tercet-machine",
             "tercet-proto",
             "tercet-queue-core",
             "tercet-replica",
-            "tercet-tls",
         ],
     ),
 ];

@@ -1,28 +1,24 @@
-//! Injects faults into a local cluster: kills and restarts a leader, or pauses the writes of a
-//! ledger shard.
+//! The outages of the demo and of the scenario: a leader is killed and restarted, or the writes of a
+//! ledger shard are paused.
 //!
-//! While a leader is killed, test writes to its shard measure how long the shard is
-//! unavailable.
+//! While a leader is down, test writes to its shard measure how long the shard is unavailable.
 
-use std::str::FromStr;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use redpacket_cli::app::{Endpoints, app_endpoints};
+use redpacket_client::Id;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
-use rustix::process::Signal;
-use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_cli::local::{self, NodeSelector};
 use tercet_client::{Client, NewMessage, QueueAttributes};
-use tercet_proto::admin::v1::backups_client::BackupsClient;
-use tercet_proto::admin::v1::{PauseWritesRequest, ResumeWritesRequest};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
-use crate::packet_client::{Id, bytes};
+use crate::faults::{Fault, pause_ledger_shard};
+use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, SHARDS};
 use crate::sets::id_in_set;
 
 /// A killed server is restarted after this.
@@ -39,14 +35,10 @@ const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The name of a queue, or the id of an account, determines its shard. At most this many names or
 /// ids are tried to find one in the first shard.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
-/// Attempts to pause a ledger shard. An attempt fails if the shard's leader changes.
-const MAX_PAUSE_ATTEMPTS: u32 = 5;
-/// A paused shard resumes automatically this long after the planned end of the pause.
-const RESUME_MARGIN: Duration = Duration::from_secs(3);
 
-/// A fault of a local cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LocalFault {
+/// A part of a local cluster that fails for a few seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Outage {
     /// The leader of the first queue shard is killed and restarted.
     KillQueue,
     /// The leader of the first ledger shard is killed and restarted.
@@ -55,32 +47,16 @@ pub(crate) enum LocalFault {
     PauseLedger,
 }
 
-impl LocalFault {
-    const ALL: [(&str, Self); 3] = [
-        ("kill-queue", Self::KillQueue),
-        ("kill-ledger", Self::KillLedger),
-        ("pause-ledger", Self::PauseLedger),
-    ];
-
-    /// The name of the fault on the command line.
-    pub(crate) fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(_, fault)| *fault == self).map_or("", |(name, _)| name)
-    }
-}
-
-impl FromStr for LocalFault {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let fault = Self::ALL.iter().find(|(name, _)| *name == text).map(|(_, fault)| *fault);
-        let names = || Self::ALL.map(|(name, _)| name).join(", ");
-        fault.ok_or_else(|| format!("unknown fault; use one of {}", names()))
+impl Outage {
+    /// The name on the command line.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 }
 
 /// The effect of a fault, measured when the fault is over.
 #[derive(Clone, Debug)]
-pub(crate) struct FaultResult {
+pub(crate) struct OutageResult {
     /// The server that was killed, if one was.
     pub(crate) node: Option<String>,
     /// The longest time in which no write to the shard succeeded.
@@ -91,76 +67,33 @@ pub(crate) struct FaultResult {
 ///
 /// Fails if the shard has no leader, or a killed server does not start again.
 pub(crate) async fn inject(
-    fault: LocalFault,
+    fault: Outage,
     directory: &ClusterDir,
     cluster: &ClusterFile,
-) -> Result<FaultResult, Error> {
+) -> Result<OutageResult, Error> {
     match fault {
-        LocalFault::KillQueue => {
+        Outage::KillQueue => {
             let queue = TestQueue::create(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::Leader).await?;
-            let (restarted, outage) =
-                longest_outage(async || queue.write().await, kill_and_restart(directory, &node))
-                    .await;
+            let kill = Fault::Kill.hold(directory, &node, RESTART_DELAY);
+            let (restarted, outage) = longest_outage(async || queue.write().await, kill).await;
             restarted?;
             queue.delete().await?;
-            Ok(FaultResult { node: Some(node), outage })
+            Ok(OutageResult { node: Some(node), outage })
         }
-        LocalFault::KillLedger => {
+        Outage::KillLedger => {
             let account = TestAccount::open(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
-            let (restarted, outage) =
-                longest_outage(async || account.write().await, kill_and_restart(directory, &node))
-                    .await;
+            let kill = Fault::Kill.hold(directory, &node, RESTART_DELAY);
+            let (restarted, outage) = longest_outage(async || account.write().await, kill).await;
             restarted?;
-            Ok(FaultResult { node: Some(node), outage })
+            Ok(OutageResult { node: Some(node), outage })
         }
-        LocalFault::PauseLedger => {
-            let outage = pause_ledger_shard(cluster).await?;
-            Ok(FaultResult { node: None, outage })
-        }
-    }
-}
-
-async fn kill_and_restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
-    match local::kill_node(directory, node, Signal::KILL).await {
-        // The disk may delay the end of the process. The restart waits for it.
-        Ok(()) | Err(Error::NodeStillExiting { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    sleep(RESTART_DELAY).await;
-    local::start_killed(directory, node).await.map(drop)
-}
-
-/// Pauses the writes of a ledger shard, as a backup does. Returns the length of the pause.
-async fn pause_ledger_shard(cluster: &ClusterFile) -> Result<Duration, Error> {
-    for _ in 1..MAX_PAUSE_ATTEMPTS {
-        match pause_once(cluster).await {
-            Err(Error::Call { .. } | Error::NoLeader { .. }) => sleep(POLL_INTERVAL * 20).await,
-            result => return result,
+        Outage::PauseLedger => {
+            let outage = pause_ledger_shard(cluster, PAUSED_SHARD, WRITE_PAUSE_LENGTH).await?;
+            Ok(OutageResult { node: None, outage })
         }
     }
-    pause_once(cluster).await
-}
-
-async fn pause_once(cluster: &ClusterFile) -> Result<Duration, Error> {
-    let (shard, length) = (PAUSED_SHARD, WRITE_PAUSE_LENGTH);
-    let leader = admin::leader_of(&admin::fetch_statuses(cluster.of(NodeKind::App)).await, shard)
-        .ok_or(Error::NoLeader { shard: "the ledger shard to be paused" })?;
-    let (_, leader) = cluster.find(&leader)?;
-    let mut client = BackupsClient::new(connection::connected(&leader.grpc).await?);
-    let timeout_ms = u64::try_from((length + RESUME_MARGIN).as_millis()).unwrap_or(u64::MAX);
-    let paused = client.pause_writes(PauseWritesRequest { shard, timeout_ms }).await;
-    let paused = paused.map_err(|status| Error::call("pause a ledger shard")(status.message()))?;
-    let start = Instant::now();
-    sleep(length).await;
-    let resumed = client.resume_writes(ResumeWritesRequest { shard }).await;
-    let resumed =
-        resumed.map_err(|status| Error::call("resume a ledger shard")(status.message()))?;
-    if resumed.into_inner().index != paused.into_inner().index {
-        return Err(Error::call("pause a ledger shard")("it accepted writes during the pause"));
-    }
-    Ok(start.elapsed())
 }
 
 /// Repeats `write` until `fault_task` ends. Returns the task's output and the longest time in which
@@ -228,7 +161,8 @@ impl TestAccount {
             let account = id_in_set(0, &mut rand::rng());
             let opened = endpoints.call(CALL_TIMEOUT, |channel| async move {
                 let kind = AccountKind::User.into();
-                let request = OpenAccountRequest { account: bytes(account), kind, currency: 0 };
+                let request =
+                    OpenAccountRequest { account: account.to_vec().into(), kind, currency: 0 };
                 LedgerClient::new(channel).open_account(request).await
             });
             if opened.await.map_err(Error::call("open account"))?.shard == FIRST_SHARD {
@@ -242,8 +176,12 @@ impl TestAccount {
     pub(crate) async fn write(&self) -> bool {
         let (id, account): (Id, Id) = (rand::random(), self.account);
         let funded = self.endpoints.call(CALL_TIMEOUT, |channel| async move {
-            let request =
-                FundRequest { id: bytes(id), account: bytes(account), amount_fen: 1, currency: 0 };
+            let request = FundRequest {
+                id: id.to_vec().into(),
+                account: account.to_vec().into(),
+                amount_fen: 1,
+                currency: 0,
+            };
             LedgerClient::new(channel).fund(request).await
         });
         funded.await.is_ok()

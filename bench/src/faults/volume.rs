@@ -6,16 +6,28 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tercet_cli::cluster_dir::ClusterDir;
 use tercet_cli::error::Error;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Child;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::sleep;
+
+use crate::limits::POLL_INTERVAL;
 
 /// The file that takes the free space of a volume.
 pub(crate) const FILLER: &str = "filler";
 const BLOCK_BYTES: u64 = 4096;
+/// A disk is filled again at this interval, to take the space that the node frees.
+const REFILL_INTERVAL: Duration = Duration::from_millis(250);
+/// A node that has just run out of space has this long to exit.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
+/// A process that has just exited may keep its file system busy for this long.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Freezes the file system `$0` until stdin is closed. That also happens if this process is killed.
 const FREEZE_SCRIPT: &str =
     r#"fsfreeze -f "$0" && { trap '' PIPE; echo; read _; fsfreeze -u "$0"; }"#;
@@ -29,8 +41,16 @@ pub(crate) struct NodeVolume {
 
 /// A volume that accepts no writes until this is dropped.
 #[derive(Debug)]
-pub(crate) struct FrozenVolume {
+pub(super) struct FrozenVolume {
     script: Child,
+}
+
+/// A volume that is kept full until this is dropped.
+#[derive(Debug)]
+pub(super) struct FullVolume {
+    /// Dropping this ends the task.
+    keep_filling: mpsc::Sender<()>,
+    task: JoinHandle<Result<(), Error>>,
 }
 
 impl NodeVolume {
@@ -47,9 +67,14 @@ impl NodeVolume {
             .map_err(Error::on(image))?;
         fs::create_dir(mount_point).map_err(Error::on(mount_point))?;
         run("mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0", &[image])?;
-        run("mount -o loop,noatime", &[image, mount_point])?;
+        self.mount()?;
         let lost_and_found = mount_point.join("lost+found");
         fs::remove_dir(&lost_and_found).map_err(Error::on(&lost_and_found))
+    }
+
+    /// Mounts the image. After a power failure, this replays the file system's journal.
+    pub(super) fn mount(&self) -> Result<(), Error> {
+        run("mount -o loop,noatime", &[&self.image, &self.mount_point])
     }
 
     /// Fails unless the volume is mounted. Otherwise a fault would hit the file system around it.
@@ -63,7 +88,7 @@ impl NodeVolume {
     }
 
     /// Makes every write hang.
-    pub(crate) async fn freeze(&self) -> Result<FrozenVolume, Error> {
+    pub(super) async fn freeze(&self) -> Result<FrozenVolume, Error> {
         self.require_mounted()?;
         let mut command = tokio::process::Command::new("sh");
         command.args(["-c", FREEZE_SCRIPT]).arg(&self.mount_point).process_group(0);
@@ -77,8 +102,23 @@ impl NodeVolume {
         is_frozen.then_some(FrozenVolume { script }).ok_or_else(failed)
     }
 
-    /// Takes all free space but `left_bytes`.
-    pub(crate) fn fill(&self, left_bytes: u64) -> Result<(), Error> {
+    /// Takes all free space but `left_bytes`, again and again.
+    pub(super) fn keep_full(self, left_bytes: u64) -> Result<FullVolume, Error> {
+        self.require_mounted()?;
+        let (keep_filling, stopped) = mpsc::channel();
+        let task = spawn_blocking(move || {
+            let mut filled = self.fill(left_bytes);
+            while filled.is_ok()
+                && stopped.recv_timeout(REFILL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+            {
+                filled = self.fill(left_bytes);
+            }
+            filled.and(self.free())
+        });
+        Ok(FullVolume { keep_filling, task })
+    }
+
+    fn fill(&self, left_bytes: u64) -> Result<(), Error> {
         self.require_mounted()?;
         let path = self.mount_point.join(FILLER);
         let fill = || -> std::io::Result<()> {
@@ -104,7 +144,7 @@ impl NodeVolume {
     }
 
     /// Frees the space that [`Self::fill`] took.
-    pub(crate) fn free(&self) -> Result<(), Error> {
+    fn free(&self) -> Result<(), Error> {
         let path = self.mount_point.join(FILLER);
         if path.exists() { fs::remove_file(&path).map_err(Error::on(&path)) } else { Ok(()) }
     }
@@ -117,18 +157,34 @@ impl NodeVolume {
         }
     }
 
-    /// Unmounts the volume if it is mounted. The loop device is freed when its last file is closed.
+    /// Unmounts the volume if it is mounted. One that stays busy is detached, and that is an error:
+    /// its image is still in use, and must not be mounted again.
     pub(crate) fn unmount(&self) -> Result<(), Error> {
-        match self.require_mounted() {
-            Ok(()) => run("umount --lazy", &[&self.mount_point]),
-            Err(_) => Ok(()),
+        let deadline = Instant::now() + UNMOUNT_TIMEOUT;
+        while self.require_mounted().is_ok() {
+            match run("umount", &[&self.mount_point]) {
+                Ok(()) => break,
+                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                Err(error) => return run("umount --lazy", &[&self.mount_point]).and(Err(error)),
+            }
         }
+        Ok(())
+    }
+}
+
+impl FullVolume {
+    /// Returns when the volume has its space again.
+    pub(super) async fn free(self) -> Result<(), Error> {
+        drop(self.keep_filling);
+        self.task.await.map_err(Error::call("fill a disk"))??;
+        sleep(EXIT_WAIT).await;
+        Ok(())
     }
 }
 
 impl FrozenVolume {
     /// Returns when the volume accepts writes again.
-    pub(crate) async fn thaw(mut self) -> Result<(), Error> {
+    pub(super) async fn thaw(mut self) -> Result<(), Error> {
         // Waiting closes the script's stdin.
         let status = self.script.wait().await.map_err(Error::on(Path::new("sh")))?;
         if status.success() { Ok(()) } else { Err(Error::Other(format!("fsfreeze -u: {status}"))) }
@@ -160,7 +216,7 @@ mod tests {
         fs::create_dir(&volume.mount_point).expect("a mount point");
         // The other calls would harm this machine if the guard were wrong.
         volume.require_mounted().expect_err("it is not mounted");
-        assert!(volume.freeze().await.is_err() && volume.fill(u64::MAX).is_err());
+        assert!(volume.freeze().await.is_err() && volume.clone().keep_full(u64::MAX).is_err());
         assert!(volume.unmount().is_ok());
     }
 }

@@ -6,8 +6,9 @@ use redpacket_cli::audit;
 use redpacket_proto::admin::v1::AuditReply;
 use serde_json::{Value, json};
 
+use super::reference_model::{PaymentTotals, StatementDifferences};
+use crate::goal::Goal;
 use crate::limits::ERRORS_SHOWN;
-use crate::reference_model::{PaymentTotals, StatementDifferences};
 
 /// The totals of a payment load, and the results of checking the users' accounts.
 #[derive(Debug)]
@@ -30,6 +31,12 @@ impl PaymentResults {
             errors.push("audit: it checked nothing".to_owned());
         }
         errors
+    }
+
+    /// Met if there is no error.
+    pub(crate) fn goal(&self) -> Goal {
+        let detail = format!("{} {}", self.sent_text(), self.arrived_text());
+        Goal::new("accounting", self.errors().is_empty(), detail)
     }
 
     /// A sentence with the numbers of packets and shares, and the amount paid out.

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use redpacket_proto::packet::v1::{Claim, CreditState, StatementLine, StatementLineKind};
+use redpacket_client::Id;
+use redpacket_client::phone::{Claim, CreditState, NewPacket, StatementLine, StatementLineKind};
 
-use crate::packet_client::{Id, PacketOffer, hex};
+use crate::sets::hex;
 
 /// The kind of a posting and an id: the order id for a packet that was sent, or the packet id for a
 /// share that was received.
@@ -91,15 +92,15 @@ impl ReferenceModel {
     }
 
     /// Records that a user sent a packet. `is_certain` is `false` if no reply came.
-    pub(crate) fn add_packet(&mut self, offer: &PacketOffer, is_certain: bool) {
+    pub(crate) fn add_packet(&mut self, sender: Id, offer: &NewPacket, is_certain: bool) {
         let posting = ExpectedPosting { is_certain, ..ExpectedPosting::certain(-offer.total_fen) };
-        self.insert(offer.sender, (StatementLineKind::PacketSent, offer.order), posting);
+        self.insert(sender, (StatementLineKind::PacketSent, offer.order), posting);
     }
 
     /// Records the id of a packet that was sent, if it has a short lifetime.
-    pub(crate) fn add_expiry(&mut self, offer: &PacketOffer, packet: Id) {
+    pub(crate) fn add_expiry(&mut self, sender: Id, offer: &NewPacket, packet: Id) {
         if offer.lifetime_ms > 0 {
-            self.expiring.insert(packet, (offer.sender, offer.total_fen));
+            self.expiring.insert(packet, (sender, offer.total_fen));
         }
     }
 
@@ -130,7 +131,7 @@ impl ReferenceModel {
     pub(crate) fn add_share(&mut self, user: Id, packet: Id, claim: &Claim) {
         let posting = ExpectedPosting {
             opened_ms: claim.claimed_ms,
-            is_queued: claim.credit() == CreditState::Waiting,
+            is_queued: claim.credit == CreditState::Waiting,
             ..ExpectedPosting::certain(claim.fen)
         };
         self.insert(user, (StatementLineKind::ShareReceived, packet), posting);
@@ -179,21 +180,21 @@ impl ReferenceModel {
         let expected = self.postings.get(&user).cloned().unwrap_or_default();
         let (mut unmatched, mut refunds) = (expected.clone(), BTreeMap::new());
         for line in statement {
-            let id = match line.kind() {
+            let id = match line.kind {
                 StatementLineKind::Funded => Id::default(),
-                StatementLineKind::PacketSent => to_id(&line.transfer),
-                _ => to_id(&line.packet),
+                StatementLineKind::PacketSent => line.transfer,
+                _ => line.packet.unwrap_or_default(),
             };
-            let description = describe(user, (line.kind(), id), line.amount_fen);
-            let is_expected = expected.contains_key(&(line.kind(), id));
-            if line.kind() == StatementLineKind::PacketRefunded && !is_expected {
+            let description = describe(user, (line.kind, id), line.amount_fen);
+            let is_expected = expected.contains_key(&(line.kind, id));
+            if line.kind == StatementLineKind::PacketRefunded && !is_expected {
                 // The audit checks the refunds that the model does not expect.
                 if refunds.insert(id, line.amount_fen).is_some() {
                     differences.duplicate.push(description);
                 }
                 continue;
             }
-            match unmatched.remove(&(line.kind(), id)) {
+            match unmatched.remove(&(line.kind, id)) {
                 Some(posting) if posting.fen != line.amount_fen => {
                     differences.other.push(format!("{description}: expected {} fen", posting.fen));
                 }
@@ -228,26 +229,19 @@ impl ExpectedPosting {
     }
 }
 
-/// Converts an id from a reply. An id of the wrong length becomes a value that matches no posting.
-fn to_id(bytes: &[u8]) -> Id {
-    bytes.try_into().unwrap_or([0xff; 16])
-}
-
 fn describe(user: Id, (kind, id): PostingKey, fen: i64) -> String {
     let what = match kind {
         StatementLineKind::Funded => "opening balance".to_owned(),
         StatementLineKind::PacketSent => format!("payment of order {}", hex(&id)),
         StatementLineKind::ShareReceived => format!("share of packet {}", hex(&id)),
         StatementLineKind::PacketRefunded => format!("refund of packet {}", hex(&id)),
-        other => format!("{} {}", other.as_str_name(), hex(&id)),
+        other => format!("{other:?} {}", hex(&id)),
     };
     format!("account {}: {what}, {fen} fen", hex(&user))
 }
 
 #[cfg(test)]
 mod tests {
-    use redpacket_proto::packet::v1::PacketKind;
-
     use super::*;
 
     const ANN: Id = [1; 16];
@@ -260,18 +254,10 @@ mod tests {
         let mut model = ReferenceModel::default();
         model.add_user(ANN, 1000);
         for (order, is_certain) in [(ORDER, true), (UNANSWERED, false)] {
-            let offer = PacketOffer {
-                order,
-                sender: ANN,
-                kind: PacketKind::GroupLucky,
-                chat: [3; 16],
-                total_fen: 100,
-                shares: 2,
-                lifetime_ms: 0,
-            };
-            model.add_packet(&offer, is_certain);
+            let offer = NewPacket { order, total_fen: 100, shares: 2, ..NewPacket::default() };
+            model.add_packet(ANN, &offer, is_certain);
         }
-        let credit = CreditState::Waiting.into();
+        let credit = CreditState::Waiting;
         model.add_share(ANN, PACKET, &Claim { fen: 60, claimed_ms: 5, credit, ..Claim::default() });
         model
     }
@@ -285,11 +271,11 @@ mod tests {
             lines.insert(
                 0,
                 StatementLine {
-                    kind: (*kind).into(),
+                    kind: *kind,
                     amount_fen: *amount_fen,
                     balance_fen,
-                    transfer: id.to_vec().into(),
-                    packet: id.to_vec().into(),
+                    transfer: *id,
+                    packet: Some(*id),
                     booked_ms: 25,
                     ..StatementLine::default()
                 },

@@ -1,30 +1,24 @@
-//! Counts the operations and errors of a phase, which is one measured part of a benchmark, and
-//! records their latencies.
+//! The tally of a phase, which is one measured part of a benchmark, and its result.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::process::ResourceCosts;
-
-/// Longer latencies count as two minutes. Units: microseconds.
-const MAX_LATENCY_US: u64 = 120_000_000;
-const SIGNIFICANT_DIGITS: u8 = 3;
+use crate::tally::{Outcome, Tally};
 
 /// Collects the measurements of one phase. All tasks of the phase share it.
 #[derive(Debug)]
-pub struct Recorder(Mutex<RecorderState>);
+pub struct Recorder {
+    state: Mutex<RecorderState>,
+}
 
 #[derive(Debug)]
 struct RecorderState {
-    latencies: Histogram<u64>,
-    operations: u64,
-    errors: u64,
-    last_error: Option<String>,
+    tally: Tally,
     started: Instant,
     last_operation: Instant,
 }
@@ -61,40 +55,29 @@ pub struct PhaseResult {
 
 impl Default for Recorder {
     fn default() -> Self {
-        let latencies = Histogram::new_with_bounds(1, MAX_LATENCY_US, SIGNIFICANT_DIGITS);
         let now = Instant::now();
-        Self(Mutex::new(RecorderState {
-            latencies: latencies.expect("the bounds are valid"),
-            operations: 0,
-            errors: 0,
-            last_error: None,
-            started: now,
-            last_operation: now,
-        }))
+        let state = RecorderState { tally: Tally::default(), started: now, last_operation: now };
+        Self { state: Mutex::new(state) }
     }
 }
 
 impl Recorder {
-    /// Resets all counters and latencies at the end of the warm-up.
+    /// Discards what was recorded during the warm-up.
     pub fn restart(&self) {
-        let mut state = self.0.lock();
-        state.latencies.reset();
-        (state.operations, state.errors, state.last_error) = (0, 0, None);
-        state.started = Instant::now();
-        state.last_operation = state.started;
+        drop(self.take());
     }
 
     /// Returns everything that was recorded so far, and starts anew.
     #[must_use]
     pub fn take(&self) -> Self {
         let taken = Self::default();
-        std::mem::swap(&mut *self.0.lock(), &mut *taken.0.lock());
+        std::mem::swap(&mut *self.state.lock(), &mut *taken.state.lock());
         taken
     }
 
-    /// The longest latency so far.
-    pub fn slowest(&self) -> Duration {
-        Duration::from_micros(self.0.lock().latencies.max())
+    /// The calls so far.
+    pub fn tally(&self) -> Tally {
+        self.state.lock().tally.clone()
     }
 
     /// Records `operations` that succeeded in one call, with that call's latency.
@@ -105,59 +88,54 @@ impl Recorder {
 
     /// Records the latency of `operations` that are counted elsewhere.
     pub fn record_latency(&self, latency: Duration, operations: u64) {
-        let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
-        self.0.lock().latencies.saturating_record_n(us, operations);
+        self.state.lock().tally.latencies.record(latency, operations);
     }
 
     /// Counts operations without a latency.
     pub fn count(&self, operations: u64) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if operations > 0 {
-            state.operations += operations;
+            state.tally.answered += operations;
             state.last_operation = Instant::now();
         }
     }
 
     /// Ends the phase now instead of at its last operation, so that the rate includes a wait.
     pub fn extend_to_now(&self) {
-        self.0.lock().last_operation = Instant::now();
+        self.state.lock().last_operation = Instant::now();
     }
 
     /// Records a failed call.
     pub fn fail(&self, error: &impl ToString) {
-        let mut state = self.0.lock();
-        state.errors += 1;
-        state.last_error = Some(error.to_string());
+        self.state.lock().tally.count(Outcome::Failed(error.to_string()), None);
     }
 
     /// Operations so far.
     pub fn operations(&self) -> u64 {
-        self.0.lock().operations
+        self.state.lock().tally.answered
     }
 
     /// Time since the last operation, or since the start.
     pub fn idle(&self) -> Duration {
-        self.0.lock().last_operation.elapsed()
+        self.state.lock().last_operation.elapsed()
     }
 
     /// The result so far.
     pub fn result(&self, phase: &str) -> PhaseResult {
-        let state = self.0.lock();
+        let state = self.state.lock();
+        let tally = &state.tally;
         let secs = (state.last_operation - state.started).as_secs_f64();
-        let is_empty = state.latencies.is_empty();
-        let quantile =
-            |quantile| if is_empty { 0 } else { state.latencies.value_at_quantile(quantile) };
         PhaseResult {
             phase: phase.to_owned(),
             secs,
-            operations: state.operations,
-            per_s: state.operations as f64 / secs.max(f64::MIN_POSITIVE),
+            operations: tally.answered,
+            per_s: tally.answered as f64 / secs.max(f64::MIN_POSITIVE),
             offered_per_s: None,
-            p50_us: quantile(0.5),
-            p99_us: quantile(0.99),
-            p999_us: quantile(0.999),
-            errors: state.errors,
-            last_error: state.last_error.clone(),
+            p50_us: tally.latencies.us(50.0).unwrap_or(0),
+            p99_us: tally.latencies.us(99.0).unwrap_or(0),
+            p999_us: tally.latencies.us(99.9).unwrap_or(0),
+            errors: tally.errors(),
+            last_error: tally.last_error.clone(),
             costs: ResourceCosts::default(),
         }
     }
@@ -217,7 +195,9 @@ mod tests {
         recorder.fail(&"late");
         let result = recorder.result("send");
         assert_eq!((result.operations, result.errors), (1000, 1));
-        assert_eq!((result.p50_us, result.p99_us, result.p999_us), (500, 990, 999));
+        for (us, expected) in [(result.p50_us, 500), (result.p99_us, 990), (result.p999_us, 999)] {
+            assert!(us.abs_diff(expected) <= expected / 200, "{result:?}");
+        }
         assert!(result.text().ends_with("; 1 errors, the last: late"), "{}", result.text());
     }
 
@@ -226,7 +206,7 @@ mod tests {
         let recorder = Recorder::default();
         recorder.record(Duration::from_secs(86_400), 128);
         let result = recorder.result("send");
-        assert!(result.operations == 128 && result.p50_us >= MAX_LATENCY_US, "{result:?}");
+        assert!(result.operations == 128 && result.p50_us > 119_000_000, "{result:?}");
     }
 
     #[test]

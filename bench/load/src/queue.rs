@@ -6,17 +6,17 @@
 //! and with the delivery in an end-to-end phase.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::load::LoadShape;
+use crate::engine::{Caller, Load, LoadShape, Turn};
 use crate::messages::MessageLog;
 use crate::process::CostMeasurement;
 use crate::recorder::{PhaseResult, Recorder};
@@ -104,6 +104,25 @@ struct QueuePhase {
     unacknowledged: Option<Semaphore>,
 }
 
+/// The producers of a phase.
+struct Producers<C> {
+    phase: Arc<QueuePhase>,
+    clients: Vec<Arc<C>>,
+    shape: QueueLoadShape,
+    /// Whether a call ends only when the queue has confirmed a batch.
+    insists: bool,
+}
+
+impl<C: QueueClient> Caller for Producers<C> {
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        let QueueLoadShape { batch, size, .. } = self.shape;
+        let client = &**turn.choose(&self.clients);
+        Box::pin(async move {
+            while !self.phase.send(client, batch, size, turn.intended).await && self.insists {}
+        })
+    }
+}
+
 /// A queue under load. `C` is a client of the system under test.
 #[derive(Debug)]
 pub struct QueueLoad<C> {
@@ -178,22 +197,23 @@ impl<C: QueueClient> QueueLoad<C> {
     /// Sends `count` messages, rounded up to whole calls, without a warm-up. Returns the last error
     /// if the queue confirms nothing for `max_idle`.
     pub async fn fill_to(&self, count: u64, max_idle: Duration) -> Result<(), String> {
-        let (phase, started) = (self.new_phase(PhaseKind::OneWay), AtomicU64::new(0));
-        let QueueLoadShape { producers, batch, size, .. } = self.shape;
-        let produce = async |client: &Arc<C>| {
-            while started.fetch_add(batch as u64, Ordering::Relaxed) < count {
-                while !phase.send(&**client, batch, size, Instant::now()).await {
-                    if phase.recorder.idle() > max_idle {
-                        let PhaseResult { operations, last_error, .. } = phase.recorder.result("");
-                        let error = last_error.unwrap_or_default();
-                        return Err(format!("after {operations} messages: {error}"));
-                    }
-                }
+        let phase = self.new_phase(PhaseKind::OneWay);
+        let LoadShape { clients, window, .. } = self.shape.producers;
+        let calls = Some(count.div_ceil(self.shape.batch as u64));
+        let producers = Producers { insists: true, ..self.producers(&phase) };
+        let load = Load::Closed { in_flight: clients * window, calls }.start(Arc::new(producers));
+        let stalled = async {
+            while phase.recorder.idle() <= max_idle {
+                sleep(RETRY_PAUSE).await;
             }
-            Ok(())
         };
-        let clients = self.clients.iter().cycle().take(producers.clients * producers.window);
-        try_join_all(clients.map(produce)).await.map(drop)
+        tokio::select! {
+            () = load.finish() => Ok(()),
+            () = stalled => {
+                let PhaseResult { operations, last_error, .. } = phase.recorder.result("");
+                Err(format!("after {operations} messages: {}", last_error.unwrap_or_default()))
+            }
+        }
     }
 
     /// Sends single messages until one is confirmed.
@@ -293,25 +313,18 @@ impl<C: QueueClient> QueueLoad<C> {
         phase: &Arc<QueuePhase>,
         until: impl Future<Output = ()>,
     ) -> CostMeasurement {
-        let (stop, clients) = (Arc::new(AtomicBool::new(false)), self.clients.clone());
-        let QueueLoadShape { producers, batch, size, .. } = self.shape;
-        let shared = Arc::clone(phase);
-        let call = move |producer: usize, intended| {
-            let client = Arc::clone(&clients[producer % clients.len()]);
-            let phase = Arc::clone(&shared);
-            async move {
-                phase.send(&*client, batch, size, intended).await;
-            }
-        };
-        let measured = async {
-            sleep(WARM_UP).await;
-            phase.recorder.restart();
-            let costs = CostMeasurement::start(&self.servers);
-            until.await;
-            stop.store(true, Ordering::Relaxed);
-            costs
-        };
-        tokio::join!(producers.run(&stop, call), measured).1
+        let load = self.shape.producers.load().start(Arc::new(self.producers(phase)));
+        sleep(WARM_UP).await;
+        phase.recorder.restart();
+        let costs = CostMeasurement::start(&self.servers);
+        until.await;
+        load.stop().await;
+        costs
+    }
+
+    fn producers(&self, phase: &Arc<QueuePhase>) -> Producers<C> {
+        let clients = self.clients.iter().take(self.shape.producers.clients).cloned().collect();
+        Producers { phase: Arc::clone(phase), clients, shape: self.shape, insists: false }
     }
 
     fn start_consumers(&self, phase: &Arc<QueuePhase>) -> JoinSet<()> {

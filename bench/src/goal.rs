@@ -1,0 +1,28 @@
+//! The verdicts of a measurement.
+
+use serde::Serialize;
+use tercet_cli::error::Error;
+
+/// One condition of a good run.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Goal {
+    pub(crate) name: String,
+    pub(crate) is_met: bool,
+    pub(crate) detail: String,
+}
+
+impl Goal {
+    pub(crate) fn new(name: &str, is_met: bool, detail: String) -> Self {
+        Self { name: name.to_owned(), is_met, detail }
+    }
+
+    /// The goal "accounting" of a run in which the check itself has failed.
+    pub(crate) fn failed_accounting(error: &Error) -> Self {
+        Self::new("accounting", false, error.to_string())
+    }
+
+    /// One line for a terminal.
+    pub(crate) fn text(&self) -> String {
+        format!("{:<7}{}: {}", if self.is_met { "ok" } else { "MISSED" }, self.name, self.detail)
+    }
+}

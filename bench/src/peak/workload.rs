@@ -1,0 +1,182 @@
+//! Offers the requests of a workload in an open loop, and tallies each second.
+//!
+//! The rate depends on the schedule only: late replies and `Retry-After` do not lower it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tercet_cli::cluster_dir::{ClusterDir, ClusterFile};
+use tercet_cli::error::Error;
+use tercet_load::engine::{Caller, Load, Rate, RunningLoad, Turn};
+use tercet_load::tally::Outcome;
+use tokio::sync::Semaphore;
+use tokio::time::sleep_until;
+
+use super::period::{Period, RequestKinds};
+use crate::goal::Goal;
+use crate::temporary_cluster::{NodeUsage, own_cpu_ms};
+
+/// A client waits this long for a reply.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Each request in flight takes a connection. A request beyond these counts as failed. If it waited
+/// instead, it would be offered in a later phase.
+const MAX_IN_FLIGHT: usize = 8192;
+/// The requests of this time start together. A thread switch for each would cost as much as the
+/// servers' work.
+const TICK: Duration = Duration::from_millis(1);
+
+/// A source of requests.
+pub(super) trait Workload: Send + Sync + 'static {
+    fn kinds(&self) -> RequestKinds;
+
+    /// Makes one attempt of the next request. Returns the index of its kind, and its outcome.
+    fn request(&self) -> BoxFuture<'_, (usize, Outcome)>;
+
+    /// Events that have arrived on all streams.
+    fn events(&self) -> u64 {
+        0
+    }
+
+    /// Accounts for every fen or message after the last request.
+    fn check<'a>(&'a self, cluster: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>>;
+}
+
+/// Offers `rates[n]` requests in second `n`, and waits for the last replies. Returns a period for
+/// each second.
+pub(super) async fn offer(
+    workload: Arc<dyn Workload>,
+    directory: &ClusterDir,
+    rates: Vec<u32>,
+) -> Result<Vec<Period>, Error> {
+    let secs = rates.len();
+    let mut samples = vec![CounterSample::take(&*workload, directory).await?];
+    let (offer, load) = Offer::start(Arc::clone(&workload), rates);
+    for second in (1..).take(secs) {
+        sleep_until((load.start() + Duration::from_secs(second)).into()).await;
+        samples.push(CounterSample::take(&*workload, directory).await?);
+    }
+    load.finish().await;
+    let mut seconds = std::mem::take(&mut *offer.seconds.lock());
+    for (period, (before, after)) in seconds.iter_mut().zip(samples.iter().zip(&samples[1..])) {
+        for node in &after.nodes {
+            let cpu_ms = NodeUsage::cpu_ms_between(&before.nodes, std::slice::from_ref(node));
+            period.node_cpu_ms.insert(node.node.clone(), cpu_ms);
+        }
+        period.load_cpu_ms = after.load_cpu_ms - before.load_cpu_ms;
+        period.events = after.events - before.events;
+    }
+    Ok(seconds)
+}
+
+/// The counters at one moment.
+struct CounterSample {
+    nodes: Vec<NodeUsage>,
+    load_cpu_ms: u64,
+    events: u64,
+}
+
+impl CounterSample {
+    async fn take(workload: &dyn Workload, directory: &ClusterDir) -> Result<Self, Error> {
+        let nodes = NodeUsage::of_all(directory).await?;
+        Ok(Self { nodes, load_cpu_ms: own_cpu_ms(), events: workload.events() })
+    }
+}
+
+/// Makes the requests of one schedule, and counts each in its second.
+struct Offer {
+    workload: Arc<dyn Workload>,
+    start: Instant,
+    /// For each second, the number of requests that are scheduled before its end.
+    ends: Vec<u64>,
+    connections: Semaphore,
+    seconds: Mutex<Vec<Period>>,
+}
+
+impl Offer {
+    fn start(workload: Arc<dyn Workload>, rates: Vec<u32>) -> (Arc<Self>, RunningLoad) {
+        let mut ends = Vec::new();
+        for rate in &rates {
+            ends.push(ends.last().unwrap_or(&0) + u64::from(*rate));
+        }
+        let offer = Arc::new(Self {
+            workload,
+            ends,
+            connections: Semaphore::new(MAX_IN_FLIGHT),
+            seconds: Mutex::new(vec![Period { secs: 1, ..Period::default() }; rates.len()]),
+            start: Instant::now(),
+        });
+        let rate = Rate::PerSecond(rates);
+        let load = Load::Open { rate, max_in_flight: usize::MAX, tick: TICK }.start(offer.clone());
+        (offer, load)
+    }
+
+    async fn request(&self) -> (usize, Outcome) {
+        let Ok(_connection) = self.connections.try_acquire() else {
+            let reason = format!("not sent: {MAX_IN_FLIGHT} requests wait for a reply");
+            return (0, Outcome::Failed(reason));
+        };
+        self.workload.request().await
+    }
+}
+
+impl Caller for Offer {
+    fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let lateness = turn.intended.elapsed();
+            let (kind, outcome) = self.request().await;
+            let latency = turn.intended.elapsed();
+            let arrival = usize::try_from(self.start.elapsed().as_secs()).unwrap_or(usize::MAX);
+            let scheduled = self.ends.partition_point(|end| *end <= turn.number);
+            let mut seconds = self.seconds.lock();
+            if let (Outcome::Answered, Some(period)) = (&outcome, seconds.get_mut(arrival)) {
+                period.answers[kind] += 1;
+            }
+            seconds[scheduled].lateness.record(lateness, 1);
+            seconds[scheduled].requests[kind].count(outcome, Some(latency));
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peak::messages::Messages;
+
+    /// A server that answers nothing before a certain time.
+    struct StalledServer {
+        until: Instant,
+    }
+
+    impl Workload for StalledServer {
+        fn kinds(&self) -> RequestKinds {
+            Messages::KINDS
+        }
+
+        fn request(&self) -> BoxFuture<'_, (usize, Outcome)> {
+            Box::pin(async {
+                sleep_until(self.until.into()).await;
+                (0, Outcome::Answered)
+            })
+        }
+
+        fn check<'a>(&'a self, _: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {
+            unreachable!("the test has no cluster")
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_server_gets_every_request_and_shows_its_delay() {
+        let server = StalledServer { until: Instant::now() + Duration::from_millis(2100) };
+        let (offer, load) = Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0]);
+        load.finish().await;
+        let seconds = offer.seconds.lock();
+        let offered: Vec<f64> = seconds.iter().map(Period::offered).collect();
+        assert_eq!(offered, [50.0, 500.0, 0.0, 0.0, 0.0, 0.0]);
+        assert_eq!(Period::sum(&seconds[..2]).answers, [0, 0, 0]);
+        assert_eq!(Period::sum(&seconds[2..]).answers, [550, 0, 0]);
+        assert!(seconds[0].latency_ms(0, 50.0) > Some(1500.0));
+        assert!(seconds[1].lateness.ms(50.0) < seconds[1].latency_ms(0, 50.0));
+    }
+}

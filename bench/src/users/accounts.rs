@@ -1,0 +1,149 @@
+//! The check after a load: every account statement must agree with the replies that its user has
+//! received, and the servers' own audit must pass.
+
+use std::time::{Duration, Instant};
+
+use futures::stream::{self, StreamExt as _};
+use redpacket_cli::audit;
+use redpacket_client::Id;
+use redpacket_client::phone::{CreditState, PhoneError, StatementLine};
+use redpacket_proto::admin::v1::AuditReply;
+use tercet_cli::cluster_dir::ClusterFile;
+use tercet_cli::error::Error;
+use tokio::time::sleep;
+
+use super::reference_model::{ReferenceModel, StatementDifferences};
+use super::{PaymentResults, Phone, SimulatedUsers};
+use crate::limits::{CONCURRENT_USER_CALLS, READY_TIMEOUT, SETTLE_TIMEOUT};
+use crate::sets::hex;
+
+/// Pause before accounts with missing credits are read again.
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
+/// The number of the refusal "no such packet".
+const PACKET_UNKNOWN: u16 = 1;
+/// Lines of one page of an account statement; the API allows no more.
+const STATEMENT_PAGE_LINES: u32 = 100;
+
+impl SimulatedUsers {
+    /// Repeats the opens with an unknown outcome. Those that stay unknown are kept. Returns an error
+    /// text for each that got no reply.
+    pub(crate) async fn repeat_unanswered_opens(&self) -> Vec<String> {
+        let unanswered = self.unanswered.lock().clone();
+        let repeats = stream::iter(unanswered)
+            .map(|(user, packet)| self.repeat_open(user, packet))
+            .buffer_unordered(CONCURRENT_USER_CALLS);
+        let results: Vec<_> = repeats.collect().await;
+        results.into_iter().filter_map(Result::err).collect()
+    }
+
+    async fn repeat_open(&self, user: Id, packet: Id) -> Result<(), String> {
+        let phone = &self.phones[&user];
+        let is_known = match phone.client.open(&phone.session, packet, "").await {
+            Ok(claim) => {
+                self.model.lock().add_share(user, packet, &claim);
+                claim.credit != CreditState::Unknown
+            }
+            // A repeated open would return the user's share, so a refusal means there is none.
+            Err(PhoneError::Refused { .. }) => true,
+            Err(error) => {
+                let account = hex(&user);
+                return Err(format!(
+                    "account {account}: cannot open packet {}: {error}",
+                    hex(&packet)
+                ));
+            }
+        };
+        if is_known {
+            self.unanswered.lock().remove(&(user, packet));
+        }
+        Ok(())
+    }
+
+    /// Makes [`Self::check`] expect the refund of each packet with a short lifetime. All opens must
+    /// have ended. Returns the number of refunds.
+    pub(crate) fn expect_refunds(&self) -> usize {
+        self.model.lock().expect_refunds()
+    }
+
+    /// Compares all account statements with the reference model, and runs the servers' audit. Waits
+    /// a limited time for missing credits.
+    pub(crate) async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
+        let other = self.repeat_unanswered_opens().await;
+        let mut differences = StatementDifferences { other, ..StatementDifferences::default() };
+        let model = self.model.lock().clone();
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let mut unchecked_users: Vec<Id> = model.users().collect();
+        while !unchecked_users.is_empty() {
+            let users = std::mem::take(&mut unchecked_users);
+            let checks = stream::iter(users.clone())
+                .map(|user| check_user(&self.phones[&user], &model))
+                .buffered(CONCURRENT_USER_CALLS);
+            let checked: Vec<_> = checks.collect().await;
+            for (user, user_differences) in users.into_iter().zip(checked) {
+                if user_differences.missing.is_empty() || Instant::now() >= deadline {
+                    differences.add(user_differences);
+                } else {
+                    unchecked_users.push(user);
+                }
+            }
+            if !unchecked_users.is_empty() {
+                sleep(CHECK_PAUSE).await;
+            }
+        }
+        let audit = fetch_audit(cluster).await?;
+        Ok(PaymentResults { totals: model.totals(), differences, audit })
+    }
+}
+
+/// Compares one user's statement with the model, and checks that the API shows each queued share as
+/// arrived.
+async fn check_user(phone: &Phone, model: &ReferenceModel) -> StatementDifferences {
+    let user = phone.session.user;
+    let mut differences = match statement(phone).await {
+        Ok(statement) => model.compare(user, &statement),
+        Err(error) => {
+            let missing = vec![format!("account {}: no statement: {error}", hex(&user))];
+            return StatementDifferences { missing, ..StatementDifferences::default() };
+        }
+    };
+    let queued_shares: Vec<_> = model.queued_shares(user).collect();
+    for (packet, fen) in queued_shares {
+        match phone.client.open(&phone.session, packet, "").await {
+            Ok(claim) if claim.fen == fen && claim.credit == CreditState::Arrived => {}
+            // The servers drop a packet some time after it has ended. The statement has the share.
+            Err(PhoneError::Refused { number: PACKET_UNKNOWN, .. }) if model.has_expiry(packet) => {
+            }
+            reply => differences.missing.push(format!(
+                "account {}: the share of packet {} is not shown as arrived: {reply:?}",
+                hex(&user),
+                hex(&packet)
+            )),
+        }
+    }
+    differences
+}
+
+/// A user's whole account statement, newest line first.
+async fn statement(phone: &Phone) -> Result<Vec<StatementLine>, PhoneError> {
+    let mut lines = Vec::new();
+    let mut cursor = 0;
+    loop {
+        let page = phone.client.statement(&phone.session, cursor, STATEMENT_PAGE_LINES).await?;
+        lines.extend(page.lines);
+        cursor = page.next;
+        if cursor == 0 {
+            return Ok(lines);
+        }
+    }
+}
+
+/// Fetches the servers' audit. Failed calls are retried, because leaders may still be changing.
+async fn fetch_audit(cluster: &ClusterFile) -> Result<AuditReply, Error> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        match audit::fetch(cluster).await {
+            Err(Error::Call { .. }) if Instant::now() < deadline => sleep(CHECK_PAUSE).await,
+            result => return result,
+        }
+    }
+}
