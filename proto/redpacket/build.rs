@@ -5,16 +5,15 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const CONTRACTS: [&str; 5] = [
+const CONTRACTS: [&str; 4] = [
     "redpacket/ledger/v1/ledger.proto",
-    "redpacket/packet/v1/packet.proto",
     "redpacket/pay/v1/pay.proto",
     "redpacket/admin/v1/degradation.proto",
     "redpacket/admin/v1/audit.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for folder in ["admin", "ledger", "packet", "pay"] {
+    for folder in ["admin", "ledger", "pay"] {
         println!("cargo::rerun-if-changed={folder}");
     }
     let descriptors = protox::compile(CONTRACTS, [".."])?;

@@ -78,6 +78,11 @@ pub(crate) struct Secrets {
 /// Holds the services once they have started. It is empty while the node starts.
 pub(crate) type AppCell = Arc<OnceLock<Arc<App>>>;
 
+/// The node's services. Errors: `NotApplied` while the node is starting.
+pub(crate) fn started(cell: &AppCell) -> Result<&Arc<App>, Failure> {
+    cell.get().ok_or_else(|| Failure::NotApplied("the node is starting".to_owned()))
+}
+
 impl App {
     /// Errors: an address or key of the queue is invalid.
     pub(crate) fn new(

@@ -36,7 +36,7 @@ pub struct Config {
     /// Data directory.
     #[arg(long)]
     pub data: PathBuf,
-    /// Address for gRPC: phones, programs and the other nodes.
+    /// Address for gRPC: programs, merchants, operators and the other nodes.
     /// Default: this node's address among the members.
     #[arg(long)]
     pub grpc: SocketAddr,

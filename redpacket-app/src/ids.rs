@@ -3,8 +3,6 @@
 //! Such an id is a plain hash, so anybody can compute it from its inputs. Ids that must be secret
 //! are derived from a key, see `access::keys`.
 
-use redpacket_ledger::AccountId;
-use redpacket_packets::UserId;
 use sha2::{Digest, Sha256};
 
 /// The first 16 bytes of the SHA-256 of the concatenated parts. Only the last part may have a
@@ -13,16 +11,6 @@ pub(crate) fn derive_id(parts: &[&[u8]]) -> u128 {
     let hash = parts.iter().fold(Sha256::new(), Digest::chain_update);
     let digest: [u8; 32] = hash.finalize().into();
     digest.iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
-}
-
-/// The account of a user's wallet has the same id as the user.
-pub(crate) const fn wallet_of(user: UserId) -> AccountId {
-    AccountId(user.0)
-}
-
-/// The owner of a wallet.
-pub(crate) const fn owner_of(wallet: AccountId) -> UserId {
-    UserId(wallet.0)
 }
 
 #[cfg(test)]

@@ -9,15 +9,6 @@ pub mod ledger {
     }
 }
 
-/// Red packets.
-pub mod packet {
-    /// Version 1.
-    #[expect(clippy::allow_attributes, clippy::too_many_lines, reason = "generated code")]
-    pub mod v1 {
-        tonic::include_proto!("redpacket.packet.v1");
-    }
-}
-
 /// Orders and payments.
 pub mod pay {
     /// Version 1.

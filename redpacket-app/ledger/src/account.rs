@@ -10,7 +10,7 @@ use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::ids::{AccountId, PacketId};
 use crate::limits::{MAX_BALANCE_FEN, MAX_CURRENCIES};
-use crate::money::{Currency, Fen};
+use crate::money::{Currency, Fen, add_to_balance, take_from_balance};
 use crate::operation::{OpenAccount, RestrictAccount};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -67,7 +67,7 @@ impl AccountKey {
             }
             Self::Escrow(packet) => {
                 key.u8(ESCROW);
-                key.u128(packet.0);
+                key.u128(packet.bits());
             }
             Self::Clearing(shard, currency) => {
                 key.u8(CLEARING);
@@ -254,12 +254,12 @@ impl Account {
     /// Refuses: `InsufficientEscrow`, `InsufficientFunds`, `BalanceLimit`.
     pub(crate) fn balance_after_debit(&self, amount: Fen) -> Result<Fen, Refusal> {
         self.check_available(amount)?;
-        self.balance.minus(amount).ok_or(Refusal::BalanceLimit)
+        take_from_balance(self.balance, amount).ok_or(Refusal::BalanceLimit)
     }
 
     /// Refuses: `BalanceLimit`.
     pub(crate) fn balance_after_credit(&self, amount: Fen) -> Result<Fen, Refusal> {
-        self.balance.plus(amount).ok_or(Refusal::BalanceLimit)
+        add_to_balance(self.balance, amount).ok_or(Refusal::BalanceLimit)
     }
 }
 

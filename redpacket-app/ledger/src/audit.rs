@@ -237,7 +237,7 @@ impl Auditor<'_> {
                 &mut new.balance
             }
             AccountKey::Escrow(packet) => {
-                let weighted = checksum::weighted(packet.0, change);
+                let weighted = checksum::weighted(packet.bits(), change);
                 self.checkpoint.escrows = self.checkpoint.escrows.wrapping_add(weighted);
                 // An escrow with money is checked as long as it is open. An empty one never changes.
                 if balance <= Fen::ZERO {

@@ -28,7 +28,7 @@ use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{
     AccountId, JournalNumber, OrderId, PacketId, PendingCreditKey, ShareId, TransferId,
 };
-use crate::money::{Fen, Money};
+use crate::money::{Fen, Money, check_amount};
 use crate::operation::{CrossShardTransfer, Transfer};
 use crate::order::PAYMENT_CODE;
 use crate::refusal::Refusal;
@@ -220,7 +220,7 @@ impl Transaction<'_> {
     pub(crate) fn cross_shard_transfer(&mut self, body: &CrossShardTransfer) -> OperationResult {
         let CrossShardTransfer { transfer, to_shard } = *body;
         let Transfer { id, debit, credit, money, code, memo } = transfer;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         check_shard(to_shard)?;
         if to_shard == self.context.shard {
             return Err(Refusal::ShardInvalid);

@@ -3,7 +3,7 @@
 
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
-use crate::ids::{AccountId, JournalNumber, OrderId, PacketId, ShareId, TransferId};
+use crate::ids::{AccountId, JournalNumber, OrderId, ShareId, TransferId};
 use crate::money::{Currency, Fen};
 
 /// An invariant that does not hold.
@@ -139,7 +139,7 @@ impl core::fmt::Display for Hex<AccountKey> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self.0 {
             AccountKey::Customer(AccountId(id)) => write!(f, "account {id:x}"),
-            AccountKey::Escrow(PacketId(id)) => write!(f, "the escrow of packet {id:x}"),
+            AccountKey::Escrow(packet) => write!(f, "the escrow of packet {:x}", packet.bits()),
             AccountKey::Clearing(shard, currency) => {
                 write!(f, "the clearing account for shard {}, currency {}", shard.0, currency.0)
             }
@@ -159,12 +159,12 @@ impl core::fmt::Display for Hex<IdempotencyKey> {
             IdempotencyKey::Client(TransferId(id)) => write!(f, "transfer {id:x}"),
             IdempotencyKey::Order(OrderId(id)) => write!(f, "the payment of order {id:x}"),
             IdempotencyKey::Credit(ShareId { packet, share }) => {
-                write!(f, "the credit of share {share} of packet {:x}", packet.0)
+                write!(f, "the credit of share {share} of packet {:x}", packet.bits())
             }
             IdempotencyKey::IncomingShare(shard, ShareId { packet, share }) => {
-                write!(f, "share {share} of packet {:x} from shard {}", packet.0, shard.0)
+                write!(f, "share {share} of packet {:x} from shard {}", packet.bits(), shard.0)
             }
-            IdempotencyKey::Refund(PacketId(id)) => write!(f, "the refund of packet {id:x}"),
+            IdempotencyKey::Refund(packet) => write!(f, "the refund of packet {:x}", packet.bits()),
             IdempotencyKey::IncomingTransfer(shard, TransferId(id)) => {
                 write!(f, "transfer {id:x} from shard {}", shard.0)
             }

@@ -22,7 +22,7 @@ use crate::account::{Account, AccountBody, AccountKey};
 use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, OrderId, PacketId};
-use crate::money::{Currency, Fen};
+use crate::money::{Currency, Fen, check_amount};
 use crate::operation::{CreditShare, PayPacket, RefundPacket};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -61,7 +61,7 @@ pub struct PaidPacket {
 impl Transaction<'_> {
     pub(crate) fn pay_packet(&mut self, pay: &PayPacket) -> OperationResult {
         let PayPacket { order, packet, payer, money, ref details } = *pay;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         let mut debit = self.debit_account(payer, money.currency)?;
         let escrow = AccountKey::Escrow(packet);
         if self.account(escrow).is_some() {
@@ -103,7 +103,7 @@ impl Transaction<'_> {
 
     pub(crate) fn credit_share(&mut self, credit: &CreditShare) -> OperationResult {
         let CreditShare { share, payer, account, to_shard, money } = *credit;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         check_shard(to_shard)?;
         let escrow = self.escrow(share.packet, payer, money.currency)?;
         let empties_escrow = escrow.balance == money.amount;
@@ -134,7 +134,7 @@ impl Transaction<'_> {
 
     pub(crate) fn refund_packet(&mut self, refund: &RefundPacket) -> OperationResult {
         let RefundPacket { packet, payer, money, is_undone } = *refund;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         let escrow = self.escrow(packet, payer, money.currency)?;
         let empties_escrow = escrow.balance == money.amount;
         // An account cannot be closed while its packets hold money, so the payer can be credited.

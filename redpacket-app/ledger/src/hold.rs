@@ -18,7 +18,7 @@ use crate::cross_shard::{OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::{IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, TransferId};
 use crate::limits::MAX_HOLD_MS;
-use crate::money::{Fen, Money};
+use crate::money::{Fen, Money, check_amount};
 use crate::operation::{Hold, PostHold, VoidHold};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -73,7 +73,7 @@ impl Tagged for HoldAccounts {}
 impl Transaction<'_> {
     pub(crate) fn hold(&mut self, hold: &Hold) -> OperationResult {
         let Hold { id, debit, credit, to_shard, money, hold_ms, code, memo } = *hold;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         if hold_ms == 0 || hold_ms > MAX_HOLD_MS {
             return Err(Refusal::DurationInvalid);
         }
@@ -109,7 +109,7 @@ impl Transaction<'_> {
     }
 
     pub(crate) fn post_hold(&mut self, post: &PostHold) -> OperationResult {
-        post.amount.map_or(Ok(()), Fen::check_amount)?;
+        post.amount.map_or(Ok(()), check_amount)?;
         let active = self.active_hold(post.hold, post.debit, post.credit)?;
         let amount = post.amount.unwrap_or(active.money.amount);
         if amount > active.money.amount {

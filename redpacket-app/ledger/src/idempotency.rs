@@ -63,18 +63,19 @@ impl IdempotencyKey {
 
     fn append_id_to(self, key: &mut RowKey) {
         match self {
-            Self::Client(TransferId(id))
-            | Self::Order(OrderId(id))
-            | Self::Refund(PacketId(id)) => {
+            Self::Client(TransferId(id)) | Self::Order(OrderId(id)) => {
                 key.u128(id);
             }
+            Self::Refund(packet) => {
+                key.u128(packet.bits());
+            }
             Self::Credit(share) => {
-                key.u128(share.packet.0);
+                key.u128(share.packet.bits());
                 key.u32(share.share);
             }
             Self::IncomingShare(shard, share) => {
                 key.u32(shard.0);
-                key.u128(share.packet.0);
+                key.u128(share.packet.bits());
                 key.u32(share.share);
             }
             Self::IncomingTransfer(shard, id)

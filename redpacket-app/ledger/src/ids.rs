@@ -1,30 +1,8 @@
 //! The identifiers of the ledger.
 
+use redpacket_types::varint::Varint;
+pub use redpacket_types::{AccountId, OrderId, PacketId, TransferId};
 use tercet_machine::ShardId;
-
-/// A customer's account. Any number, chosen by the caller.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct AccountId(pub u128);
-
-tercet_machine::newtype!(AccountId(u128));
-
-/// A red packet and its escrow account. Chosen by the caller.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PacketId(pub u128);
-
-tercet_machine::newtype!(PacketId(u128));
-
-/// An order: either a user's order to pay for a red packet, or an order that a merchant placed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OrderId(pub u128);
-
-tercet_machine::newtype!(OrderId(u128));
-
-/// A transfer or a hold. Chosen by the caller. It is also the idempotency key, which never expires.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TransferId(pub u128);
-
-tercet_machine::newtype!(TransferId(u128));
 
 /// The position of an entry in the journal of a shard. Numbers start at 1 and have no gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +15,16 @@ impl JournalNumber {
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
+    }
+}
+
+impl Varint for JournalNumber {
+    fn to_u64(self) -> u64 {
+        self.0
+    }
+
+    fn from_u64(value: u64) -> Option<Self> {
+        Some(Self(value))
     }
 }
 

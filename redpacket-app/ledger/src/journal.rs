@@ -18,6 +18,7 @@
 //! Invariant: an entry is never changed or removed.
 
 use bytes::Bytes;
+use redpacket_types::varint;
 use sha2::{Digest, Sha256};
 use tercet_machine::{DecodeError, Layout, LogIndex, Reader, TimestampMs, Writer};
 
@@ -28,7 +29,6 @@ use crate::limits::MAX_JOURNAL_PAGE_ENTRIES;
 use crate::money::{Fen, Money};
 use crate::order::{PAYMENT_CODE, REFUND_CODE};
 use crate::statement::EntryKind;
-use crate::varint;
 
 const VERSION: u8 = 1;
 /// Bytes of a page before its entries, without the time: version, hash, count.

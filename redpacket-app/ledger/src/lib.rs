@@ -70,7 +70,6 @@ mod statement;
 mod suspense;
 mod transaction;
 mod transfer;
-mod varint;
 mod view;
 
 pub use account::{Account, AccountBody, AccountKey, AccountStatus, Customer, CustomerKind};
@@ -96,6 +95,7 @@ pub use password::PasswordHash;
 pub use pending_credit::PendingCredit;
 pub use refusal::Refusal;
 pub use reply::{Effect, OperationResult, Reply, ReplyBody};
+pub use rows::account_of_row;
 pub use shard::LedgerMachine;
 pub use spending_limit::SpendingLimit;
 pub use state::{BalanceSums, LedgerCounts};

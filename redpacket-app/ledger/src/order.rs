@@ -24,7 +24,7 @@ use crate::cross_shard::{LedgerRecord, OutgoingPayment, PaymentId, check_shard};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, OrderId};
 use crate::limits::{MAX_CODE, MAX_ORDER_LIFETIME_MS};
-use crate::money::{Fen, Money};
+use crate::money::{Fen, Money, add_to_balance, check_amount};
 use crate::operation::{CloseOrder, PayOrder, PlaceOrder, RefundOrder, SetMerchant};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -178,7 +178,7 @@ impl Transaction<'_> {
                 && existing.deadline == existing.placed.plus(lifetime_ms);
             return if is_same { Ok(Effect::Opened) } else { Err(Refusal::IdReused) };
         }
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         if lifetime_ms == 0 || lifetime_ms > MAX_ORDER_LIFETIME_MS {
             return Err(Refusal::DurationInvalid);
         }
@@ -208,7 +208,7 @@ impl Transaction<'_> {
 
     pub(crate) fn pay_order(&mut self, pay: &PayOrder) -> OperationResult {
         let PayOrder { id, order, payer, merchant, to_shard, money } = *pay;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         check_shard(to_shard)?;
         if payer == merchant {
             return Err(Refusal::SameAccount);
@@ -304,12 +304,13 @@ impl Transaction<'_> {
     pub(crate) fn refund_order(&mut self, refund: &RefundOrder) -> OperationResult {
         let RefundOrder { id, order, merchant, payer, to_shard, money, number: ref refund_number } =
             *refund;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         check_shard(to_shard)?;
         let debit = self.debit_account(merchant, money.currency)?;
         let row: Order = self.get(rows::order(order)).ok_or(Refusal::OrderUnknown)?;
         let payment = row.refundable_payment(refund)?;
-        let refunded = payment.refunded.plus(money.amount).filter(|sum| *sum <= row.money.amount);
+        let refunded =
+            add_to_balance(payment.refunded, money.amount).filter(|sum| *sum <= row.money.amount);
         let refunded = refunded.ok_or(Refusal::RefundTooLarge)?;
         debit.check_available(money.amount)?;
         let is_local = to_shard == self.context.shard;

@@ -10,7 +10,7 @@ use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 use crate::idempotency::IdempotencyKey;
 use crate::ids::PendingCreditKey;
 use crate::limits::MAX_PENDING_CREDITS_PER_ACCOUNT;
-use crate::money::Money;
+use crate::money::{Money, check_amount};
 use crate::operation::AddPendingCredit;
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -49,7 +49,7 @@ impl Transaction<'_> {
                 Err(Refusal::IdReused)
             };
         }
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         let account = self.unclosed_customer(key.account)?;
         if account.currency != money.currency {
             return Err(Refusal::CurrencyMismatch);

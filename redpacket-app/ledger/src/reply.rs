@@ -3,11 +3,11 @@
 //! Invariant: a repeat of a successful operation gets the effect of its first application, if the
 //! operation has an idempotency key.
 
+use redpacket_types::varint;
 use tercet_machine::{Tagged, TimestampMs};
 
 use crate::ids::JournalNumber;
 use crate::refusal::Refusal;
-use crate::varint;
 
 /// What an operation did. The journal entry with the given number has the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]

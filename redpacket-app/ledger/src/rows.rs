@@ -106,7 +106,7 @@ pub(crate) fn statement(account: AccountId, first: JournalNumber) -> RowKey {
 pub(crate) fn pending_credit(credit: &PendingCreditKey) -> RowKey {
     let mut key = pending_credits(credit.account);
     key.u32(credit.source.0);
-    key.u128(credit.share.packet.0);
+    key.u128(credit.share.packet.bits());
     key.u32(credit.share.share);
     key
 }
@@ -125,7 +125,7 @@ pub(crate) fn spending_limit(account: AccountId) -> RowKey {
 }
 
 pub(crate) fn paid_packet(packet: PacketId) -> RowKey {
-    by_id(PAID_PACKET, packet.0)
+    by_id(PAID_PACKET, packet.bits())
 }
 
 pub(crate) fn order(order: OrderId) -> RowKey {
@@ -182,16 +182,14 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
     out.finish()
 }
 
-impl AccountId {
-    /// The customer that owns an account row or a pending credit row. Returns `None` for all other
-    /// rows, because a change of those does not affect what a client displays.
-    #[must_use]
-    pub fn of_row(key: &[u8]) -> Option<Self> {
-        let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
-            return None;
-        };
-        id.first_chunk().map(|id| Self(u128::from_be_bytes(*id)))
-    }
+/// The customer that owns an account row or a pending credit row. Returns `None` for all other
+/// rows, because a change of those does not affect what a client displays.
+#[must_use]
+pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
+    let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
+        return None;
+    };
+    id.first_chunk().map(|id| AccountId(u128::from_be_bytes(*id)))
 }
 
 /// Decodes a row's key, without its tag.
@@ -242,19 +240,19 @@ mod tests {
 
     #[test]
     fn rows_that_a_client_sees_belong_to_its_account() {
-        let (id, share) = (AccountId(7), ShareId { packet: PacketId(8), share: 1 });
+        let (id, share) = (AccountId(7), ShareId { packet: PacketId::new(0x800), share: 1 });
         let credit = PendingCreditKey { account: id, source: ShardId(1), share };
         let table = [
             (account(AccountKey::Customer(id)), Some(id)),
             (pending_credit(&credit), Some(id)),
             (password_hash(id), None),
-            (account(AccountKey::Escrow(PacketId(7))), None),
+            (account(AccountKey::Escrow(PacketId::new(0x700))), None),
             (statement(id, JournalNumber(1)), None),
             (hold(TransferId(7)), None),
             (state(), None),
         ];
         for (key, expected) in table {
-            assert_eq!(AccountId::of_row(key.as_slice()), expected, "{:02x?}", key.as_slice());
+            assert_eq!(account_of_row(key.as_slice()), expected, "{:02x?}", key.as_slice());
         }
     }
 }

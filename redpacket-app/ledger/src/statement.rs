@@ -12,6 +12,7 @@
 //! range of journal numbers by a binary search, and then reads only the lines of that range.
 
 use bytes::Bytes;
+use redpacket_types::varint;
 use tercet_machine::{DecodeError, Layout, LoadError, Reader, RowSource, TimestampMs, Writer};
 
 use crate::account::{Account, AccountKey};
@@ -22,8 +23,8 @@ use crate::limits::{
     MAX_PAGE_ITEMS, MAX_STATEMENT_LINES_SCANNED, STATEMENT_TAIL_BYTES, STATEMENT_TAIL_LINES,
 };
 use crate::money::Fen;
+use crate::rows;
 use crate::state::State;
-use crate::{rows, varint};
 
 const VERSION: u8 = 1;
 /// The lowest bits of an encoded line are its [`EntryKind`].

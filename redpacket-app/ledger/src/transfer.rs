@@ -6,6 +6,7 @@
 use crate::account::AccountKey;
 use crate::idempotency::IdempotencyKey;
 use crate::limits::MAX_CODE;
+use crate::money::check_amount;
 use crate::operation::{ExternalTransfer, Transfer};
 use crate::refusal::Refusal;
 use crate::reply::{Effect, OperationResult};
@@ -41,7 +42,7 @@ impl Transaction<'_> {
 
     fn book_transfer(&mut self, posting: &Posting) -> OperationResult {
         let money = posting.money;
-        money.amount.check_amount()?;
+        check_amount(money.amount)?;
         if posting.debit == posting.credit {
             return Err(Refusal::SameAccount);
         }

@@ -3,10 +3,10 @@
 //!
 //! Both pass each packet with its shares to the caller, for the comparison with the ledger.
 
+use redpacket_types::PacketId;
 use tercet_machine::{Layout, LoadError, RowSource, prefix_end};
 
 use crate::counts::PacketCounts;
-use crate::ids::PacketId;
 use crate::invariants::{self, ListedRows};
 use crate::limits::{AUDIT_PAGE_PACKETS, MAX_VIOLATIONS};
 use crate::lists::ListCursor;

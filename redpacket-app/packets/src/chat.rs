@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redpacket_types::{ChatId, SetId, UserId};
 use tercet_machine::{Count as _, Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
-use crate::ids::{ChatId, SetId, UserId};
 use crate::limits::{INVITATION_LIFETIME_MS, MAX_CHAT_MEMBERS};
 use crate::machine::CommandContext;
 use crate::notice::Notice;

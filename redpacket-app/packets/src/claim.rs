@@ -15,11 +15,10 @@
 //! and the leader requeues any that have waited too long. `MarkQueued` restarts the wait.
 
 use bytes::Bytes;
+use redpacket_types::{AccountId, Fen, PacketId, TransferId, UserId, credit_id};
 use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
-use crate::fen::Fen;
-use crate::ids::{AccountId, PacketId, TransferId, UserId, credit_id};
 use crate::machine::CommandContext;
 use crate::open::read_progress;
 use crate::packet::Packet;

@@ -6,11 +6,10 @@
 //! been replaced again. A command for a packet is refused once the packet has been dropped.
 //! Each `RemoveFromChat` and `ReplaceInvitation` replaces the invitation.
 
+use redpacket_types::{AccountId, ChatId, Fen, OrderId, PacketId, UserId};
 use tercet_machine::{Key, Tagged, TimestampMs};
 
 use crate::claim::{Credit, Refund};
-use crate::fen::Fen;
-use crate::ids::{AccountId, ChatId, OrderId, PacketId, UserId};
 use crate::login::Login;
 use crate::packet::{Audience, PacketPassphraseHash, PacketTerms, PacketType};
 use crate::refusal::Refusal;

@@ -3,11 +3,10 @@
 //!
 //! Invariant: `left` + `claimed` + `refunding` + `refunded` = `sent`.
 
+use redpacket_types::{Fen, PacketId};
 use tercet_machine::{Count as _, Tagged};
 
 use crate::claim::{CreditState, Share};
-use crate::fen::Fen;
-use crate::ids::PacketId;
 use crate::packet::PacketPhase;
 use crate::read::PacketView;
 

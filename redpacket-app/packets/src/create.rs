@@ -11,12 +11,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use redpacket_types::{Fen, PacketId};
 use tercet_machine::{Layout, Tagged};
 
 use crate::command::{OrphanedPayment, Reply};
 use crate::expiry::close;
-use crate::fen::Fen;
-use crate::ids::PacketId;
 use crate::limits::{
     MAX_LIFETIME_MS, MAX_SHARE_FEN, MAX_SHARES, MAX_TOTAL_FEN, MIN_LIFETIME_MS, MIN_SHARE_FEN,
 };

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use redpacket_types::{SetId, UserId};
 use tercet_machine::{Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, Tagged};
 
-use crate::ids::{SetId, UserId};
 use crate::limits::MAX_NAME_BYTES;
 use crate::rows;
 

@@ -6,9 +6,9 @@
 //! if this mean is above half of [`MAX_SHARE_FEN`]: the limit then cuts off the largest draws, and
 //! early users get less than late ones.
 
+use redpacket_types::Fen;
 use tercet_machine::mix_bits;
 
-use crate::fen::Fen;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
 
 /// The generator SplitMix64.

@@ -5,11 +5,11 @@
 //! on whether a packet has expired.
 
 use bytes::Bytes;
+use redpacket_types::PacketId;
 use tercet_machine::{Layout, LoadError, RowSource, StoreFailure, TimestampMs};
 
 use crate::claim::Refund;
 use crate::command::{Command, Reply};
-use crate::ids::PacketId;
 use crate::limits::MAX_TICK_PACKETS;
 use crate::machine::CommandContext;
 use crate::open::{read_progress, record_end};

@@ -1,6 +1,7 @@
 //! The checks of an audit (see `audit.rs`). They compute the stored sums, lists and indexes again
 //! from the rows of packets and shares, and report each difference.
 
+use redpacket_types::{Fen, PacketId, UserId};
 use tercet_machine::{DecodeError, Key, Layout, LoadError, RowSource, prefix_end};
 
 use crate::audit::{AuditReport, Invariant};
@@ -8,8 +9,6 @@ use crate::chat::{Chat, ChatMember};
 use crate::claim::Share;
 use crate::counts::PacketCounts;
 use crate::create::OrderPacket;
-use crate::fen::Fen;
-use crate::ids::{PacketId, UserId};
 use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
 use crate::notice::Receipt;
 use crate::packet::{LargestShare, Packet, PacketPhase};

@@ -35,8 +35,6 @@ mod create;
 pub mod directory;
 mod draw;
 mod expiry;
-mod fen;
-mod ids;
 mod invariants;
 pub mod limits;
 pub mod lists;
@@ -61,16 +59,15 @@ pub use command::{Command, OpenPacket, OrphanedPayment, Reply};
 pub use counts::{ForeignShares, PacketAmounts, PacketCounts};
 pub use create::check_terms;
 pub use draw::{bounds, draw_equal, draw_lucky};
-pub use fen::Fen;
-pub use ids::{
-    AccountId, ChatId, OrderId, PacketId, SetId, TransferId, UserId, credit_id, refund_id,
-};
 pub use login::{Login, LoginSession, Passkey};
 pub use machine::PacketsMachine;
 pub use notice::{Notice, Receipt};
 pub use packet::{
     Audience, LargestShare, Packet, PacketPassphraseHash, PacketPhase, PacketProgress, PacketTerms,
     PacketType, Settled,
+};
+pub use redpacket_types::{
+    AccountId, ChatId, Fen, OrderId, PacketId, SetId, TransferId, UserId, credit_id, refund_id,
 };
 pub use refusal::Refusal;
 pub use result_cache::{CachedResult, ResultCache};

@@ -2,11 +2,11 @@
 //!
 //! A user's home has all of the user's lists. A packet of another set is listed from its copy.
 
+use redpacket_types::{ChatId, PacketId, SetId, UserId};
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::chat::ChatMember;
 use crate::claim::Claim;
-use crate::ids::{ChatId, PacketId, SetId, UserId};
 use crate::limits::MAX_PAGE_ITEMS;
 use crate::notice::Receipt;
 use crate::packet::{Packet, PacketProgress};

@@ -4,10 +4,10 @@
 //! compare-and-swap on its revision. The [`crate::directory`] keeps usernames unique.
 
 use bytes::Bytes;
+use redpacket_types::UserId;
 use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
-use crate::ids::UserId;
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;
 use crate::rows;

@@ -2,13 +2,13 @@
 //! replica applies commands, and passes each command to the module that handles it.
 
 use bytes::Bytes;
+use redpacket_types::UserId;
 use tercet_machine::{
     Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, TimestampMs,
 };
 
 use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
-use crate::ids::UserId;
 use crate::notice::Notice;
 use crate::refusal::Refusal;
 use crate::{chat, claim, create, expiry, login, open, retention, rows, user};

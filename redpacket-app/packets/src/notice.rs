@@ -12,11 +12,11 @@
 //! The notices from one set to another arrive in order. After a restore one may arrive twice.
 
 use bytes::Bytes;
+use redpacket_types::{ChatId, PacketId, SetId, UserId};
 use tercet_machine::{Key, Layout as _, Tagged, TimestampMs};
 
 use crate::chat::{self, Chat};
 use crate::claim::Claim;
-use crate::ids::{ChatId, PacketId, SetId, UserId};
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
 use crate::machine::CommandContext;
 use crate::packet::Packet;

@@ -6,13 +6,12 @@
 //! crash.
 
 use bytes::Bytes;
+use redpacket_types::{Fen, PacketId};
 use tercet_machine::Layout;
 
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::command::{OpenPacket, Reply};
 use crate::draw::{draw_equal, draw_lucky};
-use crate::fen::Fen;
-use crate::ids::PacketId;
 use crate::machine::CommandContext;
 use crate::notice::Notice;
 use crate::packet::{Packet, PacketPhase, PacketProgress};

@@ -10,10 +10,9 @@
 
 use std::collections::BTreeSet;
 
+use redpacket_types::{AccountId, ChatId, Fen, OrderId, SetId, UserId};
 use tercet_machine::{Tagged, TimestampMs};
 
-use crate::fen::Fen;
-use crate::ids::{AccountId, ChatId, OrderId, SetId, UserId};
 use crate::refusal::Refusal;
 
 /// The recipients of a packet, and how the total is divided.

@@ -6,12 +6,12 @@
 //! These functions read committed rows without a log entry. For a linearizable read, the caller
 //! runs Raft's ReadIndex first.
 
+use redpacket_types::{ChatId, PacketId, SetId, UserId};
 use tercet_machine::{DecodeError, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::chat::Chat;
 use crate::claim::{Claim, Credit, CreditState, Share};
 use crate::counts::PacketCounts;
-use crate::ids::{ChatId, PacketId, SetId, UserId};
 use crate::limits::{MAX_CHAT_MEMBERS, MAX_SHARES};
 use crate::lists;
 use crate::login::Login;

@@ -8,8 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use redpacket_types::{PacketId, UserId};
+
 use crate::claim::Credit;
-use crate::ids::{PacketId, UserId};
 use crate::limits::{MAX_CACHED_CLAIMS, MAX_CACHED_PACKETS};
 use crate::refusal::Refusal;
 

@@ -11,12 +11,12 @@
 //! was created and dropped meanwhile, its number is above the fence, and the command is refused.
 
 use bytes::Bytes;
+use redpacket_types::{PacketId, UserId};
 use tercet_machine::{Key, Layout, LoadError, RowSource, Tagged, TimestampMs};
 
 use crate::claim::Share;
 use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
-use crate::ids::{PacketId, UserId};
 use crate::limits::{MAX_DROP_PACKETS, MAX_SHARES};
 use crate::machine::CommandContext;
 use crate::notice::Notice;

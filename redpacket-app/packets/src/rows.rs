@@ -25,11 +25,11 @@
 //! have no value.
 
 use bytes::Bytes;
+use redpacket_types::{ChatId, OrderId, PacketId, SetId, UserId};
 use tercet_machine::{
     DecodeError, Key, Layout, LoadError, Reader, RowSource, Rows, TimestampMs, Writer,
 };
 
-use crate::ids::{ChatId, OrderId, PacketId, SetId, UserId};
 use crate::packet::{Packet, PacketType};
 
 pub(crate) const USER: u8 = 0x10;

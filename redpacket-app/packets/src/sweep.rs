@@ -6,11 +6,11 @@
 //! directly to the ledger. It repeats this until they are marked as booked. Repetitions are
 //! harmless, because the ledger books each transfer id once.
 
+use redpacket_types::PacketId;
 use tercet_machine::{Key, Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::claim::{Credit, CreditState, Refund, Share};
 use crate::expiry::refund_of;
-use crate::ids::PacketId;
 use crate::limits::MAX_SWEEP_ITEMS;
 use crate::lists::ListCursor;
 use crate::packet::{Packet, PacketProgress};

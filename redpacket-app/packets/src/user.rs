@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use redpacket_types::{Fen, UserId};
 use tercet_machine::{Layout, Tagged, TimestampMs};
 
 use crate::command::Reply;
-use crate::fen::Fen;
-use crate::ids::UserId;
 use crate::limits::{MAX_YEARS, YEAR_ZONE_MS};
 use crate::machine::CommandContext;
 use crate::refusal::Refusal;

@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use crate::access::session::UserSession;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, after_commit};
-use crate::ids::{derive_id, wallet_of};
+use crate::ids::derive_id;
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 use crate::pay::payment_passwords::check_strength;
 use crate::sets::Set;
@@ -323,7 +323,7 @@ fn username_attempt_counter(username: &str) -> PasswordCheck {
 
 /// A separate counter for signed-in users, so that failed sign-ins by others cannot lock them out.
 const fn session_attempt_counter(user: UserId) -> PasswordCheck {
-    PasswordCheck { account: wallet_of(user), scope: ACCOUNT_PASSWORD_SCOPE, slot: None }
+    PasswordCheck { account: user.account(), scope: ACCOUNT_PASSWORD_SCOPE, slot: None }
 }
 
 /// The username in lower case. Refuses: `UsernameInvalid`.

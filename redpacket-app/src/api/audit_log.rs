@@ -4,12 +4,26 @@
 use std::net::IpAddr;
 
 use redpacket_packets::UserId;
-use tercet_net::PeerInfo;
-use tercet_proto::outcome::{Hint, Outcome, outcome_of, unknown};
+use tercet_proto::outcome::Outcome;
 use tercet_telemetry::{AuditEvent, AuditKind};
-use tonic::{Request, Status};
 
-use crate::api::grpc::convert;
+use super::errors::{self, ServiceKind};
+use crate::failure::Failure;
+
+/// What the log needs to know of a failed call.
+pub(super) struct LoggedFailure {
+    pub(super) outcome: Outcome,
+    pub(super) text: String,
+    /// Whether the request goes on to the node of its set, which logs it.
+    pub(super) is_forwarded: bool,
+}
+
+impl From<&Failure> for LoggedFailure {
+    fn from(failure: &Failure) -> Self {
+        let (outcome, text) = errors::describe(failure, ServiceKind::Other);
+        Self { outcome, text, is_forwarded: matches!(failure, Failure::Elsewhere(_)) }
+    }
+}
 
 /// A call that is logged.
 pub(super) struct AuditedCall<'a> {
@@ -21,15 +35,18 @@ pub(super) struct AuditedCall<'a> {
 }
 
 impl AuditedCall<'_> {
-    /// Logs a change by an authenticated caller. `failure` is its status if it failed.
-    pub(super) fn log_change(&self, failure: Option<&Status>) {
-        let kind = if may_have_happened(failure) { AuditKind::Change } else { AuditKind::Failure };
+    /// Logs a change by an authenticated caller.
+    pub(super) fn log_change(&self, failure: Option<LoggedFailure>) {
+        let kind = if may_have_happened(failure.as_ref()) {
+            AuditKind::Change
+        } else {
+            AuditKind::Failure
+        };
         self.log(kind, failure);
     }
 
-    pub(super) fn log(&self, kind: AuditKind, failure: Option<&Status>) {
-        // The node of the set logs a request that is forwarded.
-        if failure.is_some_and(|status| status.metadata().contains_key(convert::HOME_SET)) {
+    pub(super) fn log(&self, kind: AuditKind, failure: Option<LoggedFailure>) {
+        if failure.as_ref().is_some_and(|failure| failure.is_forwarded) {
             return;
         }
         let event = AuditEvent {
@@ -37,46 +54,15 @@ impl AuditedCall<'_> {
             address: self.address,
             operation: self.operation.to_owned(),
             subject: self.subject.to_owned(),
-            outcome: failure.map_or("done", |status| outcome_of(status).name()),
-            error: failure.map(|status| status.message().to_owned()),
+            outcome: failure.as_ref().map_or("done", |failure| failure.outcome.name()),
+            error: failure.map(|failure| failure.text),
         };
         event.log(kind);
     }
 }
 
-/// A change by an operator, which is logged when this is dropped. So a call whose caller has
-/// disconnected is logged too, with an unknown outcome.
-pub(super) struct OperatorCall {
-    caller: String,
-    address: Option<IpAddr>,
-    operation: &'static str,
-    subject: String,
-    failure: Option<Status>,
-}
-
-impl OperatorCall {
-    pub(super) fn begin<T>(request: &Request<T>, operation: &'static str, subject: String) -> Self {
-        let caller = request.extensions().get().map(PeerInfo::caller_name).unwrap_or_default();
-        let failure = Some(unknown("the caller has disconnected", Hint::default()));
-        Self { caller, address: convert::address(request), operation, subject, failure }
-    }
-
-    /// Logs the call with its result, and returns that.
-    pub(super) fn finish<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
-        self.failure = result.as_ref().err().cloned();
-        result
-    }
-}
-
-impl Drop for OperatorCall {
-    fn drop(&mut self) {
-        let Self { caller, address, operation, subject, failure } = self;
-        AuditedCall { caller, address: *address, operation, subject }.log_change(failure.as_ref());
-    }
-}
-
-pub(super) fn may_have_happened(failure: Option<&Status>) -> bool {
-    failure.is_none_or(|status| matches!(outcome_of(status), Outcome::Unknown(_)))
+pub(super) fn may_have_happened(failure: Option<&LoggedFailure>) -> bool {
+    failure.is_none_or(|failure| matches!(failure.outcome, Outcome::Unknown(_)))
 }
 
 /// The name of a user as a caller or subject.
@@ -89,8 +75,9 @@ pub(super) fn log_credential_change(
     user: UserId,
     address: Option<IpAddr>,
     operation: &str,
-    failure: Option<&Status>,
+    failure: Option<&Failure>,
 ) {
     let user = &user_name(user);
-    AuditedCall { caller: user, address, operation, subject: user }.log_change(failure);
+    AuditedCall { caller: user, address, operation, subject: user }
+        .log_change(failure.map(LoggedFailure::from));
 }

@@ -35,9 +35,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use super::grpc::convert::{CheckedAddress, HOME_SET, packet_status};
-use super::grpc::{self, ApiService};
+use super::authentication::CheckedAddress;
+use super::errors::HOME_SET;
+use super::grpc::{self, convert::app_status};
 use super::http::{self, ErrorResponse};
+use crate::app::AppCell;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{FORWARDED_PART_BYTES, STREAM_IDLE_TIMEOUT, STREAM_READ_WAIT};
 use crate::sets::{Forwarded, PeerCall, Repetition, Sets};
@@ -105,7 +107,7 @@ fn decode_headers(headers: Headers) -> HeaderMap {
 /// The state of [`forward`].
 #[derive(Clone)]
 pub(super) struct EntryNode {
-    pub(super) api: ApiService,
+    pub(super) app_cell: AppCell,
     pub(super) protocol: Protocol,
     pub(super) shutdown: Shutdown,
 }
@@ -124,7 +126,7 @@ pub(super) async fn forward(
     let head = RequestHead::of(&parts);
     let response = next.run(Request::from_parts(parts, body.clone().into())).await;
     let set = response.headers().get(HOME_SET).and_then(|set| set.to_str().ok()?.parse().ok());
-    let (Some(set), Ok(app)) = (set.map(SetId), entry.api.app()) else { return response };
+    let (Some(set), Some(app)) = (set.map(SetId), entry.app_cell.get()) else { return response };
     let message = PeerCall::Request.encode(&head.into_request(set, entry.protocol, body));
     let forwarded = Box::pin(app.sets.forward(set, message, Repetition::Unsafe)).await;
     let first = forwarded.and_then(|Forwarded { node, reply, .. }| {
@@ -180,7 +182,7 @@ impl EntryNode {
     fn error(&self, failure: Failure) -> Response {
         match self.protocol {
             Protocol::Http => ErrorResponse::from(failure).into_response(),
-            Protocol::Grpc => packet_status(failure).into_http(),
+            Protocol::Grpc => app_status(failure).into_http(),
         }
     }
 
@@ -226,7 +228,7 @@ impl ResponsePart {
             let (failure, mut trailers) =
                 (Failure::NotApplied("the stream has ended".to_owned()), HeaderMap::new());
             let has_status = protocol == Protocol::Grpc
-                && packet_status(failure.clone()).add_header(&mut trailers).is_ok();
+                && app_status(failure.clone()).add_header(&mut trailers).is_ok();
             frames.push(if has_status { Ok(Frame::trailers(trailers)) } else { Err(failure) });
         }
         frames
@@ -282,8 +284,9 @@ pub(super) struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    pub(super) fn new(api: &ApiService, shutdown: Shutdown) -> Self {
-        let (http, grpc) = (http::calls().with_state(api.clone()), grpc::calls(api));
+    pub(super) fn new(app_cell: &AppCell, shutdown: Shutdown) -> Self {
+        let http = http::calls().with_state(Arc::clone(app_cell));
+        let grpc = grpc::calls(app_cell);
         Self { http, grpc, shutdown, streams: Arc::default() }
     }
 

@@ -1,10 +1,13 @@
-//! The two APIs of a node. gRPC serves backend programs, phones, merchants and operators. HTTP
+//! The two APIs of a node. gRPC serves backend programs, merchants and operators. HTTP
 //! serves the phone page, the JSON API for phones and merchants, health checks and metrics.
 //!
 //! These modules check the form of a request, convert it, call a service, and convert the result.
 //! The business rules for money and packets are not here, but in the services and state machines.
 
 mod audit_log;
+mod authentication;
+mod errors;
+mod fields;
 mod forwarding;
 pub(crate) mod grpc;
 pub(crate) mod health;

@@ -10,7 +10,6 @@ use tercet_proto::Message as _;
 use tercet_replica::{ForwardedCallHandler, RaftNode, ShardError};
 
 use super::forwarding::ForwardedRequests;
-use super::grpc::ApiService;
 use super::health;
 use crate::app::AppCell;
 use crate::sets::PeerCall;
@@ -31,7 +30,7 @@ impl PeerService {
         app_cell: &AppCell,
         shutdown: Shutdown,
     ) -> Arc<Self> {
-        let requests = ForwardedRequests::new(&ApiService::new(Arc::clone(app_cell)), shutdown);
+        let requests = ForwardedRequests::new(app_cell, shutdown);
         let service = Arc::new(Self {
             replica: Arc::clone(replica),
             identity,

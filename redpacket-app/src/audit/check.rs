@@ -22,8 +22,6 @@ use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
 use crate::audit::report::{Report, ledger_invariant, packets_invariant};
-use crate::ids::wallet_of;
-use crate::tenpay::ledger_writer::ledger_packet;
 
 /// The rows of both shards on this node. An error ends the audit.
 pub(super) trait AuditedShards {
@@ -113,7 +111,8 @@ struct BookedAmounts {
 }
 
 fn read_booked(rows: &dyn RowSource, view: &PacketView) -> Result<BookedAmounts, LoadError> {
-    let (ledger, packet) = (LedgerView::over(rows), ledger_packet(view.id));
+    let ledger = LedgerView::over(rows);
+    let packet = view.id;
     let fen_of = |key| Ok(ledger.entry_of(key)?.map(|entry| entry.money.amount.0));
     // A live packet may have more claims by now.
     let is_live = view.progress.phase == PacketPhase::Live;
@@ -247,10 +246,9 @@ impl<G: AuditedShards> Checker<'_, G> {
         ShareId { packet, share }: ShareId,
         entry: &JournalEntry,
     ) -> Result<(), LoadError> {
-        let id = PacketId::new(packet.0);
         let packet_shard = self.scope.set.packet_shard();
         let claim = self.read_later(packet_shard, |rows| {
-            u16::try_from(share).map_or(Ok(None), |share| read::credit(rows, id, share))
+            u16::try_from(share).map_or(Ok(None), |share| read::credit(rows, packet, share))
         })?;
         let claim = claim.map(|(claim, _)| claim);
         let fen = entry.money.amount.0;
@@ -258,7 +256,7 @@ impl<G: AuditedShards> Checker<'_, G> {
             (Some(claim), _) if claim.fen.0 != fen => {
                 format!("is booked with {fen}, claimed {}", claim.fen.0)
             }
-            (Some(claim), AccountKey::Customer(payee)) if payee != wallet_of(claim.user) => {
+            (Some(claim), AccountKey::Customer(payee)) if payee != claim.user.account() => {
                 format!(
                     "was claimed by user {:032x} and credited to account {:032x}",
                     claim.user.0, payee.0
@@ -278,25 +276,21 @@ impl<G: AuditedShards> Checker<'_, G> {
                 format!("is booked with {fen}, and is not claimed")
             }
         };
-        self.report.add_violation(4, format!("share {share} of {:032x} {what}", packet.0));
+        self.report.add_violation(4, format!("share {share} of {:032x} {what}", packet.bits()));
         Ok(())
     }
 
     /// Invariant 7: a refund belongs to a closed packet, and has its unclaimed amount. A refund
     /// without a packet is that of a dropped one.
-    fn check_refund(
-        &mut self,
-        packet: redpacket_ledger::PacketId,
-        entry: &JournalEntry,
-    ) -> Result<(), LoadError> {
-        let id = PacketId::new(packet.0);
+    fn check_refund(&mut self, packet: PacketId, entry: &JournalEntry) -> Result<(), LoadError> {
         let packet_shard = self.scope.set.packet_shard();
-        let view = self.read_later(packet_shard, |rows| read::packet(rows, id))?;
+        let view = self.read_later(packet_shard, |rows| read::packet(rows, packet))?;
         let fen = entry.money.amount.0;
         // Only a closed packet has a refund other than zero.
         if let Some(PacketView { progress, .. }) = view.filter(|view| view.progress.refund.0 != fen)
         {
-            let what = format!("{:032x} was refunded {fen}, it is {:?}", packet.0, progress.phase);
+            let what =
+                format!("{:032x} was refunded {fen}, it is {:?}", packet.bits(), progress.phase);
             self.report.add_violation(7, what);
         }
         Ok(())

@@ -7,7 +7,7 @@ tercet_machine::refusals! {
     pub enum RequestError;
 
     /// An id does not have 16 bytes.
-    BadId = 1, "an id must have 16 bytes";
+    BadId = 1, "an id must have 16 bytes, which are 32 hexadecimal digits in the HTTP API";
     /// A required field is missing or out of range.
     BadField = 2, "a field is missing or out of range";
     /// The kind of packet does not match its chat and recipients.
@@ -46,6 +46,8 @@ tercet_machine::refusals! {
     RefundUnknown = 28, "refund not found";
     /// The user has a payment password, and the request has none.
     PasswordNeeded = 29, "the payment password is required";
+    /// An operator's call has no operator's certificate.
+    OperatorNeeded = 31, "this call requires an operator's client certificate; issue one with: tercet cert issue DIR --ca CA --client operator";
     /// The change of the cluster's Raft membership was rejected.
     MembershipChangeRefused = 32, "the members were not changed";
     /// The payment password is easy to guess.

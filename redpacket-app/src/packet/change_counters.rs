@@ -35,8 +35,7 @@ impl ChangeCounters {
         let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(self), id_of });
         shards.packets.raft.set_change_listener(listener(redpacket_packets::id_of_row));
         // A wallet has the same id as its user.
-        let id_of: IdOfRow =
-            |key| redpacket_ledger::AccountId::of_row(key).map(|account| account.0);
+        let id_of: IdOfRow = |key| redpacket_ledger::account_of_row(key).map(|account| account.0);
         shards.ledger.raft.set_change_listener(listener(id_of));
     }
 

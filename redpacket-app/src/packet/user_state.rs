@@ -10,7 +10,6 @@ use redpacket_packets::lists::{ListCursor, PacketItem};
 use redpacket_packets::{Chat, ChatId, UserId};
 
 use crate::failure::Failure;
-use crate::ids::wallet_of;
 use crate::limits::STATE_ITEMS;
 use crate::packet::lists::{self, PageRequest, ReceivedShare};
 use crate::sets::SetShards;
@@ -47,7 +46,7 @@ pub(crate) fn read_state(
         chats.push((id, chat, newest));
     }
     Ok(UserState {
-        balance: accounts.local_balance(wallet_of(user))?,
+        balance: accounts.local_balance(user.account())?,
         received: lists::received(shards, user, page)?.items,
         sent: lists::sent(shards, user, page)?.items,
         direct: lists::direct_to(shards, user, page)?.items,

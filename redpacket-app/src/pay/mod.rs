@@ -10,6 +10,7 @@ pub(crate) mod merchant_keys;
 pub(crate) mod merchant_orders;
 pub(crate) mod merchant_profile;
 pub(crate) mod merchant_refunds;
+pub(crate) mod merchant_registration;
 pub(crate) mod orphaned_payments;
 pub(crate) mod packet_creator;
 pub(crate) mod packet_order;
@@ -17,6 +18,7 @@ pub(crate) mod packet_sender;
 pub(crate) mod payment_passwords;
 pub(crate) mod reconciliation;
 pub(crate) mod risk;
+pub(crate) mod wallet;
 pub(crate) mod webhooks;
 
 pub(crate) use merchant_keys::MerchantKeys;

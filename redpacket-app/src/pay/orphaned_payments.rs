@@ -105,7 +105,7 @@ impl OrphanSearch {
         let closings = payments.into_iter().map(|payment| async move {
             let closed = self.packet_creator.close(&payment).await;
             if let Err(failure) = &closed {
-                let packet = payment.packet.0;
+                let packet = payment.packet.bits();
                 tracing::error!(packet, %failure, "cannot refund an orphaned payment yet");
             }
             u64::from(closed.is_err())

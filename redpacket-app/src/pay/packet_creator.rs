@@ -14,21 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::{Account, AccountKey, LedgerRecord, LedgerView, PaidPacket};
-use redpacket_packets::{
-    AccountId, Command, Fen, OrderId, OrphanedPayment, PacketId, PacketTerms, Refusal, Reply,
-    check_terms, read,
-};
 use redpacket_packets::{Audience, ChatId};
+use redpacket_packets::{
+    Command, OrphanedPayment, PacketId, PacketTerms, Refusal, Reply, check_terms, read,
+};
 use tercet_client::Delivery;
 use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
-use crate::ids::owner_of;
 use crate::limits::{ATTEMPT_TIMEOUT, COMMAND_TIMEOUT};
 use crate::packet::chats::GetAudience;
 use crate::queues::PACKET_PAID;
 use crate::sets::SetShards;
-use crate::tenpay::ledger_writer::ledger_packet;
 
 #[derive(Clone)]
 pub(crate) struct PacketCreator {
@@ -52,7 +49,7 @@ enum Creation {
 
 /// The escrow account of a packet in one ledger shard. It is never deleted.
 fn read_escrow(rows: &dyn RowSource, packet: PacketId) -> Result<Option<Account>, LoadError> {
-    LedgerView::over(rows).account(AccountKey::Escrow(ledger_packet(packet)))
+    LedgerView::over(rows).account(AccountKey::Escrow(packet))
 }
 
 impl PacketCreator {
@@ -103,8 +100,8 @@ impl PacketCreator {
     /// Closes a packet that was paid and never created, so that the payment is refunded. Does
     /// nothing if the packet was created for this payer after all.
     pub(crate) async fn close(&self, paid: &PaidPacket) -> Result<(), Failure> {
-        let (order, sender) = (OrderId(paid.order.0), owner_of(paid.payer));
-        let (payer, total) = (AccountId(paid.payer.0), Fen(paid.left.0));
+        let PaidPacket { order, payer, left: total, .. } = *paid;
+        let sender = payer.owner();
         let packet = PacketId::of_order(sender, order);
         let closing = async {
             let found = self.find(packet, None, |stored| stored.payer == payer);
@@ -195,7 +192,6 @@ impl PacketCreator {
             return Ok(());
         };
         let Some(payment) = self.find_payment(packet).await? else { return Ok(()) };
-        let packet = PacketId::new(packet.0);
         let terms = PacketTerms::from_bytes(&payment.details).map_err(|error| {
             Failure::NotApplied(format!("cannot decode the terms of the packet: {error}"))
         })?;

@@ -11,7 +11,6 @@ use redpacket_packets::{OrderId, PacketId, UserId, read};
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
 use crate::failure::Failure;
-use crate::ids::wallet_of;
 use crate::sets::SetShards;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ pub(crate) async fn find(
     order: OrderId,
     sender: UserId,
 ) -> Result<PacketOrderStatus, Failure> {
-    let payer = wallet_of(sender);
+    let payer = sender.account();
     let shard = &shards.ledger;
     let read = shard.read_linearizable(|state| ledger_status(state.rows, order, payer));
     let mut status = read.await?;
@@ -87,7 +86,7 @@ fn ledger_status(
     payer: AccountId,
 ) -> Result<PacketOrderStatus, LoadError> {
     let view = LedgerView::over(rows);
-    let stored = view.transfer(IdempotencyKey::Order(redpacket_ledger::OrderId(order.0)))?;
+    let stored = view.transfer(IdempotencyKey::Order(order))?;
     let number = match stored.map(|stored| stored.effect) {
         Some(Effect::Booked(number)) => number,
         Some(_) => {
@@ -113,7 +112,7 @@ fn ledger_status(
             (None, true) => PacketOrderState::Sent,
             (None, false) => PacketOrderState::Paid,
         },
-        packet: Some(PacketId::new(packet.0)),
+        packet: Some(packet),
         total_fen: entry.money.amount.0,
         refunded_fen: refund.map_or(0, |refund| refund.money.amount.0),
         paid: entry.at,

@@ -27,7 +27,6 @@ use crate::pay::risk::{PaymentAttempt, RiskCheck};
 use crate::sets::Set;
 use crate::sets::SetShards;
 use crate::tenpay::accounts::Accounts;
-use crate::tenpay::ledger_writer::{ledger_account, ledger_packet};
 use crate::tenpay::pending_credits::PendingCredits;
 
 /// A packet that is paid.
@@ -176,8 +175,7 @@ impl PacketSender {
         if !self.risk.has_client() || !self.is_new_order(terms).await? {
             return Ok(());
         }
-        let (payer, order) =
-            (ledger_account(terms.payer), redpacket_ledger::OrderId(terms.order.0));
+        let PacketTerms { payer, order, .. } = *terms;
         self.risk.check(PaymentAttempt { payer, merchant: None, order, fen: terms.total.0 }).await
     }
 
@@ -188,10 +186,10 @@ impl PacketSender {
         terms: &PacketTerms,
         attempt: PasswordAttempt,
     ) -> Result<bool, Failure> {
-        let payer = ledger_account(terms.payer);
+        let payer = terms.payer;
         let pay = PayPacket {
-            order: redpacket_ledger::OrderId(terms.order.0),
-            packet: ledger_packet(packet),
+            order: terms.order,
+            packet,
             payer,
             money: Money::cny(terms.total.0),
             details: terms.to_bytes(),

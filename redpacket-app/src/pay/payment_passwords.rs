@@ -22,7 +22,6 @@ use super::common_passwords::is_common;
 use crate::access::keys::HmacKey;
 use crate::access::password_verifier::{clear_attempts, submit_attempt};
 use crate::failure::{Failure, RequestError};
-use crate::ids::wallet_of;
 use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
 
@@ -99,7 +98,7 @@ impl PaymentPasswords {
         password: &str,
         pay: impl Fn(PasswordAttempt) -> F,
     ) -> Result<T, Failure> {
-        let account = wallet_of(user);
+        let account = user.account();
         let shard = &self.shards.ledger;
         let local =
             shard.read_local(|state| LedgerView::over(state.rows).password_hash(account))?;
@@ -139,7 +138,7 @@ impl PaymentPasswords {
         stored: Option<&PasswordHash>,
         password: &str,
     ) -> Result<(), Failure> {
-        let account = wallet_of(user);
+        let account = user.account();
         let hash = hash(&self.key, account, password);
         let set = SetPasswordHash { account, previous: fingerprint(stored), hash };
         let operation = Operation::SetPasswordHash(set);
@@ -148,7 +147,7 @@ impl PaymentPasswords {
 
     /// The user's current password hash, or `None` if the user has no password.
     async fn read_hash(&self, user: UserId) -> Result<Option<PasswordHash>, Failure> {
-        let account = wallet_of(user);
+        let account = user.account();
         let shard = &self.shards.ledger;
         shard.read_linearizable(|state| LedgerView::over(state.rows).password_hash(account)).await
     }
@@ -181,7 +180,7 @@ fn attempt_failure(failure: Failure) -> Failure {
 
 /// The key of the attempt counter that payments and password changes share.
 const fn attempt_counter_of(user: UserId) -> PasswordCheck {
-    PasswordCheck { account: wallet_of(user), scope: 0, slot: None }
+    PasswordCheck { account: user.account(), scope: 0, slot: None }
 }
 
 /// Refuses: `PasswordWeak`, `PasswordCommon`.

@@ -11,7 +11,7 @@ use redpacket_ledger::{
 use redpacket_packets::UserId;
 
 use crate::failure::Failure;
-use crate::ids::{derive_id, wallet_of};
+use crate::ids::derive_id;
 use crate::limits::COMMAND_TIMEOUT;
 use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
@@ -58,7 +58,7 @@ impl Accounts {
     /// Opens a user's wallet with the initial limits, and funds it once. Refuses: as the ledger's
     /// `OpenAccount` and `Fund`.
     pub(crate) async fn open_wallet(&self, user: UserId, fund_fen: i64) -> Result<(), Failure> {
-        let account = wallet_of(user);
+        let account = user.account();
         let open = OpenAccount { account, kind: CustomerKind::User, currency: Currency::CNY };
         self.ledger_writer.execute(Operation::OpenAccount(open), COMMAND_TIMEOUT).await?;
         // Set the limits before the user has a session and can pay. Limits set by an operator are

@@ -38,7 +38,7 @@ impl CreditStatusUpdater {
         share: ShareId,
     ) -> Result<Option<(Credit, CreditState)>, Failure> {
         let Ok(number) = u16::try_from(share.share) else { return Ok(None) };
-        let packet = PacketId::new(share.packet.0);
+        let packet = share.packet;
         let shard = &self.shard;
         match shard.read_local(|state| read::credit(state.rows, packet, number))? {
             None => {

@@ -47,7 +47,7 @@ impl CreditWorker {
             return Ok(());
         };
         let Some((credit, state)) = self.credit_status.find(share).await? else {
-            let (packet, share) = (share.packet.0, share.share);
+            let (packet, share) = (share.packet.bits(), share.share);
             tracing::warn!(packet, share, "dropped a credit without a claim");
             return Ok(());
         };

@@ -26,30 +26,15 @@ use tercet_proto::traces;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
-use crate::ids::wallet_of;
 use crate::limits::COMMAND_TIMEOUT;
 use crate::limits::IMMEDIATE_CREDIT_TIMEOUT;
 use crate::sets::SetShards;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
-/// Converts an account id of the packets crate to that of the ledger.
-pub(crate) const fn ledger_account(
-    account: redpacket_packets::AccountId,
-) -> redpacket_ledger::AccountId {
-    redpacket_ledger::AccountId(account.0)
-}
-
-/// The ledger's id of a packet.
-pub(crate) const fn ledger_packet(
-    packet: redpacket_packets::PacketId,
-) -> redpacket_ledger::PacketId {
-    redpacket_ledger::PacketId(packet.bits())
-}
-
 /// The ledger's id of a share.
 pub(crate) fn ledger_share(credit: &Credit) -> ShareId {
-    ShareId { packet: ledger_packet(credit.packet), share: u32::from(credit.share) }
+    ShareId { packet: credit.packet, share: u32::from(credit.share) }
 }
 
 /// Whether an operation begins something. The others finish or undo what has begun, or protect an
@@ -118,8 +103,8 @@ impl LedgerWriter {
         }
         let operation = CreditShare {
             share: ledger_share(credit),
-            payer: ledger_account(credit.payer),
-            account: wallet_of(credit.user),
+            payer: credit.payer,
+            account: credit.user.account(),
             to_shard: credit.user.set().ledger_shard(),
             money: Money::cny(credit.fen.0),
         };
@@ -159,9 +144,9 @@ impl LedgerWriter {
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
     pub(crate) async fn refund(&self, refund: &Refund, timeout: Duration) -> Result<(), Failure> {
-        let payer = ledger_account(refund.payer);
+        let payer = refund.payer;
         let operation = RefundPacket {
-            packet: ledger_packet(refund.packet),
+            packet: refund.packet,
             payer,
             money: Money::cny(refund.fen.0),
             is_undone: refund.is_undone,
@@ -210,7 +195,7 @@ impl LedgerWriter {
 
 /// The key under which the set `home` books a share for one of its users.
 fn arrival_key(home: SetId, packet: PacketId, share: u16) -> IdempotencyKey {
-    let share = ShareId { packet: ledger_packet(packet), share: share.into() };
+    let share = ShareId { packet, share: share.into() };
     if packet.set() == home {
         IdempotencyKey::Credit(share)
     } else {

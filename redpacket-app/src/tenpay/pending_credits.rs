@@ -15,13 +15,12 @@ use redpacket_ledger::{
     AccountId, AccountKey, AddPendingCredit, BatchItem, LedgerView, Money, Operation,
     PasswordAttempt, PendingCreditKey,
 };
+use redpacket_packets::Credit;
 use redpacket_packets::Refusal;
-use redpacket_packets::{Credit, PacketId};
 use tokio::time::{Instant, timeout};
 
 use crate::failure;
 use crate::failure::Failure;
-use crate::ids::wallet_of;
 use crate::limits::{
     COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT,
 };
@@ -49,7 +48,7 @@ impl SetCall for BookCredit {
 
     async fn run(self, set: &Set) -> Result<(), Failure> {
         let is_same = |credit: &Credit| {
-            (wallet_of(credit.user), Money::cny(credit.fen.0)) == (self.account, self.money)
+            (credit.user.account(), Money::cny(credit.fen.0)) == (self.account, self.money)
         };
         let credit = set.credit_status.find(self.share).await?.map(|(credit, _)| credit);
         let credit = credit.filter(is_same).ok_or(Refusal::ClaimUnknown)?;
@@ -75,7 +74,7 @@ impl PendingCredits {
         if credit.user.set() != self.shards.id {
             return;
         }
-        let (account, source) = (wallet_of(credit.user), credit.packet.set().ledger_shard());
+        let (account, source) = (credit.user.account(), credit.packet.set().ledger_shard());
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
         let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
         let operation = Operation::AddPendingCredit(addition);
@@ -193,8 +192,8 @@ impl PendingCredits {
     /// Books a pending credit, and returns the fen that have arrived. One without a claim is removed
     /// from the index.
     async fn book(&self, key: PendingCreditKey, money: Money) -> i64 {
-        let (packet, PendingCreditKey { share, account, .. }) =
-            (PacketId::new(key.share.packet.0), key);
+        let PendingCreditKey { share, account, .. } = key;
+        let packet = share.packet;
         match self.shards.sets.call(packet.set(), BookCredit { share, account, money }).await {
             Ok(()) => {
                 let number = u16::try_from(share.share).unwrap_or(0);
@@ -213,7 +212,7 @@ impl PendingCredits {
     }
 
     async fn remove(&self, key: PendingCreditKey) {
-        let (packet, share) = (key.share.packet.0, key.share.share);
+        let (packet, share) = (key.share.packet.bits(), key.share.share);
         tracing::warn!(packet, share, "a pending credit has no claim: removing it from the index");
         let operation = Operation::RemovePendingCredit(key);
         if let Err(failure) = self.ledger_writer.execute(operation, IMMEDIATE_CREDIT_TIMEOUT).await

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use redpacket_ledger::{AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine};
+use redpacket_ledger::{
+    AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine, TransferId,
+};
 use redpacket_packets::{Packet, SetId};
-use redpacket_packets::{PacketId, read};
+use redpacket_packets::{PacketId, credit_id, read, refund_id};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
@@ -41,6 +43,21 @@ pub(crate) const fn kind_name(line: &StatementLine) -> &'static str {
         EntryKind::Reversal => "returned",
         EntryKind::Payment if line.entry.code == redpacket_ledger::REFUND_CODE => "order_refunded",
         EntryKind::Payment => "order_paid",
+    }
+}
+
+/// The id under which the APIs show the transfer with this idempotency key.
+pub(crate) fn transfer_id(key: IdempotencyKey) -> TransferId {
+    match key {
+        IdempotencyKey::Client(id)
+        | IdempotencyKey::IncomingTransfer(_, id)
+        | IdempotencyKey::Reversal(_, id)
+        | IdempotencyKey::IncomingReversal(_, id) => id,
+        IdempotencyKey::Order(order) => TransferId(order.0),
+        IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share) => {
+            credit_id(share.packet, u16::try_from(share.share).unwrap_or(u16::MAX))
+        }
+        IdempotencyKey::Refund(packet) => refund_id(packet),
     }
 }
 
@@ -104,7 +121,6 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
         }
         _ => return Ok(LineSubject::default()),
     };
-    let packet = PacketId::new(packet.0);
     shards.packets.read_local(|state| {
         let Some(Packet { terms, sender_name, .. }) =
             read::packet_in(state.rows, shards.id, packet)?
@@ -114,7 +130,7 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
         };
         Ok::<_, tercet_machine::LoadError>(LineSubject {
             packet: Some(packet),
-            order: Some(OrderId(terms.order.0)),
+            order: Some(terms.order),
             order_number: String::new(),
             merchant_name: String::new(),
             title: terms.greeting,

@@ -1,18 +1,12 @@
 //! Invalid requests to each API: every request is refused with the expected error code, and moves
 //! no money.
 
+use redpacket_client::phone::{NewPacket, PacketOrderState};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{CloseAccountRequest, GetAccountRequest, TransferRequest};
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, GrabRequest, OpenRequest, OrderRequest, OrderState,
-    PacketKind, RegisterUserRequest, SendPacketRequest,
-};
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
-use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use redpacket_proto::pay::v1::{
-    CloseOrderRequest, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest,
-    RegisterMerchantRequest, SetPayPasswordRequest, WithdrawRequest,
+    CloseOrderRequest, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde_json::{Value, json};
 use tonic::Request;
@@ -26,13 +20,14 @@ use crate::codes::{
     PAY_PASSWORD_MISSING, PAY_PASSWORD_WEAK, PAY_PASSWORD_WRONG, SAME_ACCOUNT, SHARE_ABOVE_LIMIT,
     SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN, from_ledger,
 };
-use crate::grpc_helpers::{
-    OTHER_SET, assert_audit_passes, assert_refused, join_request, with_token,
-};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, assert_refused, with_token};
 use crate::http_api::hex_id;
-use crate::node::{id, start};
+use crate::node::{Node, id, start};
+use crate::phone::{
+    CHAT, acting_for, balance_fen, create_chat, direct_packet, lucky_packet, phone_id, refusal,
+    register,
+};
 
-const CHAT: u128 = 9;
 const SENDER: u128 = 1;
 const RECIPIENT: u128 = OTHER_SET + 2;
 const STRANGER: u128 = 3;
@@ -47,72 +42,39 @@ const WITH_PASSPHRASE: u128 = 0x800;
 /// The total amount of the four packets.
 const SENT_FEN: i64 = 400;
 
-fn packet(order: u128) -> SendPacketRequest {
-    SendPacketRequest {
-        order: id(order),
-        sender: id(SENDER),
-        kind: PacketKind::GroupLucky.into(),
-        chat: id(CHAT),
-        total_fen: 100,
-        shares: 2,
-        ..SendPacketRequest::default()
-    }
-}
-
 /// Creates the users, a chat and the four packets. Returns the sender's token, and the amount of
 /// the share that the recipient has opened.
-async fn fixture(channel: &Channel) -> (String, i64) {
-    let mut phone = RedPacketClient::new(channel.clone());
-    let mut token = String::new();
-    for (user, fund_fen) in [(CLOSED_USER, 0), (STRANGER, 0), (RECIPIENT, 0), (SENDER, 10_000)] {
-        let request =
-            RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen };
-        token = phone.register_user(request).await.expect("registered").into_inner().token;
+async fn fixture(node: &Node, channel: &Channel) -> (String, i64) {
+    let phone = node.phone();
+    for user in [CLOSED_USER, STRANGER, RECIPIENT] {
+        register(&phone, user, 0).await;
     }
-    let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    let created = phone.create_chat(chat).await.expect("created");
-    for user in [RECIPIENT, CLOSED_USER] {
-        phone.join_chat(join_request(&created, user)).await.expect("joined");
-    }
-    let foreign = SendPacketRequest {
-        kind: PacketKind::Direct.into(),
-        chat: bytes::Bytes::new(),
-        recipients: vec![id(STRANGER)],
-        shares: 1,
-        ..packet(FOR_STRANGER)
-    };
-    let secret = SendPacketRequest { passphrase: "year".to_owned(), ..packet(WITH_PASSPHRASE) };
-    for sent in [
-        packet(HALF_OPENED),
-        SendPacketRequest { lifetime_ms: 1, ..packet(EXPIRED) },
-        foreign,
-        secret,
+    let sender = register(&phone, SENDER, 10_000).await;
+    create_chat(&phone, SENDER, &[RECIPIENT, CLOSED_USER]).await;
+    for packet in [
+        lucky_packet(HALF_OPENED, 100, 2),
+        NewPacket { lifetime_ms: 1, ..lucky_packet(EXPIRED, 100, 2) },
+        direct_packet(FOR_STRANGER, STRANGER, 100),
+        NewPacket { passphrase: "year".to_owned(), ..lucky_packet(WITH_PASSPHRASE, 100, 2) },
     ] {
-        phone.send_packet(sent).await.expect("sent");
+        phone.send(&sender, &packet, "").await.expect("sent");
     }
-    let open =
-        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), passphrase: String::new() };
-    let share_fen =
-        phone.open(open).await.expect("opened").into_inner().claim.expect("a share").fen;
+    let share = phone.open(&acting_for(RECIPIENT), HALF_OPENED.to_be_bytes(), "").await;
+    let share_fen = share.expect("opened").fen;
     let close = CloseAccountRequest { account: id(CLOSED_USER) };
     LedgerClient::new(channel.clone()).close_account(close).await.expect("closed");
-    (token, share_fen)
+    (sender.token, share_fen)
 }
 
 /// Checks all balances. Only the expired packet may have been refunded.
-async fn assert_unchanged(channel: &Channel, share_fen: i64) {
-    let mut phone = RedPacketClient::new(channel.clone());
+async fn assert_unchanged(node: &Node, channel: &Channel, share_fen: i64) {
+    let phone = node.phone();
     for (user, min_fen, max_fen) in [
         (SENDER, 10_000 - SENT_FEN, 10_100 - SENT_FEN),
         (RECIPIENT, share_fen, share_fen),
         (STRANGER, 0, 0),
     ] {
-        let balance_fen = phone
-            .balance(BalanceRequest { user: id(user) })
-            .await
-            .expect("a wallet")
-            .into_inner()
-            .balance_fen;
+        let balance_fen = balance_fen(&phone, user).await;
         assert!((min_fen..=max_fen).contains(&balance_fen), "user {user} has {balance_fen}");
     }
     let audit = assert_audit_passes(channel.clone()).await;
@@ -124,102 +86,77 @@ fn open_body(user: u128, packet: u128, passphrase: &str) -> Value {
     json!({ "user": hex_id(user), "packet": hex_id(packet), "passphrase": passphrase })
 }
 
-/// Each row has a name, the path, the body, and the expected HTTP status and error code.
-fn invalid_http_requests() -> [(&'static str, &'static str, Value, u16, u16); 14] {
-    let send_body = |order: u128, change: Value| {
-        let mut body = json!({
-            "user": hex_id(SENDER), "order": hex_id(order), "kind": "lucky", "chat": hex_id(CHAT),
-            "total_fen": 100, "shares": 2,
-        });
-        for (name, value) in change.as_object().into_iter().flatten() {
-            body[name] = value.clone();
-        }
-        body
-    };
-    let oversized = json!({ "user": hex_id(RECIPIENT), "greeting": "long".repeat(50_000) });
-    [
-        (
-            "a packet for another user",
-            "/api/grab",
-            open_body(RECIPIENT, FOR_STRANGER, ""),
-            403,
-            NOT_RECIPIENT,
-        ),
-        (
-            "a packet for another user",
-            "/api/open",
-            open_body(RECIPIENT, FOR_STRANGER, ""),
-            403,
-            NOT_RECIPIENT,
-        ),
-        ("an expired packet", "/api/open", open_body(RECIPIENT, EXPIRED, ""), 409, PACKET_EXPIRED),
-        (
-            "a wrong passphrase",
-            "/api/open",
-            open_body(RECIPIENT, WITH_PASSPHRASE, "guess"),
-            403,
-            PACKET_PASSPHRASE_WRONG,
-        ),
-        (
-            "no passphrase",
-            "/api/open",
-            open_body(RECIPIENT, WITH_PASSPHRASE, ""),
-            403,
-            PACKET_PASSPHRASE_WRONG,
-        ),
-        ("an unknown packet", "/api/open", open_body(RECIPIENT, 0xabc00, ""), 404, PACKET_UNKNOWN),
+/// The body of a request to send a valid packet, with the members of `change` replaced.
+fn send_body(change: &Value) -> Value {
+    let mut body = json!({
+        "user": hex_id(SENDER), "order": hex_id(0x900), "kind": "lucky", "chat": hex_id(CHAT),
+        "total_fen": 100, "shares": 2,
+    });
+    for (name, value) in change.as_object().into_iter().flatten() {
+        body[name] = value.clone();
+    }
+    body
+}
+
+/// A name, the path, the body, and the expected HTTP status and error code.
+type InvalidRequest = (&'static str, &'static str, Value, u16, u16);
+
+fn invalid_opens() -> Vec<InvalidRequest> {
+    let table = [
+        ("a packet for another user", RECIPIENT, FOR_STRANGER, "", 403, NOT_RECIPIENT),
+        ("an expired packet", RECIPIENT, EXPIRED, "", 409, PACKET_EXPIRED),
+        ("a wrong passphrase", RECIPIENT, WITH_PASSPHRASE, "guess", 403, PACKET_PASSPHRASE_WRONG),
+        ("no passphrase", RECIPIENT, WITH_PASSPHRASE, "", 403, PACKET_PASSPHRASE_WRONG),
+        ("a user outside the chat", STRANGER, HALF_OPENED, "", 403, NOT_RECIPIENT),
+        ("an unknown user", 77, HALF_OPENED, "", 404, USER_UNKNOWN),
+        ("an unknown packet", RECIPIENT, 0xabc00, "", 404, PACKET_UNKNOWN),
+    ];
+    let mut requests = Vec::from(table.map(|(what, user, packet, passphrase, status, code)| {
+        (what, "/api/open", open_body(user, packet, passphrase), status, code)
+    }));
+    let foreign = open_body(RECIPIENT, FOR_STRANGER, "");
+    requests.push(("a packet for another user", "/api/grab", foreign, 403, NOT_RECIPIENT));
+    requests.push(("a body that is not an object", "/api/open", json!([1]), 400, BAD_FORM));
+    requests
+}
+
+fn invalid_sends() -> Vec<InvalidRequest> {
+    let table = [
         (
             "a closed account",
-            "/api/send",
-            send_body(0x900, json!({ "user": hex_id(CLOSED_USER) })),
+            json!({ "user": hex_id(CLOSED_USER) }),
             409,
             from_ledger(DEBIT_CLOSED),
         ),
         (
             "an order id with another amount",
-            "/api/send",
-            send_body(HALF_OPENED, json!({ "total_fen": 101 })),
+            json!({ "order": hex_id(HALF_OPENED), "total_fen": 101 }),
             409,
             from_ledger(ID_REUSED),
         ),
-        (
-            "a share below one fen",
-            "/api/send",
-            send_body(0x900, json!({ "total_fen": 1 })),
-            400,
-            SHARE_BELOW_ONE_FEN,
-        ),
-        (
-            "a share above the limit",
-            "/api/send",
-            send_body(0x900, json!({ "total_fen": 40_001 })),
-            400,
-            SHARE_ABOVE_LIMIT,
-        ),
-        (
-            "too many shares",
-            "/api/send",
-            send_body(0x900, json!({ "shares": 101 })),
-            400,
-            TOO_MANY_SHARES,
-        ),
-        (
-            "an unknown kind of packet",
-            "/api/send",
-            send_body(0x900, json!({ "kind": "loud" })),
-            400,
-            BAD_KIND,
-        ),
-        ("a body that is not an object", "/api/open", json!([1]), 400, BAD_FORM),
-        ("an oversized body", "/api/send", oversized, 413, BODY_TOO_LARGE),
-    ]
+        ("no order id", json!({ "order": "" }), 400, BAD_ID),
+        ("an id of eight bytes", json!({ "order": "0000000000000900" }), 400, BAD_ID),
+        ("a share below one fen", json!({ "total_fen": 1 }), 400, SHARE_BELOW_ONE_FEN),
+        ("a share above the limit", json!({ "total_fen": 40_001 }), 400, SHARE_ABOVE_LIMIT),
+        ("too many shares", json!({ "shares": 101 }), 400, TOO_MANY_SHARES),
+        ("a number of shares that is out of range", json!({ "shares": u32::MAX }), 400, BAD_FIELD),
+        ("an unknown kind of packet", json!({ "kind": "loud" }), 400, BAD_KIND),
+        ("a direct packet without a recipient", json!({ "kind": "direct" }), 400, BAD_KIND),
+        ("a long greeting", json!({ "greeting": "g".repeat(1 << 15) }), 400, GREETING_TOO_LONG),
+        ("an oversized body", json!({ "greeting": "long".repeat(50_000) }), 413, BODY_TOO_LARGE),
+    ];
+    Vec::from(
+        table.map(|(what, change, status, code)| {
+            (what, "/api/send", send_body(&change), status, code)
+        }),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_http_requests_are_refused_without_effect() {
     let (node, channel) = start(&["--open-registration"]).await;
-    let (token, share_fen) = fixture(&channel).await;
-    for (what, path, body, status, code) in invalid_http_requests() {
+    let (token, share_fen) = fixture(&node, &channel).await;
+    for (what, path, body, status, code) in [invalid_opens(), invalid_sends()].concat() {
         let answer = node.post(path, &body, None);
         assert_eq!(answer.status_and_code(), (status, code), "{what}: {answer:?}");
         assert_eq!(answer.body["outcome"], "refused", "{what}");
@@ -230,8 +167,19 @@ async fn invalid_http_requests_are_refused_without_effect() {
         "broken JSON"
     );
     for forged in ["forged", &token[1..], token.as_str()] {
-        let answer = node.post("/api/open", &open_body(RECIPIENT, HALF_OPENED, ""), Some(forged));
-        assert_eq!(answer.status_and_code(), (401, BAD_TOKEN), "a forged token, or another user's");
+        for path in ["/api/grab", "/api/open"] {
+            let answer = node.post(path, &open_body(RECIPIENT, HALF_OPENED, ""), Some(forged));
+            assert_eq!(answer.status_and_code(), (401, BAD_TOKEN), "{path}: {forged}");
+        }
+    }
+    // Only the payer sees a payment.
+    for (user, expected) in [
+        (SENDER, PacketOrderState::Sent),
+        (RECIPIENT, PacketOrderState::Absent),
+        (STRANGER, PacketOrderState::Absent),
+    ] {
+        let order = node.phone().order(&acting_for(user), HALF_OPENED.to_be_bytes()).await;
+        assert_eq!(order.expect("a reply").state, expected, "user {user}");
     }
     let repeated = node.post("/api/open", &open_body(RECIPIENT, HALF_OPENED, ""), None);
     assert_eq!(
@@ -239,87 +187,13 @@ async fn invalid_http_requests_are_refused_without_effect() {
         Some(share_fen),
         "a repeated open returns the same share"
     );
-    assert_unchanged(&channel, share_fen).await;
-}
-
-#[tokio::test]
-async fn invalid_packet_requests_are_refused_without_effect() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (token, share_fen) = fixture(&channel).await;
-    let mut phone = RedPacketClient::new(channel.clone());
-    let table = [
-        ("a packet for another user", RECIPIENT, FOR_STRANGER, "", NOT_RECIPIENT),
-        ("an expired packet", RECIPIENT, EXPIRED, "", PACKET_EXPIRED),
-        ("a wrong passphrase", RECIPIENT, WITH_PASSPHRASE, "guess", PACKET_PASSPHRASE_WRONG),
-        ("a user outside the chat", STRANGER, HALF_OPENED, "", NOT_RECIPIENT),
-        ("an unknown user", 77, HALF_OPENED, "", USER_UNKNOWN),
-        ("an unknown packet", RECIPIENT, 0xabc00, "", PACKET_UNKNOWN),
-    ];
-    for (what, user, packet, passphrase, code) in table {
-        let open =
-            OpenRequest { user: id(user), packet: id(packet), passphrase: passphrase.to_owned() };
-        assert_refused(phone.open(open).await, code, what);
-    }
-    let valid = packet(0x900);
-    let table = [
-        (
-            "a closed account",
-            SendPacketRequest { sender: id(CLOSED_USER), ..valid.clone() },
-            from_ledger(DEBIT_CLOSED),
-        ),
-        (
-            "an order id with another amount",
-            SendPacketRequest { total_fen: 101, ..packet(HALF_OPENED) },
-            from_ledger(ID_REUSED),
-        ),
-        (
-            "an oversized greeting",
-            SendPacketRequest { greeting: "g".repeat(1 << 15), ..valid.clone() },
-            GREETING_TOO_LONG,
-        ),
-        (
-            "an id of eight bytes",
-            SendPacketRequest { order: id(1).slice(..8), ..valid.clone() },
-            BAD_ID,
-        ),
-        (
-            "a number of shares that is out of range",
-            SendPacketRequest { shares: u32::MAX, ..valid.clone() },
-            BAD_FIELD,
-        ),
-        (
-            "a direct packet without a recipient",
-            SendPacketRequest { kind: PacketKind::Direct.into(), ..valid },
-            BAD_KIND,
-        ),
-    ];
-    for (what, send, code) in table {
-        assert_refused(phone.send_packet(send).await, code, what);
-    }
-    for forged in [token.as_str(), "forged"] {
-        let request =
-            with_token(forged, GrabRequest { user: id(RECIPIENT), packet: id(HALF_OPENED) });
-        assert_refused(phone.grab(request).await, BAD_TOKEN, "a forged token, or another user's");
-    }
-    let open =
-        OpenRequest { user: id(RECIPIENT), packet: id(HALF_OPENED), passphrase: String::new() };
-    let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
-    assert_eq!(repeated.fen, share_fen, "a repeated open returns the same share");
-    let mut state = async |sender: u128| {
-        let reply = phone.order(OrderRequest { order: id(HALF_OPENED), sender: id(sender) }).await;
-        reply.expect("reply").into_inner().state()
-    };
-    assert_eq!(state(SENDER).await, OrderState::Sent);
-    for other_user in [RECIPIENT, STRANGER] {
-        assert_eq!(state(other_user).await, OrderState::Absent, "only the payer sees a payment");
-    }
-    assert_unchanged(&channel, share_fen).await;
+    assert_unchanged(&node, &channel, share_fen).await;
 }
 
 #[tokio::test]
 async fn invalid_ledger_requests_are_refused_without_effect() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (_, share_fen) = fixture(&channel).await;
+    let (node, channel) = start(&["--open-registration"]).await;
+    let (_, share_fen) = fixture(&node, &channel).await;
     let mut ledger_client = LedgerClient::new(channel.clone());
     let pay = |number: u128, debit: u128, credit: u128, amount_fen: i64| TransferRequest {
         id: id(number),
@@ -358,7 +232,7 @@ async fn invalid_ledger_requests_are_refused_without_effect() {
         BAD_FIELD,
         "a staleness above the maximum",
     );
-    assert_unchanged(&channel, share_fen).await;
+    assert_unchanged(&node, &channel, share_fen).await;
 }
 
 const PASSWORD: &str = "135790";
@@ -427,22 +301,17 @@ async fn place_order_and_try_invalid_calls(
 
 #[tokio::test]
 async fn invalid_payment_requests_are_refused_without_effect() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (_, share_fen) = fixture(&channel).await;
+    let (node, channel) = start(&["--open-registration"]).await;
+    let (_, share_fen) = fixture(&node, &channel).await;
     let mut merchants = MerchantsClient::new(channel.clone());
-    let mut wallet = WalletClient::new(channel.clone());
+    let phone = node.phone();
+    let sender = acting_for(SENDER);
+    let recipient = acting_for(RECIPIENT);
     let (order, key) = place_order_and_try_invalid_calls(&mut merchants).await;
+    let order_id = phone_id(&order);
 
-    let pay = |user: u128, order: &bytes::Bytes, password: &str| PayOrderRequest {
-        user: id(user),
-        order: order.clone(),
-        password: password.to_owned(),
-    };
-    assert_refused(
-        wallet.pay_order(pay(SENDER, &order, PASSWORD)).await,
-        PAY_PASSWORD_MISSING,
-        "no payment password yet",
-    );
+    let paid = phone.pay(&sender, order_id, PASSWORD).await;
+    assert_eq!(refusal(paid), Some(PAY_PASSWORD_MISSING), "no payment password yet");
     for (password, number) in [
         ("12345", PAY_PASSWORD_WEAK),
         ("abcdef", PAY_PASSWORD_WEAK),
@@ -450,54 +319,25 @@ async fn invalid_payment_requests_are_refused_without_effect() {
         ("123456", PAY_PASSWORD_COMMON),
         ("900131", PAY_PASSWORD_COMMON),
     ] {
-        let set = SetPayPasswordRequest {
-            user: id(SENDER),
-            current_password: String::new(),
-            password: password.to_owned(),
-        };
-        assert_refused(wallet.set_pay_password(set).await, number, "a weak password");
+        let set = phone.set_pay_password(&sender, "", password).await;
+        assert_eq!(refusal(set), Some(number), "{password}");
     }
-    for user in [SENDER, RECIPIENT] {
-        let set = SetPayPasswordRequest {
-            user: id(user),
-            current_password: String::new(),
-            password: PASSWORD.to_owned(),
-        };
-        wallet.set_pay_password(set).await.expect("set");
+    for session in [&sender, &recipient] {
+        phone.set_pay_password(session, "", PASSWORD).await.expect("set");
     }
-    assert_refused(
-        wallet.pay_order(pay(SENDER, &order, "000000")).await,
-        PAY_PASSWORD_WRONG,
-        "a wrong payment password",
-    );
-    assert_refused(
-        wallet.pay_order(pay(SENDER, &id(77), PASSWORD)).await,
-        from_ledger(ORDER_UNKNOWN),
-        "an unknown order",
-    );
-    assert_refused(
-        wallet.pay_order(pay(RECIPIENT, &order, PASSWORD)).await,
-        from_ledger(INSUFFICIENT_FUNDS),
-        "more than the balance",
-    );
-    let withdrawal = WithdrawRequest {
-        user: id(RECIPIENT),
-        id: id(5),
-        amount_fen: 10_000,
-        password: PASSWORD.to_owned(),
-    };
-    assert_refused(
-        wallet.withdraw(withdrawal).await,
-        from_ledger(INSUFFICIENT_FUNDS),
-        "more than the balance",
-    );
-    let close =
-        CloseOrderRequest { merchant: id(0x51), order: order.clone(), number: String::new() };
+    let unknown = 77_u128.to_be_bytes();
+    for (what, session, order, password, code) in [
+        ("a wrong payment password", &sender, order_id, "000000", PAY_PASSWORD_WRONG),
+        ("an unknown order", &sender, unknown, PASSWORD, from_ledger(ORDER_UNKNOWN)),
+        ("more than the balance", &recipient, order_id, PASSWORD, from_ledger(INSUFFICIENT_FUNDS)),
+    ] {
+        assert_eq!(refusal(phone.pay(session, order, password).await), Some(code), "{what}");
+    }
+    let withdrawn = phone.withdraw(&recipient, 5_u128.to_be_bytes(), 10_000, PASSWORD).await;
+    assert_eq!(refusal(withdrawn), Some(from_ledger(INSUFFICIENT_FUNDS)), "more than the balance");
+    let close = CloseOrderRequest { merchant: id(0x51), order, number: String::new() };
     merchants.close_order(with_token(&key, close)).await.expect("closed");
-    assert_refused(
-        wallet.pay_order(pay(SENDER, &order, PASSWORD)).await,
-        from_ledger(ORDER_CLOSED),
-        "a closed order",
-    );
-    assert_unchanged(&channel, share_fen).await;
+    let paid = phone.pay(&sender, order_id, PASSWORD).await;
+    assert_eq!(refusal(paid), Some(from_ledger(ORDER_CLOSED)), "a closed order");
+    assert_unchanged(&node, &channel, share_fen).await;
 }

@@ -1,5 +1,4 @@
-//! Invitations, leaving and removal, and the packets that a member sees. The HTTP handlers call the
-//! gRPC methods, so this covers both.
+//! Invitations, leaving and removal, and the packets that a member sees.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

@@ -4,13 +4,10 @@ use redpacket_proto::admin::v1::degradation_client::DegradationClient;
 use redpacket_proto::admin::v1::{
     AuditReply, AuditRequest, DegradeRequest, audits_client::AuditsClient,
 };
-use redpacket_proto::packet::v1::{CreateChatReply, JoinChatRequest};
 use tercet_machine::ShardId;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
-
-use crate::node::id;
+use tonic::{Request, Status};
 
 /// Small ids are in set 0. With this added, they are in the other set that a node has by default.
 pub(crate) const OTHER_SET: u128 = 1 << 112;
@@ -61,10 +58,4 @@ pub(crate) async fn assert_audit_passes(channel: Channel) -> AuditReply {
     let audit = run(true).await;
     assert!(audit.ok, "{:?}", audit.items);
     audit
-}
-
-/// The request with which `user` joins a chat that was just created.
-pub(crate) fn join_request(created: &Response<CreateChatReply>, user: u128) -> JoinChatRequest {
-    let chat = created.get_ref().chat.clone().expect("the reply has the chat");
-    JoinChatRequest { chat: chat.chat, user: id(user), invitation: chat.invitation }
 }

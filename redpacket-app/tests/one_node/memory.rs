@@ -1,31 +1,47 @@
 //! A call is charged with what it takes when decoded, for as long as it lasts.
 
+use std::future::poll_fn;
+use std::time::Duration;
+
 use bytes::Bytes;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, PacketKind, SendPacketRequest,
-};
+use redpacket_client::phone::PhoneError;
 use serde_json::json;
+use tercet_proto::Message as _;
 use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_proto::admin::v1::{BackupRequest, PauseWritesRequest};
-use tercet_proto::outcome::{Outcome, outcome_of};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, block_in_place};
+use tokio::time::sleep;
+use tonic::Status;
+use tonic::client::GrpcService as _;
+use tonic::codegen::http;
 
 use crate::codes::{BAD_ID, BAD_NAME, BODY_TOO_LARGE};
-use crate::grpc_helpers::{assert_refused, with_token};
+use crate::grpc_helpers::assert_refused;
 use crate::http_api::hex_id;
-use crate::node::{Node, WAIT_TIMEOUT, id, start};
+use crate::node::{Node, start};
+use crate::phone::{CHAT, refusal, register};
 
 const PACKET_SHARD: u32 = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_would_decode_to_much_more_is_refused_before_it_is_decoded() {
-    let (node, channel) = start(&[]).await;
+    let (node, mut channel) = start(&[]).await;
     let before = node.peak_bytes();
-    // An empty item has 2 bytes, and 32 when decoded.
-    let request =
-        BackupRequest { shard: 1, known: vec![Bytes::new(); 4 << 20], ..BackupRequest::default() };
-    assert_refused(BackupsClient::new(channel).backup(request).await, BODY_TOO_LARGE, "8 MiB");
+    // An empty item has 2 bytes, and 32 when decoded. Encoding millions of them would block the
+    // connection for longer than its keepalive allows, so the bytes of one are repeated.
+    let item = BackupRequest { known: vec![Bytes::new()], ..BackupRequest::default() };
+    let message = item.encode_to_vec().repeat(4 << 20);
+    let length = u32::try_from(message.len()).expect("a message's length has 32 bits");
+    let body = axum::body::Body::from([&[0][..], &length.to_be_bytes(), &message].concat());
+    let call = http::Request::post(format!("http://{}/tercet.admin.v1.Backups/Backup", node.grpc))
+        .header("content-type", "application/grpc")
+        .body(tonic::body::Body::new(body))
+        .expect("a request");
+    poll_fn(|context| channel.poll_ready(context)).await.expect("the connection is open");
+    let response = channel.call(call).await.expect("the connection stays open");
+    let status = Status::from_header_map(response.headers()).expect("a status");
+    assert_refused::<()>(Err(status), BODY_TOO_LARGE, "8 MiB");
     let growth = node.peak_bytes() - before;
     assert!(growth < 64 << 20, "{growth} bytes");
 }
@@ -34,9 +50,11 @@ async fn a_message_that_would_decode_to_much_more_is_refused_before_it_is_decode
 async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
     let (node, channel) = start(&["--open-registration"]).await;
     node.wait_until_ready();
-    let [ann, ben] = [1, 2].map(|user| node.register(user, 100));
-    let mut operator = BackupsClient::new(channel.clone());
-    // The calls wait at the ledger for their payment.
+    let phone = node.phone();
+    let ann = register(&phone, 1, 100).await;
+    let ben = register(&phone, 2, 100).await;
+    let mut operator = BackupsClient::new(channel);
+    // The calls wait at the ledger. Unlike sends, withdrawals are not shed on a busy machine.
     for shard in [1, 2] {
         operator
             .pause_writes(PauseWritesRequest { shard, timeout_ms: 10_000 })
@@ -44,38 +62,27 @@ async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
             .expect("paused");
     }
     let mut calls = JoinSet::new();
-    for order in 1..=80 {
-        // Without a payment password this field is ignored.
-        let request = SendPacketRequest {
-            order: id(order << 8),
-            sender: id(1),
-            kind: PacketKind::Direct.into(),
-            recipients: vec![id(2)],
-            total_fen: 1,
-            shares: 1,
-            pay_password: "x".repeat(60_000),
-            ..SendPacketRequest::default()
-        };
-        let (mut phone, ann) = (RedPacketClient::new(channel.clone()), ann.clone());
+    for number in 1..=80_u128 {
+        let phone = phone.clone();
+        let ann = ann.clone();
         calls.spawn(async move {
+            // Without a payment password this field is ignored.
+            let password = "x".repeat(60_000);
             loop {
-                match phone.send_packet(with_token(&ann, request.clone())).await {
-                    // On a busy machine, many sends at once are shed.
-                    Err(status) if status.message().starts_with("overloaded") => {
-                        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                    }
+                match phone.withdraw(&ann, number.to_be_bytes(), 1, &password).await {
+                    Err(PhoneError::NotApplied { .. }) => sleep(RETRY_PAUSE).await,
                     reply => return reply,
                 }
             }
         });
     }
-    let first = tokio::time::timeout(WAIT_TIMEOUT, calls.join_next()).await.expect("in time");
-    let status = first.expect("a call").expect("no panic").expect_err("no call can complete");
-    assert!(matches!(outcome_of(&status), Outcome::NotApplied(_)), "{status}");
-    assert!(status.message().contains("too many request bytes"), "{status}");
-    let request = BalanceRequest { user: Bytes::from(vec![2; 65_000]) };
-    let balance = RedPacketClient::new(channel).balance(with_token(&ben, request)).await;
-    assert_refused(balance, BAD_ID, "the call of another user is read");
+    // This call is never shed, and its id is refused before admission control. So it gets the
+    // status 429 only if there is no memory for it.
+    let large = json!({ "user": "2".repeat(65_000) });
+    let post = |token| block_in_place(|| node.post("/api/pay-password", &large, Some(token)));
+    node.wait_until("the user's share is used up", || post(&ann.token).status == 429);
+    assert_eq!(post(&ben.token).status_and_code(), (400, BAD_ID), "another user's call is read");
+    assert!(calls.try_join_next().is_none(), "no call can complete");
 }
 
 #[test]
@@ -94,10 +101,11 @@ fn a_json_body_is_charged_with_its_decoded_size() {
 async fn an_oversized_command_never_reaches_the_log() {
     let (node, channel) = start(&["--open-registration"]).await;
     node.wait_until_ready();
-    node.register(1, 0);
+    let phone = node.phone();
+    let session = register(&phone, 1, 0).await;
     // A command that is proposed to this shard gets no reply.
     let pause = PauseWritesRequest { shard: PACKET_SHARD, timeout_ms: 10_000 };
-    BackupsClient::new(channel.clone()).pause_writes(pause).await.expect("paused");
-    let request = CreateChatRequest { chat: id(9), name: "x".repeat(60_000), owner: id(1) };
-    assert_refused(RedPacketClient::new(channel).create_chat(request).await, BAD_NAME, "a name");
+    BackupsClient::new(channel).pause_writes(pause).await.expect("paused");
+    let created = phone.create_chat(&session, CHAT.to_be_bytes(), &"x".repeat(60_000)).await;
+    assert_eq!(refusal(created), Some(BAD_NAME));
 }

@@ -1,13 +1,9 @@
 //! The API keys of merchants, and which users can see a merchant's order.
 
-use bytes::Bytes;
-use redpacket_proto::packet::v1::RegisterUserRequest;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_client::phone::MerchantOrderState;
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
-use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use redpacket_proto::pay::v1::{
-    CloseOrderRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
-    RegisterMerchantReply, RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
+    CloseOrderRequest, PlaceOrderRequest, RegisterMerchantReply, RegisterMerchantRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
@@ -16,6 +12,7 @@ use tonic::{Response, Status};
 use crate::codes::{BAD_TOKEN, ORDER_UNKNOWN, from_ledger};
 use crate::grpc_helpers::with_token;
 use crate::node::{PROGRAM_CREDENTIAL, id, start};
+use crate::phone::{self, acting_for, phone_id};
 
 const PASSWORD: &str = "135790";
 
@@ -91,64 +88,40 @@ async fn new_key_of_a_merchant_invalidates_only_its_previous_one() {
     assert!(replies.iter().any(|reply| matches!(reply, Err(Outcome::NotApplied(_)))));
 }
 
-/// The state of an order as `user` sees it, or the error code of the refusal.
-async fn order_state(
-    wallet: &mut WalletClient<Channel>,
-    user: u128,
-    order: &Bytes,
-) -> Result<OrderState, Option<u16>> {
-    let shown = wallet.show_order(ShowOrderRequest { user: id(user), order: order.clone() }).await;
-    let state = shown.map(|reply| reply.into_inner().order.expect("an order").state());
-    state.map_err(|status| error_code::<()>(Err(status)))
-}
-
 #[tokio::test]
 async fn paid_order_is_visible_only_to_its_payer() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (mut merchants, mut wallet) =
-        (MerchantsClient::new(channel.clone()), WalletClient::new(channel.clone()));
-    let mut phone = RedPacketClient::new(channel);
-    for user in [1, 2] {
-        let request =
-            RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 1_000 };
-        phone.register_user(request).await.expect("registered");
-    }
-    let set = SetPayPasswordRequest {
-        user: id(1),
-        current_password: String::new(),
-        password: PASSWORD.to_owned(),
-    };
-    wallet.set_pay_password(set).await.expect("set");
+    let (node, channel) = start(&["--open-registration"]).await;
+    let mut merchants = MerchantsClient::new(channel);
+    let phone = node.phone();
+    let payer = phone::register(&phone, 1, 1_000).await;
+    phone::register(&phone, 2, 1_000).await;
+    phone.set_pay_password(&payer, "", PASSWORD).await.expect("set");
     let key = register(&mut merchants, 0x51, false).await.key;
     let mut orders = Vec::new();
     for number in ["1000", "1001"] {
         let order =
             merchants.place_order(with_token(&key, place(0x51, number))).await.expect("placed");
-        orders.push(order.into_inner().order);
+        orders.push(phone_id(&order.get_ref().order));
     }
     for user in [1, 2] {
-        assert_eq!(
-            order_state(&mut wallet, user, &orders[0]).await,
-            Ok(OrderState::Open),
-            "user {user}"
-        );
+        let shown = phone.order_to_pay(&acting_for(user), orders[0]).await.expect("shown");
+        assert_eq!(shown.order.state, MerchantOrderState::Open, "user {user}");
+        assert_eq!(shown.has_password, user == 1);
     }
-    let pay =
-        PayOrderRequest { user: id(1), order: orders[0].clone(), password: PASSWORD.to_owned() };
     // Repeat the payment until the money has arrived in the merchant's account.
-    while wallet.pay_order(pay.clone()).await.expect("paid").into_inner().state()
-        != MoneyState::Arrived
-    {}
+    while !phone.pay(&payer, orders[0], PASSWORD).await.expect("paid") {}
     let close =
         CloseOrderRequest { merchant: id(0x51), number: "1001".to_owned(), ..Default::default() };
     merchants.close_order(with_token(&key, close)).await.expect("closed");
     let unknown = Err(Some(from_ledger(ORDER_UNKNOWN)));
     for (user, order, expected) in [
-        (1, &orders[0], Ok(OrderState::Paid)),
-        (2, &orders[0], unknown),
-        (1, &orders[1], unknown),
-        (2, &id(77), unknown),
+        (1, orders[0], Ok(MerchantOrderState::Paid)),
+        (2, orders[0], unknown),
+        (1, orders[1], unknown),
+        (2, 77_u128.to_be_bytes(), unknown),
     ] {
-        assert_eq!(order_state(&mut wallet, user, order).await, expected, "user {user}");
+        let shown = phone.order_to_pay(&acting_for(user), order).await;
+        let state = shown.map(|shown| shown.order.state).map_err(|error| error.refusal());
+        assert_eq!(state, expected, "user {user}");
     }
 }

@@ -4,13 +4,12 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redpacket_proto::packet::v1::OrderRequest;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use tempfile::TempDir;
-use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::{Channel, Endpoint};
+
+use crate::phone::acting_for;
 
 /// How long a test waits for the node to start, or for any other condition.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,21 +105,12 @@ fn spawn_process(data: &Path, grpc: &str, http: &str, flags: &[&str]) -> Child {
 /// Starts a node and waits until it replies. Also returns a gRPC channel.
 pub(crate) async fn start(flags: &[&str]) -> (Node, Channel) {
     let node = Node::spawn(flags);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    // This is a linearizable read, and needs no user.
+    let reply = node.phone_with_retries().order(&acting_for(1), 1_u128.to_be_bytes()).await;
+    reply.expect("the node answers in time");
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
-    loop {
-        if let Ok(channel) = endpoint.connect().await {
-            let request = OrderRequest { order: id(1), sender: id(1) };
-            let reply = RedPacketClient::new(channel.clone()).order(request).await;
-            if reply.is_ok()
-                || reply.is_err_and(|status| matches!(outcome_of(&status), Outcome::Refused { .. }))
-            {
-                return (node, channel);
-            }
-        }
-        assert!(Instant::now() < deadline, "the node answers in time");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let channel = endpoint.connect().await.expect("the node listens");
+    (node, channel)
 }
 
 /// An id as the gRPC API takes it: 16 bytes.

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use redpacket_proto::packet::v1::RegisterUserRequest;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{AccountKind, OpenAccountRequest};
 use serde_json::json;
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_proto::outcome::{Hint, Outcome, outcome_of};
@@ -168,10 +168,11 @@ async fn incomplete_requests_use_limited_memory() {
         "{grpc_status:?}"
     );
     assert!(!calls.is_empty(), "the admitted calls wait for their last byte");
-    let mut phone = RedPacketClient::new(channel);
-    let register = RegisterUserRequest { user: node::id(1), name: "one".to_owned(), fund_fen: 0 };
+    let mut ledger = LedgerClient::new(channel);
+    let open =
+        OpenAccountRequest { account: node::id(1), kind: AccountKind::User.into(), currency: 0 };
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    while let Err(status) = phone.register_user(register.clone()).await {
+    while let Err(status) = ledger.open_account(open.clone()).await {
         assert!(
             matches!(outcome_of(&status), Outcome::NotApplied(_)) && Instant::now() < deadline,
             "{status:?}"
@@ -193,9 +194,6 @@ async fn incomplete_requests_use_limited_memory() {
 async fn unauthenticated_requests_are_refused_before_their_body_is_read() {
     let (node, mut channel) = start(&[]).await;
     for method in [
-        "redpacket.packet.v1.RedPacket/RegisterUser",
-        "redpacket.packet.v1.RedPacket/Open",
-        "redpacket.pay.v1.Wallet/PayOrder",
         "redpacket.pay.v1.Merchants/RegisterMerchant",
         "redpacket.pay.v1.Merchants/PlaceOrder",
         "redpacket.ledger.v1.Ledger/Transfer",
@@ -210,7 +208,15 @@ async fn unauthenticated_requests_are_refused_before_their_body_is_read() {
         let status = Status::from_header_map(reply.headers()).expect("a status");
         assert_eq!(outcome_of(&status), Outcome::Refused { number: BAD_TOKEN }, "{method}");
     }
-    for path in ["grab", "register", "account/password", "merchant/orders", "merchant/register"] {
+    for path in [
+        "grab",
+        "open",
+        "pay",
+        "register",
+        "account/password",
+        "merchant/orders",
+        "merchant/register",
+    ] {
         let mut stream = TcpStream::connect(&node.http).await.expect("the node listens");
         let head = format!(
             "POST /api/{path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer forged\r\n\

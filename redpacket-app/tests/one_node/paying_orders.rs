@@ -4,22 +4,17 @@
 
 use std::time::Instant;
 
+use redpacket_client::Id;
+use redpacket_client::phone::{PhoneClient, PhoneError};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
     CloseAccountRequest, RestrictAccountRequest, RetrySuspenseItemRequest, WithdrawRequest,
 };
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
-};
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
-use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use redpacket_proto::pay::v1::{
-    MoneyState, PayOrderRequest, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
-    SetPayPasswordRequest,
+    MoneyState, PlaceOrderRequest, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde_json::json;
-use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::{
@@ -30,6 +25,7 @@ use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, with_token};
 use crate::http_api::hex_id;
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
 use crate::pending_credits::wait_for_suspense_item;
+use crate::phone::{acting_for, balance_fen, direct_packet, phone_id, refusal, register};
 
 const PASSWORD: &str = "135790";
 /// After this many wrong passwords, a user is locked out for a while.
@@ -121,32 +117,20 @@ const PAYER: u128 = 1;
 
 struct Fixture {
     ledger_client: LedgerClient<Channel>,
-    wallet: WalletClient<Channel>,
-    phone: RedPacketClient<Channel>,
-    order: bytes::Bytes,
+    phone: PhoneClient,
+    order: Id,
 }
 
 impl Fixture {
     /// Repeats the payment until its result is final. Returns the error code if it is refused.
-    async fn pay(&mut self) -> Result<(), u16> {
+    async fn pay(&self) -> Result<(), u16> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        let pay = PayOrderRequest {
-            user: id(PAYER),
-            order: self.order.clone(),
-            password: PASSWORD.to_owned(),
-        };
         loop {
-            match self.wallet.pay_order(pay.clone()).await {
-                Ok(reply) if reply.get_ref().state() == MoneyState::Arrived => return Ok(()),
-                Err(status) => match outcome_of(&status) {
-                    Outcome::Refused { number } => return Err(number),
-                    other => assert!(Instant::now() < deadline, "an answer in time: {other:?}"),
-                },
-                Ok(_) => {
-                    assert!(
-                        Instant::now() < deadline,
-                        "the payment arrives or is returned in time"
-                    );
+            match self.phone.pay(&acting_for(PAYER), self.order, PASSWORD).await {
+                Ok(true) => return Ok(()),
+                Err(PhoneError::Refused { number, .. }) => return Err(number),
+                other => {
+                    assert!(Instant::now() < deadline, "the result is final in time: {other:?}");
                 }
             }
         }
@@ -159,31 +143,18 @@ impl Fixture {
         self.ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
     }
 
-    async fn balance(&mut self) -> i64 {
-        self.phone
-            .balance(BalanceRequest { user: id(PAYER) })
-            .await
-            .expect("a wallet")
-            .into_inner()
-            .balance_fen
+    async fn balance(&self) -> i64 {
+        balance_fen(&self.phone, PAYER).await
     }
 }
 
 #[tokio::test]
 async fn order_can_be_paid_again_after_the_payment_was_returned() {
-    let (_node, channel) = start(&["--open-registration"]).await;
+    let (node, channel) = start(&["--open-registration"]).await;
     let merchant = OTHER_SET + 0x51;
-    let (mut phone, mut wallet) =
-        (RedPacketClient::new(channel.clone()), WalletClient::new(channel.clone()));
-    let register =
-        RegisterUserRequest { user: id(PAYER), name: "payer".to_owned(), fund_fen: 1_000 };
-    phone.register_user(register).await.expect("registered");
-    let set = SetPayPasswordRequest {
-        user: id(PAYER),
-        current_password: String::new(),
-        password: PASSWORD.to_owned(),
-    };
-    wallet.set_pay_password(set).await.expect("set");
+    let phone = node.phone();
+    let payer = register(&phone, PAYER, 1_000).await;
+    phone.set_pay_password(&payer, "", PASSWORD).await.expect("set");
     let mut merchants = MerchantsClient::new(channel.clone());
     let request = RegisterMerchantRequest {
         merchant: id(merchant),
@@ -200,8 +171,11 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     };
     let order =
         merchants.place_order(with_token(&key, place)).await.expect("placed").into_inner().order;
-    let mut fixture =
-        Fixture { ledger_client: LedgerClient::new(channel.clone()), wallet, phone, order };
+    let mut fixture = Fixture {
+        ledger_client: LedgerClient::new(channel.clone()),
+        phone,
+        order: phone_id(&order),
+    };
 
     fixture.set_max_balance(merchant, 10).await;
     for attempt in 1..=2 {
@@ -255,39 +229,25 @@ const RACES: u128 = 8;
 
 #[tokio::test]
 async fn only_one_of_two_payers_with_the_same_order_is_debited() {
-    let (_node, channel) = start(&["--open-registration"]).await;
+    let (node, channel) = start(&["--open-registration"]).await;
     // In another set, the order would be another packet.
     let other_payer = 2;
-    let mut phone = RedPacketClient::new(channel.clone());
-    for user in [PAYER, other_payer] {
-        let register =
-            RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 1_000 };
-        phone.register_user(register).await.expect("registered");
-    }
-    let send = |order: u128, sender: u128, recipient: u128| {
-        let packet = SendPacketRequest {
-            order: id(order),
-            sender: id(sender),
-            kind: PacketKind::Direct.into(),
-            recipients: vec![id(recipient)],
-            total_fen: 10,
-            shares: 1,
-            ..SendPacketRequest::default()
-        };
-        let mut phone = phone.clone();
-        async move { phone.send_packet(packet).await }
-    };
+    let phone = node.phone();
+    let first_payer = register(&phone, PAYER, 1_000).await;
+    let second_payer = register(&phone, other_payer, 1_000).await;
     let mut expected_fen = [1_000_i64; 2];
     for order in (1..=RACES).map(|number| number << 8) {
-        let (first, second) =
-            tokio::join!(send(order, PAYER, other_payer), send(order, other_payer, PAYER));
-        let is_sent = [first, second].map(|answer| match answer {
-            Ok(_) => true,
-            Err(status) => {
+        let first_packet = direct_packet(order, other_payer, 10);
+        let second_packet = direct_packet(order, PAYER, 10);
+        let (first, second) = tokio::join!(
+            phone.send(&first_payer, &first_packet, ""),
+            phone.send(&second_payer, &second_packet, "")
+        );
+        let is_sent = [first, second].map(|answer| match refusal(answer) {
+            None => true,
+            Some(code) => {
                 // The winner's packet exists, or so far only its payment.
-                let expected = [ALREADY_EXISTS, from_ledger(ID_REUSED)]
-                    .map(|number| Outcome::Refused { number });
-                assert!(expected.contains(&outcome_of(&status)), "{status}");
+                assert!([ALREADY_EXISTS, from_ledger(ID_REUSED)].contains(&code), "{code}");
                 false
             }
         });
@@ -295,9 +255,7 @@ async fn only_one_of_two_payers_with_the_same_order_is_debited() {
         expected_fen = [0, 1].map(|index| expected_fen[index] - 10 * i64::from(is_sent[index]));
     }
     for (user, expected_fen) in [PAYER, other_payer].into_iter().zip(expected_fen) {
-        let balance =
-            phone.balance(BalanceRequest { user: id(user) }).await.expect("a wallet").into_inner();
-        assert_eq!(balance.balance_fen, expected_fen, "user {user}");
+        assert_eq!(balance_fen(&phone, user).await, expected_fen, "user {user}");
     }
     assert_audit_passes(channel).await;
 }

@@ -6,82 +6,56 @@
 
 use std::time::{Duration, Instant};
 
+use redpacket_client::phone::{Balance, CreditState, Page, PhoneClient};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
     BatchRequest, BatchTransfer, HoldRequest, ListSuspenseItemsRequest, RestrictAccountRequest,
     RetrySuspenseItemRequest, TransferRequest, WithdrawRequest,
 };
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceReply, BalanceRequest, CreateChatRequest, CreditState, ListReceivedRequest, OpenRequest,
-    PacketKind, RegisterUserRequest, SendPacketRequest,
-};
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::INSUFFICIENT_FUNDS;
-use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, degrade, join_request};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, degrade};
 use crate::node::{WAIT_TIMEOUT, id, start};
+use crate::phone::{acting_for, create_chat, lucky_packet, register};
 
 const SENDER: u128 = 1;
-const CHAT: u128 = 9;
 /// Each packet has one share of this amount.
 const SHARE_FEN: i64 = 250;
 /// The opening balance of every user.
 const FUND_FEN: i64 = 100_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(80);
 
-type Phone = RedPacketClient<Channel>;
-
-async fn balance(phone: &mut Phone, user: u128) -> BalanceReply {
-    phone.balance(BalanceRequest { user: id(user) }).await.expect("a wallet").into_inner()
+async fn balance(phone: &PhoneClient, user: u128) -> Balance {
+    phone.balance(&acting_for(user)).await.expect("a wallet")
 }
 
 /// Sends a packet with one share, and opens it as `user`.
-async fn send_and_open(phone: &mut Phone, order: u128, user: u128) -> CreditState {
-    let packet = SendPacketRequest {
-        order: id(order),
-        sender: id(SENDER),
-        kind: PacketKind::GroupLucky.into(),
-        chat: id(CHAT),
-        total_fen: SHARE_FEN,
-        shares: 1,
-        ..SendPacketRequest::default()
-    };
-    let sent = phone.send_packet(packet).await.expect("sent").into_inner();
-    let request = OpenRequest { user: id(user), packet: sent.packet, passphrase: String::new() };
-    phone.open(request).await.expect("opened").into_inner().claim.expect("a share").credit()
+async fn send_and_open(phone: &PhoneClient, order: u128, user: u128) -> CreditState {
+    let sent = phone.send(&acting_for(SENDER), &lucky_packet(order, SHARE_FEN, 1), "").await;
+    let packet = sent.expect("sent").packet;
+    phone.open(&acting_for(user), packet, "").await.expect("opened").credit
 }
 
 /// Whether the last share of `user` is listed as arrived.
-async fn is_last_share_arrived(phone: &mut Phone, user: u128) -> bool {
-    let request =
-        ListReceivedRequest { user: id(user), limit: 1, ..ListReceivedRequest::default() };
+async fn is_last_share_arrived(phone: &PhoneClient, user: u128) -> bool {
+    let page = Page { limit: 1, ..Page::default() };
     // A busy node may reject lists.
-    let Ok(listed) = phone.list_received(request).await else { return false };
-    let claim = listed.into_inner().received.pop().and_then(|received| received.claim);
-    claim.is_some_and(|claim| claim.credit() == CreditState::Arrived)
+    let Ok(listed) = phone.received(&acting_for(user), page).await else { return false };
+    listed.received.last().is_some_and(|received| received.claim.credit == CreditState::Arrived)
 }
 
 /// Registers the sender and `users`, and adds them to a chat.
-async fn fixture(phone: &mut Phone, users: &[u128]) {
+async fn fixture(phone: &PhoneClient, users: &[u128]) {
     for user in [&[SENDER], users].concat() {
-        let request = RegisterUserRequest {
-            user: id(user),
-            name: format!("user {user}"),
-            fund_fen: FUND_FEN,
-        };
-        phone.register_user(request).await.expect("registered");
+        register(phone, user, FUND_FEN).await;
     }
-    let chat = CreateChatRequest { chat: id(CHAT), name: "chat".to_owned(), owner: id(SENDER) };
-    let created = phone.create_chat(chat).await.expect("created");
-    for user in users {
-        phone.join_chat(join_request(&created, *user)).await.expect("joined");
-    }
+    create_chat(phone, SENDER, users).await;
 }
 
 /// Each user opens a share, and its credit stays pending. Returns the balances after these credits.
-async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
+async fn open_pending_shares(phone: &PhoneClient, users: &[u128]) -> Vec<i64> {
     // The packet's id is that of its order, without the lowest byte.
     let orders = (5_u128..).map(|number| number << 8);
     for (user, order) in users.iter().zip(orders) {
@@ -110,14 +84,14 @@ async fn open_pending_shares(phone: &mut Phone, users: &[u128]) -> Vec<i64> {
 
 #[tokio::test]
 async fn pending_credits_are_booked_before_a_payment_is_refused() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (mut phone, mut ledger) =
-        (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
+    let (node, channel) = start(&["--open-registration"]).await;
+    let phone = node.phone();
+    let mut ledger = LedgerClient::new(channel.clone());
     let (payer, holder, sender, withdrawer, buyer) = (2, 3, 4, 5, 6);
-    fixture(&mut phone, &[payer, holder, sender, withdrawer, buyer]).await;
+    fixture(&phone, &[payer, holder, sender, withdrawer, buyer]).await;
     degrade(channel.clone(), "credits=queued").await.expect("the setting is changed");
     let spendable =
-        open_pending_shares(&mut phone, &[payer, holder, sender, withdrawer, buyer, payer]).await;
+        open_pending_shares(&phone, &[payer, holder, sender, withdrawer, buyer, payer]).await;
 
     let transfer = |transfer_id: u128, debit: u128, fen: i64| TransferRequest {
         id: id(transfer_id),
@@ -132,7 +106,7 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
         .expect_err("it exceeds the balance and the pending credits");
     assert_eq!(outcome_of(&too_much), Outcome::Refused { number: INSUFFICIENT_FUNDS });
     assert_eq!(
-        balance(&mut phone, payer).await.pending_fen,
+        balance(&phone, payer).await.pending_fen,
         2 * SHARE_FEN,
         "no credit is booked for a payment that the credits cannot cover"
     );
@@ -144,16 +118,8 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     let held_transfer = transfer(0x702, holder, spendable[1]);
     let hold = HoldRequest { transfer: Some(held_transfer), timeout_ms: 60_000 };
     ledger.hold(hold).await.expect("the share is booked first");
-    let packet = SendPacketRequest {
-        order: id(0x90_0000),
-        sender: id(sender),
-        kind: PacketKind::GroupLucky.into(),
-        chat: id(CHAT),
-        total_fen: spendable[2],
-        shares: 10,
-        ..SendPacketRequest::default()
-    };
-    phone.send_packet(packet).await.expect("the share is booked first");
+    let packet = lucky_packet(0x90_0000, spendable[2], 10);
+    phone.send(&acting_for(sender), &packet, "").await.expect("the share is booked first");
     let withdrawal = WithdrawRequest {
         id: id(0x703),
         account: id(withdrawer),
@@ -179,7 +145,7 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
     for (user, expected_fen) in
         [(payer, 0), (holder, spendable[1]), (sender, 0), (withdrawer, 0), (buyer, 0)]
     {
-        let actual = balance(&mut phone, user).await;
+        let actual = balance(&phone, user).await;
         assert_eq!((actual.balance_fen, actual.pending_fen), (expected_fen, 0), "user {user}");
     }
     assert_audit_passes(channel).await;
@@ -210,11 +176,11 @@ pub(crate) async fn wait_for_suspense_item(
 
 #[tokio::test]
 async fn share_in_suspense_arrives_after_a_manual_retry() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let (mut phone, mut ledger_client) =
-        (RedPacketClient::new(channel.clone()), LedgerClient::new(channel.clone()));
+    let (node, channel) = start(&["--open-registration"]).await;
+    let phone = node.phone();
+    let mut ledger_client = LedgerClient::new(channel.clone());
     let recipients = [2, OTHER_SET + 2];
-    fixture(&mut phone, &recipients).await;
+    fixture(&phone, &recipients).await;
     for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
         let max_balance = |ceiling_fen| {
             let ceiling_fen = Some(ceiling_fen);
@@ -225,7 +191,7 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
             .await
             .expect("the maximum balance is set");
         assert_ne!(
-            send_and_open(&mut phone, order, recipient).await,
+            send_and_open(&phone, order, recipient).await,
             CreditState::Arrived,
             "user {recipient}"
         );
@@ -245,16 +211,16 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
         // The retry itself updates the claim: nothing opens the packet again, and there is no
         // queue.
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while !is_last_share_arrived(&mut phone, recipient).await {
+        while !is_last_share_arrived(&phone, recipient).await {
             assert!(Instant::now() < deadline, "user {recipient} has the share in time");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         assert_eq!(
-            send_and_open(&mut phone, order, recipient).await,
+            send_and_open(&phone, order, recipient).await,
             CreditState::Arrived,
             "user {recipient}"
         );
-        assert_eq!(balance(&mut phone, recipient).await.balance_fen, FUND_FEN + SHARE_FEN);
+        assert_eq!(balance(&phone, recipient).await.balance_fen, FUND_FEN + SHARE_FEN);
     }
     assert_audit_passes(channel).await;
 }

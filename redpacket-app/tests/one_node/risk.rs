@@ -5,18 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    PacketKind, RegisterUserRequest, SendPacketRequest, StatementRequest,
-};
+use redpacket_client::phone::{MerchantOrderState, PhoneClient, PhoneError, Session};
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
 use redpacket_proto::pay::v1::risk_server::{Risk, RiskServer};
-use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use redpacket_proto::pay::v1::{
-    AssessReply, AssessRequest, MoneyState, OrderState, PayOrderRequest, PlaceOrderRequest,
-    RegisterMerchantRequest, SetPayPasswordRequest, ShowOrderRequest,
+    AssessReply, AssessRequest, PlaceOrderRequest, RegisterMerchantRequest,
 };
-use tercet_proto::outcome::{Outcome, outcome_of};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -26,7 +20,8 @@ use tonic::{Request, Response, Status};
 
 use crate::codes::TOO_RISKY;
 use crate::grpc_helpers::{assert_audit_passes, with_token};
-use crate::node::{WAIT_TIMEOUT, id, start};
+use crate::node::{Node, WAIT_TIMEOUT, id, start};
+use crate::phone::{direct_packet, phone_id, refusal, register};
 
 const PAYER: u128 = 1;
 const MERCHANT: u128 = 0x51;
@@ -73,35 +68,24 @@ impl FakeRiskService {
 
 struct Fixture {
     merchants: MerchantsClient<Channel>,
-    wallet: WalletClient<Channel>,
-    phone: RedPacketClient<Channel>,
+    phone: PhoneClient,
+    payer: Session,
     key: String,
 }
 
 impl Fixture {
-    async fn new(channel: Channel) -> Self {
-        let (mut merchants, mut wallet) =
-            (MerchantsClient::new(channel.clone()), WalletClient::new(channel.clone()));
-        let mut phone = RedPacketClient::new(channel);
-        let register = RegisterUserRequest {
-            user: id(PAYER),
-            name: "payer".to_owned(),
-            fund_fen: 10 * UNCHECKED_FEN,
-        };
-        phone.register_user(register).await.expect("registered");
-        let set = SetPayPasswordRequest {
-            user: id(PAYER),
-            current_password: String::new(),
-            password: PASSWORD.to_owned(),
-        };
-        wallet.set_pay_password(set).await.expect("set");
+    async fn new(node: &Node, channel: Channel) -> Self {
+        let mut merchants = MerchantsClient::new(channel);
+        let phone = node.phone();
+        let payer = register(&phone, PAYER, 10 * UNCHECKED_FEN).await;
+        phone.set_pay_password(&payer, "", PASSWORD).await.expect("set");
         let request = RegisterMerchantRequest {
             merchant: id(MERCHANT),
             name: "Tea shop".to_owned(),
             ..Default::default()
         };
         let key = merchants.register_merchant(request).await.expect("registered").into_inner().key;
-        Self { merchants, wallet, phone, key }
+        Self { merchants, phone, payer, key }
     }
 
     /// Places an order for this amount.
@@ -117,24 +101,19 @@ impl Fixture {
         self.merchants.place_order(place).await.expect("placed").into_inner().order
     }
 
-    async fn try_to_pay(&mut self, order: &bytes::Bytes) -> Result<MoneyState, Outcome> {
-        let pay = PayOrderRequest {
-            user: id(PAYER),
-            order: order.clone(),
-            password: PASSWORD.to_owned(),
-        };
-        let answer = self.wallet.pay_order(pay).await;
-        answer.map(|reply| reply.get_ref().state()).map_err(|status| outcome_of(&status))
+    /// Returns whether the money has arrived.
+    async fn try_to_pay(&self, order: &[u8]) -> Result<bool, PhoneError> {
+        self.phone.pay(&self.payer, phone_id(order), PASSWORD).await
     }
 
     /// Repeats the payment until its result is final, because the risk service may be slow on a
     /// busy machine. Returns the error code if the payment is refused.
-    async fn pay(&mut self, order: &bytes::Bytes) -> Result<(), u16> {
+    async fn pay(&self, order: &[u8]) -> Result<(), u16> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match self.try_to_pay(order).await {
-                Ok(MoneyState::Arrived) => return Ok(()),
-                Err(Outcome::Refused { number }) => return Err(number),
+                Ok(true) => return Ok(()),
+                Err(PhoneError::Refused { number, .. }) => return Err(number),
                 other => {
                     assert!(Instant::now() < deadline, "the result is final in time: {other:?}");
                 }
@@ -143,10 +122,8 @@ impl Fixture {
     }
 
     /// Number of lines of the payer's statement, and the balance after the last one.
-    async fn statement(&mut self) -> (usize, i64) {
-        let lines =
-            self.phone.statement(StatementRequest { user: id(PAYER), cursor: 0, limit: 0 }).await;
-        let lines = lines.expect("a wallet").into_inner().lines;
+    async fn statement(&self) -> (usize, i64) {
+        let lines = self.phone.statement(&self.payer, 0, 0).await.expect("a wallet").lines;
         (lines.len(), lines.first().map_or(0, |line| line.balance_fen))
     }
 }
@@ -155,8 +132,8 @@ impl Fixture {
 async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     let risk = FakeRiskService { refused_fen: 3 * UNCHECKED_FEN, requests: Arc::default() };
     let (address, stop, task) = risk.serve().await;
-    let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
-    let mut fixture = Fixture::new(channel.clone()).await;
+    let (node, channel) = start(&["--open-registration", "--risk", &address]).await;
+    let mut fixture = Fixture::new(&node, channel.clone()).await;
 
     let risky = fixture.place_order(3 * UNCHECKED_FEN).await;
     assert_eq!(fixture.pay(&risky).await, Err(TOO_RISKY));
@@ -165,10 +142,8 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
         (1, 10 * UNCHECKED_FEN),
         "only the opening balance is booked"
     );
-    let shown =
-        fixture.wallet.show_order(ShowOrderRequest { user: id(PAYER), order: risky.clone() }).await;
-    let shown = shown.expect("shown").into_inner().order.expect("an order");
-    assert_eq!((shown.state(), shown.paid_ms), (OrderState::Open, 0));
+    let shown = fixture.phone.order_to_pay(&fixture.payer, phone_id(&risky)).await.expect("shown");
+    assert_eq!((shown.order.state, shown.order.paid_ms), (MerchantOrderState::Open, 0));
     let expected = AssessRequest {
         user: id(PAYER),
         merchant: id(MERCHANT),
@@ -187,7 +162,7 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
     task.await.expect("the risk service stops");
     let large = fixture.place_order(UNCHECKED_FEN + 1).await;
     assert!(
-        matches!(fixture.try_to_pay(&large).await, Err(Outcome::NotApplied(_))),
+        matches!(fixture.try_to_pay(&large).await, Err(PhoneError::NotApplied { .. })),
         "a large payment is not applied"
     );
     let small = fixture.place_order(UNCHECKED_FEN).await;
@@ -200,24 +175,14 @@ async fn risk_check_refuses_payments_and_large_ones_need_its_answer() {
 async fn packets_are_assessed_once_and_a_refused_one_is_not_paid() {
     let risk = FakeRiskService { refused_fen: 666, requests: Arc::default() };
     let (address, _stop, _task) = risk.serve().await;
-    let (_node, channel) = start(&["--open-registration", "--risk", &address]).await;
-    let mut fixture = Fixture::new(channel).await;
-    let recipient = RegisterUserRequest { user: id(2), name: "two".to_owned(), fund_fen: 0 };
-    fixture.phone.register_user(recipient).await.expect("registered");
-    let packet = |order: u128, total_fen| SendPacketRequest {
-        order: id(order),
-        sender: id(PAYER),
-        kind: PacketKind::Direct.into(),
-        recipients: vec![id(2)],
-        total_fen,
-        shares: 1,
-        pay_password: PASSWORD.to_owned(),
-        ..SendPacketRequest::default()
-    };
-    let refused = fixture.phone.send_packet(packet(0x100, 666)).await.expect_err("too risky");
-    assert_eq!(outcome_of(&refused), Outcome::Refused { number: TOO_RISKY });
+    let (node, channel) = start(&["--open-registration", "--risk", &address]).await;
+    let fixture = Fixture::new(&node, channel).await;
+    let Fixture { phone, payer, .. } = &fixture;
+    register(phone, 2, 0).await;
+    let risky = phone.send(payer, &direct_packet(0x100, 2, 666), PASSWORD).await;
+    assert_eq!(refusal(risky), Some(TOO_RISKY));
     for _ in 0..2 {
-        fixture.phone.send_packet(packet(0x200, 100)).await.expect("sent");
+        phone.send(payer, &direct_packet(0x200, 2, 100), PASSWORD).await.expect("sent");
     }
     assert_eq!(fixture.statement().await, (2, 10 * UNCHECKED_FEN - 100));
     let assessed = |order, amount_fen| AssessRequest {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use redpacket_proto::{ledger, packet, pay};
+use redpacket_proto::{ledger, pay};
 use tercet_proto::{admin, queue};
 
 use crate::service::convert;
@@ -53,8 +53,6 @@ pub(crate) fn others(bytes: Bytes) {
     let _ = round_trip::<ledger::v1::TransferRequest>(&bytes);
     let _ = round_trip::<ledger::v1::BatchRequest>(&bytes);
     let _ = round_trip::<ledger::v1::HoldRequest>(&bytes);
-    let _ = round_trip::<packet::v1::SendPacketRequest>(&bytes);
-    let _ = round_trip::<packet::v1::OpenRequest>(&bytes);
     let _ = round_trip::<pay::v1::PlaceOrderRequest>(&bytes);
     let _ = round_trip::<admin::v1::StatusReply>(&bytes);
     if let Ok(text) = std::str::from_utf8(&bytes) {

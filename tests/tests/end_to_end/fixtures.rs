@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use redpacket_client::phone::{PhoneClient, Session};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tercet_client::{Message, NewMessage};
+use tercet_tests::local::LocalCluster;
 
 /// A message with a text body.
 pub(crate) fn message(body: &str) -> NewMessage {
@@ -59,4 +61,19 @@ pub(crate) fn raise_open_file_limit() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit");
     maximum.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
+}
+
+/// A client of the phone's API at all app nodes.
+pub(crate) fn phone_client(cluster: &LocalCluster) -> PhoneClient {
+    let file = cluster.cluster_file();
+    let nodes = file["app"].as_array().expect("list of nodes");
+    let addresses = nodes.iter().map(|node| node["http"].as_str().expect("address").to_owned());
+    let client = PhoneClient::new(addresses.collect(), &Default::default());
+    client.expect("the cluster has app nodes").with_timeout(Duration::from_secs(60))
+}
+
+/// Registers a user at a cluster with open registration.
+pub(crate) async fn register(phone: &PhoneClient, user: u128, fund_fen: i64) -> Session {
+    let name = format!("user {user}");
+    phone.register(None, user.to_be_bytes(), &name, fund_fen).await.expect("register")
 }

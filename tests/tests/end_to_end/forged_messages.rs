@@ -8,18 +8,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use redpacket_client::phone::{NewPacket, PacketKind, PhoneClient, Session};
 use redpacket_ledger::{LedgerRecord, ShareId};
 use redpacket_packets::{AccountId, Credit, Fen, PacketId, UserId};
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceRequest, OpenRequest, PacketKind, RegisterUserRequest, SendPacketRequest,
-};
 use tercet_client::{Client, NewMessage};
 use tercet_machine::{Layout as _, ShardId, TimestampMs};
 use tercet_tests::local::LocalCluster;
-use tonic::transport::{Channel, Endpoint};
 
-use crate::fixtures::{id, in_set};
+use crate::fixtures::{id, in_set, phone_client, register};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SENDER: u128 = 1;
@@ -28,13 +24,8 @@ const THIEF: u128 = 3;
 const INITIAL_BALANCE_FEN: i64 = 50_000;
 const SHARE_FEN: i64 = 20_000;
 
-async fn balance(phone: &mut RedPacketClient<Channel>, user: u128) -> i64 {
-    phone
-        .balance(BalanceRequest { user: id(user) })
-        .await
-        .expect("get the balance")
-        .into_inner()
-        .balance_fen
+async fn balance(phone: &PhoneClient, session: &Session) -> i64 {
+    phone.balance(session).await.expect("get the balance").balance_fen
 }
 
 /// Waits until the queue is empty. The app drops invalid messages.
@@ -53,9 +44,7 @@ async fn wait_until_empty(queue_client: &Client, queue: &str) {
 
 /// Forged messages about the packet's first share and its payment, by queue.
 fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
-    let share = |packet: PacketId, share: u32| {
-        ShareId { packet: redpacket_ledger::PacketId(packet.bits()), share }.to_bytes()
-    };
+    let share = |packet: PacketId, share: u32| ShareId { packet, share }.to_bytes();
     // A complete credit of the owner's share, with the thief as payee.
     let stolen_credit = Credit {
         packet,
@@ -67,7 +56,6 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
     };
     let unknown_packet = PacketId::new(0x7700);
     let payment_record = |shard: u32, packet: PacketId| {
-        let packet = redpacket_ledger::PacketId(packet.bits());
         LedgerRecord::PacketPaid { shard: ShardId(shard), packet }.to_bytes()
     };
     // A payment record followed by invalid terms. It must not cause a refund of a live packet.
@@ -105,27 +93,21 @@ async fn forged_messages_move_no_money_and_are_dropped() {
     let cluster = LocalCluster::start_with_app();
     // Make all credits pass through the queue.
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
-    let file = cluster.cluster_file();
-    let address = format!("http://{}", file["app"][0]["grpc"].as_str().expect("address"));
-    let channel = Endpoint::try_from(address).expect("address").connect_lazy();
-    let mut phone = RedPacketClient::new(channel);
+    let phone = phone_client(&cluster);
     let queue_client = cluster.client().await;
-    for user in [SENDER, OWNER, THIEF] {
-        let name = format!("user {user}");
-        let request = RegisterUserRequest { user: id(user), name, fund_fen: INITIAL_BALANCE_FEN };
-        phone.register_user(request).await.expect("register");
-    }
-    let packet = SendPacketRequest {
-        order: id(0x500),
-        sender: id(SENDER),
-        kind: PacketKind::Direct.into(),
-        recipients: vec![id(OWNER)],
+    let sender = register(&phone, SENDER, INITIAL_BALANCE_FEN).await;
+    let owner = register(&phone, OWNER, INITIAL_BALANCE_FEN).await;
+    let thief = register(&phone, THIEF, INITIAL_BALANCE_FEN).await;
+    let packet = NewPacket {
+        order: 0x500_u128.to_be_bytes(),
+        kind: PacketKind::Direct,
+        recipients: vec![owner.user],
         total_fen: SHARE_FEN,
         shares: 1,
-        ..SendPacketRequest::default()
+        ..NewPacket::default()
     };
-    let packet = phone.send_packet(packet).await.expect("send").into_inner().packet;
-    let forged = forged_messages(PacketId::from_bytes(&packet).expect("an id"));
+    let packet = phone.send(&sender, &packet, "").await.expect("send").packet;
+    let forged = forged_messages(PacketId::new(u128::from_be_bytes(packet)));
     let send_forged = async || {
         for (queue, bodies) in &forged {
             let message = |body: &Bytes| NewMessage { body: body.clone(), ..NewMessage::default() };
@@ -137,24 +119,23 @@ async fn forged_messages_move_no_money_and_are_dropped() {
 
     send_forged().await;
     for (user, expected) in [
-        (SENDER, INITIAL_BALANCE_FEN - SHARE_FEN),
-        (OWNER, INITIAL_BALANCE_FEN),
-        (THIEF, INITIAL_BALANCE_FEN),
+        (&sender, INITIAL_BALANCE_FEN - SHARE_FEN),
+        (&owner, INITIAL_BALANCE_FEN),
+        (&thief, INITIAL_BALANCE_FEN),
     ] {
-        assert_eq!(balance(&mut phone, user).await, expected, "user {user}, before the open");
+        assert_eq!(balance(&phone, user).await, expected, "{user:?}, before the open");
     }
-    let open = OpenRequest { user: id(OWNER), packet, passphrase: String::new() };
-    phone.open(open).await.expect("open the packet");
+    phone.open(&owner, packet, "").await.expect("open the packet");
     send_forged().await;
     let deadline = Instant::now() + TIMEOUT;
-    while balance(&mut phone, OWNER).await != INITIAL_BALANCE_FEN + SHARE_FEN {
+    while balance(&phone, &owner).await != INITIAL_BALANCE_FEN + SHARE_FEN {
         assert!(Instant::now() < deadline, "the owner was not credited");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     for (user, expected) in
-        [(SENDER, INITIAL_BALANCE_FEN - SHARE_FEN), (THIEF, INITIAL_BALANCE_FEN)]
+        [(&sender, INITIAL_BALANCE_FEN - SHARE_FEN), (&thief, INITIAL_BALANCE_FEN)]
     {
-        assert_eq!(balance(&mut phone, user).await, expected, "user {user}, after the open");
+        assert_eq!(balance(&phone, user).await, expected, "{user:?}, after the open");
     }
     tokio::task::block_in_place(|| cluster.run_ok(&["audit", "--full"]));
 }

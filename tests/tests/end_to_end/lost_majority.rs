@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 
 use redpacket_proto::ledger::v1::GetAccountRequest;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
-use redpacket_proto::packet::v1::RegisterUserRequest;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_tests::local::LocalCluster;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::fixtures::id;
+use crate::fixtures::{id, phone_client, register};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node returns a result or an error within this time.
@@ -42,18 +40,9 @@ async fn without_a_majority_only_stale_reads_succeed() {
         .expect("address")
         .timeout(CALL_TIMEOUT)
         .connect_lazy();
+    let phone = phone_client(&cluster);
     for user in 1..=USERS {
-        let request = RegisterUserRequest {
-            user: id(user),
-            name: format!("user {user}"),
-            fund_fen: BALANCE_FEN,
-        };
-        let deadline = Instant::now() + TIMEOUT;
-        while let Err(status) =
-            RedPacketClient::new(node.clone()).register_user(request.clone()).await
-        {
-            assert!(Instant::now() < deadline, "cannot register the user: {status}");
-        }
+        register(&phone, user, BALANCE_FEN).await;
         assert_eq!(
             balance(&node, user, LINEARIZABLE).await.expect("read with a majority"),
             BALANCE_FEN

@@ -6,20 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use redpacket_client::phone::{PhoneClient, PhoneError, Session};
 use redpacket_proto::ledger::v1::GetAccountRequest;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
-use redpacket_proto::packet::v1::RegisterUserRequest;
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
 use redpacket_proto::pay::v1::merchants_client::MerchantsClient;
-use redpacket_proto::pay::v1::wallet_client::WalletClient;
 use redpacket_proto::pay::v1::{
     CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, OrderState,
-    PayOrderReply, PayOrderRequest, PlaceOrderRequest, Refund, RefundOrderRequest,
-    RegisterMerchantRequest, SetPayPasswordRequest, TopUpRequest, WithdrawRequest,
+    PlaceOrderRequest, Refund, RefundOrderRequest, RegisterMerchantRequest,
 };
 use serde_json::{Value, json};
 use tercet_proto::outcome::{Outcome, outcome_of};
@@ -29,7 +27,7 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use crate::fixtures::{id, in_set};
+use crate::fixtures::{id, in_set, phone_client, register};
 use crate::topics::WebhookReceiver;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,6 +54,9 @@ const DEFAULT_LIFETIME: u64 = 0;
 /// Connections to all app nodes.
 struct AppConnections {
     nodes: Vec<Channel>,
+    phone: PhoneClient,
+    /// The session of each registered user.
+    sessions: Mutex<BTreeMap<u128, Session>>,
 }
 
 impl AppConnections {
@@ -69,7 +70,11 @@ impl AppConnections {
                 .timeout(Duration::from_secs(10))
                 .connect_lazy()
         };
-        Self { nodes: nodes.iter().map(channel).collect() }
+        Self {
+            nodes: nodes.iter().map(channel).collect(),
+            phone: phone_client(cluster),
+            sessions: Mutex::default(),
+        }
     }
 
     /// Retries the same request on one node after the other. Returns the reply, or the error number
@@ -100,16 +105,12 @@ impl AppConnections {
     }
 
     async fn register(&self, user: u128) {
-        let request = RegisterUserRequest {
-            user: id(user),
-            name: format!("user {user}"),
-            fund_fen: INITIAL_BALANCE_FEN,
-        };
-        let reply = self.call(|node| {
-            let request = request.clone();
-            async move { RedPacketClient::new(node).register_user(request).await }
-        });
-        reply.await.expect("register");
+        let session = register(&self.phone, user, INITIAL_BALANCE_FEN).await;
+        self.sessions.lock().expect("no thread has panicked").insert(user, session);
+    }
+
+    fn session(&self, user: u128) -> Session {
+        self.sessions.lock().expect("no thread has panicked")[&user].clone()
     }
 
     async fn set_password(
@@ -118,27 +119,21 @@ impl AppConnections {
         current_password: &str,
         password: &str,
     ) -> Result<(), u16> {
-        let request = SetPayPasswordRequest {
-            user: id(user),
-            current_password: current_password.to_owned(),
-            password: password.to_owned(),
-        };
-        let reply = self.call(|node| {
-            let request = request.clone();
-            async move { WalletClient::new(node).set_pay_password(request).await }
-        });
-        reply.await.map(drop)
+        let set =
+            self.phone.set_pay_password(&self.session(user), current_password, password).await;
+        set.map_err(|error| refusal_number(&error))
     }
 
-    async fn pay(&self, user: u128, order: &Bytes, password: &str) -> Result<MoneyState, u16> {
-        let request =
-            PayOrderRequest { user: id(user), order: order.clone(), password: password.to_owned() };
-        let reply = self.call(|node| {
-            let request = request.clone();
-            async move { WalletClient::new(node).pay_order(request).await }
-        });
-        reply.await.map(|reply: PayOrderReply| reply.state())
+    /// Returns whether the money has arrived.
+    async fn pay(&self, user: u128, order: &[u8], password: &str) -> Result<bool, u16> {
+        let order = order.try_into().expect("an id has 16 bytes");
+        let paid = self.phone.pay(&self.session(user), order, password).await;
+        paid.map_err(|error| refusal_number(&error))
     }
+}
+
+fn refusal_number(error: &PhoneError) -> u16 {
+    error.refusal().unwrap_or_else(|| panic!("no result in time: {error}"))
 }
 
 fn account_request(account: u128) -> GetAccountRequest {
@@ -356,24 +351,10 @@ async fn check_wallets(app: &AppConnections, [ann, ben]: [u128; 2], order: &Byte
         Err(PASSWORD_WRONG),
         "the old password still works"
     );
-    let top_up = TopUpRequest { user: id(ann), id: id(77), amount_fen: 500 };
-    let withdrawal = WithdrawRequest {
-        user: id(ann),
-        id: id(78),
-        amount_fen: 500,
-        password: PASSWORD.to_owned(),
-    };
+    let session = app.session(ann);
     for _ in 0..2 {
-        let topped_up = app.call(|node| {
-            let request = top_up.clone();
-            async move { WalletClient::new(node).top_up(request).await }
-        });
-        topped_up.await.expect("top up");
-        let withdrawn = app.call(|node| {
-            let request = withdrawal.clone();
-            async move { WalletClient::new(node).withdraw(request).await }
-        });
-        withdrawn.await.expect("withdraw");
+        app.phone.top_up(&session, 77_u128.to_be_bytes(), 500).await.expect("top up");
+        app.phone.withdraw(&session, 78_u128.to_be_bytes(), 500, PASSWORD).await.expect("withdraw");
     }
     assert_eq!(app.balance(ann).await, INITIAL_BALANCE_FEN, "a repeated request was booked twice");
 }
@@ -383,19 +364,14 @@ async fn check_parallel_attempts(app: &AppConnections) {
     const USER: u128 = 300;
     app.register(USER).await;
     app.set_password(USER, "", PASSWORD).await.expect("set the password");
-    let refusals = async |password: &str| -> Vec<u16> {
-        let calls = (1..=30).zip(app.nodes.iter().cycle()).map(|(number, node)| {
-            let password = password.to_owned();
-            let request =
-                WithdrawRequest { user: id(USER), id: id(number), amount_fen: 1, password };
-            let mut wallet = WalletClient::new(node.clone());
-            async move { wallet.withdraw(request).await }
+    let refusals = async |password: &'static str| -> Vec<u16> {
+        let calls = (1..=30_u8).map(|number| {
+            let phone = app.phone.starting_at(number.into()).without_retries();
+            let session = app.session(USER);
+            async move { phone.withdraw(&session, [number; 16], 1, password).await }
         });
-        let refusal = |reply: Result<_, Status>| match outcome_of(&reply.err()?) {
-            Outcome::Refused { number } => Some(number),
-            _ => None,
-        };
-        calls.collect::<JoinSet<_>>().join_all().await.into_iter().filter_map(refusal).collect()
+        let replies = calls.collect::<JoinSet<_>>().join_all().await;
+        replies.into_iter().filter_map(|reply| reply.err()?.refusal()).collect()
     };
     assert_eq!(refusals(PASSWORD).await, [0_u16; 0]);
     let guesses = refusals(OLD_PASSWORD).await;
@@ -421,11 +397,7 @@ async fn check_orders(app: &AppConnections, shops: &[Shop<'_>; 2], [ann, ben]: [
                 "order number reused"
             );
             for _ in 0..2 {
-                assert_eq!(
-                    app.pay(user, &order, PASSWORD).await,
-                    Ok(MoneyState::Arrived),
-                    "{number}"
-                );
+                assert_eq!(app.pay(user, &order, PASSWORD).await, Ok(true), "{number}");
             }
             assert_eq!(app.pay(other, &order, PASSWORD).await, Err(ORDER_PAID), "already paid");
             assert_eq!(shop.close(number).await, Err(ORDER_PAID));
@@ -521,12 +493,10 @@ async fn check_failover(
                     .await
                     .expect("place the order")
                     .order;
-                let state = app.pay(user, &order, PASSWORD).await.expect("pay");
+                let is_arrived = app.pay(user, &order, PASSWORD).await.expect("pay");
                 // During a failover the merchant's shard may get the payment after the reply.
                 let deadline = Instant::now() + TIMEOUT;
-                while state == MoneyState::InTransit
-                    && shop.order(&number).await.state() != OrderState::Paid
-                {
+                while !is_arrived && shop.order(&number).await.state() != OrderState::Paid {
                     assert!(Instant::now() < deadline, "the payment of {number} did not arrive");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }

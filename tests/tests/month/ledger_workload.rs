@@ -47,7 +47,8 @@ fn round(run: &mut Run<LedgerMachine>) {
             memo: 0,
         };
         run.accept("hold", &Operation::Hold(hold));
-        let (order, packet) = (OrderId(id), PacketId(id));
+        let order = OrderId(id);
+        let packet = PacketId::new(id);
         let pay = PayPacket { order, packet, payer: PAYER, money, details: Bytes::new() };
         run.accept("pay", &Operation::PayPacket(pay));
         let share = ShareId { packet, share: 0 };

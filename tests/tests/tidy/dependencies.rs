@@ -52,8 +52,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-client", &["tercet-proto", "tercet-tls"]),
     ("tercet-cli", &["tercet-admin", "tercet-client", "tercet-net", "tercet-proto"]),
     ("tercet", &["tercet-cli", "tercet-config", "tercet-queue-server"]),
-    ("redpacket-ledger", &["tercet-machine"]),
-    ("redpacket-packets", &["tercet-machine"]),
+    ("redpacket-types", &["tercet-machine"]),
+    ("redpacket-ledger", &["redpacket-types", "tercet-machine"]),
+    ("redpacket-packets", &["redpacket-types", "tercet-machine"]),
     ("redpacket-client", &["redpacket-proto", "tercet-client", "tercet-proto", "tercet-tls"]),
     (
         "redpacket-cli",
@@ -63,6 +64,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "redpacket-app",
         &[
             "redpacket-cli",
+            "redpacket-client",
             "redpacket-ledger",
             "redpacket-packets",
             "redpacket-proto",

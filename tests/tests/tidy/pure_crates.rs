@@ -7,10 +7,11 @@
 use crate::assert_no_violations;
 use crate::repository::{SourceFile, WorkspaceCrate, crates, files, find, samples};
 
-const PURE_CRATES: [&str; 5] = [
+const PURE_CRATES: [&str; 6] = [
     "tercet-machine",
     "tercet-queue-core",
     "tercet-queue-directory",
+    "redpacket-types",
     "redpacket-ledger",
     "redpacket-packets",
 ];

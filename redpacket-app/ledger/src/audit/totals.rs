@@ -114,7 +114,7 @@ impl Auditor<'_> {
             scan_all(source, rows::PAID_PACKET, &mut |packet: PacketId, _: PaidPacketRow| {
                 let escrow = self.view.account(AccountKey::Escrow(packet))?;
                 let balance = escrow.map_or(0, |escrow| i128::from(escrow.balance.0));
-                escrows = escrows.wrapping_add(checksum::weighted(packet.0, balance));
+                escrows = escrows.wrapping_add(checksum::weighted(packet.bits(), balance));
                 Ok(())
             })?;
         let what = "escrows";

@@ -15,7 +15,7 @@ use tercet_machine::{Key, Layout};
 use crate::buckets;
 use crate::shard::{
     ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, THERE, UNLINKED, add_pending, credit, fund, hold,
-    pay, pending_key, share, tags, transfer,
+    packet_id, pay, pending_key, share, tags, transfer,
 };
 
 type Rows = BTreeMap<Key, Bytes>;
@@ -242,7 +242,7 @@ fn lost_rows_of_an_account_are_found() {
     });
     assert_eq!(describe(&reported), ["numbers of pending credits", "pending credits"]);
     let reported = audit_after(|rows| {
-        drop(rows.remove(&row_key(tags::PAID_PACKET, &redpacket_ledger::PacketId(1))));
+        drop(rows.remove(&row_key(tags::PAID_PACKET, &packet_id(1))));
     });
     assert_eq!(describe(&reported), ["escrows", "paid packets", "packets"]);
     let reported =
@@ -307,7 +307,7 @@ fn a_damaged_row_is_an_error_and_not_a_discrepancy() {
 
 #[test]
 fn a_changed_escrow_or_running_balance_is_found() {
-    let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(redpacket_ledger::PacketId(1)));
+    let escrow = row_key(tags::ACCOUNT, &AccountKey::Escrow(packet_id(1)));
     let reported =
         audit_after(|rows| change_row::<Account>(rows, &escrow, |row| row.balance = Fen(201)));
     assert_eq!(reported[0], Discrepancy::ChecksumDiffers { what: "escrows" });

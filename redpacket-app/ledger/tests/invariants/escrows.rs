@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use redpacket_ledger::{
     AccountId, Effect, Fen, IdempotencyKey, JournalNumber, LedgerRecord, Operation, OrderId,
-    PacketId, PaidPacket, Refusal,
+    PaidPacket, Refusal,
 };
 use tercet_machine::{Layout, ShardId, TimestampMs};
 
 use crate::shard::{
-    ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, add_pending, booked, credit, open, pay, pending_key,
-    refund, refused, retry, settle, share, transfer,
+    ANN, BEN, EVE, HERE, NOBODY, SHOP, Shard, add_pending, booked, credit, open, packet_id, pay,
+    pending_key, refund, refused, retry, settle, share, transfer,
 };
 
 #[test]
@@ -26,9 +26,9 @@ fn a_packet_is_paid_once_and_sends_one_record() {
         shard.host.outbox_records(ShardId::OUTSIDE, 1 << 20, &shard.store).expect("records read");
     let records: Vec<_> =
         records.iter().map(|record| LedgerRecord::from_bytes(&record.bytes)).collect();
-    assert_eq!(records, [Ok(LedgerRecord::PacketPaid { shard: HERE, packet: PacketId(1) })]);
+    assert_eq!(records, [Ok(LedgerRecord::PacketPaid { shard: HERE, packet: packet_id(1) })]);
     let mut paid = PaidPacket {
-        packet: PacketId(1),
+        packet: packet_id(1),
         order: OrderId(2),
         payer: AccountId(ANN),
         left: Fen(400),
@@ -36,7 +36,7 @@ fn a_packet_is_paid_once_and_sends_one_record() {
         details: Bytes::from_static(b"good luck"),
     };
     let paid_packet =
-        |shard: &Shard| shard.view().paid_packet(PacketId(1)).expect("its rows decode");
+        |shard: &Shard| shard.view().paid_packet(packet_id(1)).expect("its rows decode");
     assert_eq!(paid_packet(&shard), Some(paid.clone()));
     shard.apply(credit(share(1, 1), ANN, BEN, HERE, 100)).expect("the credit is booked");
     paid.left = Fen(300);
@@ -112,14 +112,15 @@ fn old_paid_packets_are_read_in_pages() {
     let expected = [(1, 50), (3, 30), (4, 50)];
     assert_eq!(
         actual,
-        expected.map(|(packet, fen)| (PacketId(packet), Fen(fen), OrderId(packet + 100)))
+        expected.map(|(packet, fen)| (packet_id(packet), Fen(fen), OrderId(packet + 100)))
     );
 }
 
 #[test]
 fn transfer_ids_and_packet_ids_do_not_collide() {
     let mut shard = Shard::with_accounts(HERE);
-    let (order, packet) = (2, 2);
+    let packet = 2;
+    let order = packet_id(packet).bits();
     shard.apply(transfer(2, ANN, BEN, 1)).expect("each kind of id has its own key space");
     assert_eq!(shard.apply(pay(order, packet, ANN, 10)), booked(3));
     assert_eq!(shard.apply(credit(share(packet, 2), ANN, BEN, HERE, 5)), booked(4));

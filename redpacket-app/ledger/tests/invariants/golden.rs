@@ -11,8 +11,8 @@ use tercet_machine::{DenseKeyRange, Layout, Machine as _, TimestampMs};
 use crate::golden_bytes::{COMMANDS, RECORDS, REPLIES, ROWS};
 use crate::shard::{
     ANN, BEN, FROZEN, HERE, NOBODY, SHOP, Shard, THERE, UNFROZEN, UNLINKED, USD, add_pending,
-    credit, cross_shard_transfer, fund, hex, hex_of, hold, hold_for, open, pay, pending_key, post,
-    refund, restrict, retry, settle, share, transfer, void, withdraw,
+    credit, cross_shard_transfer, fund, hex, hex_of, hold, hold_for, open, packet_id, pay,
+    pending_key, post, refund, restrict, retry, settle, share, transfer, void, withdraw,
 };
 
 fn commands() -> Vec<Command> {
@@ -112,7 +112,7 @@ fn payment(payment_id: PaymentId) -> LedgerRecord {
 #[test]
 fn outbox_records_have_golden_bytes() {
     let records = [
-        LedgerRecord::PacketPaid { shard: HERE, packet: redpacket_ledger::PacketId(8) },
+        LedgerRecord::PacketPaid { shard: HERE, packet: packet_id(8) },
         payment(PaymentId::Share(share(8, 1))),
         payment(PaymentId::Transfer(TransferId(9))),
         payment(PaymentId::Reversal(TransferId(9))),

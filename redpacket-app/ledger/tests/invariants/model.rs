@@ -142,7 +142,7 @@ impl Model {
             }
             Operation::CreditShare(body) => self.credit_share(body),
             Operation::RefundPacket(RefundPacket { packet, payer, money, .. }) => {
-                self.debit_escrow(packet.0, *payer, money.amount)?;
+                self.debit_escrow(packet.bits(), *payer, money.amount)?;
                 *self.balances.entry(payer.0).or_default() += money.amount.0;
                 Ok("booked")
             }
@@ -272,12 +272,12 @@ impl Model {
 
     fn pay_packet(&mut self, body: &PayPacket) -> ModelResult {
         self.check_debit_account(body.payer)?;
-        if self.escrows.contains_key(&body.packet.0) {
+        if self.escrows.contains_key(&body.packet.bits()) {
             return Err(Refusal::PacketExists);
         }
         self.check_available(body.payer, body.money.amount)?;
         self.spend(body.payer, body.money.amount);
-        self.escrows.insert(body.packet.0, (body.payer.0, body.money.amount.0));
+        self.escrows.insert(body.packet.bits(), (body.payer.0, body.money.amount.0));
         Ok("booked")
     }
 
@@ -294,7 +294,7 @@ impl Model {
     }
 
     fn credit_share(&mut self, body: &CreditShare) -> ModelResult {
-        self.debit_escrow(body.share.packet.0, body.payer, body.money.amount)?;
+        self.debit_escrow(body.share.packet.bits(), body.payer, body.money.amount)?;
         let fen = body.money.amount.0;
         if body.to_shard != self.shard {
             self.sent_to_other_shards += fen;

@@ -74,7 +74,7 @@ fn assert_matches_model(shard: &Shard, model: &Model) {
         );
     }
     for (packet, (_, left)) in &model.escrows {
-        assert_eq!(shard.escrow(*packet), *left, "escrow of {packet}");
+        assert_eq!(shard.escrow(*packet >> 8), *left, "escrow of {packet}");
     }
     let sums = shard.host.machine().sums().map(|(_, sums)| sums).next().unwrap_or_default();
     assert_eq!(

@@ -169,7 +169,7 @@ impl Shard {
     }
 
     pub(crate) fn escrow(&self, packet: u128) -> i64 {
-        self.account(AccountKey::Escrow(PacketId(packet))).map_or(0, |account| account.balance.0)
+        self.account(AccountKey::Escrow(packet_id(packet))).map_or(0, |account| account.balance.0)
     }
 
     pub(crate) fn audit(&self) -> ShardAudit {
@@ -214,8 +214,13 @@ pub(crate) fn refused(refusal: Refusal) -> OperationResult {
     Err(refusal)
 }
 
+/// The packet with this number. The lowest byte of its id is zero.
+pub(crate) const fn packet_id(number: u128) -> PacketId {
+    PacketId::new(number << 8)
+}
+
 pub(crate) const fn share(packet: u128, share: u32) -> ShareId {
-    ShareId { packet: PacketId(packet), share }
+    ShareId { packet: packet_id(packet), share }
 }
 
 pub(crate) fn open(account: u128, currency: Currency) -> Operation {
@@ -331,7 +336,7 @@ pub(crate) fn void(id: u128, hold: u128, debit: u128, credit: u128) -> Operation
 pub(crate) fn pay(order: u128, packet: u128, payer: u128, fen: i64) -> Operation {
     Operation::PayPacket(PayPacket {
         order: OrderId(order),
-        packet: PacketId(packet),
+        packet: packet_id(packet),
         payer: AccountId(payer),
         money: Money::cny(fen),
         details: Bytes::from_static(b"good luck"),
@@ -357,7 +362,7 @@ pub(crate) fn credit(
 /// Refunds the rest of a packet.
 pub(crate) fn refund(packet: u128, payer: u128, fen: i64) -> Operation {
     Operation::RefundPacket(RefundPacket {
-        packet: PacketId(packet),
+        packet: packet_id(packet),
         payer: AccountId(payer),
         money: Money::cny(fen),
         is_undone: false,

@@ -15,8 +15,8 @@ use tercet_replica::ShardError;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 
+use super::audit_log::OperatorCall;
 use super::service::ApiService;
-use crate::api::audit_log::OperatorCall;
 use crate::api::health::{self, node_name};
 use crate::app::App;
 use crate::failure::RequestError;

@@ -8,10 +8,10 @@ use redpacket_proto::admin::v1::audits_server::Audits;
 use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest, UnlockReply, UnlockRequest};
 use tonic::{Request, Response, Status};
 
-use super::convert::packet_status;
+use super::audit_log::OperatorCall;
+use super::convert::app_status;
 use super::decode;
 use super::service::ApiService;
-use crate::api::audit_log::OperatorCall;
 use crate::audit::JobState;
 
 #[tonic::async_trait]
@@ -19,11 +19,11 @@ impl Audits for ApiService {
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {
         let (app, AuditRequest { full, job, set }) = (self.app()?, request.into_inner());
         let sets = if let Some(set) = set {
-            vec![SetId(decode::u16_field(set).map_err(packet_status)?)]
+            vec![SetId(decode::u16_field(set).map_err(app_status)?)]
         } else {
-            app.sets.current_ids().await.map_err(packet_status)?
+            app.sets.current_ids().await.map_err(app_status)?
         };
-        let state = app.audits.request(&app.sets, sets, job, full).await.map_err(packet_status)?;
+        let state = app.audits.request(&app.sets, sets, job, full).await.map_err(app_status)?;
         Ok(Response::new(audit_reply(state)))
     }
 
@@ -40,7 +40,7 @@ impl Audits for ApiService {
             .collect();
         let sets = sets.into_iter().collect();
         let state = app.audits.request(&app.sets, sets, request.get_ref().job, is_full).await;
-        let state = state.map_err(packet_status)?;
+        let state = state.map_err(app_status)?;
         let unlocked = match &state {
             JobState::Done(report) => {
                 let call = OperatorCall::begin(
@@ -48,7 +48,7 @@ impl Audits for ApiService {
                     "Unlock",
                     format!("audit passed={}", report.is_ok()),
                 );
-                call.finish(app.unlock_recovered(report).map_err(packet_status))?
+                call.finish(app.unlock_recovered(report).map_err(app_status))?
             }
             JobState::Running { .. } => Vec::new(),
         };

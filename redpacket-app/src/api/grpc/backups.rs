@@ -16,8 +16,8 @@ use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{ExportPart, ShardError};
 use tonic::{Request, Response, Status};
 
+use super::audit_log::OperatorCall;
 use super::service::ApiService;
-use crate::api::audit_log::OperatorCall;
 
 #[tonic::async_trait]
 impl Backups for ApiService {

@@ -8,10 +8,10 @@ use redpacket_proto::admin::v1::{DegradeReply, DegradeRequest};
 use tercet_proto::outcome::{API_REFUSALS, Hint, refused, unknown};
 use tonic::{Code, Request, Response, Status};
 
+use super::audit_log::OperatorCall;
 use super::convert::Reply;
 use super::service::ApiService;
 use crate::access::degradation::DegradationError;
-use crate::api::audit_log::OperatorCall;
 use crate::failure::RequestError;
 
 #[tonic::async_trait]

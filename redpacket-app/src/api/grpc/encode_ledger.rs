@@ -10,7 +10,7 @@ use redpacket_proto::ledger::v1::{
 
 use super::convert::wire_id;
 use super::decode::wire_line_kind;
-use super::encode_packet::transfer_id;
+use crate::tenpay::statement::transfer_id;
 use crate::tenpay::transfer_batch::TimedResult;
 
 pub(super) const fn account_kind(kind: CustomerKind) -> AccountKind {
@@ -49,7 +49,7 @@ pub(super) fn suspense_item(
         amount_fen: credit.money.amount.0,
         currency: u32::from(credit.money.currency.0),
         source: credit.source.0,
-        transfer: transfer_id(credit.payment_id.incoming_key(credit.source)),
+        transfer: wire_id(transfer_id(credit.payment_id.incoming_key(credit.source)).0),
         refusal: u32::from(credit.reason.number()),
         text: credit.reason.to_string(),
         suspended_ms: credit.since.0,
@@ -65,7 +65,7 @@ pub(super) fn statement_line(
         if entry.debit == AccountKey::Customer(account) { entry.credit } else { entry.debit };
     StatementLine {
         number: line.number.0,
-        transfer: transfer_id(entry.key),
+        transfer: wire_id(transfer_id(entry.key).0),
         other: account_id(counterparty),
         amount_fen: line.change.0,
         balance_fen: line.balance.0,
@@ -86,7 +86,7 @@ pub(super) fn posting(
 ) -> Posting {
     Posting {
         number: number.0,
-        transfer: transfer_id(entry.key),
+        transfer: wire_id(transfer_id(entry.key).0),
         debit: account_id(entry.debit),
         credit: account_id(entry.credit),
         amount_fen: entry.money.amount.0,
@@ -104,7 +104,7 @@ pub(super) fn posting(
 /// Reconstructs the request of a booked transfer from its journal entry.
 pub(super) fn transfer_request(entry: &JournalEntry) -> TransferRequest {
     TransferRequest {
-        id: transfer_id(entry.key),
+        id: wire_id(transfer_id(entry.key).0),
         debit: account_id(entry.debit),
         credit: account_id(entry.credit),
         amount_fen: entry.money.amount.0,
@@ -127,7 +127,7 @@ fn memo(memo: u128) -> Bytes {
 fn account_id(key: AccountKey) -> Bytes {
     wire_id(match key {
         AccountKey::Customer(account) => account.0,
-        AccountKey::Escrow(packet) => packet.0,
+        AccountKey::Escrow(packet) => packet.bits(),
         AccountKey::Clearing(shard, _) => u128::from(shard.0),
         AccountKey::Issue(currency) | AccountKey::Suspense(currency) => u128::from(currency.0),
     })

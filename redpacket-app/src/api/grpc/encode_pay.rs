@@ -10,7 +10,7 @@ use crate::pay::merchant_orders::OrderView;
 use crate::pay::merchant_refunds::RefundView;
 use crate::tenpay::settlement::SettlementState;
 
-pub(in crate::api) fn order(view: &OrderView) -> wire::Order {
+pub(super) fn order(view: &OrderView) -> wire::Order {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let (state, payment) = match view.state() {
         OrderState::Open => (wire::OrderState::Open, None),
@@ -35,7 +35,7 @@ pub(in crate::api) fn order(view: &OrderView) -> wire::Order {
     }
 }
 
-pub(super) const fn state(state: SettlementState) -> MoneyState {
+const fn state(state: SettlementState) -> MoneyState {
     match state {
         SettlementState::Settled => MoneyState::Arrived,
         SettlementState::InTransit => MoneyState::InTransit,

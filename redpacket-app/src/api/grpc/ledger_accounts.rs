@@ -16,6 +16,7 @@ use tercet_machine::TimestampMs;
 use super::convert::home_of;
 use super::decode;
 use super::encode_ledger as encode;
+use crate::api::fields::page_size;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{MAX_LEDGER_PAGE, MAX_STALE_MS};
@@ -126,7 +127,7 @@ pub(super) async fn statement(
         before: optional_time(request.before_ms),
         kinds: request.kinds().map(decode::line_kind).collect::<Result<_, _>>()?,
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
-        limit: decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?,
+        limit: page_size(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
     let page = set.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
     Ok(StatementReply {

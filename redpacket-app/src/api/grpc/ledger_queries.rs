@@ -24,6 +24,7 @@ use super::convert::{home_of, set_of_ledger};
 use super::convert::{ledger_status, wire_id};
 use super::decode;
 use super::encode_ledger as encode;
+use crate::api::fields::page_size;
 use crate::app::App;
 use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_LEDGER_PAGE};
@@ -34,7 +35,7 @@ const DEFAULT_JOURNAL_PAGE: u32 = 100;
 
 pub(super) async fn journal(app: &App, request: &JournalRequest) -> Result<JournalReply, Failure> {
     let limit = if request.limit == 0 { DEFAULT_JOURNAL_PAGE } else { request.limit };
-    let limit = decode::limit(limit, MAX_LEDGER_PAGE as usize)?;
+    let limit = page_size(limit, MAX_LEDGER_PAGE as usize)?;
     let from = JournalNumber(request.from.max(1));
     let set = set_of_ledger(app, request.shard).await?;
     let read = set.shards.ledger.read_linearizable(|state| {
@@ -121,7 +122,7 @@ pub(super) async fn list_suspense_items(
     app: &App,
     request: &ListSuspenseItemsRequest,
 ) -> Result<ListSuspenseItemsReply, Failure> {
-    let limit = decode::limit(request.limit, MAX_LEDGER_PAGE as usize)?;
+    let limit = page_size(request.limit, MAX_LEDGER_PAGE as usize)?;
     let after = JournalNumber(request.after);
     let set = set_of_ledger(app, request.shard).await?;
     let read = set

@@ -24,7 +24,7 @@ use super::{
     ledger_accounts as accounts, ledger_batch as batch, ledger_holds as holds,
     ledger_limits as limits, ledger_queries as queries, ledger_transfers as transfers,
 };
-use crate::api::audit_log::AuditedCall;
+use crate::api::audit_log::{AuditedCall, LoggedFailure};
 use crate::app::App;
 use crate::failure::Failure;
 
@@ -192,7 +192,7 @@ impl ApiService {
             id.iter().take(size_of::<u128>()).map(|byte| format!("{byte:02x}")).collect();
         let (caller, address) = (self.program_name(request), convert::address(request));
         AuditedCall { caller, address, operation, subject: &subject }
-            .log_change(reply.as_ref().err());
+            .log_change(reply.as_ref().err().map(LoggedFailure::from));
         reply
     }
 

@@ -5,8 +5,6 @@ use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Currency, Effect, ExternalTransfer, IdempotencyKey,
     LedgerView, Operation, PaymentId, RetrySuspenseItem,
 };
-use redpacket_packets::PacketId;
-use redpacket_packets::SetId;
 use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
 use tercet_machine::TimestampMs;
 
@@ -85,12 +83,12 @@ pub(super) async fn retry_suspense_item(
     let retry = RetrySuspenseItem { id, item: item_number, account, to_shard, currency };
     let reply = book(&set, Operation::RetrySuspenseItem(retry)).await?;
     if let Some(PaymentId::Share(share)) = item.map(|credit| credit.payment_id)
-        && SetId::of(share.packet.0) == set.shards.id
+        && share.packet.set() == set.shards.id
         && let Ok(number) = u16::try_from(share.share)
     {
         // Update the status now, or the phone would show "waiting" until the sweep queues the
         // credit again.
-        set.credit_status.mark_credited_later(PacketId::new(share.packet.0), number);
+        set.credit_status.mark_credited_later(share.packet, number);
     }
     Ok(reply)
 }

@@ -13,9 +13,9 @@ use tercet_replica::{MemberChange, MemberError, RaftNode};
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
+use super::audit_log::OperatorCall;
 use super::convert::Reply;
 use super::service::ApiService;
-use crate::api::audit_log::OperatorCall;
 use crate::failure::RequestError;
 
 impl ApiService {

@@ -1,22 +1,22 @@
-//! The gRPC server: red packets, payments, the ledger, administration, health checks and
+//! The gRPC server: merchants' orders, the ledger, administration, health checks and
 //! reflection. The other nodes replicate over the same port.
 //!
 //! ```text
 //!  connection ─> connection limits ─┬─> certificate of a node ─> Replication
 //!                                   └─> authentication, memory limits ─┬─> admin, health, reflection
-//!                                                                      └─> timeout ─> forwarding ─> RedPacket, Ledger, Merchants, Wallet
+//!                                                                      └─> timeout ─> forwarding ─> Ledger, Merchants
 //! ```
 
 mod admin;
+mod audit_log;
 mod audits;
-pub(super) mod authentication;
+mod authentication;
 mod backups;
 pub(super) mod convert;
-pub(super) mod decode;
+mod decode;
 mod degradation;
 mod encode_ledger;
-pub(super) mod encode_packet;
-pub(super) mod encode_pay;
+mod encode_pay;
 mod ledger_accounts;
 mod ledger_batch;
 mod ledger_holds;
@@ -27,26 +27,21 @@ mod ledger_transfers;
 mod members;
 mod merchant_service;
 mod packed_batch;
-mod packet_service;
 mod risk_client;
 mod service;
-mod wallet_service;
 
 pub(crate) use ledger_queries::encode_journal;
 pub(crate) use risk_client::risk_client;
-pub(crate) use service::ApiService;
 
 use std::sync::Arc;
 
-use authentication::{Authentication, authenticate};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use redpacket_proto::admin::v1::audits_server::AuditsServer;
 use redpacket_proto::admin::v1::degradation_server::DegradationServer;
 use redpacket_proto::ledger::v1::ledger_server::LedgerServer;
-use redpacket_proto::packet::v1::red_packet_server::RedPacketServer;
-use redpacket_proto::pay::v1::{merchants_server::MerchantsServer, wallet_server::WalletServer};
+use redpacket_proto::pay::v1::merchants_server::MerchantsServer;
 use tercet_net::{ConnectionLimiter, Incoming, Shutdown};
 use tercet_proto::FILE_DESCRIPTOR_SET;
 use tercet_proto::admin::v1::members_server::MembersServer;
@@ -62,6 +57,9 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tracing::Instrument as _;
 
+use self::authentication::authenticate;
+use self::service::ApiService;
+use super::authentication::Authentication;
 use super::forwarding::{EntryNode, Protocol, forward};
 use crate::app::AppCell;
 use crate::limits::{
@@ -83,17 +81,15 @@ pub(crate) async fn serve(
         .build_v1()
         .map_err(|error| error.to_string())?;
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<RedPacketServer<ApiService>>().await;
     health.set_serving::<LedgerServer<ApiService>>().await;
     let announced = shutdown.announced();
     tokio::spawn(async move {
         announced.await;
         health.set_service_status("", ServingStatus::NotServing).await;
-        health.set_not_serving::<RedPacketServer<ApiService>>().await;
         health.set_not_serving::<LedgerServer<ApiService>>().await;
     });
-    let api = ApiService::new(app_cell);
-    let authentication = Arc::new(Authentication::new(api.clone(), acceptor.is_plain()));
+    let api = ApiService::new(Arc::clone(&app_cell));
+    let authentication = Arc::new(Authentication::new(Arc::clone(&app_cell), acceptor.is_plain()));
     let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);
     let connections = futures::stream::unfold(incoming, async |mut incoming| {
         let stream = incoming.next().await?;
@@ -101,9 +97,12 @@ pub(crate) async fn serve(
     });
     let degradation =
         DegradationServer::new(api.clone()).max_decoding_message_size(MAX_DEGRADE_REQUEST_BYTES);
-    let entry =
-        EntryNode { api: api.clone(), protocol: Protocol::Grpc, shutdown: shutdown.clone() };
-    let routes = calls(&api)
+    let entry = EntryNode {
+        app_cell: Arc::clone(&app_cell),
+        protocol: Protocol::Grpc,
+        shutdown: shutdown.clone(),
+    };
+    let routes = calls(&app_cell)
         .layer(from_fn_with_state(entry, forward))
         .layer(from_fn_with_state(shutdown, with_timeout));
     let routes =
@@ -134,11 +133,10 @@ pub(crate) async fn serve(
 }
 
 /// The services whose calls belong to a set.
-pub(super) fn calls(api: &ApiService) -> axum::Router {
-    Routes::new(RedPacketServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
-        .add_service(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
-        .add_service(MerchantsServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
-        .add_service(WalletServer::new(api.clone()).max_decoding_message_size(MAX_REQUEST_BYTES))
+pub(super) fn calls(app_cell: &AppCell) -> axum::Router {
+    let api = ApiService::new(Arc::clone(app_cell));
+    Routes::new(LedgerServer::new(api.clone()).max_decoding_message_size(MAX_WIRE_BYTES))
+        .add_service(MerchantsServer::new(api).max_decoding_message_size(MAX_REQUEST_BYTES))
         .into_axum_router()
 }
 

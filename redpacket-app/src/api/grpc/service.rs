@@ -3,23 +3,23 @@
 
 use std::sync::Arc;
 
-use tercet_proto::outcome::{Hint, not_applied};
 use tonic::Status;
 
-use crate::app::{App, AppCell};
+use super::convert::app_status;
+use crate::app::{App, AppCell, started};
 
 #[derive(Clone)]
-pub(crate) struct ApiService {
+pub(super) struct ApiService {
     app_cell: AppCell,
 }
 
 impl ApiService {
-    pub(crate) const fn new(app_cell: AppCell) -> Self {
+    pub(super) const fn new(app_cell: AppCell) -> Self {
         Self { app_cell }
     }
 
     /// The node's services. Errors: "not applied" while the node is starting.
-    pub(in crate::api) fn app(&self) -> Result<&Arc<App>, Status> {
-        self.app_cell.get().ok_or_else(|| not_applied("the node is starting", Hint::default()))
+    pub(super) fn app(&self) -> Result<&Arc<App>, Status> {
+        started(&self.app_cell).map_err(app_status)
     }
 }

@@ -1,21 +1,19 @@
 //! Accounts in the phone API: sign-up, sign-in, sessions, passkeys and recovery.
 
-use axum::extract::State;
 use redpacket_packets::UserId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_telemetry::AuditKind;
-use tonic::Status;
 
-use super::json::{self, JsonReply, id, id_to_hex, object, to_hex};
-use super::phone_api::PhoneQuery;
-use super::request::{Get, HttpCall, Post};
+use super::call::HttpCall;
+use super::decode::{self, PhoneCommand, PhoneQuery};
+use super::json::{self, JsonReply, empty_reply, id_to_hex, object, to_hex};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::sign_in::{self, SignInForm};
-use crate::api::audit_log::{AuditedCall, log_credential_change, may_have_happened, user_name};
-use crate::api::grpc::convert::packet_status;
-use crate::api::grpc::{ApiService, decode};
+use crate::api::audit_log::{
+    AuditedCall, LoggedFailure, log_credential_change, may_have_happened, user_name,
+};
 use crate::app::App;
 use crate::failure::{Failure, after_commit};
 use crate::packet::users::name_of;
@@ -23,7 +21,7 @@ use crate::packet::users::name_of;
 /// The body of a `POST`. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct AccountCommand {
+struct AccountCommand {
     user: String,
     password: String,
     new_password: String,
@@ -37,10 +35,6 @@ pub(super) struct AccountCommand {
     /// The browser's WebAuthn response.
     credential: Value,
     device: String,
-}
-
-fn empty_reply() -> JsonReply {
-    json::reply(serde_json::Map::new())
 }
 
 async fn session_reply(app: &App, session: UserSession) -> JsonReply {
@@ -59,79 +53,99 @@ fn log_sign_in(
     (operation, kind): (&str, AuditKind),
     named_user: impl FnOnce() -> Option<UserId>,
     session: Result<UserSession, Failure>,
-) -> Result<UserSession, Status> {
-    let session = session.map_err(packet_status);
-    let (user, failure) =
-        (session.as_ref().ok().map(|session| session.user), session.as_ref().err());
+) -> Result<UserSession, Failure> {
+    let user = session.as_ref().ok().map(|session| session.user);
+    let failure = session.as_ref().err().map(LoggedFailure::from);
     let [caller, subject] =
         [user, user.or_else(named_user)].map(|user| user.map(user_name).unwrap_or_default());
-    let kind = if may_have_happened(failure) { kind } else { AuditKind::Unauthenticated };
-    AuditedCall { caller: &caller, address: call.address, operation, subject: &subject }
+    let kind = if may_have_happened(failure.as_ref()) { kind } else { AuditKind::Unauthenticated };
+    AuditedCall { caller: &caller, address: call.address(), operation, subject: &subject }
         .log(kind, failure);
     session
 }
 
 /// Logs a change of a user's credentials, and replies to it.
-fn change_reply(
+pub(super) fn change_reply(
     call: &HttpCall,
     user: UserId,
     operation: &str,
     changed: Result<(), Failure>,
 ) -> JsonReply {
-    let changed = changed.map_err(packet_status);
-    log_credential_change(user, call.address, operation, changed.as_ref().err());
+    log_credential_change(user, call.address(), operation, changed.as_ref().err());
     changed?;
     empty_reply()
 }
 
 /// The settings that the page needs before a sign-in.
-pub(super) async fn settings(State(api): State<ApiService>) -> JsonReply {
-    let app = api.app()?;
+pub(super) async fn settings(call: HttpCall) -> JsonReply {
+    let app = &call.app;
     let origin = app.origin.as_ref().map(|origin| &origin.url);
     json::reply(
         object! { origin: origin, sets: app.sets.count(), can_top_up: app.check_funding(1, None).is_ok() },
     )
 }
 
-pub(super) async fn sign_up(Post(call, form): Post<SignInForm>) -> JsonReply {
-    let app = call.api.app()?;
-    let session = sign_in::sign_up(app, &form, call.address).await;
+/// Registers a user of a program, which authenticates its users itself. A repeat only begins
+/// another session.
+pub(super) async fn register(call: HttpCall) -> JsonReply {
+    let command: PhoneCommand = call.body()?;
+    let app = &call.app;
+    app.sessions.check_program(call.token())?;
+    let user = decode::user(&command.user)?;
+    let set = app.sets.home(user.set()).await?;
+    let _admitted = app.admission.admit(RequestClass::List, user)?;
+    app.check_funding(command.fund_fen, call.token())?;
+    set.register(user, &command.name, command.fund_fen).await?;
+    let session = set.logins.begin_session(user, "", |_| Ok(())).await.map_err(after_commit)?;
+    json::reply(
+        object! { account: id_to_hex(user.account().0), token: app.sessions.issue(&session) },
+    )
+}
+
+pub(super) async fn sign_up(call: HttpCall) -> JsonReply {
+    let form: SignInForm = call.body()?;
+    let app = &call.app;
+    let session = sign_in::sign_up(app, &form, call.address()).await;
     let session =
         log_sign_in(&call, ("SignUp", AuditKind::Read), || form.named_user(app), session)?;
     session_reply(app, session).await
 }
 
-pub(super) async fn sign_in(Post(call, form): Post<SignInForm>) -> JsonReply {
-    let app = call.api.app()?;
-    let session = sign_in::sign_in(app, &form, call.address).await;
+pub(super) async fn sign_in(call: HttpCall) -> JsonReply {
+    let form: SignInForm = call.body()?;
+    let app = &call.app;
+    let session = sign_in::sign_in(app, &form, call.address()).await;
     let session =
         log_sign_in(&call, ("SignIn", AuditKind::Read), || form.named_user(app), session)?;
     session_reply(app, session).await
 }
 
-pub(super) async fn recover(Post(call, form): Post<SignInForm>) -> JsonReply {
-    let app = call.api.app()?;
-    let session = sign_in::recover(app, &form, call.address).await;
+pub(super) async fn recover(call: HttpCall) -> JsonReply {
+    let form: SignInForm = call.body()?;
+    let app = &call.app;
+    let session = sign_in::recover(app, &form, call.address()).await;
     let session =
         log_sign_in(&call, ("Recover", AuditKind::Change), || form.named_user(app), session)?;
     session_reply(app, session).await
 }
 
-pub(super) async fn begin_passkey_sign_in(State(api): State<ApiService>) -> JsonReply {
-    json::reply(json!(api.app()?.passkeys.begin_sign_in()?))
+pub(super) async fn begin_passkey_sign_in(call: HttpCall) -> JsonReply {
+    json::reply(json!(call.app.passkeys.begin_sign_in()?))
 }
 
-pub(super) async fn sign_in_with_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
-    app.admission.check_sign_in(call.address)?;
+pub(super) async fn sign_in_with_passkey(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
+    let app = &call.app;
+    app.admission.check_sign_in(call.address())?;
     let response = (command.ceremony.as_str(), &command.credential);
     let session = app.passkeys.finish_sign_in(&app.sets, response, &command.device).await;
     let session = log_sign_in(&call, ("SignInWithPasskey", AuditKind::Read), || None, session)?;
     session_reply(app, session).await
 }
 
-pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
-    let app = call.api.app()?;
+pub(super) async fn account(call: HttpCall) -> JsonReply {
+    let query: PhoneQuery = call.query()?;
+    let app = &call.app;
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
     let (login, has_pay_password) =
         (set.logins.get(user).await?, set.passwords.is_set(user).await?);
@@ -159,13 +173,14 @@ pub(super) async fn account(Get(call, query): Get<PhoneQuery>) -> JsonReply {
 
 /// Ends sessions. The field `session` selects them: empty for the caller's own, an id for that
 /// session, or "others" for all except the caller's.
-pub(super) async fn sign_out(Post(call, command): Post<AccountCommand>) -> JsonReply {
+pub(super) async fn sign_out(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let current_session_id = call.session(user)?.map(|session| session.id);
     let (selected, keeps_only_selected) = match command.session.as_str() {
         "" => (current_session_id, false),
         "others" => (current_session_id, true),
-        session => (Some(decode::id(&id(session))?), false),
+        session => (Some(decode::id(session)?), false),
     };
     let update = set.logins.update(user, |login, _| {
         login.sessions.retain(|stored| {
@@ -178,7 +193,8 @@ pub(super) async fn sign_out(Post(call, command): Post<AccountCommand>) -> JsonR
     empty_reply()
 }
 
-pub(super) async fn change_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
+pub(super) async fn change_password(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let caller = (user, call.session(user)?.map(|session| session.id));
     let changed =
@@ -186,7 +202,8 @@ pub(super) async fn change_password(Post(call, command): Post<AccountCommand>) -
     change_reply(&call, user, "ChangePassword", changed)
 }
 
-pub(super) async fn replace_recovery_code(Post(call, command): Post<AccountCommand>) -> JsonReply {
+pub(super) async fn replace_recovery_code(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let passwords = (command.password.as_str(), command.pay_password.as_str());
     let changed =
@@ -194,22 +211,25 @@ pub(super) async fn replace_recovery_code(Post(call, command): Post<AccountComma
     change_reply(&call, user, "ReplaceRecoveryCode", changed)
 }
 
-pub(super) async fn reset_pay_password(Post(call, command): Post<AccountCommand>) -> JsonReply {
+pub(super) async fn reset_pay_password(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let codes = (command.recovery_code.as_str(), command.new_recovery_code.as_str());
     let reset = sign_in::reset_pay_password(&set, user, codes, &command.pay_password);
     change_reply(&call, user, "ResetPayPassword", reset.await)
 }
 
-pub(super) async fn begin_adding_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
+pub(super) async fn begin_adding_passkey(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
+    let app = &call.app;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let login = sign_in::confirm(&set, user, &command.password).await?;
     json::reply(json!(app.passkeys.begin_registration(user, &login)?))
 }
 
-pub(super) async fn add_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
-    let app = call.api.app()?;
+pub(super) async fn add_passkey(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
+    let app = &call.app;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let response = (command.ceremony.as_str(), &command.credential);
     let changed =
@@ -217,7 +237,8 @@ pub(super) async fn add_passkey(Post(call, command): Post<AccountCommand>) -> Js
     change_reply(&call, user, "AddPasskey", changed)
 }
 
-pub(super) async fn remove_passkey(Post(call, command): Post<AccountCommand>) -> JsonReply {
+pub(super) async fn remove_passkey(call: HttpCall) -> JsonReply {
+    let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let remove = async {
         sign_in::confirm(&set, user, &command.password).await?;

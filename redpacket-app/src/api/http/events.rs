@@ -15,30 +15,29 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
-use futures::{Stream, StreamExt as _};
-use redpacket_packets::lists::{ListPage, PacketItem};
+use axum::response::{IntoResponse as _, Sse};
+use futures::StreamExt as _;
+use redpacket_packets::lists::ListPage;
 use redpacket_packets::{ChatId, UserId};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_net::Shutdown;
 use tokio::time::{Instant, sleep_until};
 
-use super::json::{self, ErrorResponse, id_to_hex, list, object, to_hex};
-use super::phone_api::{PhoneQuery, timeline_chat};
-use super::request::Get;
+use super::call::HttpCall;
+use super::chat_api::timeline_chat;
+use super::decode::PhoneQuery;
+use super::json::{self, JsonReply, id_to_hex, list, object, to_hex};
 use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::subscribers::Subscriber;
-use crate::api::grpc::encode_packet;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
 use crate::packet::lists::PageRequest;
 use crate::packet::timeline::{TimelineItem, read_timeline};
-use crate::packet::user_state::{ListedItem, UserState, read_state};
+use crate::packet::user_state::{UserState, read_state};
 use crate::sets::Set;
 
 /// Bytes of the digest in an event's id.
@@ -67,11 +66,10 @@ struct EventStream {
     changes: Option<u64>,
 }
 
-pub(super) async fn subscribe(
-    Extension(shutdown): Extension<Shutdown>,
-    Get(call, query): Get<PhoneQuery>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ErrorResponse> {
-    let app = call.api.app()?;
+pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
+    let query: PhoneQuery = call.query()?;
+    let app = &call.app;
+    let shutdown = call.head.extensions.get::<Shutdown>().cloned().unwrap_or_default();
     // The stream shows whether a credit has arrived, so it is admitted as a money request. Its
     // permit is released before the stream begins.
     let (admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
@@ -83,7 +81,7 @@ pub(super) async fn subscribe(
     drop(admitted);
     let subscriber = app.subscribers.add(user)?;
     let last_event_id =
-        call.headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+        call.head.headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     let stream = EventStream {
         app: Arc::clone(app),
         set: Arc::clone(&set),
@@ -99,7 +97,7 @@ pub(super) async fn subscribe(
     };
     let events = futures::stream::unfold(stream, |mut stream| async move {
         let event = stream.next().await?;
-        Some((Ok(event), stream))
+        Some((Ok::<_, Infallible>(event), stream))
     });
     // At a shutdown, or when the set leaves this node, the stream ends. The phone opens another one.
     let end = async move {
@@ -108,7 +106,7 @@ pub(super) async fn subscribe(
             () = set.shards.closed() => {}
         }
     };
-    Ok(Sse::new(events.take_until(end)).keep_alive(KeepAlive::default()))
+    Ok(Sse::new(events.take_until(end)).keep_alive(KeepAlive::default()).into_response())
 }
 
 impl EventStream {
@@ -174,23 +172,15 @@ fn encode(
     timeline: Option<ListPage<TimelineItem>>,
     user: UserId,
 ) -> impl Serialize {
-    let packet = |(cursor, item): ListedItem<PacketItem>| {
-        json::packet(encode_packet::item(cursor.packet, &item))
-    };
     object! {
-        balance: state.balance.map(|balance| object! {
-            balance_fen: balance.booked, held_fen: balance.held, pending_fen: balance.pending,
-            pending_credits: balance.pending_credits,
-        }),
-        received: list(state.received, |(cursor, item)| {
-            json::received(encode_packet::received(cursor.packet, user, &item))
-        }),
-        sent: list(state.sent, packet),
-        direct: list(state.direct, packet),
+        balance: state.balance.as_ref().map(json::balance),
+        received: list(state.received, |received| json::received(received, user)),
+        sent: list(state.sent, json::listed_packet),
+        direct: list(state.direct, json::listed_packet),
         chats_next: json::next_id_cursor(&state.chats, |(id, ..)| id.0),
         chats: list(state.chats, |(id, chat, newest)| object! {
             chat: id_to_hex(id.0), name: chat.name, members: chat.members,
-            newest: newest.map(packet),
+            newest: newest.map(json::listed_packet),
         }),
         timeline: timeline.map(|page| json::timeline(page, user)),
     }

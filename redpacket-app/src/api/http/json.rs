@@ -1,30 +1,32 @@
-//! Converts between the JSON of the HTTP API and the messages of the gRPC services. Ids are 32
-//! hexadecimal digits, amounts are in fen, times in milliseconds since 1970.
+//! Encodes the replies of the HTTP API. Ids are 32 hexadecimal digits, amounts are in fen, times in
+//! milliseconds since 1970. Passphrases and their hashes are never encoded.
 
 use axum::Json;
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
+use axum::response::{IntoResponse as _, Response};
 use qrcode::QrCode;
 use qrcode::render::svg;
+use redpacket_ledger::OrderState;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use redpacket_packets::lists::{ListCursor, ListPage};
-use redpacket_packets::{ChatId, UserId};
-use redpacket_proto::packet::v1::{
-    Chat, Claim, CreditState, GetPacketReply, GrabReply, OrderReply, Packet, PacketKind,
-    PacketState, Received, YearTotals,
+use redpacket_packets::lists::{ListCursor, ListPage, PacketItem};
+use redpacket_packets::read::PacketView;
+use redpacket_packets::{
+    Chat, ChatId, Claim, Credit, Packet, PacketId, PacketPhase, PacketProgress, PacketType, UserId,
+    credit_id,
 };
-use redpacket_proto::pay::v1::{Order, OrderState};
 use serde::Serialize;
-use tercet_proto::outcome::{API_REFUSALS, Hint, Outcome, outcome_of};
-use tonic::{Code, Status};
+use tercet_machine::Layout as _;
 
-use crate::api::grpc::convert::HOME_SET;
-use crate::api::grpc::convert::{packet_status, wire_cursor};
-use crate::api::grpc::{decode, encode_packet};
-use crate::failure::{Failure, RequestError};
+use super::error::ErrorResponse;
+use crate::failure::RequestError;
 use crate::limits::MAX_QR_TEXT_BYTES;
+use crate::packet::chats::ChatView;
+use crate::packet::lists::ReceivedShare;
+use crate::packet::settle::CreditStatus;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
+use crate::packet::user_state::ListedItem;
+use crate::pay::merchant_orders::OrderView;
+use crate::pay::packet_order::{PacketOrderState, PacketOrderStatus};
+use crate::tenpay::accounts::Balance;
 
 /// A JSON object with these members. Unlike `json!` it builds no tree, which would cost more than
 /// the rest of a read.
@@ -49,85 +51,14 @@ pub(super) fn reply(body: impl Serialize) -> JsonReply {
     Ok(Json(body).into_response())
 }
 
+/// The response of a call that has succeeded and returns nothing.
+pub(super) fn empty_reply() -> JsonReply {
+    reply(serde_json::Map::new())
+}
+
 /// Converts each item of a list.
 pub(super) fn list<T, U>(items: impl IntoIterator<Item = T>, convert: impl Fn(T) -> U) -> Vec<U> {
     items.into_iter().map(convert).collect()
-}
-
-/// The response of a failed call. Its field `outcome` states whether the call was refused, was not
-/// applied, or may have been applied.
-pub(in crate::api) struct ErrorResponse(pub(super) Status);
-
-impl From<Status> for ErrorResponse {
-    fn from(status: Status) -> Self {
-        Self(status)
-    }
-}
-
-impl From<Failure> for ErrorResponse {
-    fn from(failure: Failure) -> Self {
-        Self(packet_status(failure))
-    }
-}
-
-impl From<RequestError> for ErrorResponse {
-    fn from(error: RequestError) -> Self {
-        Self(packet_status(error))
-    }
-}
-
-impl IntoResponse for ErrorResponse {
-    fn into_response(self) -> Response {
-        if let Some(set) = self.0.metadata().as_ref().get(HOME_SET) {
-            return (StatusCode::MISDIRECTED_REQUEST, [(HOME_SET, set.clone())]).into_response();
-        }
-        let outcome = outcome_of(&self.0);
-        let (status, refusal, retry_after) = match &outcome {
-            Outcome::Refused { number } => {
-                (refused_status(*number, self.0.code()), Some(*number), None)
-            }
-            Outcome::NotApplied(Hint { retry_after: None, .. }) => {
-                (StatusCode::SERVICE_UNAVAILABLE, None, None)
-            }
-            Outcome::NotApplied(hint) => (StatusCode::TOO_MANY_REQUESTS, None, hint.retry_after),
-            Outcome::Unknown(hint) => (StatusCode::GATEWAY_TIMEOUT, None, hint.retry_after),
-        };
-        let after_ms =
-            retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
-        let body = object! {
-            outcome: outcome.name(), refusal: refusal, text: self.0.message(), retry_after_ms: after_ms,
-        };
-        let mut response = (status, Json(body)).into_response();
-        // `Retry-After` is in whole seconds, so round up.
-        let seconds = after_ms.map(|ms| HeaderValue::from(ms.div_ceil(1000)));
-        response.headers_mut().extend(seconds.map(|seconds| (header::RETRY_AFTER, seconds)));
-        response
-    }
-}
-
-fn refused_status(number: u16, code: Code) -> StatusCode {
-    let number_of = |refusal: RequestError| API_REFUSALS + refusal.number();
-    if number == number_of(RequestError::BadToken) {
-        return StatusCode::UNAUTHORIZED;
-    }
-    if number == number_of(RequestError::BodyTooLarge) {
-        return StatusCode::PAYLOAD_TOO_LARGE;
-    }
-    match code {
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::InvalidArgument => StatusCode::BAD_REQUEST,
-        _ => StatusCode::CONFLICT,
-    }
-}
-
-/// Parses an id of 32 hexadecimal digits. Invalid input becomes an empty id, which the service
-/// refuses.
-pub(super) fn id(digits: &str) -> Bytes {
-    match u128::from_str_radix(digits, 16) {
-        Ok(id) if digits.len() == 32 => Bytes::copy_from_slice(&id.to_be_bytes()),
-        _ => Bytes::new(),
-    }
 }
 
 /// Formats an id as 32 hexadecimal digits.
@@ -141,139 +72,201 @@ pub(super) fn next_id_cursor<T>(page: &[T], id: impl Fn(&T) -> u128) -> String {
     last.map_or_else(String::new, |last| id_to_hex(id(last)))
 }
 
-/// The last id of the previous page, or `None` for the first page. Refuses: `BadId`.
-pub(super) fn id_cursor(cursor: &str) -> Result<Option<u128>, RequestError> {
-    (!cursor.is_empty()).then(|| decode::id(&id(cursor))).transpose()
-}
-
 /// Formats bytes as hexadecimal digits.
 pub(super) fn to_hex(bytes: &[u8]) -> String {
     const_hex::encode(bytes)
 }
 
-/// Parses the hexadecimal digits of a cursor. Refuses: `BadField`.
-pub(super) fn cursor(digits: &str) -> Result<Bytes, RequestError> {
-    const_hex::decode(digits).map(Bytes::from).map_err(|_| RequestError::BadField)
+/// The cursor of the next page. It is empty if there is no next page.
+pub(super) fn next_cursor(cursor: Option<ListCursor>) -> String {
+    cursor.map_or_else(String::new, |cursor| to_hex(&cursor.to_bytes()))
 }
 
-pub(super) fn packet_kind(name: &str) -> PacketKind {
-    match name {
-        "direct" => PacketKind::Direct,
-        "equal" => PacketKind::GroupEqual,
-        "lucky" => PacketKind::GroupLucky,
-        "exclusive" => PacketKind::Exclusive,
-        _ => PacketKind::Unspecified,
+pub(super) fn balance(balance: &Balance) -> impl Serialize + use<> {
+    object! {
+        balance_fen: balance.booked,
+        held_fen: balance.held,
+        pending_fen: balance.pending,
+        pending_credits: balance.pending_credits,
     }
 }
 
-const fn kind_name(kind: PacketKind) -> &'static str {
+const fn kind_name(kind: &PacketType) -> &'static str {
     match kind {
-        PacketKind::Direct => "direct",
-        PacketKind::GroupEqual => "equal",
-        PacketKind::GroupLucky => "lucky",
-        PacketKind::Exclusive => "exclusive",
-        PacketKind::Unspecified => "",
+        PacketType::Direct { .. } => "direct",
+        PacketType::GroupEqual { .. } => "equal",
+        PacketType::GroupLucky { .. } => "lucky",
+        PacketType::Exclusive { .. } => "exclusive",
     }
 }
 
-pub(super) fn claim(claim: Claim) -> impl Serialize {
-    let credit = match claim.credit() {
-        CreditState::Arrived => "arrived",
-        CreditState::Waiting => "waiting",
-        CreditState::Unknown => "unknown",
-        CreditState::Unspecified => "",
+/// A claimed share.
+#[derive(Serialize)]
+pub(super) struct ClaimJson {
+    user: String,
+    /// Only the details of a packet have the user's name.
+    name: String,
+    share: u16,
+    fen: i64,
+    claimed_ms: u64,
+    credit: &'static str,
+    credit_id: String,
+}
+
+/// The share in the reply to an open, or to a grab, which does not know the status of its credit.
+pub(super) fn own_claim(credit: &Credit, status: Option<CreditStatus>) -> ClaimJson {
+    ClaimJson {
+        user: id_to_hex(credit.user.0),
+        name: String::new(),
+        share: credit.share,
+        fen: credit.fen.0,
+        claimed_ms: credit.claimed.0,
+        credit: match status {
+            Some(CreditStatus::Arrived) => "arrived",
+            Some(CreditStatus::Waiting) => "waiting",
+            Some(CreditStatus::Unknown) => "unknown",
+            None => "",
+        },
+        credit_id: id_to_hex(credit.id().0),
+    }
+}
+
+fn stored_claim(packet: PacketId, user: UserId, claim: Claim, has_arrived: bool) -> ClaimJson {
+    ClaimJson {
+        user: id_to_hex(user.0),
+        name: String::new(),
+        share: claim.share,
+        fen: claim.fen.0,
+        claimed_ms: claim.claimed.0,
+        credit: if has_arrived { "arrived" } else { "waiting" },
+        credit_id: id_to_hex(credit_id(packet, claim.share).0),
+    }
+}
+
+/// `progress` is `None` for the copy of a packet of another set.
+fn packet(id: PacketId, packet: Packet, progress: Option<PacketProgress>) -> impl Serialize {
+    let state = match progress.map(|progress| progress.phase) {
+        None => "unknown",
+        Some(PacketPhase::Live) => "live",
+        Some(PacketPhase::SoldOut) => "sold-out",
+        Some(PacketPhase::RefundPending) => "expired",
+        Some(PacketPhase::Refunded) => "refunded",
+    };
+    let shares_left = progress.map_or(0, |progress| progress.shares_left(&packet));
+    let expires = packet.expires();
+    let terms = packet.terms;
+    object! {
+        packet: id_to_hex(id.bits()),
+        order: id_to_hex(terms.order.0),
+        sender: id_to_hex(terms.sender.0),
+        kind: kind_name(&terms.kind),
+        sender_name: packet.sender_name,
+        chat: terms.kind.chat().map_or_else(String::new, |chat| id_to_hex(chat.0)),
+        total_fen: terms.total.0,
+        left_fen: progress.map_or(0, |progress| progress.left.0),
+        shares: terms.shares,
+        shares_left: shares_left,
+        greeting: terms.greeting,
+        cover: terms.cover,
+        has_passphrase: terms.passphrase.is_some(),
+        state: state,
+        created_ms: packet.created.0,
+        expires_ms: expires.0,
+    }
+}
+
+pub(super) fn listed_packet((cursor, item): ListedItem<PacketItem>) -> impl Serialize {
+    packet(cursor.packet, item.packet, item.progress)
+}
+
+/// A packet with its claims.
+pub(super) fn details(view: PacketView) -> impl Serialize {
+    let claims = list((1..).zip(view.shares), |(number, share)| {
+        let claim = stored_claim(view.id, share.user, share.claim(number), share.is_credited());
+        ClaimJson { name: share.name, ..claim }
+    });
+    let has_luckiest = view.progress.luckiest(&view.packet).is_some();
+    let luckiest = view.progress.largest.filter(|_| has_luckiest);
+    object! {
+        packet: packet(view.id, view.packet, Some(view.progress)),
+        claims: claims,
+        luckiest_share: luckiest.map_or(0, |largest| largest.share),
+    }
+}
+
+/// The payment of a packet.
+pub(super) fn packet_order(status: PacketOrderStatus) -> impl Serialize {
+    let state = match status.state {
+        PacketOrderState::Absent => "absent",
+        PacketOrderState::Paid => "paid",
+        PacketOrderState::Sent => "sent",
+        PacketOrderState::Cancelled => "cancelled",
+        PacketOrderState::Refunded => "refunded",
     };
     object! {
-        user: to_hex(&claim.user), name: claim.name, share: claim.share, fen: claim.fen,
-        claimed_ms: claim.claimed_ms, credit: credit, credit_id: to_hex(&claim.credit_id),
+        state: state,
+        packet: status.packet.map_or_else(String::new, |packet| id_to_hex(packet.bits())),
+        total_fen: status.total_fen,
+        refunded_fen: status.refunded_fen,
+        paid_ms: status.paid.0,
     }
 }
 
-pub(super) fn packet(packet: Packet) -> impl Serialize {
-    let state = match packet.state() {
-        PacketState::Live => "live",
-        PacketState::SoldOut => "sold-out",
-        PacketState::Expired => "expired",
-        PacketState::Refunded => "refunded",
-        PacketState::Unknown => "unknown",
-        PacketState::Unspecified => "",
-    };
+/// A share that `user` has received.
+pub(super) fn received((cursor, share): ListedItem<ReceivedShare>, user: UserId) -> impl Serialize {
+    let item = share.item;
     object! {
-        packet: to_hex(&packet.packet), order: to_hex(&packet.order),
-        sender: to_hex(&packet.sender),
-        kind: kind_name(packet.kind()), sender_name: packet.sender_name,
-        chat: to_hex(&packet.chat),
-        total_fen: packet.total_fen, left_fen: packet.left_fen, shares: packet.shares,
-        shares_left: packet.shares_left, greeting: packet.greeting, cover: packet.cover,
-        has_passphrase: packet.has_passphrase, state: state, created_ms: packet.created_ms,
-        expires_ms: packet.expires_ms,
+        packet: id_to_hex(cursor.packet.bits()),
+        sender: id_to_hex(item.packet.terms.sender.0),
+        kind: kind_name(&item.packet.terms.kind),
+        sender_name: item.packet.sender_name,
+        claim: stored_claim(cursor.packet, user, item.claim, share.has_arrived),
+        is_luckiest: item.is_luckiest,
     }
-}
-
-pub(super) fn details(reply: GetPacketReply) -> impl Serialize {
-    object! {
-        packet: reply.packet.map(packet),
-        claims: list(reply.claims, claim),
-        luckiest_share: reply.luckiest_share,
-    }
-}
-
-pub(super) fn order(order: &OrderReply) -> impl Serialize {
-    let state = order.state().as_str_name().trim_start_matches("ORDER_STATE_").to_ascii_lowercase();
-    object! {
-        state: state, packet: to_hex(&order.packet), total_fen: order.total_fen,
-        refunded_fen: order.refunded_fen, paid_ms: order.paid_ms,
-    }
-}
-
-pub(super) fn grab(reply: GrabReply) -> impl Serialize {
-    let claim = reply.claim.map(claim);
-    object! { shares_left: reply.shares_left, claim: claim, has_passphrase: reply.has_passphrase }
-}
-
-pub(super) fn received(received: Received) -> impl Serialize {
-    object! {
-        packet: to_hex(&received.packet), sender: to_hex(&received.sender),
-        kind: kind_name(received.kind()), sender_name: received.sender_name,
-        claim: received.claim.map(claim),
-        is_luckiest: received.is_luckiest,
-    }
-}
-
-pub(super) fn year(year: YearTotals) -> impl Serialize {
-    object! { year: year.year, count: year.count, fen: year.fen, luckiest: year.luckiest }
 }
 
 pub(super) fn timeline(page: ListPage<TimelineItem>, user: UserId) -> impl Serialize {
-    let claim = |TimelineClaim { user, name, at }| {
-        object! { user: id_to_hex(user.0), name: name, at_ms: at.0 }
-    };
-    let item = |(cursor, TimelineItem { item, claims, luckiest }): (ListCursor, _)| {
-        object! {
-            packet: packet(encode_packet::item(cursor.packet, &item)),
-            is_for_user: item.packet.terms.kind.is_recipient(user, true),
-            claims: list(claims, claim),
-            luckiest: luckiest.map(claim),
-            refund_fen: item.progress.map_or(0, |progress| progress.refund.0),
-            ended_ms: item.progress.map_or(0, |progress| progress.ended.0),
-        }
-    };
-    object! { items: list(page.items, item), next: to_hex(&wire_cursor(page.next)) }
+    object! {
+        items: list(page.items, |(cursor, item)| timeline_item(cursor, item, user)),
+        next: next_cursor(page.next),
+    }
 }
 
-pub(super) fn merchant_order(order: Order) -> impl Serialize {
-    let state = match order.state() {
-        OrderState::Open => "open",
-        OrderState::Closed => "closed",
-        OrderState::Paid => "paid",
-        OrderState::Unspecified => "",
+fn timeline_item(cursor: ListCursor, item: TimelineItem, user: UserId) -> impl Serialize {
+    let TimelineItem { item, claims, luckiest } = item;
+    object! {
+        is_for_user: item.packet.terms.kind.is_recipient(user, true),
+        refund_fen: item.progress.map_or(0, |progress| progress.refund.0),
+        ended_ms: item.progress.map_or(0, |progress| progress.ended.0),
+        packet: listed_packet((cursor, item)),
+        claims: list(claims, timeline_claim),
+        luckiest: luckiest.map(timeline_claim),
+    }
+}
+
+fn timeline_claim(claim: TimelineClaim) -> impl Serialize {
+    object! { user: id_to_hex(claim.user.0), name: claim.name, at_ms: claim.at.0 }
+}
+
+pub(super) fn merchant_order(view: OrderView) -> impl Serialize {
+    let (state, payment) = match view.state() {
+        OrderState::Open => ("open", None),
+        OrderState::Closed(_) => ("closed", None),
+        OrderState::Paid(payment) => ("paid", Some(payment)),
     };
     object! {
-        order: to_hex(&order.order), merchant: to_hex(&order.merchant), number: order.number,
-        amount_fen: order.amount_fen, subject: order.subject, state: state,
-        placed_ms: order.placed_ms, ends_ms: order.ends_ms, paid_ms: order.paid_ms,
-        refunded_fen: order.refunded_fen, merchant_name: order.merchant_name,
-        return_url: order.return_url,
+        order: id_to_hex(view.id.0),
+        merchant: id_to_hex(view.order.merchant.0),
+        number: String::from_utf8_lossy(&view.order.number).into_owned(),
+        amount_fen: view.order.money.amount.0,
+        subject: String::from_utf8_lossy(&view.order.subject).into_owned(),
+        state: state,
+        placed_ms: view.order.placed.0,
+        ends_ms: view.order.deadline.0,
+        paid_ms: payment.map_or(0, |payment| payment.at.0),
+        refunded_fen: payment.map_or(0, |payment| payment.refunded.0),
+        merchant_name: view.merchant.name,
+        return_url: view.merchant.return_url,
     }
 }
 
@@ -286,33 +279,17 @@ pub(super) fn qr_svg(text: &str) -> Result<String, RequestError> {
     Ok(code.render::<svg::Color<'_>>().build())
 }
 
-pub(super) fn chat((id, chat): (ChatId, redpacket_packets::Chat)) -> impl Serialize {
+pub(super) fn chat((id, chat): (ChatId, Chat)) -> impl Serialize {
     object! { chat: id_to_hex(id.0), name: chat.name, members: chat.members }
 }
 
-pub(super) fn chat_details(chat: Option<Chat>) -> impl Serialize {
-    let chat = chat.unwrap_or_default();
+pub(super) fn chat_details(id: ChatId, ChatView { chat, invitation }: ChatView) -> impl Serialize {
     object! {
-        chat: to_hex(&chat.chat), name: chat.name, members: chat.members,
-        owner: to_hex(&chat.owner), invitation: to_hex(&chat.invitation),
-        invitation_expires_ms: chat.invitation_expires_ms,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn invalid_ids_become_empty() {
-        let digits_of_one = "00000000000000000000000000000001";
-        assert_eq!(to_hex(&id(digits_of_one)), digits_of_one);
-        for invalid in
-            ["", "1", "g0000000000000000000000000000001", "000000000000000000000000000000001"]
-        {
-            assert!(id(invalid).is_empty(), "{invalid}");
-        }
-        assert_eq!(cursor("00ff10"), Ok(Bytes::from_static(&[0, 255, 16])));
-        assert_eq!(cursor("00fg10"), Err(RequestError::BadField));
+        chat: id_to_hex(id.0),
+        name: chat.name,
+        members: chat.members,
+        owner: id_to_hex(chat.owner.0),
+        invitation: invitation.map_or_else(String::new, |code| id_to_hex(code.0)),
+        invitation_expires_ms: chat.invitation_expires.0,
     }
 }

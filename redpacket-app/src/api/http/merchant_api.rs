@@ -5,33 +5,32 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::header;
-use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
+use axum::response::IntoResponse as _;
 use futures::{Stream, StreamExt as _};
-use redpacket_ledger::{AccountId, OrderId};
+use redpacket_ledger::{AccountId, Money, OrderId};
+use redpacket_packets::SetId;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use redpacket_proto::pay::v1::merchants_server::Merchants as _;
-use redpacket_proto::pay::v1::{
-    CloseOrderRequest, GetOrderRequest, GetRefundRequest, MoneyState, Order, PlaceOrderRequest,
-    Refund, RefundOrderRequest, RegisterMerchantRequest,
-};
 use serde::Deserialize;
 use tercet_net::SharedBudget;
 
-use super::json::{self, ErrorResponse, JsonReply, id, id_to_hex, object, to_hex};
-use super::request::{Get, Post};
-use crate::api::grpc::convert::home_of;
-use crate::api::grpc::{decode, encode_pay};
+use super::call::HttpCall;
+use super::decode;
+use super::json::{self, JsonReply, id_to_hex, list, object};
+use crate::api::fields::{NewOrder, merchant_number, page_size};
 use crate::app::App;
 use crate::failure::Failure;
 use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
+use crate::pay::merchant_orders::OrderView;
+use crate::pay::merchant_refunds::RefundView;
+use crate::pay::merchant_registration::{self, Registration};
 use crate::pay::reconciliation::reconciliation_file;
 use crate::sets::Set;
+use crate::tenpay::settlement::SettlementState;
 
 /// The body of a registration.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Registration {
+struct RegistrationFields {
     merchant: String,
     name: String,
     return_url: Option<String>,
@@ -42,7 +41,7 @@ pub(super) struct Registration {
 /// The query or body of any other call. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct MerchantFields {
+struct MerchantFields {
     merchant: String,
     /// The merchant's own number for an order.
     number: String,
@@ -57,103 +56,109 @@ pub(super) struct MerchantFields {
 }
 
 /// An order with the link at which it is paid, and the QR code of that link.
-fn order_with_link(app: &App, order: &Order) -> JsonReply {
+fn order_with_link(app: &App, order: OrderView) -> JsonReply {
     let url =
-        app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, to_hex(&order.order)));
+        app.origin.as_ref().map(|origin| format!("{}/#pay/{}", origin.url, id_to_hex(order.id.0)));
     let qr_svg = url.as_deref().map(json::qr_svg).transpose()?;
-    json::reply(
-        object! { order: json::merchant_order(order.clone()), pay_url: url, qr_svg: qr_svg },
-    )
+    json::reply(object! { order: json::merchant_order(order), pay_url: url, qr_svg: qr_svg })
 }
 
-fn refund_json(refund: &Refund) -> JsonReply {
-    let state = match refund.state() {
-        MoneyState::Arrived => "arrived",
-        MoneyState::InTransit => "in_transit",
-        MoneyState::Suspended => "suspended",
-        MoneyState::Unspecified => "",
+/// `number` is the merchant's own number for the refund.
+fn refund_reply(order: OrderId, number: &str, refund: &RefundView) -> JsonReply {
+    let state = match refund.state {
+        SettlementState::Settled => "arrived",
+        SettlementState::InTransit => "in_transit",
+        SettlementState::Suspended => "suspended",
     };
     json::reply(object! {
-        order: to_hex(&refund.order), refund: &refund.refund, amount_fen: refund.amount_fen,
-        state: state, at_ms: refund.at_ms,
+        order: id_to_hex(order.0),
+        refund: number,
+        amount_fen: refund.money.amount.0,
+        state: state,
+        at_ms: refund.at.0,
     })
 }
 
-/// Checks the merchant's key. Refuses: `BadId`, `BadToken`.
-async fn authorize(
-    app: &App,
-    key: Option<&str>,
-    merchant: &str,
-) -> Result<(AccountId, Arc<Set>), Failure> {
-    let merchant = decode::account(&id(merchant))?;
-    let set = home_of(app, merchant).await?;
-    set.merchant_keys.check(key, merchant).await?;
+/// Checks the merchant's key. Refuses: `BadId`, `SetUnknown`, `BadToken`. Errors: `Elsewhere`.
+async fn authorize(call: &HttpCall, merchant: &str) -> Result<(AccountId, Arc<Set>), Failure> {
+    let merchant = AccountId(decode::id(merchant)?);
+    let set = call.app.sets.home(SetId::of(merchant.0)).await?;
+    set.merchant_keys.check(call.token(), merchant).await?;
     Ok((merchant, set))
 }
 
-pub(super) async fn register(Post(call, fields): Post<Registration>) -> JsonReply {
-    let Registration { merchant, name, return_url, webhook_url, renew_keys } = fields;
-    let merchant = id(&merchant);
-    let request = RegisterMerchantRequest { merchant, webhook_url, renew_keys, name, return_url };
-    let reply = call.api.register_merchant(call.grpc_request(request)).await?.into_inner();
-    json::reply(object! { key: reply.key, webhook_secret: reply.webhook_secret })
+pub(super) async fn register(call: HttpCall) -> JsonReply {
+    let RegistrationFields { merchant, name, return_url, webhook_url, renew_keys } = call.body()?;
+    call.app.sessions.check_program(call.token())?;
+    let merchant = AccountId(decode::id(&merchant)?);
+    let set = call.app.sets.home(SetId::of(merchant.0)).await?;
+    let registration = Registration { name, return_url, webhook_url, renew_keys };
+    let secrets = merchant_registration::register(&set, merchant, &registration).await?;
+    json::reply(object! { key: secrets.key, webhook_secret: secrets.webhook_secret })
 }
 
-pub(super) async fn place_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, number, amount_fen, subject, lifetime_ms, .. } = fields;
-    let request =
-        PlaceOrderRequest { merchant: id(&merchant), number, amount_fen, subject, lifetime_ms };
-    let order = call.api.place_order(call.grpc_request(request)).await?;
-    order_with_link(call.api.app()?, order.get_ref())
+pub(super) async fn place_order(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.body()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = NewOrder {
+        merchant,
+        number: &fields.number,
+        amount_fen: fields.amount_fen,
+        subject: &fields.subject,
+        lifetime_ms: fields.lifetime_ms,
+    };
+    let place = order.check(|number| call.app.order_id(merchant, number))?;
+    order_with_link(&call.app, set.orders.place(place).await?)
 }
 
-pub(super) async fn order(Get(call, fields): Get<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, number, .. } = fields;
-    let request = GetOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
-    let order = call.api.get_order(call.grpc_request(request)).await?;
-    order_with_link(call.api.app()?, order.get_ref())
+pub(super) async fn order(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.query()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
+    order_with_link(&call.app, set.orders.get(merchant, order).await?)
 }
 
-pub(super) async fn close_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, number, .. } = fields;
-    let request = CloseOrderRequest { merchant: id(&merchant), order: Bytes::new(), number };
-    let order = call.api.close_order(call.grpc_request(request)).await?;
-    order_with_link(call.api.app()?, order.get_ref())
+pub(super) async fn close_order(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.body()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
+    order_with_link(&call.app, set.orders.close(merchant, order).await?)
 }
 
-pub(super) async fn refund_order(Post(call, fields): Post<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, number, refund, amount_fen, .. } = fields;
-    let (merchant, order) = (id(&merchant), Bytes::new());
-    let request = RefundOrderRequest { merchant, order, number, refund, amount_fen };
-    refund_json(call.api.refund_order(call.grpc_request(request)).await?.get_ref())
+pub(super) async fn refund_order(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.body()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
+    let number = merchant_number(&fields.refund)?;
+    let refund =
+        set.orders.refund(merchant, order, (number, Money::cny(fields.amount_fen))).await?;
+    refund_reply(order, number, &refund)
 }
 
-pub(super) async fn refund(Get(call, fields): Get<MerchantFields>) -> JsonReply {
-    let MerchantFields { merchant, number, refund, .. } = fields;
-    let request = GetRefundRequest { merchant: id(&merchant), order: Bytes::new(), number, refund };
-    refund_json(call.api.get_refund(call.grpc_request(request)).await?.get_ref())
+pub(super) async fn refund(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.query()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
+    let number = merchant_number(&fields.refund)?;
+    refund_reply(order, number, &set.orders.get_refund(merchant, order, number).await?)
 }
 
-pub(super) async fn orders(Get(call, fields): Get<MerchantFields>) -> JsonReply {
-    let app = call.api.app()?;
-    let (merchant, set) = authorize(app, call.token(), &fields.merchant).await?;
-    let limit = decode::limit(fields.limit, MAX_PAGE_ITEMS)?;
-    let after = json::id_cursor(&fields.cursor)?.map(OrderId);
+pub(super) async fn orders(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.query()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let limit = page_size(fields.limit, MAX_PAGE_ITEMS)?;
+    let after = decode::optional_id(&fields.cursor)?.map(OrderId);
     let orders = set.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);
     let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
-    let orders: Vec<_> =
-        orders.iter().map(|order| json::merchant_order(encode_pay::order(order))).collect();
-    json::reply(object! { orders: orders, next: next })
+    json::reply(object! { orders: list(orders, json::merchant_order), next: next })
 }
 
-pub(super) async fn reconciliation(
-    Get(call, fields): Get<MerchantFields>,
-) -> Result<Response, ErrorResponse> {
-    let app = call.api.app()?;
-    let (merchant, set) = authorize(app, call.token(), &fields.merchant).await?;
+pub(super) async fn reconciliation(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.query()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let file = reconciliation_file(Arc::clone(&set.shards), merchant, &fields.day).await?;
-    let file = limit_download(&app.reconciliation_files, merchant, file)?;
+    let file = limit_download(&call.app.reconciliation_files, merchant, file)?;
     let content_type = [(header::CONTENT_TYPE, "text/csv; charset=utf-8")];
     Ok((content_type, Body::from_stream(file)).into_response())
 }

@@ -1,34 +1,24 @@
-//! Middleware and extractors of the HTTP API: the address rate limit, authentication, and parsing
-//! of bodies and queries. Unlike axum's own extractors, these fail with the API's JSON errors.
+//! Middleware of the HTTP API: load shedding, the address rate limit, authentication, and reading
+//! the body.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{Extension, FromRequest, FromRequestParts, Query, Request, State};
-use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderMap, header};
+use axum::extract::{Extension, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use redpacket_packets::UserId;
-use serde::de::DeserializeOwned;
 use tercet_net::{
     BodyError, BodyReader, Budget, BudgetPermit, PeerInfo, SMALL_BODY_BYTES, charge_response,
 };
-use tonic::metadata::MetadataValue;
 
-use super::json::{ErrorResponse, id};
-use crate::access::admission::AdmittedRequest;
+use super::error::ErrorResponse;
 use crate::access::load_shedding::RequestClass;
-use crate::access::session::{UserSession, claimed_user};
-use crate::api::grpc::authentication::{Access, Authentication, head_bytes};
-use crate::api::grpc::convert::{self, CheckedAddress, packet_status};
-use crate::api::grpc::{ApiService, decode};
+use crate::access::session::claimed_user;
+use crate::api::authentication::{Access, Authentication, CheckedAddress, head_bytes, token_in};
 use crate::app::{App, AppCell};
 use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_REQUEST_BYTES};
-use crate::sets::Set;
 
 static BODIES: BodyReader = BodyReader::new(MAX_REQUEST_BYTES);
 
@@ -57,8 +47,7 @@ pub(super) fn shed(app: &App, request: &Request) -> Result<(), Failure> {
         "/api/received" | "/api/sent" | "/api/timeline" => RequestClass::List,
         _ => return Ok(()),
     };
-    let header = request.headers().get(header::AUTHORIZATION);
-    let user = header.and_then(|value| claimed_user(convert::bearer(value.to_str().ok()?)?));
+    let user = token_in(request.headers()).and_then(claimed_user);
     user.map_or(Ok(()), |user| app.admission.shedder.check(class, user))
 }
 
@@ -78,7 +67,7 @@ pub(super) async fn authenticate(
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
     let budget = authentication.budget(caller, None, client);
     let mut permit = BudgetPermit::empty(&budget);
-    // The handler has a copy of the headers, and the reader does not charge a small body.
+    // Forwarding keeps a copy of some headers, and the reader does not charge a small body.
     let small_body_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let small_body_bytes = small_body_bytes.min(SMALL_BODY_BYTES);
     charge(&mut permit, 2 * head_bytes(&parts.uri, &parts.headers) + small_body_bytes)?;
@@ -128,92 +117,6 @@ fn decoding_bytes(json: &[u8]) -> usize {
     bytes.sum()
 }
 
-/// The context of a request: the services, the headers and the client's address.
-pub(super) struct HttpCall {
-    pub(super) api: ApiService,
-    pub(super) headers: HeaderMap,
-    /// The client's address, or `None` if the request arrived while the node was starting.
-    pub(super) address: Option<IpAddr>,
-}
-
-impl HttpCall {
-    fn new(api: &ApiService, headers: &HeaderMap, extensions: &Extensions) -> Self {
-        let address = extensions.get::<CheckedAddress>().map(|checked| checked.0);
-        Self { api: api.clone(), headers: headers.clone(), address }
-    }
-
-    /// The token or key of the request.
-    pub(super) fn token(&self) -> Option<&str> {
-        convert::bearer(self.headers.get(header::AUTHORIZATION)?.to_str().ok()?)
-    }
-
-    /// Wraps `body` in a gRPC request that carries the authorization header and the client's address.
-    pub(super) fn grpc_request<T>(&self, body: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(body);
-        let token = self.headers.get("authorization").and_then(|token| token.to_str().ok());
-        if let Some(token) = token.and_then(|token| MetadataValue::try_from(token).ok()) {
-            request.metadata_mut().insert("authorization", token);
-        }
-        if let Some(address) = self.address {
-            request.extensions_mut().insert(CheckedAddress(address));
-        }
-        request
-    }
-
-    /// Admits a phone's request for which there is no gRPC method to call, and returns its user
-    /// and the user's home.
-    /// Refuses: `BadId`, `BadToken`. Errors: `Busy`.
-    pub(super) async fn admit(
-        &self,
-        user: &str,
-        class: RequestClass,
-    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), ErrorResponse> {
-        let app = self.api.app()?;
-        let user = decode::user(&id(user))?;
-        let (admitted, set) = convert::admit(app, &self.grpc_request(()), class, user).await?;
-        Ok((admitted, user, set))
-    }
-
-    /// The caller's session, or `None` if the caller has no session, like a trusted program.
-    pub(super) fn session(&self, user: UserId) -> Result<Option<UserSession>, ErrorResponse> {
-        let app = self.api.app()?;
-        Ok(app.sessions.check(self.token(), user, app.now())?)
-    }
-}
-
-/// A call with its JSON body, which [`authenticate`] has read. Refuses: `BadForm`.
-pub(super) struct Post<T>(pub(super) HttpCall, pub(super) T);
-
-impl<T: DeserializeOwned> FromRequest<ApiService> for Post<T> {
-    type Rejection = ErrorResponse;
-
-    async fn from_request(request: Request, api: &ApiService) -> Result<Self, ErrorResponse> {
-        let call = HttpCall::new(api, request.headers(), request.extensions());
-        match Json::<T>::from_request(request, api).await {
-            Ok(Json(body)) => Ok(Self(call, body)),
-            Err(_) => Err(RequestError::BadForm.into()),
-        }
-    }
-}
-
-/// A call with the query of its URL. Refuses: `BadForm`.
-pub(super) struct Get<T>(pub(super) HttpCall, pub(super) T);
-
-impl<T: DeserializeOwned> FromRequestParts<ApiService> for Get<T> {
-    type Rejection = ErrorResponse;
-
-    async fn from_request_parts(
-        parts: &mut Parts,
-        api: &ApiService,
-    ) -> Result<Self, ErrorResponse> {
-        let call = HttpCall::new(api, &parts.headers, &parts.extensions);
-        match Query::<T>::from_request_parts(parts, api).await {
-            Ok(Query(query)) => Ok(Self(call, query)),
-            Err(_) => Err(RequestError::BadForm.into()),
-        }
-    }
-}
-
 /// Checks the rate limit of the client's address. Errors: `Busy`.
 pub(super) async fn check_address(
     State(cell): State<AppCell>,
@@ -224,7 +127,7 @@ pub(super) async fn check_address(
     if let Some(app) = cell.get() {
         // A connection that is already closed has no address, and sends no request.
         let client = peer.client_address(request.headers()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-        app.admission.check_address(client).map_err(packet_status)?;
+        app.admission.check_address(client)?;
         request.extensions_mut().insert(CheckedAddress(client));
     }
     Ok(next.run(request).await)
@@ -232,7 +135,7 @@ pub(super) async fn check_address(
 
 /// Refuses: `CallUnknown`.
 pub(super) async fn unknown_call() -> ErrorResponse {
-    ErrorResponse(packet_status(RequestError::CallUnknown))
+    RequestError::CallUnknown.into()
 }
 
 #[cfg(test)]

@@ -1,37 +1,28 @@
-//! The wallet part of the phone API: paying merchants' orders, top-ups and withdrawals, the account
-//! statement, and payment passwords.
+//! The wallet part of the phone API: the balance and the statement, paying merchants' orders,
+//! top-ups and withdrawals, and payment passwords.
 
 use std::time::Duration;
 
-use redpacket_ledger::{EntryKind, JournalNumber, StatementQuery};
+use redpacket_ledger::{EntryKind, JournalNumber, OrderId, StatementQuery};
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use redpacket_proto::pay::v1::wallet_server::Wallet as _;
-use redpacket_proto::pay::v1::{
-    MoneyState, PayOrderRequest, SetPayPasswordRequest, ShowOrderRequest, TopUpRequest,
-    WithdrawRequest,
-};
 use serde::Deserialize;
 use tercet_machine::TimestampMs;
 
-use super::json::{self, JsonReply, id, id_to_hex, merchant_order, object, to_hex};
-use super::request::{Get, Post};
+use super::account_api::change_reply;
+use super::call::HttpCall;
+use super::decode::{self, PhoneQuery};
+use super::json::{self, JsonReply, empty_reply, id_to_hex, object};
 use crate::access::load_shedding::RequestClass;
-use crate::api::grpc::{decode, encode_packet};
+use crate::api::fields::page_size;
 use crate::failure::RequestError;
-use crate::ids::wallet_of;
-use crate::tenpay::statement::{kind_name, subjects_of};
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct OrderQuery {
-    user: String,
-    order: String,
-}
+use crate::pay::wallet::{self, WalletTransfer};
+use crate::tenpay::settlement::SettlementState;
+use crate::tenpay::statement::{kind_name, subjects_of, transfer_id};
 
 /// The body of a `POST`. Each call uses some of the fields.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct WalletCommand {
+struct WalletCommand {
     user: String,
     order: String,
     /// The client's idempotency key for a top-up or withdrawal.
@@ -43,7 +34,7 @@ pub(super) struct WalletCommand {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct StatementFilter {
+struct StatementFilter {
     user: String,
     from_ms: Option<u64>,
     before_ms: Option<u64>,
@@ -64,23 +55,30 @@ fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
     })
 }
 
-pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonReply {
+pub(super) async fn balance(call: HttpCall) -> JsonReply {
+    let query: PhoneQuery = call.query()?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
+    json::reply(json::balance(&set.accounts.read(user.account()).await?.balance))
+}
+
+pub(super) async fn statement(call: HttpCall) -> JsonReply {
+    let filter: StatementFilter = call.query()?;
     let (_admitted, user, set) = call.admit(&filter.user, RequestClass::Money).await?;
     let query = StatementQuery {
         from: filter.from_ms.map(TimestampMs),
         before: filter.before_ms.map(TimestampMs),
         kinds: kinds_of(&filter.category)?,
         cursor: (filter.cursor > 0).then_some(JournalNumber(filter.cursor)),
-        limit: decode::limit(filter.limit, MAX_PAGE_ITEMS)?,
+        limit: page_size(filter.limit, MAX_PAGE_ITEMS)?,
         ..StatementQuery::default()
     };
-    let page = set.accounts.statement(wallet_of(user), &query, Duration::ZERO).await?;
+    let page = set.accounts.statement(user.account(), &query, Duration::ZERO).await?;
     let mut lines = Vec::with_capacity(page.lines.len());
     for (line, subject) in page.lines.iter().zip(subjects_of(&set.shards, &page.lines).await?) {
         lines.push(object! {
             number: line.number.0, kind: kind_name(line), amount_fen: line.change.0,
             balance_fen: line.balance.0, booked_ms: line.entry.at.0,
-            transfer: to_hex(&encode_packet::transfer_id(line.entry.key)),
+            transfer: id_to_hex(transfer_id(line.entry.key).0),
             packet: subject.packet.map(|packet| id_to_hex(packet.bits())).unwrap_or_default(),
             order: subject.order.map(|order| id_to_hex(order.0)).unwrap_or_default(),
             order_number: subject.order_number, title: subject.title,
@@ -90,56 +88,47 @@ pub(super) async fn statement(Get(call, filter): Get<StatementFilter>) -> JsonRe
     json::reply(object! { lines: lines, next: page.next.map_or(0, |number| number.0) })
 }
 
-pub(super) async fn order(Get(call, query): Get<OrderQuery>) -> JsonReply {
-    let request = ShowOrderRequest { user: id(&query.user), order: id(&query.order) };
-    let reply = call.api.show_order(call.grpc_request(request)).await?.into_inner();
-    let order = reply.order.map(merchant_order);
-    json::reply(object! { order: order, has_password: reply.has_password })
+pub(super) async fn order(call: HttpCall) -> JsonReply {
+    let query: PhoneQuery = call.query()?;
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
+    let order = wallet::order_to_pay(&set, user, OrderId(decode::id(&query.order)?)).await?;
+    let has_password = set.passwords.is_set(user).await?;
+    json::reply(object! { order: json::merchant_order(order), has_password: has_password })
 }
 
-pub(super) async fn pay(Post(call, command): Post<WalletCommand>) -> JsonReply {
-    let request = PayOrderRequest {
-        user: id(&command.user),
-        order: id(&command.order),
-        password: command.password,
-    };
-    let reply = call.api.pay_order(call.grpc_request(request)).await?.into_inner();
-    json::reply(object! { is_arrived: reply.state() == MoneyState::Arrived })
+pub(super) async fn pay(call: HttpCall) -> JsonReply {
+    let command: WalletCommand = call.body()?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
+    let order = OrderId(decode::id(&command.order)?);
+    let state = wallet::pay_order(&set, user, order, &command.password).await?;
+    json::reply(object! { is_arrived: state == SettlementState::Settled })
 }
 
-pub(super) async fn set_password(Post(call, command): Post<WalletCommand>) -> JsonReply {
-    let request = SetPayPasswordRequest {
-        user: id(&command.user),
-        current_password: command.current_password,
-        password: command.password,
-    };
-    call.api.set_pay_password(call.grpc_request(request)).await?;
-    json::reply(serde_json::Map::new())
+pub(super) async fn set_password(call: HttpCall) -> JsonReply {
+    let command: WalletCommand = call.body()?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
+    let changed = set.passwords.set(user, &command.current_password, &command.password).await;
+    change_reply(&call, user, "SetPayPassword", changed)
 }
 
 /// Tops up a wallet. The payment password is optional here, but if one is given, it must be
 /// correct.
-pub(super) async fn top_up(Post(call, command): Post<WalletCommand>) -> JsonReply {
+pub(super) async fn top_up(call: HttpCall) -> JsonReply {
+    let command: WalletCommand = call.body()?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     if !command.password.is_empty() {
-        let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
         set.passwords.check(user, &command.password).await?;
     }
-    let request = TopUpRequest {
-        user: id(&command.user),
-        id: id(&command.id),
-        amount_fen: command.amount_fen,
-    };
-    call.api.top_up(call.grpc_request(request)).await?;
-    json::reply(serde_json::Map::new())
+    call.app.check_funding(command.amount_fen, call.token())?;
+    let transfer = WalletTransfer { user, key: decode::id(&command.id)?, fen: command.amount_fen };
+    wallet::top_up(&set, transfer).await?;
+    empty_reply()
 }
 
-pub(super) async fn withdraw(Post(call, command): Post<WalletCommand>) -> JsonReply {
-    let request = WithdrawRequest {
-        user: id(&command.user),
-        id: id(&command.id),
-        amount_fen: command.amount_fen,
-        password: command.password,
-    };
-    call.api.withdraw(call.grpc_request(request)).await?;
-    json::reply(serde_json::Map::new())
+pub(super) async fn withdraw(call: HttpCall) -> JsonReply {
+    let command: WalletCommand = call.body()?;
+    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
+    let transfer = WalletTransfer { user, key: decode::id(&command.id)?, fen: command.amount_fen };
+    wallet::withdraw(&set, transfer, &command.password).await?;
+    empty_reply()
 }

@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     fn pay(&mut self, packet: u128, payer: u128, fen: i64) {
-        let (packet, order) = (ledger_packet(id(packet)), redpacket_ledger::OrderId(packet << 8));
+        let (packet, order) = (id(packet), redpacket_ledger::OrderId(packet << 8));
         let (money, details) = (Money::cny(fen), Bytes::new());
         let pay =
             PayPacket { order, packet, payer: redpacket_ledger::AccountId(payer), money, details };
@@ -141,14 +141,14 @@ impl Cluster {
     fn credit(&mut self, packet: u128, share: u32, payee: u128, fen: i64) {
         let (payer, account) =
             (redpacket_ledger::AccountId(users()[0]), redpacket_ledger::AccountId(payee));
-        let share = ShareId { packet: ledger_packet(id(packet)), share };
+        let share = ShareId { packet: id(packet), share };
         let (to_shard, money) = (SetId::of(payee).ledger_shard(), Money::cny(fen));
         let credit = CreditShare { share, payer, account, to_shard, money };
         self.book(payer.0, Operation::CreditShare(credit));
     }
 
     fn refund(&mut self, packet: u128, payer: u128, fen: i64) {
-        let (packet, money) = (ledger_packet(id(packet)), Money::cny(fen));
+        let (packet, money) = (id(packet), Money::cny(fen));
         let refund = RefundPacket {
             packet,
             payer: redpacket_ledger::AccountId(payer),

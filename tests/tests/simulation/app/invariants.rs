@@ -262,7 +262,7 @@ fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<Str
     let orders =
         journal_entries(final_state).filter_map(|(_, entry)| match (entry.key, entry.credit) {
             (IdempotencyKey::Order(_), AccountKey::Escrow(packet)) => {
-                Some((PacketId::new(packet.0), entry.money.amount.0))
+                Some((packet, entry.money.amount.0))
             }
             _ => None,
         });
@@ -333,7 +333,7 @@ fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec
 
 /// The id and the amount in fen of each claimed share of a packet.
 fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
-    let packet = redpacket_ledger::PacketId(view.id.bits());
+    let packet = view.id;
     (1_u32..).zip(&view.shares).map(move |(share, row)| (ShareId { packet, share }, row.fen.0))
 }
 
@@ -345,7 +345,7 @@ fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<Str
     let mut credits: BTreeMap<(ShardId, ShareId), i64> = credits.collect();
     let mut violations = Vec::new();
     for view in final_state.packets.values() {
-        let shard = shard_of(redpacket_ledger::AccountId(view.packet.terms.payer.0));
+        let shard = shard_of(view.packet.terms.payer);
         for (share, fen) in shares(view) {
             let credit = credits.remove(&(shard, share));
             if credit != Some(fen) {
@@ -365,7 +365,7 @@ fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<Str
 
 fn remainders_are_refunded_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let refunds = journal_entries(final_state).filter_map(|(_, entry)| match entry.key {
-        IdempotencyKey::Refund(packet) => Some((PacketId::new(packet.0), entry.money.amount.0)),
+        IdempotencyKey::Refund(packet) => Some((packet, entry.money.amount.0)),
         _ => None,
     });
     let mut refunds: BTreeMap<PacketId, i64> = refunds.collect();

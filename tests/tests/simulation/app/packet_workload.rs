@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::Rng as _;
 use redpacket_ledger::{
-    CreditShare, Effect, IdempotencyKey, LedgerView, Money, Operation, OperationResult, OrderId,
-    PayPacket, ReplyBody, ShareId,
+    CreditShare, Effect, IdempotencyKey, LedgerView, Money, Operation, OperationResult, PayPacket,
+    ReplyBody, ShareId,
 };
 use redpacket_packets::{
     Audience, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, PacketType, Reply, SetId,
@@ -38,9 +38,9 @@ pub(crate) async fn send_packets(env: Arc<Environment>, client_id: u64, mut clie
         let terms = random_terms(&env, &mut client, order);
         let packet = PacketId::of_order(terms.sender, order);
         let pay = PayPacket {
-            order: OrderId(order.0),
-            packet: redpacket_ledger::PacketId(packet.bits()),
-            payer: redpacket_ledger::AccountId(terms.payer.0),
+            order,
+            packet,
+            payer: terms.payer,
             money: Money::cny(terms.total.0),
             details: terms.to_bytes(),
         };
@@ -227,10 +227,7 @@ pub(crate) async fn open_packets(env: Arc<Environment>, mut client: AppClient) {
 }
 
 fn share_id(credit: &Credit) -> ShareId {
-    ShareId {
-        packet: redpacket_ledger::PacketId(credit.packet.bits()),
-        share: u32::from(credit.share),
-    }
+    ShareId { packet: credit.packet, share: u32::from(credit.share) }
 }
 
 /// The body of the queue message that triggers this credit.
@@ -245,8 +242,8 @@ pub(crate) async fn credit_share(
     client: &mut AppClient,
     credit: &Credit,
 ) -> bool {
-    let (payer, account) =
-        (redpacket_ledger::AccountId(credit.payer.0), redpacket_ledger::AccountId(credit.user.0));
+    let payer = credit.payer;
+    let account = credit.user.account();
     let share = share_id(credit);
     let (from, to) = (shard_of(payer), shard_of(account));
     let operation = Operation::CreditShare(CreditShare {

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, LedgerRecord, LedgerView, Money, Operation, RefundPacket, ShareId};
-use redpacket_packets::{Command, PacketId, PacketTerms, Refund, Reply, SetId, sweep};
+use redpacket_packets::{Command, PacketTerms, Refund, Reply, SetId, sweep};
 use tercet_machine::{Layout as _, OutboxStream};
 
 use super::client::AppClient;
@@ -73,7 +73,7 @@ async fn create_paid_packets(env: &Environment, client: &mut AppClient, set: Set
         let Ok(terms) = PacketTerms::from_bytes(&paid.details) else {
             return env.report("packet: the terms cannot be decoded".to_owned());
         };
-        if create_packet(env, client, PacketId::new(packet.0), terms).await {
+        if create_packet(env, client, packet, terms).await {
             ack(env, client, WorkQueue::Paid(set), &message).await;
         }
     }
@@ -110,7 +110,7 @@ async fn book_credits(env: &Environment, client: &mut AppClient, set: SetId) {
         let Ok(ShareId { packet, share }) = ShareId::from_bytes(&message.body) else {
             return env.report("credit: a message cannot be decoded".to_owned());
         };
-        let (packet, share) = (PacketId::new(packet.0), u16::try_from(share).unwrap_or_default());
+        let share = u16::try_from(share).unwrap_or_default();
         let credit = match read_from_leader(env.packets(set), |view| {
             redpacket_packets::read::credit(view.rows, packet, share)
         })
@@ -135,13 +135,7 @@ async fn book_refunds(env: &Environment, client: &mut AppClient, set: SetId) {
     for Refund { packet, payer, fen, is_undone, .. } in
         pending.ok().and_then(Result::ok).unwrap_or_default()
     {
-        let payer = redpacket_ledger::AccountId(payer.0);
-        let refund = RefundPacket {
-            packet: redpacket_ledger::PacketId(packet.bits()),
-            payer,
-            money: Money::cny(fen.0),
-            is_undone,
-        };
+        let refund = RefundPacket { packet, payer, money: Money::cny(fen.0), is_undone };
         match client.execute(env, shard_of(payer), Operation::RefundPacket(refund)).await {
             Some(Ok(Effect::Booked(_))) => {}
             Some(result) => return env.report(unexpected_result("refund", result)),

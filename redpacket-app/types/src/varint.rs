@@ -5,13 +5,12 @@
 
 use tercet_machine::{DecodeError, Reader, TimestampMs, Writer};
 
-use crate::ids::JournalNumber;
-
 /// Maximum length of an encoded integer.
-pub(crate) const MAX_VARINT_BYTES: usize = 10;
+pub const MAX_VARINT_BYTES: usize = 10;
 
 /// A type that is stored as a variable-length integer.
-pub(crate) trait Varint: Copy {
+pub trait Varint: Copy {
+    /// The integer to store.
     fn to_u64(self) -> u64;
 
     /// Returns `None` if `value` is too large for the type.
@@ -48,18 +47,10 @@ impl Varint for TimestampMs {
     }
 }
 
-impl Varint for JournalNumber {
-    fn to_u64(self) -> u64 {
-        self.0
-    }
-
-    fn from_u64(value: u64) -> Option<Self> {
-        Some(Self(value))
-    }
-}
-
 /// Encodes an integer into a buffer, and returns the buffer and the encoded length.
-pub(crate) fn encode_to_array(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
+#[inline]
+#[must_use]
+pub fn encode_to_array(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize) {
     let mut bytes = [0; MAX_VARINT_BYTES];
     let mut length: usize = 0;
     for byte in &mut bytes {
@@ -75,7 +66,8 @@ pub(crate) fn encode_to_array(mut value: u64) -> ([u8; MAX_VARINT_BYTES], usize)
     (bytes, length)
 }
 
-pub(crate) fn encode<T: Varint>(value: &T, out: &mut Writer) {
+/// Writes an integer.
+pub fn encode<T: Varint>(value: &T, out: &mut Writer) {
     let value = value.to_u64();
     if let Ok(small @ 0..0x80) = u8::try_from(value) {
         return out.u8(small);
@@ -84,15 +76,14 @@ pub(crate) fn encode<T: Varint>(value: &T, out: &mut Writer) {
     out.raw(bytes.get(..length).unwrap_or_default());
 }
 
-pub(crate) fn decode<T: Varint>(input: &mut Reader) -> Result<T, DecodeError> {
+/// Reads an integer.
+pub fn decode<T: Varint>(input: &mut Reader) -> Result<T, DecodeError> {
     let value = read(|| input.u8())?;
     T::from_u64(value).ok_or(DecodeError::Invalid("variable-length integer"))
 }
 
 /// Reads an integer from the bytes that `next_byte` returns.
-pub(crate) fn read(
-    mut next_byte: impl FnMut() -> Result<u8, DecodeError>,
-) -> Result<u64, DecodeError> {
+pub fn read(mut next_byte: impl FnMut() -> Result<u8, DecodeError>) -> Result<u64, DecodeError> {
     let (mut value, mut shift) = (0_u64, 0_u32);
     loop {
         let byte = next_byte()?;
@@ -113,7 +104,7 @@ mod tests {
     use tercet_machine::Layout;
 
     use super::*;
-    use crate::money::Fen;
+    use crate::Fen;
 
     #[test]
     fn integers_round_trip_and_truncated_or_overlong_ones_are_errors() {

@@ -97,19 +97,27 @@ impl ChatId {
     }
 }
 
-/// The payment of a packet.
+/// An order: either a user's order to pay for a red packet, or an order that a merchant placed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u128);
 
 tercet_machine::newtype!(OrderId(u128));
 
-/// An account in the ledger.
+/// A customer's account in the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
 
 tercet_machine::newtype!(AccountId(u128));
 
-/// A transfer in the ledger: the credit of a share or the refund of a packet.
+impl AccountId {
+    /// The user whose wallet this account is.
+    #[must_use]
+    pub const fn owner(self) -> UserId {
+        UserId(self.0)
+    }
+}
+
+/// A transfer or a hold in the ledger. It is also the idempotency key, which never expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u128);
 
@@ -119,8 +127,8 @@ tercet_machine::newtype!(TransferId(u128));
 /// share, or 0xff for the refund.
 const TRANSFER_BITS: u128 = 0xff;
 
-/// A red packet. Invariant: the lowest byte is zero.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// A red packet and its escrow account. Invariant: the lowest byte is zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketId(u128);
 
 impl PacketId {

@@ -1,4 +1,4 @@
-//! The gRPC API of one node: red packets and the ledger.
+//! The gRPC service `Ledger` of one node.
 //!
 //! The ledger has two shards, each a shard, and an account's id determines its shard. A hold
 //! reserves money for a transfer; it is later posted (carried out) or voided.
@@ -8,157 +8,19 @@ use std::time::{Duration, Instant};
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
     AccountKind, BalanceAtRequest, BatchRequest, CloseAccountRequest, FollowJournalRequest,
-    FundRequest, GetAccountRequest, GetPaymentLimitsRequest, GetTransferRequest, HoldRequest,
-    LimitPaymentsRequest, OpenAccountRequest, PostRequest, RestrictAccountRequest,
-    StatementLineKind, StatementRequest, TransferRequest, TransferState, VoidRequest,
-    WatchAccountRequest, WithdrawRequest,
-};
-use redpacket_proto::packet::v1::red_packet_client::RedPacketClient;
-use redpacket_proto::packet::v1::{
-    BalanceRequest, CreateChatRequest, CreditState, GetPacketRequest, GrabRequest, OpenRequest,
-    OrderRequest, OrderState, PacketKind, RegisterUserRequest, SendPacketRequest,
+    FundRequest, GetAccountRequest, GetTransferRequest, HoldRequest, OpenAccountRequest,
+    PostRequest, RestrictAccountRequest, StatementLineKind, StatementRequest, TransferRequest,
+    TransferState, VoidRequest, WatchAccountRequest, WithdrawRequest,
 };
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tonic::transport::Channel;
 
 use crate::codes::{
-    BAD_ID, BAD_KIND, BALANCE_NOT_ZERO, CHAT_UNKNOWN, CREDIT_UNKNOWN, CURRENCY_MISMATCH, DAY_LIMIT,
-    HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED, INSUFFICIENT_FUNDS, MAX_BALANCE_EXCEEDED, PAYMENT_LIMIT,
-    SAME_ACCOUNT, SHARE_ABOVE_LIMIT, SHARE_BELOW_ONE_FEN, TOO_MANY_SHARES, USER_UNKNOWN,
-    from_ledger,
+    BALANCE_NOT_ZERO, CREDIT_UNKNOWN, CURRENCY_MISMATCH, HOLD_ENDED, HOLD_UNKNOWN, ID_REUSED,
+    MAX_BALANCE_EXCEEDED, SAME_ACCOUNT,
 };
-use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, join_request, shard_of};
+use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, shard_of};
 use crate::node::{WAIT_TIMEOUT, id, start};
-
-fn new_packet(order: u128, sender: u128) -> SendPacketRequest {
-    SendPacketRequest {
-        order: id(order),
-        sender: id(sender),
-        kind: PacketKind::GroupLucky.into(),
-        chat: id(9),
-        total_fen: 1000,
-        shares: 3,
-        ..SendPacketRequest::default()
-    }
-}
-
-#[tokio::test]
-async fn packets_are_sent_opened_and_audited() {
-    let (_node, channel) = start(&["--open-registration"]).await;
-    let mut phone = RedPacketClient::new(channel.clone());
-    for user in 1..=3 {
-        let request =
-            RegisterUserRequest { user: id(user), name: format!("user {user}"), fund_fen: 10_000 };
-        phone.register_user(request.clone()).await.expect("registered");
-        phone.register_user(request).await.expect("a repeat changes nothing");
-    }
-    let created = phone
-        .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
-        .await
-        .expect("created");
-    for user in 2..=3 {
-        let joined = phone.join_chat(join_request(&created, user)).await.expect("joined");
-        assert_eq!(joined.into_inner().chat.map(|chat| chat.members.into()), Some(user));
-    }
-    let sent = phone.send_packet(new_packet(0x500, 1)).await.expect("sent").into_inner();
-    assert_eq!(sent.state(), OrderState::Sent);
-    assert_eq!(
-        phone.send_packet(new_packet(0x500, 1)).await.expect("a repeat succeeds").into_inner(),
-        sent
-    );
-
-    let mut shares = [0; 3];
-    for (user, share) in (1..).zip(&mut shares) {
-        let grab = phone
-            .grab(GrabRequest { user: id(user), packet: sent.packet.clone() })
-            .await
-            .expect("a share is left");
-        assert!(grab.into_inner().shares_left > 0);
-        let open =
-            OpenRequest { user: id(user), packet: sent.packet.clone(), passphrase: String::new() };
-        let claim =
-            phone.open(open.clone()).await.expect("opened").into_inner().claim.expect("a share");
-        assert_eq!(claim.credit(), CreditState::Arrived);
-        let repeated = phone.open(open).await.expect("opened").into_inner().claim.expect("a share");
-        assert_eq!(
-            (repeated.share, repeated.fen),
-            (claim.share, claim.fen),
-            "a repeat gets the same share"
-        );
-        *share = claim.fen;
-    }
-    assert_eq!(shares.iter().sum::<i64>(), 1000);
-    for (user, share) in (1..).zip(shares) {
-        let balance =
-            phone.balance(BalanceRequest { user: id(user) }).await.expect("a wallet").into_inner();
-        let paid = if user == 1 { 1000 } else { 0 };
-        assert_eq!(
-            (balance.balance_fen, balance.pending_fen),
-            (10_000 - paid + share, 0),
-            "user {user}"
-        );
-    }
-    let shown = phone
-        .get_packet(GetPacketRequest { user: id(2), packet: sent.packet })
-        .await
-        .expect("shown")
-        .into_inner();
-    let largest_fen = shares.iter().max().copied().expect("three shares");
-    let luckiest = shown
-        .claims
-        .iter()
-        .find(|claim| claim.share == shown.luckiest_share)
-        .expect("the luckiest");
-    assert_eq!(luckiest.fen, largest_fen);
-
-    // A packet shard records that a share was credited only with its next log entry, so the audit
-    // may have to be repeated.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let mut audit = assert_audit_passes(channel.clone()).await;
-    while audit.credits_now < 3 && Instant::now() < deadline {
-        audit = assert_audit_passes(channel.clone()).await;
-    }
-    assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (1, 1000, 1000, 3));
-}
-
-#[tokio::test]
-async fn refused_requests_have_no_effect() {
-    let (_node, channel) =
-        start(&["--open-registration", "--max-share-fen", "399", "--max-shares", "4"]).await;
-    let mut phone = RedPacketClient::new(channel);
-    let register = RegisterUserRequest { user: id(1), name: "one".to_owned(), fund_fen: 500 };
-    phone.register_user(register).await.expect("registered");
-    phone
-        .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
-        .await
-        .expect("created");
-    let change = |change: fn(&mut SendPacketRequest)| {
-        let mut request = new_packet(0x500, 1);
-        change(&mut request);
-        request
-    };
-    let table = [
-        (change(|request| request.order = bytes::Bytes::new()), BAD_ID),
-        (change(|request| request.kind = 0), BAD_KIND),
-        (change(|request| request.shares = 5), TOO_MANY_SHARES),
-        (change(|request| request.total_fen = 2), SHARE_BELOW_ONE_FEN),
-        (change(|request| request.total_fen = 1200), SHARE_ABOVE_LIMIT),
-        (change(|request| request.sender = id(2)), USER_UNKNOWN),
-        (change(|request| request.chat = id(8)), CHAT_UNKNOWN),
-        // The unchanged packet costs more than the sender's balance.
-        (change(|_| {}), from_ledger(INSUFFICIENT_FUNDS)),
-    ];
-    for (request, number) in table {
-        let status = phone.send_packet(request.clone()).await.expect_err("it is refused");
-        assert_eq!(outcome_of(&status), Outcome::Refused { number }, "{request:?}: {status}");
-    }
-    let order = phone
-        .order(OrderRequest { order: id(0x500), sender: id(1) })
-        .await
-        .expect("reply")
-        .into_inner();
-    assert_eq!(order.state(), OrderState::Absent);
-}
 
 type LedgerApi = LedgerClient<Channel>;
 
@@ -385,58 +247,6 @@ async fn transfer_uses_the_requested_currency() {
         (900, 0)
     );
     assert_audit_passes(channel).await;
-}
-
-#[tokio::test]
-async fn daily_limit_applies_to_packets() {
-    let (_node, channel) =
-        start(&["--open-registration", "--max-payment-fen", "1000", "--max-day-fen", "5000"]).await;
-    let mut phone = RedPacketClient::new(channel.clone());
-    let mut ledger_client = LedgerClient::new(channel);
-    let register = RegisterUserRequest { user: id(1), name: "user 1".to_owned(), fund_fen: 10_000 };
-    phone.register_user(register.clone()).await.expect("registered");
-    phone
-        .create_chat(CreateChatRequest { chat: id(9), name: "chat".to_owned(), owner: id(1) })
-        .await
-        .expect("created");
-    let send =
-        |order: u128, total_fen: i64| SendPacketRequest { total_fen, ..new_packet(order, 1) };
-    let status = phone
-        .send_packet(send(0x4f00, 1_001))
-        .await
-        .expect_err("a new wallet has the limits of the flags");
-    assert_eq!(outcome_of(&status), Outcome::Refused { number: from_ledger(PAYMENT_LIMIT) });
-    for (max_payment_fen, max_day_fen) in [(Some(1_500), None), (None, Some(1_800))] {
-        let limit = LimitPaymentsRequest { account: id(1), max_payment_fen, max_day_fen };
-        ledger_client.limit_payments(limit).await.expect("limited");
-    }
-    phone
-        .register_user(register)
-        .await
-        .expect("registered again, with the limits that a program has set");
-    for (order, fen, refusal) in [
-        (0x5000, 1_501, Some(from_ledger(PAYMENT_LIMIT))),
-        (0x5100, 1_000, None),
-        (0x5200, 801, Some(from_ledger(DAY_LIMIT))),
-        (0x5200, 800, None),
-    ] {
-        let answer = phone.send_packet(send(order, fen)).await;
-        let outcome = answer.err().map(|status| outcome_of(&status));
-        assert_eq!(
-            outcome,
-            refusal.map(|number| Outcome::Refused { number }),
-            "{order:x}: {fen} fen"
-        );
-    }
-    let shown = ledger_client
-        .get_payment_limits(GetPaymentLimitsRequest { account: id(1) })
-        .await
-        .expect("shown")
-        .into_inner();
-    assert_eq!(
-        (shown.max_payment_fen, shown.max_day_fen, shown.day_fen_spent),
-        (1_500, 1_800, 1_800)
-    );
 }
 
 #[tokio::test]

@@ -1,0 +1,104 @@
+//! A request as its handler sees it, and the admission of a phone's request.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Query, Request};
+use axum::http::header;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use redpacket_packets::UserId;
+use serde::de::DeserializeOwned;
+
+use super::decode;
+use crate::access::admission::AdmittedRequest;
+use crate::access::load_shedding::RequestClass;
+use crate::access::session::UserSession;
+use crate::api::authentication::{CheckedAddress, token_in};
+use crate::app::{App, AppCell, started};
+use crate::failure::{Failure, RequestError};
+use crate::limits::MAX_REQUEST_BYTES;
+use crate::sets::Set;
+
+/// A request with the node's services.
+pub(super) struct HttpCall {
+    pub(super) app: Arc<App>,
+    pub(super) head: Parts,
+    body: Bytes,
+}
+
+impl HttpCall {
+    /// The body is in memory already: the node that received it has read and charged it. Errors:
+    /// `NotApplied` while the node is starting.
+    pub(super) async fn new(app_cell: &AppCell, request: Request) -> Result<Self, Failure> {
+        let app = Arc::clone(started(app_cell)?);
+        let (head, body) = request.into_parts();
+        let body = axum::body::to_bytes(body, MAX_REQUEST_BYTES).await;
+        Ok(Self { app, head, body: body.map_err(|_| RequestError::BodyTooLarge)? })
+    }
+
+    /// Parses the query of the URL. Refuses: `BadForm`.
+    pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, RequestError> {
+        let Query(query) =
+            Query::try_from_uri(&self.head.uri).map_err(|_| RequestError::BadForm)?;
+        Ok(query)
+    }
+
+    /// Parses the JSON body. Refuses: `BadForm`.
+    pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, RequestError> {
+        // A form on another site can post any text, but not with this content type.
+        if !self.is_json() {
+            return Err(RequestError::BadForm);
+        }
+        serde_json::from_slice(&self.body).map_err(|_| RequestError::BadForm)
+    }
+
+    fn is_json(&self) -> bool {
+        let value = self.head.headers.get(header::CONTENT_TYPE);
+        let media_type = value.and_then(|value| value.to_str().ok()?.split(';').next());
+        media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json"))
+    }
+
+    /// The token, key or credential of the request.
+    pub(super) fn token(&self) -> Option<&str> {
+        token_in(&self.head.headers)
+    }
+
+    /// The client's address, or `None` if the request arrived while the node was starting.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.head.extensions.get().map(|CheckedAddress(address)| *address)
+    }
+
+    /// The caller's session, or `None` if the caller has no session, like a trusted program.
+    /// Refuses: `BadToken`.
+    pub(super) fn session(&self, user: UserId) -> Result<Option<UserSession>, RequestError> {
+        self.app.sessions.check(self.token(), user, self.app.now())
+    }
+
+    /// Checks that the caller may act for `user`, and passes admission control. Returns the
+    /// request's permit, which the handler holds until it ends, the user, and the user's home.
+    ///
+    /// Refuses: `BadId`, `BadToken`, `SetUnknown`. Errors: `Busy`, `Elsewhere`.
+    pub(super) async fn admit(
+        &self,
+        user: &str,
+        class: RequestClass,
+    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), Failure> {
+        let user = decode::user(user)?;
+        let session = self.session(user)?;
+        let set = self.app.sets.home(user.set()).await?;
+        // Reject sessions cached as ended before the user's rate limit is counted, so that a client
+        // that was signed out does not use it up.
+        if session.is_some_and(|session| set.logins.is_cached_as_ended(&session)) {
+            return Err(RequestError::BadToken.into());
+        }
+        let waiting = self.app.sets.permit_to_wait(user.set())?;
+        let admitted = self.app.admission.admit(class, user)?.holding(waiting);
+        // The full session check follows admission: it may read a row, and rejecting a request must
+        // be cheap.
+        if let Some(session) = session {
+            set.logins.check(&session).await?;
+        }
+        Ok((admitted, user, set))
+    }
+}
