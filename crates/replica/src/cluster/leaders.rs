@@ -24,7 +24,7 @@ use crate::node::RaftNode;
 use crate::shard::{
     EncodedProposal, Leader, LeaderRequest, LeaderSource, OutboxSink as _, ProposalResult,
     ProposalTarget, ProposeError, Retries, ShardControl, ShardError, Urgency, ask_leader,
-    check_feature_level, decode_reply, membership_of, propose_at_leader, while_led_by,
+    check_feature_level, decode_reply, membership_of, propose_at_leader,
 };
 
 /// The pause between two lookups of a shard, and that after a lookup without a result.
@@ -283,9 +283,8 @@ impl RaftNode {
         ask_leader(&self.shards.any_shard(id), request, retries).await
     }
 
-    /// The leader of any shard, which may be this node. It may be out of date: call
-    /// [`Self::forget_leader`] if it refuses a call or does not answer. After `NoLeader`, pause and
-    /// try again.
+    /// The leader of any shard, which may be this node. It may be out of date until a request to
+    /// it fails. After `NoLeader`, pause and try again.
     pub async fn find_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
         self.shards.find_leader(id, None).await.ok_or(ShardError::NoLeader)
     }
@@ -295,11 +294,6 @@ impl RaftNode {
     pub async fn find_current_leader(&self, id: ShardId) -> Result<Leader, ShardError> {
         let since = Instant::now().checked_sub(CURRENT_FOR);
         self.shards.find_leader(id, since).await.ok_or(ShardError::NoLeader)
-    }
-
-    /// Makes the next [`Self::find_leader`] look up the leader, unless another one is known by now.
-    pub fn forget_leader(&self, id: ShardId, leader: &Leader) {
-        self.shards.any_shard(id).forget_leader(leader.node);
     }
 
     /// False while a shard is known to have no leader. It is then looked up in the background.
@@ -315,19 +309,6 @@ impl RaftNode {
             tokio::spawn(async move { shards.look_up(id, &remote).await });
         }
         !has_failed
-    }
-
-    /// Runs `work`, a request to `leader`. Gives up with `None` if it has not ended `grace` after
-    /// another leader is known. `expected` is as [`LeaderRequest::wait`].
-    pub async fn while_led_by<T>(
-        &self,
-        id: ShardId,
-        leader: &Leader,
-        expected: Duration,
-        grace: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        while_led_by(&self.shards.any_shard(id), leader.node, expected, grace, work).await
     }
 
     /// As [`crate::RaftGroup::propose_via_leader`], for any shard with the state machine `M`.

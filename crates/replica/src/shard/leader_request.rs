@@ -309,7 +309,7 @@ async fn send(
 }
 
 /// Runs `work`. Gives up with `None` if it has not ended `grace` after another leader is known.
-pub(crate) async fn while_led_by<T>(
+async fn while_led_by<T>(
     source: &impl LeaderSource,
     node: u64,
     expected: Duration,

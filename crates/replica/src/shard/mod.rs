@@ -41,7 +41,7 @@ pub(crate) use handle::{check_feature_level, decode_reply};
 pub use health::ReplicaHealth;
 pub(crate) use leader_balance::nth_voter;
 pub use leader_request::{ErrorClass, LeaderMessage, LeaderRequest, NoResponse, Retries};
-pub(crate) use leader_request::{LeaderSource, ask_leader, while_led_by};
+pub(crate) use leader_request::{LeaderSource, ask_leader};
 pub use membership::{MemberChange, MemberError};
 pub(crate) use open::ShardSetup;
 pub use outbox_relay::OutboxStreamStatus;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{RequestId, ShardId};
-use tercet_replica::{MemberChange, MemberError, RaftGroup};
+use tercet_replica::{ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError, NoResponse, RaftGroup, RaftNode, Retries};
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::{CALLS, DEADLINE, LoopbackCluster, wait_for, write};
@@ -35,6 +36,39 @@ async fn propose(cluster: &LoopbackCluster, node: u64, id: ShardId, command: &Co
     let replica = &cluster.nodes[&node].replica;
     let reply = replica.propose_in::<Register>(id, RequestId::NONE, command, DEADLINE).await;
     reply.expect("the leader applies it").total
+}
+
+/// A request that changes nothing, and does not time out during a test.
+struct Probe;
+
+impl LeaderRequest for Probe {
+    type Reply = ();
+    type Error = NoResponse;
+
+    fn message(&self, _: Duration) -> LeaderMessage {
+        LeaderMessage::forwarded_call(Bytes::new(), 10 * DEADLINE, Duration::ZERO)
+    }
+
+    fn decode_response(&self, _: &Leader, _: Bytes) -> Result<(), NoResponse> {
+        Ok(())
+    }
+
+    fn error_for(&self, reason: NoResponse) -> NoResponse {
+        reason
+    }
+
+    fn classify(_: &NoResponse) -> ErrorClass {
+        ErrorClass::Final
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+}
+
+/// Makes one attempt at the leader that `caller` remembers.
+async fn probe(caller: &RaftNode) -> Result<(), NoResponse> {
+    caller.ask_leader(SHARD, &mut Probe, &mut Retries::none()).await
 }
 
 /// Retries the change on the current leader until it succeeds.
@@ -139,11 +173,9 @@ async fn a_shard_moves_away_from_all_its_first_members_and_back() {
 
     // A call does not wait for a leader that hangs.
     let hung = leader(&cluster, SHARD).await;
-    let (pause, caller) = (cluster.pause(hung), &cluster.nodes[&old].replica);
-    let cached = caller.find_leader(SHARD).await.expect("it is remembered");
-    let call = std::future::pending::<()>();
-    let call = caller.while_led_by(SHARD, &cached, Duration::ZERO, Duration::ZERO, call);
-    assert_eq!(tokio::time::timeout(DEADLINE, call).await, Ok(None));
+    let pause = cluster.pause(hung);
+    let failure = tokio::time::timeout(DEADLINE, probe(&cluster.nodes[&old].replica)).await;
+    assert!(matches!(failure, Ok(Err(NoResponse::LeaderChanged))), "{failure:?}");
     assert_eq!(propose(&cluster, old, SHARD, &write(1, 3)).await, 3);
     drop(pause);
 
@@ -182,10 +214,10 @@ async fn non_members_make_no_calls_while_idle_and_share_their_lookups() {
         let found = join_all((0..1_000).map(|_| replica.find_leader(SHARD))).await;
         assert!(found.iter().all(|leader| leader.is_ok() == is_up));
         assert!(calls() - before < 500, "{} calls for 1,000 lookups", calls() - before);
-        if let Some(Ok(leader)) = found.first() {
+        if is_up {
             members.iter().for_each(|node| cluster.kill(*node));
             sleep(Duration::from_millis(200)).await;
-            replica.forget_leader(SHARD, leader);
+            probe(&replica).await.expect_err("the leader is gone");
         }
     }
     assert!(!cluster.nodes[&caller].replica.may_have_leader(SHARD));
