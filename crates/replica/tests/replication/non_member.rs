@@ -8,7 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{RequestId, ShardId};
-use tercet_replica::{ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError, NoResponse, RaftGroup, RaftNode, Retries};
+use tercet_replica::{
+    ErrorClass, Leader, LeaderMessage, LeaderRequest, MemberChange, MemberError, NoResponse,
+    RaftGroup, RaftNode, Retries,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::loopback::{CALLS, DEADLINE, LoopbackCluster, wait_for, write};
