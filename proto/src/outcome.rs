@@ -235,3 +235,6 @@ fn millis(duration: Duration) -> u64 {
 fn code_number(code: Code) -> u8 {
     u8::try_from(code as i32).unwrap_or(Code::Unknown as u8)
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,6 +13,8 @@ mod acceptor;
 mod admission;
 mod budget;
 mod connection_limiter;
+#[cfg(test)]
+mod connection_tests;
 mod cross_site;
 mod http_server;
 mod identity;

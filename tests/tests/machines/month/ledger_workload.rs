@@ -8,7 +8,7 @@ use redpacket_ledger::{
     PendingCreditKey, ReplyBody, ShareId, TransferId,
 };
 
-use crate::{MINUTE_MS, Run, SHARD, scatter};
+use super::{MINUTE_MS, Run, SHARD, scatter};
 
 const PAYER: AccountId = AccountId(1);
 const PAYEE: AccountId = AccountId(2);

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::{
+    AUTHORITY_FILE, Acceptor, CERTIFICATE_FILE, CertName, CertReloader, Connector, KEY_FILE,
+    Protocol, TlsError,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
 use tempfile::TempDir;
-use tercet_net::{
-    AUTHORITY_FILE, Acceptor, CERTIFICATE_FILE, CertName, CertReloader, Connector, KEY_FILE,
-    Protocol, TlsError,
-};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -298,10 +298,7 @@ async fn new_certificates_apply_to_new_connections_unless_they_are_invalid() {
     kept.write_all(b"x").await.expect("it is still open");
 }
 
-async fn wait_until(
-    certificates: &CertReloader,
-    condition: impl Fn(&tercet_net::CertStatus) -> bool,
-) {
+async fn wait_until(certificates: &CertReloader, condition: impl Fn(&crate::CertStatus) -> bool) {
     let until = Instant::now() + DEADLINE;
     while !condition(&certificates.status()) {
         assert!(Instant::now() < until, "{:?}", certificates.status());

@@ -10,7 +10,7 @@ use tercet_queue_core::{
     TopicId, TransactionPolicy,
 };
 
-use crate::{Run, SHARD, is_level, scatter};
+use super::{Run, SHARD, is_level, scatter};
 
 /// Messages of each kind in a round.
 const MESSAGES: u64 = 16;

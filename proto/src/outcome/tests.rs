@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use tercet_proto::outcome::{self, Hint, Outcome};
-use tercet_proto::queue::v1::{Failure, FailureOutcome};
+use crate::outcome::{self, Hint, Outcome};
+use crate::queue::v1::{Failure, FailureOutcome};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, ConnectError, Status};
 

@@ -25,17 +25,17 @@ use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
 
 const QUEUE_GOLDEN_SOURCES: [&str; 2] = [
-    include_str!("../../queue-server/core/tests/invariants/golden.rs"),
-    include_str!("../../queue-server/core/tests/invariants/golden_topics.rs"),
+    include_str!("../../../queue-server/core/tests/invariants/golden.rs"),
+    include_str!("../../../queue-server/core/tests/invariants/golden_topics.rs"),
 ];
 const DIRECTORY_GOLDEN_SOURCES: [&str; 1] =
-    [include_str!("../../queue-server/directory/tests/invariants/golden.rs")];
+    [include_str!("../../../queue-server/directory/tests/invariants/golden.rs")];
 const LEDGER_GOLDEN_SOURCES: [&str; 2] = [
-    include_str!("../../redpacket-app/ledger/tests/invariants/golden.rs"),
-    include_str!("../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),
+    include_str!("../../../redpacket-app/ledger/tests/invariants/golden.rs"),
+    include_str!("../../../redpacket-app/ledger/tests/invariants/golden_bytes.rs"),
 ];
 const PACKETS_GOLDEN_SOURCES: [&str; 1] =
-    [include_str!("../../redpacket-app/packets/tests/invariants/golden.rs")];
+    [include_str!("../../../redpacket-app/packets/tests/invariants/golden.rs")];
 
 /// The default number of entries per state machine.
 const DEFAULT_ENTRIES: u64 = 4_000;

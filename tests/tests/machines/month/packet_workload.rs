@@ -7,7 +7,7 @@ use redpacket_packets::{
 };
 use tercet_machine::TimestampMs;
 
-use crate::{MINUTE_MS, Run, scatter};
+use super::{MINUTE_MS, Run, scatter};
 
 const CHAT: ChatId = ChatId(1);
 const USER: UserId = UserId(1);

@@ -1,0 +1,4 @@
+//! Tests that apply to all state machines.
+
+mod hostile;
+mod month;
