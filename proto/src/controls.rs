@@ -60,8 +60,19 @@ pub fn format_count(count: u32) -> String {
 
 /// Parses `30s`, `24h` or `1d 12h`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write a number and a unit, such as 30s or 24h"))
+    // humantime panics near `Duration::MAX`. Five numbers of eleven digits stay below that, even if
+    // they are years.
+    const MAX_BYTES: usize = 64;
+    const MAX_DIGITS: usize = 11;
+    const HELP: &str = "write a number and a unit, such as 30s or 24h";
+    // A number may contain spaces.
+    let mut numbers = text.split(char::is_alphabetic);
+    let has_long_number =
+        numbers.any(|number| number.bytes().filter(u8::is_ascii_digit).count() > MAX_DIGITS);
+    if text.len() > MAX_BYTES || has_long_number {
+        return Err(format!("the duration is too long; {HELP}"));
+    }
+    humantime::parse_duration(text).map_err(|error| format!("{error}; {HELP}"))
 }
 
 /// Parses a duration of whole seconds.
@@ -78,7 +89,7 @@ fn positive(text: &str) -> Option<u32> {
 }
 
 fn parse_ms(text: &str) -> Option<u32> {
-    let duration = humantime::parse_duration(text).ok()?;
+    let duration = parse_duration(text).ok()?;
     let is_whole = duration.subsec_nanos().is_multiple_of(1_000_000);
     u32::try_from(duration.as_millis()).ok().filter(|ms| *ms > 0 && is_whole)
 }
@@ -201,6 +212,16 @@ mod tests {
             assert_eq!(printed.as_deref(), Some(*canonical), "{text}");
         }
         invalid.iter().for_each(|text| assert!(text.parse::<T>().is_err(), "{text}"));
+    }
+
+    #[test]
+    fn a_duration_near_the_largest_one_is_refused() {
+        for text in ["18446744073709551615s 1000ms", "18446 74407 37095 51615s 1000ms"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+            assert!(format!("1/{text}").parse::<Rate>().is_err(), "{text}");
+            assert!(format!("1s..{text}").parse::<Backoff>().is_err(), "{text}");
+        }
+        assert_eq!(parse_duration("34560000000ms"), Ok(Duration::from_hours(400 * 24)));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) fn expiry_ms(text: &str) -> Result<u64, String> {
     if text == "never" {
         return Ok(0);
     }
-    let time = match humantime::parse_duration(text) {
+    let time = match tercet_proto::controls::parse_duration(text) {
         Ok(duration) => SystemTime::now().checked_add(duration),
         Err(_) => humantime::parse_rfc3339_weak(text).ok(),
     };
