@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn frames_equal_those_of_the_generated_code() {
-        let store = |node| StoreIdentity { node, store_id: u64::MAX, starts: 300 };
+        let store =
+            |node| StoreIdentity { node, store_id: u64::MAX, starts: 300, format_version: 2 };
         for (payload, cluster_epoch) in
             [(0, 0), (1, 1), (100, 0), (5_000, 0), (5_000, u64::MAX), (300_000, 300)]
         {

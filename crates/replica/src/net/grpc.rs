@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
+use tercet_machine::FORMAT_VERSION;
 use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -190,7 +191,7 @@ impl Transport for GrpcTransport {
             // directory was replaced, the peer has already seen that in the request, and has
             // refused it.
             let from =
-                response.from.map(StoreIdentity::from).filter(|from| Some(from.node) == node);
+                response.from.and_then(read_store_identity).filter(|from| Some(from.node) == node);
             store_ids.on_response(
                 from,
                 remembered_store(
@@ -294,15 +295,20 @@ fn transport_error(address: String, status: &Status) -> TransportError {
     }
 }
 
-impl From<wire::StoreIdentity> for StoreIdentity {
-    fn from(wire::StoreIdentity { node, store_id, starts }: wire::StoreIdentity) -> Self {
-        Self { node, store_id, starts }
-    }
+/// Ignores an identity that a build with another format version has sent. That node is refused, so
+/// it must neither be remembered nor make this node take its own directory for a replaced one.
+fn read_store_identity(identity: wire::StoreIdentity) -> Option<StoreIdentity> {
+    let wire::StoreIdentity { node, store_id, starts, format_version } = identity;
+    (format_version == u32::from(FORMAT_VERSION)).then_some(StoreIdentity {
+        node,
+        store_id,
+        starts,
+    })
 }
 
 impl From<StoreIdentity> for wire::StoreIdentity {
     fn from(StoreIdentity { node, store_id, starts }: StoreIdentity) -> Self {
-        Self { node, store_id, starts }
+        Self { node, store_id, starts, format_version: FORMAT_VERSION.into() }
     }
 }
 
@@ -324,7 +330,7 @@ fn remembered_store(
     epoch_guard: &EpochGuard,
     peer_epoch: ClusterEpoch,
 ) -> Option<StoreIdentity> {
-    to.map(StoreIdentity::from).filter(|_| epoch_guard.is_compatible(peer_epoch))
+    to.and_then(read_store_identity).filter(|_| epoch_guard.is_compatible(peer_epoch))
 }
 
 /// Passes messages to the shards of this process.
@@ -346,7 +352,7 @@ impl GrpcHandler {
         (from, to): (Option<wire::StoreIdentity>, Option<wire::StoreIdentity>),
     ) -> (Sender, Option<u64>) {
         let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
-        let from = from.map(StoreIdentity::from).filter(|from| peer.may_be(from.node));
+        let from = from.and_then(read_store_identity).filter(|from| peer.may_be(from.node));
         let stores_match = self
             .store_ids
             .on_request(from, remembered_store(to, self.router.epoch_guard(), cluster_epoch));
@@ -418,5 +424,18 @@ impl Replication for GrpcHandler {
         let messages = futures::stream::iter([first.data]).chain(frames.map(|frame| frame.data));
         let responses = self.router.stream_from(sender, messages.boxed()).await;
         Ok(Response::new(responses.map(|data| Ok(Frame { data, ..Frame::default() })).boxed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_identity_of_an_earlier_build_is_ignored() {
+        let identity = StoreIdentity { node: 1, store_id: 2, starts: 3 };
+        let sent = wire::StoreIdentity::from(identity);
+        assert_eq!(read_store_identity(sent), Some(identity));
+        assert_eq!(read_store_identity(wire::StoreIdentity { format_version: 0, ..sent }), None);
     }
 }
