@@ -27,12 +27,15 @@ mod rng;
 mod rpc;
 mod service;
 mod state;
+#[path = "../../../crates/replica/src/shard/urgency.rs"]
+mod urgency;
 
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use tercet_machine::{EntryView, Layout as _, SystemCommand};
+use urgency::Urgency;
 
 const DECODERS: [fn(Bytes); 8] =
     [fuzz_entries, log::fuzz, net::fuzz, state::fuzz, api::http, api::tcp, rpc::queue, rpc::others];

@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::Urgency;
 use super::errors::{Leader, ProposeError, ReadError};
 use super::health::HealthState;
 use super::leadership::Leadership;
@@ -51,16 +52,6 @@ pub struct Applied<R> {
     /// The command's position in the log.
     pub commit: Commit,
 }
-
-/// How long a command may wait to share a log entry with others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
-    /// A caller waits for it. It waits only if the node is configured to linger.
-    Awaited,
-    /// No caller waits for it. It waits for up to [`BACKGROUND_LINGER`].
-    Background,
-}
-tercet_machine::layout!(enum Urgency { 0 => Awaited, 1 => Background });
 
 /// The reply to a command from [`RaftGroup::start_proposal`]. If it is dropped before the command is in
 /// a log entry, the command is not applied.
