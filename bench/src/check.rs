@@ -84,7 +84,7 @@ pub(crate) struct PaymentCheck {
     /// Duration of the load; SIGINT ends it earlier. Units: seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
-    /// Seed of the random choices.
+    /// Seed of the random choices. Ids and timing differ between two runs all the same.
     #[arg(long)]
     seed: Option<u64>,
     /// Output format.

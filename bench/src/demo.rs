@@ -47,7 +47,7 @@ pub(crate) struct Demo {
     /// How long the users send red packets. Units: seconds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(15..=3600))]
     secs: u64,
-    /// Seed of the random choices.
+    /// Seed of the random choices. Ids and timing differ between two runs all the same.
     #[arg(long)]
     seed: Option<u64>,
 }

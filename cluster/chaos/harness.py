@@ -12,6 +12,7 @@ import json
 import os
 import pathlib
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -160,11 +161,14 @@ class Cluster:
             start_new_session=True,
         )
         try:
+            if not select.select([injector.stdout], [], [], COMMAND_TIMEOUT_S)[0]:
+                injector.terminate()
+                die(f"{kind}: not injected after {COMMAND_TIMEOUT_S} s")
             if not injector.stdout.readline():
                 die(f"{kind}: {injector.stderr.read().strip()}")
             yield
         finally:
-            _, errors = injector.communicate()
+            _, errors = injector.communicate(timeout=COMMAND_TIMEOUT_S)
         if injector.returncode != 0:
             raise RuntimeError(f"{kind}: {errors.strip()}")
 

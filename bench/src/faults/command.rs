@@ -53,7 +53,12 @@ impl FaultCommand {
     ) -> Result<(), Error> {
         for node in &self.nodes {
             directory.cluster()?.find(node)?;
-            faults.push(self.fault.inject(directory, node).await?);
+            match self.fault.inject(directory, node).await {
+                Ok(fault) => faults.push(fault),
+                // A node may end by itself just before, as after a power failure of its disk.
+                Err(Error::NodeNotRunning { .. }) if matches!(self.fault, Fault::Kill) => {}
+                Err(error) => return Err(error),
+            }
         }
         output::out("injected");
         end_of_stdin().await;

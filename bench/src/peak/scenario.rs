@@ -75,7 +75,7 @@ pub(crate) struct Scenario {
     /// Requests for a single packet after the peak.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     hot_requests: u32,
-    /// Seed of the random choices.
+    /// Seed of the random choices. Ids and timing differ between two runs all the same.
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
