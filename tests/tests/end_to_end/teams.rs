@@ -250,6 +250,22 @@ async fn the_audit_log_names_key_and_address_and_believes_only_named_proxies() {
     }
 }
 
+#[test]
+fn the_audit_log_has_backups_but_no_comparisons_of_replicas() {
+    let folder = temp_dir();
+    let file = folder.path().join("audit").display().to_string();
+    let node = SingleNode::with_keys(&["--audit-log", &file]).wait_until_ready();
+    let audited_shards = || {
+        let log = std::fs::read_to_string(&file).expect("read the audit log");
+        let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        lines.filter(|line| line["operation"] == "Backup").map(|line| line["subject"].clone()).collect::<Vec<_>>()
+    };
+    operate(&node, &["check", "replicas"]);
+    assert!(audited_shards().is_empty());
+    operate(&node, &["backup", "create", &folder.path().join("backup").display().to_string()]);
+    assert!(audited_shards().contains(&"shard 1".into()), "{:?}", audited_shards());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_counts_queues_and_copies_and_follows_messages_that_move() {
     let node = SingleNode::with_keys(&["--shards", "2"]).wait_until_ready();
