@@ -61,7 +61,7 @@ pub struct Config {
     /// reloaded.
     #[arg(long)]
     pub tls: Option<PathBuf>,
-    /// Listener that also accepts clients without a certificate, such as phones. Can be given more
+    /// Listener that also accepts clients without a certificate, as `http` for phones. Can be given more
     /// than once.
     #[arg(long, value_enum, requires = "tls")]
     pub tls_open: Vec<TlsListener>,

@@ -3,6 +3,7 @@
 //!
 //! None of these is compiled, and each names flags, metrics, methods or paths that the code may
 //! change. External linters run where they are installed.
+#![cfg(feature = "slow")]
 
 mod deploy {
     mod chart;

@@ -258,7 +258,10 @@ fn the_audit_log_has_backups_but_no_comparisons_of_replicas() {
     let audited_shards = || {
         let log = std::fs::read_to_string(&file).expect("read the audit log");
         let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-        lines.filter(|line| line["operation"] == "Backup").map(|line| line["subject"].clone()).collect::<Vec<_>>()
+        lines
+            .filter(|line| line["operation"] == "Backup")
+            .map(|line| line["subject"].clone())
+            .collect::<Vec<_>>()
     };
     operate(&node, &["check", "replicas"]);
     assert!(audited_shards().is_empty());

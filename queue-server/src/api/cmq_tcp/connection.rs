@@ -135,7 +135,7 @@ pub(super) async fn serve<S>(
     let _ = writing.await;
 }
 
-/// An unsent response, with its permits from the response budget and the request budget.
+/// An unsent response, with the permit of its request.
 type QueuedResponse = (Bytes, Option<BudgetPermit>);
 
 /// The client reads no more responses.

@@ -1,4 +1,4 @@
-//! Limits the *long calls* on each connection: receives, which may wait for messages, and streams.
+//! Limits the *long calls* on each connection: polls, which may wait for messages, and streams.
 //!
 //! HTTP/2 limits the calls on a connection, and further ones wait at the client. So a long call
 //! beyond the limit is refused at once, which keeps HTTP/2 streams free for short calls.
