@@ -129,6 +129,8 @@ impl SingleNode {
                 command.arg("--operator-key").arg(write_operator_key(dir.path()));
             }
         }
+        // Tests measure the node's memory. Without this, glibc keeps large blocks that were freed.
+        command.env("MALLOC_MMAP_THRESHOLD_", "131072");
         let log = fs::File::create(dir.path().join("log")).expect("create the log file");
         let child = command
             .args(extra_args)
