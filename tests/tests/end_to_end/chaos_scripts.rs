@@ -1,23 +1,14 @@
-//! The fault scripts in `cluster/chaos`. Each prints its usage and undoes its fault, and no fault
-//! loses a message of the [`CheckedLoad`] that runs meanwhile.
+//! Runs the fault scripts in `cluster/chaos`.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use tercet_tests::local::{LocalCluster, binary};
-
-use crate::checked_load::CheckedLoad;
-
-const SCRIPTS: [&str; 11] = [
-    "kill", "pause", "net", "disk", "fsync", "corrupt", "delay", "flood", "catch-up", "replace",
-    "table",
-];
 
 /// The exit code of a script that cannot inject its fault.
 pub(crate) const CANNOT_INJECT: i32 = 2;
 
-fn script(name: &str) -> PathBuf {
+pub(crate) fn script(name: &str) -> PathBuf {
     tercet_tests::repository::root().join("cluster/chaos").join(name)
 }
 
@@ -25,7 +16,7 @@ pub(crate) fn run_script(cluster: &LocalCluster, name: &str, args: &[&str]) -> O
     script_command(cluster, name, args).output().expect("run the script")
 }
 
-fn script_command(cluster: &LocalCluster, name: &str, args: &[&str]) -> Command {
+pub(crate) fn script_command(cluster: &LocalCluster, name: &str, args: &[&str]) -> Command {
     let mut command = Command::new(script(name));
     command
         .args(args)
@@ -33,95 +24,4 @@ fn script_command(cluster: &LocalCluster, name: &str, args: &[&str]) -> Command 
         .arg(cluster.path())
         .env("TERCET_BIN", binary("tercet").with_file_name(""));
     command
-}
-
-#[test]
-fn scripts_print_usage_and_reject_a_missing_cluster() {
-    for name in SCRIPTS {
-        let help = Command::new(script(name)).arg("--help").output().expect("run the script");
-        assert!(help.status.success() && help.stdout.starts_with(b"usage:"), "{name}: {help:?}");
-    }
-    let refused =
-        Command::new(script("kill")).args(["--dir", "/nowhere"]).output().expect("run the script");
-    assert_eq!(refused.status.code(), Some(CANNOT_INJECT), "{refused:?}");
-}
-
-#[test]
-fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
-    let cluster = LocalCluster::start();
-    let load = CheckedLoad::start(&cluster);
-    let faults: [(&str, &[&str]); 3] = [
-        ("kill", &["--target", "leader", "--times", "2"]),
-        ("pause", &["--target", "any", "--times", "1", "--secs", "2"]),
-        ("kill", &["--target", "majority", "--times", "1"]),
-    ];
-    for (name, args) in faults {
-        let output = run_script(&cluster, name, args);
-        assert!(output.status.success(), "{name} {args:?}: {output:?}");
-    }
-    load.stop_and_check();
-    cluster.wait_until_healthy();
-}
-
-#[test]
-fn pause_ends_when_its_script_is_killed() {
-    let cluster = LocalCluster::start();
-    let stat = format!("/proc/{}/stat", cluster.cluster_file()["queue"][0]["pid"]);
-    let mut script = script_command(&cluster, "pause", &["--target", "1", "--secs", "3600"]);
-    let mut script = script.spawn().expect("start the script");
-    let has_paused = wait_for_pause(&stat, true);
-    script.kill().expect("kill the script");
-    script.wait().expect("wait for the script");
-    assert!(has_paused, "the node was never paused");
-    assert!(wait_for_pause(&stat, false), "the node stays paused");
-}
-
-/// Waits until a process is paused, or until it is not. `stat` is the path of its state in `/proc`.
-fn wait_for_pause(stat: &str, is_paused: bool) -> bool {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while std::fs::read_to_string(stat).expect("the node runs").contains(") T ") != is_paused {
-        if Instant::now() > deadline {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    true
-}
-
-#[test]
-fn delayed_replication_traffic_leaves_the_cluster_healthy() {
-    let cluster = LocalCluster::start();
-    let setup = run_script(&cluster, "net", &["setup"]);
-    if setup.status.code() == Some(CANNOT_INJECT) {
-        let error = String::from_utf8_lossy(&setup.stderr).into_owned();
-        assert!(error.contains("needs root and a kernel with nftables"), "{setup:?}");
-        tercet_tests::skipped::report_skip(&error);
-        return;
-    }
-    assert!(setup.status.success(), "{setup:?}");
-    let delayed = run_script(&cluster, "delay", &["--ms", "30", "--secs", "3"]);
-    let summary: serde_json::Value =
-        serde_json::from_slice(&delayed.stdout).expect("parse the summary");
-    assert!(delayed.status.success(), "{delayed:?}");
-    assert!(
-        summary["chunks"].as_u64().is_some_and(|chunks| chunks > 20),
-        "heartbeats must pass through the proxies: {summary}"
-    );
-    let killed = run_script(&cluster, "kill", &["--target", "1", "--times", "1"]);
-    assert!(killed.status.success(), "{killed:?}");
-    // The firewall rules identify a node by its Unix group id, which `net setup` has assigned.
-    let status = std::fs::read_to_string(format!(
-        "/proc/{}/status",
-        cluster.cluster_file()["queue"][0]["pid"]
-    ));
-    let status = status.expect("the node was restarted");
-    assert!(status.contains("Gid:\t97001\t"), "a restarted node must keep its gid: {status}");
-    let teardown = run_script(&cluster, "net", &["teardown"]);
-    assert!(teardown.status.success(), "{teardown:?}");
-    let refused = run_script(&cluster, "net", &["ring"]);
-    assert!(
-        refused.status.code() == Some(CANNOT_INJECT)
-            && refused.stderr.starts_with(b"error: node 1 has no group id"),
-        "{refused:?}"
-    );
 }

@@ -1,5 +1,5 @@
-//! Data directories and backups that another process or another build has written.
-//! `tests/data/README.md` describes them.
+//! Data directories and backups that an earlier build has written. `tests/data/README.md` describes
+//! them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,20 +19,6 @@ const QUEUE_SERVER: &str = "tercet server --node 1 --member 1=127.0.0.1:1 --grpc
                             --http 127.0.0.1:0 --keyless";
 const APP_SERVER: &str = "redpacket-app server --node 1 --member 1=127.0.0.1:1 --grpc 127.0.0.1:0 \
                           --http 127.0.0.1:0 --queue 127.0.0.1:1";
-
-#[cfg(feature = "slow")]
-#[tokio::test]
-async fn a_data_set_of_this_build_is_written_and_opens() {
-    let programs = binary("tercet").parent().expect("a directory").to_owned();
-    let sets = temp_dir();
-    for action in ["write", "check"] {
-        // The program has its own deadlines, and ends the processes that it starts.
-        let mut kept = Command::new(root().join("tests/data/kept"));
-        let output = kept.arg(action).arg(&programs).arg("--sets").arg(sets.path()).output().await;
-        let output = output.expect("run tests/data/kept");
-        assert!(output.status.success(), "{action}: {}", output_text(&output));
-    }
-}
 
 /// A folder with the data directories `queue` and `app`, and the `backup`, of format version 1.
 async fn data_of_an_earlier_build() -> TempDir {
@@ -66,6 +52,7 @@ async fn assert_refused(folder: &Path, line: &str, data: &str) {
     let mut words = line.split_whitespace();
     let mut command = Command::new(binary(words.next().expect("a program")));
     command.args(words).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
+    command.env("TERCET_SESSION_KEY", "5e".repeat(32));
     let output = timeout(Duration::from_secs(60), command.output()).await;
     let output = output.unwrap_or_else(|_| panic!("{line}: still runs")).expect("run the program");
     let text = output_text(&output);

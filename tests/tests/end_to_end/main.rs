@@ -29,7 +29,6 @@ mod kept_data;
 mod killed_leader;
 mod long_polling;
 mod lost_majority;
-mod memory;
 mod merchant_payments;
 mod message_history;
 mod metrics;

@@ -2,7 +2,7 @@
 //!
 //! The queue is filled twice. The first fill warms the caches, and the second must add little
 //! memory. Only anonymous memory is compared, because the kernel decides how much of the binary is
-//! resident.
+//! resident. The test needs jemalloc, which returns unused pages.
 
 use std::fs;
 use std::time::{Duration, Instant};
