@@ -9,6 +9,7 @@
 #![expect(unsafe_code, reason = "an allocator that counts is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -231,8 +232,15 @@ fn check(what: &str, count: usize, bytes: usize, max_bytes: usize) {
 
 fn main() {
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
+    // nextest first asks for the names of the tests, and for those of the ignored ones.
+    if has_argument("--list") {
+        if !has_argument("--ignored") {
+            writeln!(std::io::stdout(), "measure_memory: test").expect("stdout is open");
+        }
+        return;
+    }
     // `just test` passes `--skip measure_memory`, because this takes 15 seconds.
-    if has_argument("measure_memory") {
+    if has_argument("--skip") && has_argument("measure_memory") {
         return;
     }
     if has_argument("groups") {
