@@ -277,8 +277,22 @@ impl Placement {
                 plan.extend(moves_to(*shard, members, &target.voters));
             }
         }
-        plan.sort_by_key(|replica_move| replica_move.shard);
-        plan
+        self.node_by_node(plan)
+    }
+
+    /// Orders the moves of a unit so that its shards take turns. A node serves a unit only if it
+    /// votes in all its shards, so after the moves of one whole shard no node might serve it.
+    fn node_by_node(&self, plan: Vec<ReplicaMove>) -> Vec<ReplicaMove> {
+        let mut later_moves: BTreeMap<u32, usize> = BTreeMap::new();
+        let mut ordered = BTreeMap::new();
+        for replica_move in plan.into_iter().rev() {
+            let shard = replica_move.shard;
+            let later = later_moves.entry(shard).or_default();
+            // A shard that an interruption has left behind has more moves, and so comes first.
+            ordered.insert((self.unit_of(shard), Reverse(*later), shard), replica_move);
+            *later += 1;
+        }
+        ordered.into_values().collect()
     }
 
     /// The members of a new unit among `nodes`, its preferred leader first. It gets as many
@@ -300,7 +314,8 @@ impl Placement {
     #[must_use]
     pub fn move_unit(&self, unit: u32, voters: &BTreeSet<String>) -> Vec<ReplicaMove> {
         let shards = self.shards.iter().filter(|(shard, _)| self.unit_of(**shard) == unit);
-        shards.flat_map(|(shard, members)| moves_to(*shard, members, voters)).collect()
+        let moves = shards.flat_map(|(shard, members)| moves_to(*shard, members, voters));
+        self.node_by_node(moves.collect())
     }
 
     /// The moves that balance the replicas over `nodes` and their zones, and give each shard
@@ -558,11 +573,15 @@ mod tests {
         assert_eq!(describe(&even.evacuate("3", &nodes)), "1: +4 -3, 2: +4 -3, 3: +4 -3, 4: +4 -3");
         assert_eq!(
             describe(&even.move_unit(1, &names("1 4 5"))),
-            "3: +4 -2, 3: +5 -3, 4: +4 -2, 4: +5 -3"
+            "3: +4 -2, 4: +4 -2, 3: +5 -3, 4: +5 -3"
         );
         assert_eq!(even.new_unit(&names("1 2 3 4 5 6")), ["4", "5", "6"]);
         let interrupted = units(&["1 3 4", "1 2 3|4", "2 1 3", "2 1 3"]);
         assert_eq!(describe(&interrupted.rebalance(&nodes, None)), "2: +4 -2");
+        assert_eq!(
+            describe(&interrupted.move_unit(0, &names("1 4 5"))),
+            "2: +4 -2, 1: +5 -3, 2: +5 -3"
+        );
     }
 
     #[test]
