@@ -48,7 +48,7 @@ impl Node {
         });
     }
 
-    pub(crate) fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
+    pub(crate) fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !condition() {
             assert!(Instant::now() < deadline, "timed out waiting until {what}, at {}", self.http);

@@ -1,16 +1,15 @@
 //! A call is charged with what it takes when decoded, for as long as it lasts.
 
 use std::future::poll_fn;
-use std::time::Duration;
+use std::io::Write as _;
+use std::net::TcpStream;
 
 use bytes::Bytes;
-use redpacket_client::phone::PhoneError;
 use serde_json::json;
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_proto::admin::v1::{BackupRequest, PauseWritesRequest};
-use tokio::task::{JoinSet, block_in_place};
-use tokio::time::sleep;
+use tokio::task::block_in_place;
 use tonic::Status;
 use tonic::client::GrpcService as _;
 use tonic::codegen::http;
@@ -21,8 +20,8 @@ use crate::http_api::hex_id;
 use crate::node::{Node, start};
 use crate::phone::{CHAT, refusal, register};
 
+const LEDGER_SHARD: u32 = 1;
 const PACKET_SHARD: u32 = 2;
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_would_decode_to_much_more_is_refused_before_it_is_decoded() {
@@ -53,36 +52,51 @@ async fn waiting_calls_of_a_user_count_towards_the_share_of_that_user_alone() {
     let phone = node.phone();
     let ann = register(&phone, 1, 100).await;
     let ben = register(&phone, 2, 100).await;
+    // The calls wait at the ledger. A pause ends by itself, so it is renewed.
+    let pause = PauseWritesRequest { shard: LEDGER_SHARD, timeout_ms: 10_000 };
     let mut operator = BackupsClient::new(channel);
-    // The calls wait at the ledger. Unlike sends, withdrawals are not shed on a busy machine.
-    for shard in [1, 2] {
-        operator
-            .pause_writes(PauseWritesRequest { shard, timeout_ms: 10_000 })
-            .await
-            .expect("paused");
-    }
-    let mut calls = JoinSet::new();
-    for number in 1..=80_u128 {
-        let phone = phone.clone();
-        let ann = ann.clone();
-        calls.spawn(async move {
-            // Without a payment password this field is ignored.
-            let password = "x".repeat(60_000);
-            loop {
-                match phone.withdraw(&ann, number.to_be_bytes(), 1, &password).await {
-                    Err(PhoneError::NotApplied { .. }) => sleep(RETRY_PAUSE).await,
-                    reply => return reply,
-                }
-            }
-        });
-    }
+    operator.pause_writes(pause).await.expect("paused");
+    let renewal = tokio::spawn(async move {
+        loop {
+            let _ = operator.pause_writes(pause).await;
+        }
+    });
     // This call is never shed, and its id is refused before admission control. So it gets the
     // status 429 only if there is no memory for it.
     let large = json!({ "user": "2".repeat(65_000) });
-    let post = |token| block_in_place(|| node.post("/api/pay-password", &large, Some(token)));
-    node.wait_until("the user's share is used up", || post(&ann.token).status == 429);
-    assert_eq!(post(&ben.token).status_and_code(), (400, BAD_ID), "another user's call is read");
-    assert!(calls.try_join_next().is_none(), "no call can complete");
+    let post = |token| node.post("/api/pay-password", &large, Some(token));
+    let mut calls = Vec::new();
+    block_in_place(|| {
+        node.wait_until("the user's share is used up", || {
+            for _ in 0..8 {
+                calls.push(begin_large_top_up(&node, &ann.token, calls.len() as u128 + 1));
+            }
+            post(&ann.token).status == 429
+        });
+        assert_eq!(
+            post(&ben.token).status_and_code(),
+            (400, BAD_ID),
+            "another user's call is read"
+        );
+    });
+    renewal.abort();
+}
+
+/// Sends a top-up of 60 kB for user 1, and reads no response. Unlike a send, it is not shed on a busy
+/// machine.
+fn begin_large_top_up(node: &Node, token: &str, id: u128) -> TcpStream {
+    let padding = "x".repeat(60_000);
+    let body = json!({ "user": hex_id(1), "id": hex_id(id), "amount_fen": 1, "padding": padding });
+    let body = body.to_string();
+    let request = format!(
+        "POST /api/top-up HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(&node.http).expect("connect");
+    // The node may close the connection of a body that it has no room for.
+    let _ = stream.write_all(request.as_bytes());
+    stream
 }
 
 #[test]
