@@ -111,6 +111,9 @@ async fn a_quota_limits_queues_bytes_and_sends_of_its_prefix_only() {
     for bytes in [60_000, 60_000, 60_000, 1, 1, 1] {
         send(&mut client, "bill-1", bytes).await.expect("within the quota");
     }
+    // A measurement misses a send that is admitted and not applied yet. The next one counts it.
+    let stored = || list(&node, "quota")[0]["stored_bytes"] == 3 * 60_128 + 3 * 129;
+    wait_until("all messages count", stored);
     assert_refused(send(&mut client, "bill-3", 60_000).await, Code::ResourceExhausted, "bill-*");
     send(&mut client, "other", 60_000).await.expect("another prefix");
     consume(&mut client, "bill-1", 3).await;
