@@ -455,6 +455,21 @@ impl Load {
     }
 }
 
+/// Signs up users until a new set takes one. A node passes over a set while it knows no leader of it.
+async fn sign_up_in_set(phone: &Phone, set: u128) -> Phone {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut number = 0;
+    loop {
+        let user = phone.begin_session("sign-up", &format!("chen{number}")).await;
+        if user.set() == set {
+            return user;
+        }
+        assert!(Instant::now() < deadline, "set {set} takes no user");
+        number += 1;
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn under_load_a_set_is_added_one_is_moved_and_a_zone_is_killed() {
     let cluster = start("2", "3");
@@ -467,8 +482,7 @@ async fn under_load_a_set_is_added_one_is_moved_and_a_zone_is_killed() {
     load.wait_for_progress().await;
 
     run(&cluster, &["set", "add"]);
-    let newcomer = any.begin_session("sign-up", "chen").await;
-    assert_eq!(newcomer.set(), 2, "the new set takes the next user");
+    let newcomer = sign_up_in_set(&any, 2).await;
     load.add(Family::new(&any, 3, 2, vec![newcomer]).await);
     load.wait_for_progress().await;
 
