@@ -239,7 +239,7 @@ fn main() {
         }
         return;
     }
-    // `just test` passes `--skip measure_memory`, because this takes 15 seconds.
+    // `just test` and `./tests/run` pass `--skip measure_memory`, because this takes a minute.
     if has_argument("--skip") && has_argument("measure_memory") {
         return;
     }

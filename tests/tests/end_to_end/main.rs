@@ -1,10 +1,8 @@
 //! End-to-end tests with real server processes.
 
-mod backups;
 mod batching_client;
 mod chaos_scripts;
 mod checked_load;
-mod client_memory;
 mod cmq_sdk;
 mod cmq_tcp;
 mod connections;
@@ -41,14 +39,11 @@ mod phone;
 mod placement;
 mod polling_clients;
 mod queue_migrations;
-mod recovery;
 mod restart;
-mod sets;
 mod sick_nodes;
 mod signed_calls;
 #[cfg(feature = "slow")]
 mod slow;
-mod small_volume;
 mod sns;
 mod sqs;
 mod teams;

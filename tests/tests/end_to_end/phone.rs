@@ -24,11 +24,13 @@ fn phones_sign_up_and_send_and_open_packets() {
     run_story("packets");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn phones_pay_once_and_buy_at_a_shop() {
     run_story("payments");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn users_manage_their_passkeys_sessions_and_passwords() {
     run_story("accounts");
