@@ -62,9 +62,6 @@ impl NodeEntry {
 /// `--server`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFile {
-    /// The format version of the build that created a local cluster. Version 1 did not record it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format_version: Option<u8>,
     /// Queue nodes.
     pub queue: Vec<NodeEntry>,
     /// App nodes.

@@ -6,4 +6,4 @@ pub mod health;
 pub mod placement;
 pub mod replica_check;
 
-pub use tercet_machine::FORMAT_VERSION;
+pub use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};

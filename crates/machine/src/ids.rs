@@ -27,12 +27,25 @@ impl TimestampMs {
     }
 }
 
-/// The version of all formats: of data directories, backups, local clusters, and the messages
-/// between nodes. A build refuses every other version before it reads or changes anything.
+/// The version of all formats: of data directories, backups, and the messages between
+/// nodes. A build refuses every other version before it reads or changes anything.
 ///
 /// Until the first release, raise it with each change that would make a build misread the data of
 /// an earlier one. From then on it stays, and formats grow by [`FeatureLevel`]s.
 pub const FORMAT_VERSION: u8 = 2;
+
+/// The first file that a node writes into its data directory.
+pub const IDENTITY_FILE: &str = "IDENTITY";
+
+/// The [`FORMAT_VERSION`] of a data directory, from the text of its [`IDENTITY_FILE`]. Returns `None`
+/// if the text names none.
+#[must_use]
+pub fn format_version_of(identity: &str) -> Option<u8> {
+    if identity.starts_with("feature-level ") {
+        return Some(1);
+    }
+    identity.lines().next()?.strip_prefix("format-version ")?.parse().ok()
+}
 
 /// The version of the formats that a release can read: commands, rows, records and messages.
 ///

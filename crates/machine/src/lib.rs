@@ -49,8 +49,8 @@ pub use count::Count;
 pub use entry::{Command, EntryView, EntryWriter, RequestId, SystemCommand};
 pub use host::{Answer, AppliedBatch, HaltReason, Halted, Host};
 pub use ids::{
-    BodyRef, Destination, FORMAT_VERSION, FeatureLevel, LogIndex, OutboxStream, ShardId,
-    TimestampMs,
+    BodyRef, Destination, FORMAT_VERSION, FeatureLevel, IDENTITY_FILE, LogIndex, OutboxStream,
+    ShardId, TimestampMs, format_version_of,
 };
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};

@@ -26,7 +26,7 @@ use tercet_machine::ShardId;
 
 use crate::errors::StartError;
 
-pub(crate) const IDENTITY: &str = "IDENTITY";
+pub(crate) const IDENTITY: &str = tercet_machine::IDENTITY_FILE;
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
 pub(crate) const RECOVERING: &str = "RECOVERING";

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tercet_machine::{FORMAT_VERSION, FeatureLevel};
+use tercet_machine::{FORMAT_VERSION, FeatureLevel, format_version_of};
 use tokio::time::Instant;
 
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
@@ -67,14 +67,6 @@ pub fn check_format_version(data_dir: &Path) -> Result<(), StartError> {
     DataDirIdentity::read(data_dir).map(drop)
 }
 
-/// The version that the first line of an identity file names.
-fn format_version(text: &str) -> Option<u8> {
-    if text.starts_with("feature-level ") {
-        return Some(1);
-    }
-    text.lines().next()?.strip_prefix("format-version ")?.parse().ok()
-}
-
 /// The content of an identity file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DataDirIdentity {
@@ -88,7 +80,7 @@ impl DataDirIdentity {
     /// yet. Fails if it has another format version.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
         let Some(text) = read_file(&data_dir.join(IDENTITY))? else { return Ok(None) };
-        match format_version(&text) {
+        match format_version_of(&text) {
             Some(FORMAT_VERSION) => {
                 Self::parse(&text).map(Some).ok_or(StartError::WrongFormat(text))
             }

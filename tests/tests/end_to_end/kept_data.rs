@@ -10,7 +10,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tercet_machine::FORMAT_VERSION;
-use tercet_tests::local::{binary, output_text, temp_dir};
+use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 use tercet_tests::repository::root;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -93,13 +93,25 @@ async fn a_backup_of_an_earlier_build_is_refused() {
 
 #[tokio::test]
 async fn a_local_cluster_of_an_earlier_build_is_refused_and_stays_unchanged() {
-    let folder = temp_dir();
+    let folder = data_of_an_earlier_build().await;
     let cluster = folder.path().join("local");
     fs::create_dir(&cluster).expect("create the folder");
+    fs::rename(folder.path().join("queue"), cluster.join("1")).expect("move the data");
     let node = r#"{"node": "1", "pid": 0, "grpc": "127.0.0.1:1", "http": "127.0.0.1:2"}"#;
     fs::write(cluster.join("cluster.json"), format!(r#"{{"queue": [{node}]}}"#)).expect("write");
     fs::write(cluster.join("cluster.lock"), "").expect("write");
     for line in ["tercet dev up --app --dir local", "tercet dev start 1 --dir local"] {
         assert_refused(folder.path(), line, "local").await;
     }
+}
+
+/// The command of an earlier build writes this file without the fields that it does not know.
+#[test]
+fn the_version_of_a_local_cluster_does_not_depend_on_its_cluster_file() {
+    let cluster = LocalCluster::start();
+    cluster.run_ok(&["dev", "kill", "3"]);
+    let mut file = cluster.cluster_file();
+    file.as_object_mut().expect("an object").remove("format_version");
+    fs::write(cluster.path().join("cluster.json"), file.to_string()).expect("write");
+    cluster.run_ok(&["dev", "start", "3"]);
 }

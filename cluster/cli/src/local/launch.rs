@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::{FdFlags, fcntl_setfd};
-use tercet_admin::FORMAT_VERSION;
+use tercet_admin::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};
 use tokio::process::{Child, Command};
 
 use crate::cert;
@@ -61,12 +61,16 @@ pub(super) fn launch(
     })
 }
 
-/// Each node would refuse its own data too, but the advice must be about the whole directory.
+/// Fails if all data of the cluster has another format version. Each node would refuse its own data
+/// too, but the advice must be about the whole directory.
 fn check_format_version(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
-    let found = cluster.format_version.unwrap_or(1);
-    if found == FORMAT_VERSION {
+    let identities = cluster.nodes().filter_map(|(_, entry)| {
+        fs::read_to_string(directory.data(&entry.node).join(IDENTITY_FILE)).ok()
+    });
+    let versions: Vec<u8> = identities.filter_map(|text| format_version_of(&text)).collect();
+    let Some(found) = versions.first().filter(|_| !versions.contains(&FORMAT_VERSION)) else {
         return Ok(());
-    }
+    };
     Err(Error::Other(format!(
         "the cluster in {} has format version {found}, but this build reads only version \
          {FORMAT_VERSION}: use the build that wrote it, delete the directory, or choose another \

@@ -178,7 +178,6 @@ fn add_missing_nodes(
         tcp: (kind == NodeKind::Queue).then(&mut address),
     };
     if is_new {
-        cluster.format_version = Some(tercet_admin::FORMAT_VERSION);
         (cluster.queue_shards, cluster.zones) = (options.queue_shards, options.zones);
         cluster.queue =
             (1..=nodes).map(|number| node(number.to_string(), NodeKind::Queue)).collect();
