@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
+use tercet_admin::backup::check_before_restore;
 use tercet_net::ConnectionLimiter;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -130,6 +131,10 @@ pub(crate) async fn serve(
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     let Listeners { grpc, http, tcp, http_opened } = listeners;
+    if let Some(backup) = &config.restore {
+        check_before_restore(backup, &config.data)
+            .map_err(|error| StartError::Backup(error.to_string()))?;
+    }
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
+use tercet_admin::backup::check_before_restore;
 use tercet_net::{ConnectionLimiter, Shutdown};
 use tercet_replica::RaftGroup;
 use tercet_replica::{
@@ -175,6 +176,10 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
 
 /// Opens the data directory.
 fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
+    if let Some(backup) = &config.restore {
+        check_before_restore(backup, &config.data)
+            .map_err(|error| StartError::Backup(error.to_string()))?;
+    }
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica_config = RaftNodeConfig {
         node: config.node,

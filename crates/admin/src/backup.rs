@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use tercet_machine::FORMAT_VERSION;
+use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE};
 
 /// In a manifest, this precedes the [`FORMAT_VERSION`].
 const FORMAT_PREFIX: &str = "tercet-backup-";
@@ -360,6 +360,12 @@ fn read_chunk(
     } else {
         Err(BackupError::Chunk { path })
     }
+}
+
+/// Fails if `data_dir` is new and the backup in `folder` cannot be opened. Call it before the data
+/// directory is created: the build that can read the backup would refuse a directory of this one.
+pub fn check_before_restore(folder: &Path, data_dir: &Path) -> Result<(), BackupError> {
+    if data_dir.join(IDENTITY_FILE).exists() { Ok(()) } else { Backup::open(folder).map(drop) }
 }
 
 #[cfg(test)]

@@ -89,6 +89,9 @@ async fn a_backup_of_an_earlier_build_is_refused() {
     ] {
         assert_refused(folder.path(), &line, "backup").await;
     }
+    for data in ["new-queue", "new-app"] {
+        assert!(!folder.path().join(data).exists(), "the earlier build would refuse {data}");
+    }
 }
 
 #[tokio::test]
