@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE};
+use tercet_proto::admin::v1::BackupRequest;
 
 /// In a manifest, this precedes the [`FORMAT_VERSION`].
 const FORMAT_PREFIX: &str = "tercet-backup-";
@@ -360,6 +361,18 @@ fn read_chunk(
     } else {
         Err(BackupError::Chunk { path })
     }
+}
+
+/// Fails, with a text for the caller, if it would record the files under another format version.
+pub fn check_request(request: &BackupRequest) -> Result<(), String> {
+    let version = request.format_version.max(1);
+    if request.hash_only || version == u32::from(FORMAT_VERSION) {
+        return Ok(());
+    }
+    Err(format!(
+        "the node has format version {FORMAT_VERSION}, but the caller writes backups of version \
+         {version}: use the tercet of the node's build"
+    ))
 }
 
 /// Fails if `data_dir` is new and the backup in `folder` cannot be opened. Call it before the data

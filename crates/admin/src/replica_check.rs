@@ -288,7 +288,7 @@ async fn start_hash(
     shard: u32,
     index: u64,
 ) -> Result<Streaming<BackupPart>, String> {
-    let request = BackupRequest { shard, index, known: Vec::new(), hash_only: true };
+    let request = BackupRequest { shard, index, hash_only: true, ..BackupRequest::default() };
     let mut parts =
         member.backup(request).await.map_err(|status| message_of(&status))?.into_inner();
     let first = parts.message().await.map_err(|status| message_of(&status))?;

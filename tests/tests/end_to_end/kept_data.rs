@@ -10,10 +10,13 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tercet_machine::FORMAT_VERSION;
+use tercet_proto::admin::v1::BackupRequest;
+use tercet_proto::admin::v1::backups_client::BackupsClient;
 use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 use tercet_tests::repository::root;
 use tokio::process::Command;
 use tokio::time::timeout;
+use tonic::transport::Endpoint;
 
 const QUEUE_SERVER: &str = "tercet server --node 1 --member 1=127.0.0.1:1 --grpc 127.0.0.1:0 \
                             --http 127.0.0.1:0 --keyless";
@@ -117,4 +120,18 @@ fn the_version_of_a_local_cluster_does_not_depend_on_its_cluster_file() {
     file.as_object_mut().expect("an object").remove("format_version");
     fs::write(cluster.path().join("cluster.json"), file.to_string()).expect("write");
     cluster.run_ok(&["dev", "start", "3"]);
+}
+
+#[tokio::test]
+async fn no_node_sends_its_files_to_the_backup_command_of_an_earlier_build() {
+    let cluster = LocalCluster::start_with_app();
+    for kind in ["queue", "app"] {
+        let file = cluster.cluster_file();
+        let address = file[kind][0]["grpc"].as_str().expect("an address");
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
+        let mut client = BackupsClient::new(endpoint.connect_lazy());
+        let reply = client.backup(BackupRequest::default()).await;
+        let status = reply.expect_err("the request names no version");
+        assert!(status.message().contains("writes backups of version 1"), "{kind}: {status}");
+    }
 }

@@ -105,8 +105,13 @@ async fn try_begin_copies(
         Ok(pause_indexes) => {
             let copies = shards.iter().zip(sources).zip(pause_indexes.iter().zip(known));
             let copies = copies.map(|((shard, source), (index, known))| {
-                let (index, hash_only) = (*index, false);
-                let request = BackupRequest { shard: shard.shard, index, known, hash_only };
+                let request = BackupRequest {
+                    shard: shard.shard,
+                    index: *index,
+                    known,
+                    hash_only: false,
+                    format_version: tercet_admin::FORMAT_VERSION.into(),
+                };
                 begin_copy(shard, source, request)
             });
             timeout(max_pause, try_join_all(copies)).await.unwrap_or_else(|_| Err(pause_expired()))

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use tercet_admin::backup::check_request;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_replica::ExportPart;
@@ -14,14 +15,15 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::service::QueueService;
 use crate::service::ensure_honoured;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 impl QueueService {
     pub(in crate::service) async fn backup(
         &self,
         call: BackupRequest,
     ) -> ServiceResult<BoxStream<'static, ServiceResult<BackupPart>>> {
-        let BackupRequest { shard, index, known: known_chunks, hash_only } = call;
+        check_request(&call).map_err(|reason| ServiceRefusal::FieldUnusable.because(reason))?;
+        let BackupRequest { shard, index, known: known_chunks, hash_only, .. } = call;
         let (id, replica) = (ShardId(shard), self.node().replica());
         // On the wire, index 0 means that any log index will do.
         let at_index = (index > 0).then_some(index);

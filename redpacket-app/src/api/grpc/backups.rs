@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use tercet_admin::backup::check_request;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::backups_server::Backups;
 use tercet_proto::admin::v1::{
@@ -30,7 +31,10 @@ impl Backups for ApiService {
         let replica = &self.app()?.replica;
         let call =
             OperatorCall::begin(&request, "Backup", format!("shard {}", request.get_ref().shard));
-        let BackupRequest { shard, index, known, hash_only } = request.into_inner();
+        if let Err(text) = check_request(request.get_ref()) {
+            return call.finish(Err(Status::invalid_argument(text)));
+        }
+        let BackupRequest { shard, index, known, hash_only, .. } = request.into_inner();
         // Index 0 means any index. `known` has the hashes of the chunks that the caller already
         // has.
         let (shard_id, at_index) = (ShardId(shard), (index > 0).then_some(index));
