@@ -26,6 +26,22 @@ fn scripts_print_usage_and_reject_a_missing_cluster() {
 }
 
 #[test]
+fn a_full_disk_is_refused_where_it_would_not_be_tested() {
+    let cluster = LocalCluster::start();
+    cluster.run_ok(&["dev", "kill", "3"]);
+    let is_root = rustix::process::geteuid().is_root();
+    for (nodes, expected) in [
+        (&["full", "1", "2"][..], "takes one node"),
+        (&["full", "all"], "takes one node"),
+        (&["full", "3"], if is_root { "does not run" } else { "needs root" }),
+    ] {
+        let output = run_script(&cluster, "disk", nodes);
+        assert_eq!(output.status.code(), Some(CANNOT_INJECT), "{nodes:?}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
+    }
+}
+
+#[test]
 fn kills_and_pauses_lose_no_message_and_all_nodes_recover() {
     let cluster = LocalCluster::start();
     let load = CheckedLoad::start(&cluster);
