@@ -138,7 +138,6 @@ async fn a_follower_serves_15000_long_polls_from_one_address_and_sends_besides()
 #[tokio::test(flavor = "multi_thread")]
 async fn each_protocol_serves_many_polls_from_one_address_while_strangers_fill_the_node() {
     const POLLS: usize = 1_100;
-    // A larger burst can delay the heartbeats of a debug build until another leader is elected.
     const POLLS_AT_ONCE: usize = 100;
     const STRANGERS: usize = 2_000;
     if raise_open_file_limit() < 8_000 {
@@ -152,7 +151,14 @@ async fn each_protocol_serves_many_polls_from_one_address_while_strangers_fill_t
         for count in 1..=POLLS {
             polls.spawn(poll(protocol, leader.clone(), QUEUE));
             if count.is_multiple_of(POLLS_AT_ONCE) {
-                wait_for_receives(&[leader], before + count).await;
+                wait_until("the polls reach the leader", async || {
+                    while let Some(answer) = polls.try_join_next() {
+                        let answer = answer.expect("join the task");
+                        assert!(answer.is_empty, "{protocol:?}: a poll has failed: {answer:?}");
+                    }
+                    receive_count(leader).await >= before + count
+                })
+                .await;
             }
         }
         let mut strangers = Vec::new();
@@ -173,13 +179,14 @@ async fn each_protocol_serves_many_polls_from_one_address_while_strangers_fill_t
     }
 }
 
-/// Starts a cluster with this hard limit of open files, and a lower soft one.
+/// Starts a cluster with this hard limit of open files, and a lower soft one. Its timeouts are long:
+/// on a busy machine a flood delays the heartbeats of a debug build, and the leader must stay.
 fn start_with_file_limit(limit: usize, args: &[&str]) -> LocalCluster {
     let cluster = LocalCluster::empty();
     let script = format!(r#"ulimit -Sn 128 && ulimit -Hn {limit} && exec "$0" dev up "$@""#);
     let mut command = Command::new("sh");
     command.args(["-c", &script]).arg(binary("tercet")).args(args).arg("--dir").arg(cluster.path());
-    let output = command.output().expect("run tercet");
+    let output = command.env("TERCET_TIMER_SCALE", "10").output().expect("run tercet");
     assert!(output.status.success(), "{}", output_text(&output));
     cluster
 }
