@@ -99,7 +99,7 @@ build() {
     shift 2
     output="$(mktemp)"
     [[ -t 2 ]] && every=1
-    log "==> building $what (from scratch this takes about $usual on 2 cores)"
+    log "==> building $what (from scratch this takes about $usual on 2 cores; the last crates take longest)"
     CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 start cargo "$@" --locked 2>"$output"
     while kill -0 "$child" 2>/dev/null; do
         sleep 1
