@@ -7,8 +7,10 @@ With WORKERS_MUST_SURVIVE in the environment, a worker that exits is a failure.
 
 import collections
 import itertools
+import logging
 import os
 import select
+import signal
 import subprocess
 import sys
 import time
@@ -42,6 +44,16 @@ app.conf.update(
     task_publish_retry=False,
     worker_enable_remote_control=False,
 )
+
+
+def exit_after_timer_error(entry):
+    """If a receive fails inside a timer, kombu 5.7.0 logs it and never polls that queue again."""
+    if entry.getMessage().startswith("Error in timer"):
+        os.kill(os.getpid(), signal.SIGTERM)
+    return True
+
+
+logging.getLogger("kombu.asynchronous.hub").addFilter(exit_after_timer_error)
 
 
 @app.task(name="record", bind=True)
