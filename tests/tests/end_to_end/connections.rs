@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::fixtures::raise_open_file_limit;
 use crate::polling_clients::{Answer, HttpClient, Node, Protocol, poll, sqs_request};
 
+/// On a busy machine a flood delays the heartbeats of a debug build, and the leader must stay.
+const LONG_TIMEOUTS: (&str, &str) = ("TERCET_TIMER_SCALE", "10");
 const QUEUE: &str = "polled";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// A poll waits for 20 s. One that ends within this time was ended by the node.
@@ -98,7 +100,8 @@ async fn a_follower_serves_15000_long_polls_from_one_address_and_sends_besides()
     if raise_open_file_limit() < POLLS + 3_000 {
         return report_skip("the hard limit of open files is below 18,000");
     }
-    let cluster = LocalCluster::start();
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up"], &[LONG_TIMEOUTS]);
     let [leader, follower, other] = &create_queue(&cluster).await;
     let memory = || [leader, follower].map(|node| resident_bytes(node.pid));
     let before = memory();
@@ -179,14 +182,13 @@ async fn each_protocol_serves_many_polls_from_one_address_while_strangers_fill_t
     }
 }
 
-/// Starts a cluster with this hard limit of open files, and a lower soft one. Its timeouts are long:
-/// on a busy machine a flood delays the heartbeats of a debug build, and the leader must stay.
+/// Starts a cluster with this hard limit of open files, and a lower soft one.
 fn start_with_file_limit(limit: usize, args: &[&str]) -> LocalCluster {
     let cluster = LocalCluster::empty();
     let script = format!(r#"ulimit -Sn 128 && ulimit -Hn {limit} && exec "$0" dev up "$@""#);
     let mut command = Command::new("sh");
     command.args(["-c", &script]).arg(binary("tercet")).args(args).arg("--dir").arg(cluster.path());
-    let output = command.env("TERCET_TIMER_SCALE", "10").output().expect("run tercet");
+    let output = command.envs([LONG_TIMEOUTS]).output().expect("run tercet");
     assert!(output.status.success(), "{}", output_text(&output));
     cluster
 }
