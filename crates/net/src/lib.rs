@@ -48,7 +48,7 @@ pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};
 pub use request_body::{BodyError, BodyReader, ChargedBody};
 pub use request_messages::{ChargedMessage, MessageLimits, RequestMessages};
-pub use schema::{MessageType, Schema};
+pub use schema::{Decoding, MessageType, Schema};
 pub use server_connection::{ConnectionTimeouts, ServerConnection};
 pub use shutdown::{InFlight, Shutdown};
 pub use socket::Socket;

@@ -40,6 +40,15 @@ pub enum BodyError {
     /// A gRPC message is compressed.
     #[error("compressed requests are not supported")]
     Compressed,
+    /// A gRPC message has a field that its type lacks in this build.
+    #[error(
+        "the request has a field (number {number}) that this server does not know; use a client \
+         of the server's release"
+    )]
+    UnknownField {
+        /// Its number in the caller's `.proto` file.
+        number: u32,
+    },
 }
 
 /// A complete body.

@@ -19,7 +19,7 @@ use tokio::time::{Sleep, sleep};
 use crate::budget::{Budget, BudgetPermit};
 use crate::limits::{CALL_BYTES, MAX_DECODING_BYTES};
 use crate::request_body::BodyError;
-use crate::schema::MessageType;
+use crate::schema::{Decoding, MessageType};
 
 /// A gRPC message starts with a flag byte and a u32 length.
 const HEADER_BYTES: usize = 5;
@@ -44,9 +44,16 @@ pub struct ChargedMessage {
     pub frame: Bytes,
     /// Keep it until the call has ended.
     pub permit: BudgetPermit,
+    unknown_field: Option<u32>,
 }
 
 impl ChargedMessage {
+    /// Fails if decoding would drop a field. The call would then succeed without doing what its
+    /// caller has asked for.
+    pub fn check_fields(&self) -> Result<(), BodyError> {
+        self.unknown_field.map_or(Ok(()), |number| Err(BodyError::UnknownField { number }))
+    }
+
     /// Decodes the message.
     pub fn decode<T: prost::Message + Default>(
         self,
@@ -100,7 +107,9 @@ impl RequestMessages {
         limits: MessageLimits,
     ) -> Result<Response, BodyError> {
         let (parts, body) = request.into_parts();
-        let ChargedMessage { frame, permit: _permit } = Self::read_one(body, limits).await?;
+        let message = Self::read_one(body, limits).await?;
+        message.check_fields()?;
+        let ChargedMessage { frame, permit: _permit, .. } = message;
         Ok(next.run(Request::from_parts(parts, frame.into())).await)
     }
 
@@ -188,14 +197,17 @@ impl RequestMessages {
 
     fn end_message(&mut self, mut permit: BudgetPermit) -> Result<(), BodyError> {
         let frame = Bytes::from(std::mem::take(&mut self.partial));
-        if let Some(message_type) = self.limits.message_type {
-            let bytes = message_type.decoding_bytes(&frame[HEADER_BYTES..], MAX_DECODING_BYTES);
-            if !permit.grow(bytes.ok_or(BodyError::TooLarge)?) {
-                return Err(BodyError::BudgetExhausted);
-            }
+        let Decoding { bytes, unknown_field } = match self.limits.message_type {
+            Some(message_type) => message_type
+                .inspect(&frame[HEADER_BYTES..], MAX_DECODING_BYTES)
+                .ok_or(BodyError::TooLarge)?,
+            None => Decoding::default(),
+        };
+        if bytes > 0 && !permit.grow(bytes) {
+            return Err(BodyError::BudgetExhausted);
         }
         self.deadline = None;
-        self.arrived.push_back(Ok(ChargedMessage { frame, permit }));
+        self.arrived.push_back(Ok(ChargedMessage { frame, permit, unknown_field }));
         Ok(())
     }
 }

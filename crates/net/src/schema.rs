@@ -1,4 +1,5 @@
-//! Estimates the memory of a decoded protobuf message from its bytes, before it is decoded.
+//! Inspects the bytes of a protobuf message before it is decoded: how much memory it will take, and
+//! whether the decoder would drop a field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +41,15 @@ enum Field {
 pub struct MessageType {
     schema: &'static Schema,
     position: usize,
+}
+
+/// What decoding a message will do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Decoding {
+    /// The memory that it allocates.
+    pub bytes: usize,
+    /// The number of the first field, at any depth, that the schema lacks. Decoding drops it.
+    pub unknown_field: Option<u32>,
 }
 
 impl Schema {
@@ -107,22 +117,33 @@ impl Schema {
 }
 
 impl MessageType {
-    /// The memory that decoding `bytes` allocates. Returns `None` if that is more than `limit`.
+    /// Inspects an encoded message. Returns `None` if decoding would allocate more than `limit`.
     #[must_use]
-    pub fn decoding_bytes(self, bytes: &[u8], limit: usize) -> Option<usize> {
-        self.subtract(bytes, limit, MAX_DEPTH).map(|left| limit - left)
+    pub fn inspect(self, bytes: &[u8], limit: usize) -> Option<Decoding> {
+        let mut decoding = Decoding::default();
+        self.add_fields(bytes, &mut decoding, limit, MAX_DEPTH)?;
+        Some(decoding)
     }
 
     /// Stops at invalid bytes, as the decoder does.
-    fn subtract(self, mut bytes: &[u8], mut left: usize, depth: u32) -> Option<usize> {
+    fn add_fields(
+        self,
+        mut bytes: &[u8],
+        decoding: &mut Decoding,
+        limit: usize,
+        depth: u32,
+    ) -> Option<()> {
         let fields = self.schema.messages.get(self.position)?;
         while let Ok((tag, wire_type)) = decode_key(&mut bytes) {
             let field = fields.get(&tag);
+            if field.is_none() {
+                decoding.unknown_field.get_or_insert(tag);
+            }
             let (Some(field), WireType::LengthDelimited) = (field, wire_type) else {
                 if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
                     break;
                 }
-                left = left.checked_sub(field.map_or(0, |_| NUMBER_BYTES))?;
+                decoding.allocate(field.map_or(0, |_| NUMBER_BYTES), limit)?;
                 continue;
             };
             let length = decode_varint(&mut bytes).ok().and_then(|length| length.try_into().ok());
@@ -130,18 +151,27 @@ impl MessageType {
             else {
                 break;
             };
-            left = match *field {
+            match *field {
                 Field::Message(position) => {
-                    let (left, depth) = (left.checked_sub(MESSAGE_BYTES)?, depth.checked_sub(1)?);
-                    Self { position, ..self }.subtract(value, left, depth)?
+                    decoding.allocate(MESSAGE_BYTES, limit)?;
+                    let nested = Self { position, ..self };
+                    nested.add_fields(value, decoding, limit, depth.checked_sub(1)?)?;
                 }
-                Field::Text => left.checked_sub(HANDLE_BYTES + value.len())?,
-                Field::Bytes => left.checked_sub(HANDLE_BYTES)?,
+                Field::Text => decoding.allocate(HANDLE_BYTES + value.len(), limit)?,
+                Field::Bytes => decoding.allocate(HANDLE_BYTES, limit)?,
                 // A packed list, with at least one byte for each number.
-                Field::Number => left.checked_sub(NUMBER_BYTES * value.len())?,
-            };
+                Field::Number => decoding.allocate(NUMBER_BYTES * value.len(), limit)?,
+            }
             bytes = rest;
         }
-        Some(left)
+        Some(())
+    }
+}
+
+impl Decoding {
+    /// Returns `None` if the sum exceeds `limit`.
+    fn allocate(&mut self, bytes: usize, limit: usize) -> Option<()> {
+        self.bytes += bytes;
+        (self.bytes <= limit).then_some(())
     }
 }

@@ -13,7 +13,7 @@ use tercet_proto::outcome::{CALL_TOO_LARGE, Hint, not_applied, refused};
 use tonic::{Code, Status};
 
 use super::limits::{KEY_SHARE_BYTES, REQUEST_BUDGET_BYTES, RESPONSE_BUDGET_BYTES};
-use crate::service::Caller;
+use crate::service::{Caller, ServiceRefusal};
 
 /// The error text for a request that exceeds its budget.
 pub(super) const REQUEST_BUDGET_EXHAUSTED: &str =
@@ -78,6 +78,9 @@ pub(super) fn message_error_status(error: BodyError) -> Status {
         BodyError::BudgetExhausted | BodyError::Incomplete => retry_later(&error.to_string()),
         BodyError::TooLarge => refused(Code::InvalidArgument, CALL_TOO_LARGE, &error.to_string()),
         BodyError::Compressed => Status::unimplemented(error.to_string()),
+        BodyError::UnknownField { .. } => {
+            ServiceRefusal::FieldUnusable.because(error.to_string()).into()
+        }
     }
 }
 

@@ -251,9 +251,10 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let request_body = api.buffers.read(peer_ip(&parts), body).await.map_err(|error| match error {
         BodyError::BudgetExhausted => codes::THROTTLED.because(&error.to_string()),
-        BodyError::TooLarge | BodyError::Incomplete | BodyError::Compressed => {
-            codes::UNREADABLE.about("request")
-        }
+        BodyError::TooLarge
+        | BodyError::Incomplete
+        | BodyError::Compressed
+        | BodyError::UnknownField { .. } => codes::UNREADABLE.about("request"),
     });
     let is_body_unread = request_body.is_err();
     // The body counts against the client's address only until its signature is checked.

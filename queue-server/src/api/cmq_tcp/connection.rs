@@ -362,9 +362,10 @@ async fn read_request(
         return Ok(None);
     };
     let envelope = SCHEMA.find(".cmq.Envelope");
-    let decoding = envelope.and_then(|kind| kind.decoding_bytes(&body, 2 * MAX_ENVELOPE_BYTES));
-    let permit =
-        permit.zip(decoding).and_then(|(mut permit, bytes)| permit.grow(bytes).then_some(permit));
+    let decoding = envelope.and_then(|kind| kind.inspect(&body, 2 * MAX_ENVELOPE_BYTES));
+    let permit = permit
+        .zip(decoding)
+        .and_then(|(mut permit, decoding)| permit.grow(decoding.bytes).then_some(permit));
     if permit.is_some() {
         return Ok(Some((frame::envelope(body)?, permit)));
     }

@@ -77,7 +77,9 @@ pub(super) async fn consume(
 
 async fn next_request(requests: &mut RequestMessages) -> Result<Option<ConsumeRequest>, Status> {
     let Some(message) = requests.next().await else { return Ok(None) };
-    let decoded = message.map_err(message_error_status)?.decode();
+    let message = message.map_err(message_error_status)?;
+    message.check_fields().map_err(message_error_status)?;
+    let decoded = message.decode();
     Ok(Some(decoded.map_err(|error| Status::invalid_argument(error.to_string()))?.0))
 }
 

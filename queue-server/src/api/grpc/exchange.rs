@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
-use tercet_net::{BodyError, Budget, BudgetPermit, PeerInfo, RequestMessages};
+use tercet_net::{BodyError, Budget, BudgetPermit, ChargedMessage, PeerInfo, RequestMessages};
 use tercet_proto::outcome::{self, Hint, failure_of};
 use tercet_proto::queue::v1::exchange_reply::Outcome;
 use tercet_proto::queue::v1::exchange_request::Call;
@@ -19,6 +19,7 @@ use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
+use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
 
@@ -69,8 +70,8 @@ async fn serve(
                 }
             }
             request = next_request(&mut requests, &mut replies, places), if is_open => match request {
-                Ok(Some((request, permit))) => {
-                    let mut call = handle_call(Arc::clone(&client), request, permit).boxed();
+                Ok(Some(request)) => {
+                    let mut call = handle_call(Arc::clone(&client), request).boxed();
                     // The future proposes its command when it is first polled. Polling it here,
                     // before the next request is read, keeps the proposals in request order.
                     match (&mut call).now_or_never() {
@@ -90,19 +91,35 @@ async fn serve(
     }
 }
 
+/// A request of the stream.
+struct ChargedRequest {
+    request: ExchangeRequest,
+    permit: BudgetPermit,
+    /// The result of [`ChargedMessage::check_fields`]. An error fails this call, not the stream.
+    field_check: Result<(), BodyError>,
+}
+
+impl ChargedRequest {
+    fn decode(message: ChargedMessage) -> Option<Self> {
+        let field_check = message.check_fields();
+        let (request, permit) = message.decode().ok()?;
+        Some(Self { request, permit, field_check })
+    }
+}
+
 /// The next request, once `count` replies have room. Returns `None` if no more can be read; the client
 /// then repeats the unanswered calls on a new stream.
 async fn next_request(
     requests: &mut RequestMessages,
     replies: &mut ReplySender<ChargedReply>,
     count: usize,
-) -> Result<Option<(ExchangeRequest, BudgetPermit)>, BodyError> {
+) -> Result<Option<ChargedRequest>, BodyError> {
     if !replies.has_room(count) && !requests.read_during(replies.wait_for_room(count)).await {
         return Ok(None);
     }
     match requests.next().await {
         Some(Err(error @ BodyError::BudgetExhausted)) => Err(error),
-        message => Ok(message.and_then(|message| message.ok()?.decode().ok())),
+        message => Ok(message.and_then(|message| ChargedRequest::decode(message.ok()?))),
     }
 }
 
@@ -140,16 +157,16 @@ fn call_span(call: Option<&Call>, traceparent: &str) -> Span {
     )
 }
 
-async fn handle_call(
-    client: Arc<StreamClient>,
-    request: ExchangeRequest,
-    permit: BudgetPermit,
-) -> ChargedReply {
+async fn handle_call(client: Arc<StreamClient>, request: ChargedRequest) -> ChargedReply {
+    let ChargedRequest { request, permit, field_check } = request;
     let ExchangeRequest { correlation, call, traceparent } = request;
     let span = call_span(call.as_ref(), &traceparent);
     // The client can make `traceparent` very long, so it is freed before a receive starts to wait.
     drop(traceparent);
-    let outcome = call_service(&client, call).instrument(span).await;
+    let outcome = match field_check {
+        Err(error) if call.is_some() => Err(message_error_status(error)),
+        _ => call_service(&client, call).instrument(span).await,
+    };
     let outcome = outcome.unwrap_or_else(|status| Outcome::Failure(failure_of(&status)));
     (ExchangeReply { correlation, outcome: Some(outcome) }, permit)
 }
@@ -198,7 +215,7 @@ mod tests {
         assert!(budget.used_bytes() >= 6_000, "{} bytes", budget.used_bytes());
     }
 
-    fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ExchangeRequest, BudgetPermit) -> F) -> usize {
+    fn future_bytes<F>(_: impl Fn(Arc<StreamClient>, ChargedRequest) -> F) -> usize {
         size_of::<F>()
     }
 

@@ -422,7 +422,7 @@ fn or_unspecified(address: Option<IpAddr>) -> IpAddr {
 fn body_error(error: BodyError) -> SqsError {
     match error {
         BodyError::TooLarge => send::too_long(MAX_MESSAGE_BYTES),
-        BodyError::Incomplete | BodyError::Compressed => {
+        BodyError::Incomplete | BodyError::Compressed | BodyError::UnknownField { .. } => {
             SqsErrorKind::RequestTimeout.because(error.to_string())
         }
         BodyError::BudgetExhausted => SqsErrorKind::RequestThrottled.because(error.to_string()),

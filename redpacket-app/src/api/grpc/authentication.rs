@@ -116,6 +116,10 @@ fn message_status(error: BodyError) -> Status {
         }
         BodyError::TooLarge => app_status(RequestError::BodyTooLarge),
         BodyError::Compressed => Status::unimplemented(error.to_string()),
+        BodyError::UnknownField { .. } => {
+            let refusal = app_status(RequestError::BadForm);
+            Status::with_metadata(refusal.code(), error.to_string(), refusal.metadata().clone())
+        }
     }
 }
 

@@ -83,7 +83,9 @@ fn body_failure(error: BodyError) -> Failure {
     match error {
         BodyError::TooLarge => RequestError::BodyTooLarge.into(),
         BodyError::BudgetExhausted => Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS },
-        BodyError::Incomplete | BodyError::Compressed => Failure::NotApplied(error.to_string()),
+        BodyError::Incomplete | BodyError::Compressed | BodyError::UnknownField { .. } => {
+            Failure::NotApplied(error.to_string())
+        }
     }
 }
 
