@@ -472,7 +472,9 @@ pub(crate) mod tests {
             ..ShardStatus::default()
         };
         let shards = vec![shard];
-        let status = StatusReply { node: node.to_owned(), shards, ..StatusReply::default() };
+        let format_version = tercet_admin::FORMAT_VERSION.into();
+        let status =
+            StatusReply { node: node.to_owned(), shards, format_version, ..StatusReply::default() };
         NodeView { node: node.to_owned(), reply: Ok(status) }
     }
 

@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use futures::future::join_all;
+use tercet_admin::FORMAT_VERSION;
+use tercet_admin::health::other_format_version;
 use tercet_client::Client;
 use tercet_proto::admin::v1::StatusReply;
 use tercet_proto::credentials::Authorized;
@@ -116,12 +118,14 @@ impl ClusterOptions {
         }
     }
 
-    /// The nodes of the cluster. Fails if there is no such cluster, or no node responds.
+    /// The nodes of the cluster. Fails if there is no such cluster, if no node responds, or if
+    /// the cluster has another format version.
     pub async fn nodes(&self) -> Result<ClusterFile, Error> {
         match self.resolve()? {
             Location::Directory(path) => {
                 let directory = ClusterDir::open(&path)?;
                 let cluster = directory.cluster()?;
+                local::check_format_version(&directory, &cluster)?;
                 // The user has not named this cluster, and may mean another one.
                 let is_implied = self.dir.is_none() && path.as_os_str() == DEFAULT_DIR;
                 if is_implied && local::is_stopped(&directory, &cluster) {
@@ -230,6 +234,7 @@ fn current_or_previous(before: Vec<NodeEntry>, now: Vec<NodeEntry>) -> Vec<NodeE
 async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     let entries: Vec<NodeEntry> = servers.iter().map(|server| entry(server, server)).collect();
     let views = join_all(entries.iter().map(std::slice::from_ref).map(admin::fetch_statuses)).await;
+    check_format_version(views.iter().flatten().filter_map(|view| view.reply.as_ref().ok()))?;
     let mut cluster = ClusterFile::default();
     let (mut reason, mut unreachable) = (String::new(), Vec::new());
     let mut are_members_known = false;
@@ -251,6 +256,17 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
     }
     add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)
+}
+
+/// Fails if all these nodes have another format version. A command would misread their replies. If
+/// only some have, the commands must work, so that health can name those nodes.
+fn check_format_version<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> Result<(), Error> {
+    let versions: Option<Vec<u32>> = statuses.map(other_format_version).collect();
+    let Some(found) = versions.as_deref().and_then(<[u32]>::first) else { return Ok(()) };
+    Err(Error::Other(format!(
+        "the nodes have format version {found}, but this build has version {FORMAT_VERSION}: use \
+         the tercet of the nodes' build"
+    )))
 }
 
 /// Adds the servers that did not respond and that no node has reported.
@@ -304,6 +320,20 @@ mod tests {
             let mut cluster = ClusterFile { queue, ..ClusterFile::default() };
             add_unreachable(&mut cluster, &[&"two:1".to_owned()], are_members_known);
             assert_eq!((cluster.queue.len(), cluster.app.len()), expected);
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_another_build_is_refused() {
+        let own = u32::from(FORMAT_VERSION);
+        for (versions, is_accepted) in
+            [(vec![0, 0], false), (vec![own + 1], false), (vec![0, own], true), (vec![], true)]
+        {
+            let statuses: Vec<StatusReply> = versions
+                .iter()
+                .map(|version| StatusReply { format_version: *version, ..StatusReply::default() })
+                .collect();
+            assert_eq!(check_format_version(statuses.iter()).is_ok(), is_accepted, "{versions:?}");
         }
     }
 

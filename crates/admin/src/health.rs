@@ -11,6 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_machine::FORMAT_VERSION;
 use tercet_proto::admin::v1::{DiskHealth, Role, ShardStatus, StatusReply};
 use tercet_proto::limits::{MAX_LAG_ENTRIES, MIN_DISK_FREE_PERCENT};
 
@@ -56,18 +57,25 @@ impl HealthReport {
     /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
     /// words "shard" and "node" in the reasons, as in "queue shard 1: no leader".
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
+        let mut responding: Vec<(&str, &StatusReply)> = Vec::new();
         for (node, status) in nodes {
             match status {
                 Err(reason) => self
                     .reasons
                     .push(format!("node {node} is down: {reason}; start it, or replace it")),
-                Ok(status) => self.add_disk(node, status),
+                Ok(status) => match other_format_version(status) {
+                    // It cannot talk to the others, so its view of the shards would mislead.
+                    Some(version) => self.reasons.push(format!(
+                        "node {node} has format version {version}, not {FORMAT_VERSION}; run the \
+                         same build on all nodes"
+                    )),
+                    None => {
+                        self.add_disk(node, status);
+                        responding.push((node, status));
+                    }
+                },
             }
         }
-        let responding: Vec<(&str, &StatusReply)> = nodes
-            .iter()
-            .filter_map(|(node, status)| Some((*node, status.as_ref().ok()?)))
-            .collect();
         if responding.iter().any(|(_, status)| status.directory_full) {
             let reason = "all names are in use, so no queue or topic can be created; delete some";
             self.reasons.push(reason.to_owned());
@@ -163,6 +171,12 @@ impl HealthReport {
                 .extend(problems.iter().map(|problem| format!("{shard}: node {node} {problem}")));
         }
     }
+}
+
+/// A node's [`FORMAT_VERSION`], if it is not that of this build.
+#[must_use]
+pub fn other_format_version(status: &StatusReply) -> Option<u32> {
+    Some(status.format_version.max(1)).filter(|version| *version != u32::from(FORMAT_VERSION))
 }
 
 /// What is wrong with a node's disk, and the next step.
@@ -284,6 +298,10 @@ mod tests {
         report.reasons.iter().map(|reason| reason.split_once("; ").expect(reason).0).collect()
     }
 
+    fn blank_status() -> StatusReply {
+        StatusReply { format_version: FORMAT_VERSION.into(), ..StatusReply::default() }
+    }
+
     /// The report about three nodes with one shard that node 1 leads.
     fn report_after(change: fn(&mut [StatusReply; 3])) -> HealthReport {
         let names = ["1", "2", "3"];
@@ -292,7 +310,7 @@ mod tests {
         let mut statuses = [Role::Leader, Role::Follower, Role::Follower].map(|role| {
             let (role, leader, members) = (role.into(), "1".to_owned(), members.to_vec());
             let shards = vec![ShardStatus { role, leader, members, ..ShardStatus::default() }];
-            StatusReply { shards, disk_free_bytes: 50, disk_bytes: 100, ..StatusReply::default() }
+            StatusReply { shards, disk_free_bytes: 50, disk_bytes: 100, ..blank_status() }
         });
         change(&mut statuses);
         let statuses = statuses.map(Ok);
@@ -343,9 +361,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_of_another_build_is_named_with_its_version_and_not_blamed_on_the_network() {
+        let report = report_after(|[_, node, _]| {
+            node.format_version = 0;
+            node.shards[0].leader.clear();
+        });
+        assert_eq!(causes(&report), [format!("node 2 has format version 1, not {FORMAT_VERSION}")]);
+    }
+
+    #[test]
     fn a_shard_with_all_its_nodes_down_is_unavailable() {
         let shards = vec![ShardStatus { role: Role::Leader.into(), ..ShardStatus::default() }];
-        let up = Ok(StatusReply { shards, remote_shards: vec![2], ..StatusReply::default() });
+        let up = Ok(StatusReply { shards, remote_shards: vec![2], ..blank_status() });
         let down = Err("timeout".to_owned());
         let mut report = HealthReport::default();
         report.add_nodes("", &[("1", &up), ("2", &down)]);

@@ -1,6 +1,6 @@
 //! The status of a node, as far as the queue server and the payment server have it in common.
 
-use tercet_machine::{ShardId, Topology};
+use tercet_machine::{FORMAT_VERSION, ShardId, Topology};
 use tercet_net::TlsIdentity;
 use tercet_proto::admin::v1::{
     CertificateStatus, DiskHealth, FsyncStatus, Member, Role, ScrubStatus, ShardKind, ShardStatus,
@@ -39,6 +39,7 @@ pub fn node_status(
             .map(|status| shard_status(status, &topology, name, kind))
             .collect(),
         remote_shards,
+        format_version: FORMAT_VERSION.into(),
         zone: replica.zone().to_owned(),
         shards_per_unit: replica.shards_per_unit(),
         fsync: Some(FsyncStatus { count, p50_us, p99_us }),

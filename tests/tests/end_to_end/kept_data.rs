@@ -7,15 +7,22 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tercet_machine::FORMAT_VERSION;
 use tercet_proto::admin::v1::BackupRequest;
 use tercet_proto::admin::v1::backups_client::BackupsClient;
+use tercet_proto::credentials::CallCredentials;
+use tercet_proto::outcome::{Outcome, outcome_of};
+use tercet_proto::queue::v1::CreateQueueRequest;
+use tercet_proto::rpc::{Rpc as _, call_encoded};
 use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 use tercet_tests::repository::root;
 use tokio::process::Command;
 use tokio::time::timeout;
+use tonic::Request;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
 const QUEUE_SERVER: &str = "tercet server --node 1 --member 1=127.0.0.1:1 --grpc 127.0.0.1:0 \
@@ -106,7 +113,11 @@ async fn a_local_cluster_of_an_earlier_build_is_refused_and_stays_unchanged() {
     let node = r#"{"node": "1", "pid": 0, "grpc": "127.0.0.1:1", "http": "127.0.0.1:2"}"#;
     fs::write(cluster.join("cluster.json"), format!(r#"{{"queue": [{node}]}}"#)).expect("write");
     fs::write(cluster.join("cluster.lock"), "").expect("write");
-    for line in ["tercet dev up --app --dir local", "tercet dev start 1 --dir local"] {
+    for line in [
+        "tercet dev up --app --dir local",
+        "tercet dev start 1 --dir local",
+        "tercet export --dir local",
+    ] {
         assert_refused(folder.path(), line, "local").await;
     }
 }
@@ -133,5 +144,27 @@ async fn no_node_sends_its_files_to_the_backup_command_of_an_earlier_build() {
         let reply = client.backup(BackupRequest::default()).await;
         let status = reply.expect_err("the request names no version");
         assert!(status.message().contains("writes backups of version 1"), "{kind}: {status}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_with_a_field_of_another_build_is_refused() {
+    /// Field 15 with the value 4. No request below has such a field.
+    const UNKNOWN_FIELD: [u8; 2] = [15 << 3, 4];
+    let cluster = LocalCluster::start_with_app();
+    let create = CreateQueueRequest { queue: "orders".to_owned(), ..CreateQueueRequest::default() };
+    for (kind, path, known_fields) in [
+        ("queue", CreateQueueRequest::PATH, create.encode_to_vec()),
+        ("app", "/tercet.admin.v1.Admin/Status", Vec::new()),
+    ] {
+        let file = cluster.cluster_file();
+        let address = file[kind][0]["grpc"].as_str().expect("an address");
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
+        let credentials = CallCredentials::new(None, address, false);
+        let channel = InterceptedService::new(endpoint.connect_lazy(), credentials);
+        let request = Request::new([known_fields, UNKNOWN_FIELD.to_vec()].concat().into());
+        let status = call_encoded(channel, path, request).await.expect_err("an unknown field");
+        assert!(matches!(outcome_of(&status), Outcome::Refused { .. }), "{kind}: {status}");
+        assert!(status.message().contains("(number 15)"), "{kind}: {status}");
     }
 }

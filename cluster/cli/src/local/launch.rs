@@ -63,7 +63,10 @@ pub(super) fn launch(
 
 /// Fails if all data of the cluster has another format version. Each node would refuse its own data
 /// too, but the advice must be about the whole directory.
-fn check_format_version(directory: &ClusterDir, cluster: &ClusterFile) -> Result<(), Error> {
+pub(crate) fn check_format_version(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+) -> Result<(), Error> {
     let identities = cluster.nodes().filter_map(|(_, entry)| {
         fs::read_to_string(directory.data(&entry.node).join(IDENTITY_FILE)).ok()
     });

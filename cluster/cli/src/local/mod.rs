@@ -20,7 +20,7 @@ use futures::future::join_all;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::launch::{binary, tail as log_tail};
+pub(crate) use self::launch::{binary, check_format_version, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
 pub use self::shop::start_shop;

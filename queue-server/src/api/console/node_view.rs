@@ -91,8 +91,13 @@ mod tests {
         }
     }
 
+    fn blank_status() -> StatusReply {
+        let format_version = tercet_machine::FORMAT_VERSION.into();
+        StatusReply { format_version, ..StatusReply::default() }
+    }
+
     fn view(node: u64, status: Result<ShardStatus, &str>) -> NodeView {
-        let reply = |replica| StatusReply { shards: vec![replica], ..StatusReply::default() };
+        let reply = |replica| StatusReply { shards: vec![replica], ..blank_status() };
         NodeView { node, grpc: String::new(), status: status.map(reply).map_err(str::to_owned) }
     }
 
@@ -135,9 +140,9 @@ mod tests {
             "degraded",
             &["shard 1: node 2 has halted: entry 7", "shard 1: node 2 has stopped"],
         );
-        let empty = NodeView { node: 2, grpc: String::new(), status: Ok(StatusReply::default()) };
+        let empty = NodeView { node: 2, grpc: String::new(), status: Ok(blank_status()) };
         check(&[leader_view(), empty], "degraded", &["shard 1: node 2 has no replica"]);
-        let spare = NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
+        let spare = NodeView { node: 4, grpc: String::new(), status: Ok(blank_status()) };
         check(&[leader_view(), follower_view(2), spare], "healthy", &[]);
     }
 
@@ -158,8 +163,7 @@ mod tests {
     #[test]
     fn the_members_of_a_shard_come_from_its_leader_or_any_replica() {
         let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 10)));
-        let non_member =
-            || NodeView { node: 4, grpc: String::new(), status: Ok(StatusReply::default()) };
+        let non_member = || NodeView { node: 4, grpc: String::new(), status: Ok(blank_status()) };
         let down = |node| view(node, Err("refused"));
         for views in [
             vec![leader_view(), down(2), down(3), non_member()],
