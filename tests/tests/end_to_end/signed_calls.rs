@@ -1,7 +1,6 @@
 //! Requests of SQS, SNS and CMQ as bytes, signed with any key pair. They may be invalid in any way.
 
 use std::process::Command;
-use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use base64::Engine as _;
@@ -38,11 +37,14 @@ pub(crate) fn sns(key: &Credentials, host: &str, pairs: &str) -> String {
 
 /// `header` is signed as the last one. Each request has a new invocation id.
 fn aws_request(key: &Credentials, host: &str, service: &str, header: &str, body: &str) -> String {
-    static SIGNED_AT: LazyLock<String> = LazyLock::new(|| {
-        let date = Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).output().expect("run date");
-        String::from_utf8_lossy(&date.stdout).trim().to_owned()
-    });
-    let time = &*SIGNED_AT;
+    thread_local! {
+        /// Each test has its own. A signature expires before a run of all tests in one process ends.
+        static SIGNED_AT: String = {
+            let date = Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]).output();
+            String::from_utf8_lossy(&date.expect("run date").stdout).trim().to_owned()
+        };
+    }
+    let time = SIGNED_AT.with(String::clone);
     let headers = format!("host:{host}\nx-amz-date:{time}\n{header}\n");
     let names = format!("host;x-amz-date;{}", header.split(':').next().unwrap_or_default());
     let canonical = format!("POST\n/\n\n{headers}\n{names}\n{:x}", Sha256::digest(body));
