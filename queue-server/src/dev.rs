@@ -10,7 +10,7 @@ use clap::Parser;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::json;
-use tokio::net::TcpListener;
+use tercet_net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::sleep;

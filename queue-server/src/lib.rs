@@ -29,3 +29,5 @@ mod tls_listeners;
 pub use config::Config;
 pub use dev::{DevInit, DevOptions};
 pub use program::{run_dev, run_server};
+#[cfg(feature = "simulation")]
+pub use serve::run_simulated;

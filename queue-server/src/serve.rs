@@ -7,13 +7,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use tercet_admin::backup::check_before_restore;
-use tercet_net::ConnectionLimiter;
+use tercet_net::{TcpListener, ConnectionLimiter};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
 use tercet_telemetry::MetricsAccess;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
@@ -91,6 +90,25 @@ pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> RunE
 
 /// Runs a node until SIGTERM or SIGINT.
 pub(crate) fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    let signal = async { wait_for_signal().await.map_err(io("waiting for a signal")) };
+    run_until(config, signal.boxed_local())
+}
+
+/// Runs a node of a simulation until `stop` completes, which stands for SIGTERM. The error is the
+/// reason for which the process would exit.
+#[cfg(feature = "simulation")]
+pub fn run_simulated(
+    config: Config,
+    stop: LocalBoxFuture<'static, ()>,
+) -> LocalBoxFuture<'static, Result<(), String>> {
+    let result = run_until(config, stop.map(Ok).boxed_local());
+    result.map(|result| result.map_err(|error| error.to_string())).boxed_local()
+}
+
+fn run_until(
+    config: Config,
+    stop: LocalBoxFuture<'static, Result<(), RunError>>,
+) -> LocalBoxFuture<'static, Result<(), RunError>> {
     Box::pin(async move {
         if let Some(problem) = config.validation_error() {
             return Err(RunError::Config(problem));
@@ -100,9 +118,7 @@ pub(crate) fn run(config: Config) -> LocalBoxFuture<'static, Result<(), RunError
         let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
         let listeners =
             Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()?, http_opened: None };
-        let until_signal =
-            |_| async { wait_for_signal().await.map_err(io("waiting for a signal")) }.boxed_local();
-        serve(config, listeners, Box::new(until_signal)).await
+        serve(config, listeners, Box::new(|_| stop)).await
     })
 }
 
@@ -152,42 +168,42 @@ pub(crate) async fn serve(
         Arc::clone(&tls_listeners),
         cluster_keys,
     ));
-    tokio::spawn(tls_listeners.identity.clone().watch());
+    tercet_runtime::spawn(tls_listeners.identity.clone().watch());
     let (stop, stopped) = watch::channel(false);
     let keys =
         KeyRing::new(Arc::clone(&node), operator_key_pair, config.local_key, config.key_rate);
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
-    tokio::spawn(Arc::clone(&keys).record_uses());
+    tercet_runtime::spawn(Arc::clone(&keys).record_uses());
     let service = QueueService::new(Arc::clone(&node));
-    tokio::spawn(service.clone().monitor_quotas());
+    tercet_runtime::spawn(service.clone().monitor_quotas());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
     let grpc = (grpc, limiter.clone());
     let grpc_server =
-        tokio::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
+        tercet_runtime::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     if let Some(tcp) = tcp {
-        tokio::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
+        tercet_runtime::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
     }
     let others = http_router(service.clone(), metrics_access).merge(cmq_http).merge(console);
     let http_api = HttpApi { guard: Guard::new(&config), sqs, others };
     let http_served =
         http_api.serve((http, tls_listeners.http.clone()), limiter, node.shutdown().clone());
-    tokio::spawn(OptionFuture::from(http_opened).then(|_| http_served));
+    tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
 
     let serve = async {
         node.open_shards(&config).await?;
-        tokio::spawn(Arc::clone(&node).prune_request_counters());
-        tokio::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
-        tokio::spawn(service.clone().run_schedules());
+        tercet_runtime::spawn(Arc::clone(&node).prune_request_counters());
+        tercet_runtime::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
+        tercet_runtime::spawn(service.clone().run_schedules());
         warn_of_foreign_secrets(&node);
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());
-        tokio::spawn(node_replacement::run(service.clone(), replace_after));
-        tokio::spawn(push::run(
+        tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
+        tercet_runtime::spawn(push::run(
             Arc::clone(&node),
             push::AddressFilter::new(&config.push_allow),
             config.nodes(),

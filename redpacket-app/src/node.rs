@@ -12,13 +12,12 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::backup::check_before_restore;
-use tercet_net::{ConnectionLimiter, Shutdown};
+use tercet_net::{TcpListener, ConnectionLimiter, Shutdown};
 use tercet_replica::RaftGroup;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -40,6 +40,7 @@ mod refusals;
 mod row_kinds;
 mod rows;
 mod session;
+mod shrinking;
 mod split_mix;
 mod tagged;
 mod topology;
@@ -59,6 +60,9 @@ pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
 pub use row_kinds::{key_with_name, read_name, scan_kind};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;
+#[cfg(feature = "simulation")]
+pub use shrinking::shrink_limits;
+pub use shrinking::shrinkable;
 pub use split_mix::mix_bits;
 pub use tagged::{Nested, Tagged, Wide, blank};
 pub use topology::{Topology, Unit};

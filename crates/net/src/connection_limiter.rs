@@ -17,12 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::os::fd::AsRawFd as _;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use tercet_runtime::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -343,13 +342,14 @@ impl ConnectionLimiter {
             let client = client_key(peer.ip());
             // The system assigns the lowest free number. A high one shows that files need more than
             // was reserved for them, as the segments of a very long log do.
-            if usize::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= self.descriptor_ceiling) {
+            let descriptor = stream.descriptor().and_then(|fd| usize::try_from(fd).ok());
+            if descriptor.is_some_and(|fd| fd >= self.descriptor_ceiling) {
                 self.connections.lock().make_room(client);
                 continue;
             }
             let permit = self.acquire(client).await;
             // The error is ignored: if the socket is broken, the first read reports it.
-            let _ = stream.set_nodelay(true);
+            let _ = stream.set_nodelay();
             return Socket::accepted(stream, self.register(client, permit));
         }
     }
@@ -487,7 +487,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_connection_waits_until_the_evicted_one_is_closed() {
         let limiter = ConnectionLimiter::new(1, 0);
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = crate::listen(([127, 0, 0, 1], 0).into()).expect("a port");
         let address = listener.local_addr().expect("an address");
         let _clients = (TcpStream::connect(address).await, TcpStream::connect(address).await);
         let mut old = limiter.accept("test", &listener).await;
@@ -505,7 +505,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_is_closed_if_files_have_used_up_their_reserve() {
         let limiter = ConnectionLimiter { descriptor_ceiling: 0, ..ConnectionLimiter::new(8, 0) };
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = crate::listen(([127, 0, 0, 1], 0).into()).expect("a port");
         let address = listener.local_addr().expect("an address");
         let mut client = TcpStream::connect(address).await.expect("connect");
         tokio::select! {

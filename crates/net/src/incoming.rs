@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use tokio::net::{TcpListener, TcpSocket};
+use tercet_runtime::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::acceptor::Acceptor;
@@ -14,10 +14,7 @@ use crate::shutdown::Shutdown;
 
 /// Listens on an address, with an accept queue for many clients that connect at once.
 pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
+    TcpListener::bind(address, LISTEN_BACKLOG)
 }
 
 /// Accepted connections of one listener.
@@ -34,7 +31,7 @@ impl Incoming {
         timeouts: ConnectionTimeouts,
     ) -> Self {
         let (accepted, ready) = mpsc::channel(MAX_PENDING_CONNECTIONS);
-        tokio::spawn(accept((listener, limiter), acceptor, timeouts, accepted));
+        tercet_runtime::spawn(accept((listener, limiter), acceptor, timeouts, accepted));
         Self(ready)
     }
 
@@ -58,7 +55,7 @@ impl Incoming {
             let Some(connection) = connection else { return };
             // Boxed, because the task would otherwise have room for the future twice.
             let (served, in_flight) = (Box::pin(serve(connection)), shutdown.track());
-            tokio::spawn(async move {
+            tercet_runtime::spawn(async move {
                 served.await;
                 drop(in_flight);
             });
@@ -78,7 +75,7 @@ async fn accept(
             () = accepted.closed() => return,
         };
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             if let Some(stream) = acceptor.open(socket).await {
                 // Fails when the server is shutting down.
                 let _ = accepted.send(ServerConnection::new(stream, &timeouts)).await;

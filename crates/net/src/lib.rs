@@ -22,6 +22,7 @@ mod incoming;
 mod limits;
 mod listeners;
 mod peer_body;
+mod peer_connector;
 mod peer_stream;
 mod proxies;
 mod request_body;
@@ -44,6 +45,7 @@ pub use incoming::{Incoming, listen};
 pub use limits::{MIN_COUNTED_RESPONSE_BYTES, SMALL_BODY_BYTES};
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
 pub use peer_body::{PeerBody, PeerBodyLimits};
+pub use peer_connector::peer_channel;
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};
 pub use request_body::{BodyError, BodyReader, ChargedBody};
@@ -52,6 +54,7 @@ pub use schema::{Decoding, MessageType, Schema};
 pub use server_connection::{ConnectionTimeouts, ServerConnection};
 pub use shutdown::{InFlight, Shutdown};
 pub use socket::Socket;
+pub use tercet_runtime::TcpListener;
 pub use tercet_tls::{
     AUTHORITY_FILE, CERT_CHECK_INTERVAL, CERTIFICATE_FILE, CertName, CertReloader, CertStatus,
     Connector, KEY_FILE, Protocol, Stream, TlsError,

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tercet_runtime::TcpStream;
 use tokio::sync::oneshot;
 
 use crate::connection_limiter::{ConnectionPermit, Protection};
@@ -52,9 +52,9 @@ impl EvictionSignal {
     }
 }
 
-impl From<TcpStream> for Socket {
-    fn from(stream: TcpStream) -> Self {
-        Self { stream, client: None, permit: None }
+impl From<tokio::net::TcpStream> for Socket {
+    fn from(stream: tokio::net::TcpStream) -> Self {
+        Self { stream: stream.into(), client: None, permit: None }
     }
 }
 

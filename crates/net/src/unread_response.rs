@@ -122,7 +122,7 @@ impl ResponseLimits {
         };
         let expiry_task = is_counted.then(|| {
             let buffered = buffered.downgrade();
-            let task = tokio::spawn(async move {
+            let task = tercet_runtime::spawn(async move {
                 sleep(timeout).await;
                 buffered.discard();
             });

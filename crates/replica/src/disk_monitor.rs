@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
+use tercet_runtime::run_blocking;
 use tercet_machine::ShardId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::blocking::run_blocking;
 use crate::disk_health::DiskHealth;
 use crate::limits::{DISK_PROBE_PAUSE, DISK_RECOVERY_FACTOR, DISK_SPACE_INTERVAL};
 use crate::log::{LogEngine, LogJob};
@@ -80,7 +80,7 @@ impl DiskMonitor {
             slow_until: None,
         });
         let monitor = Arc::new(Self { timers, volume, readings });
-        tokio::spawn(run_probes(Arc::downgrade(&monitor), ticker, probe));
+        tercet_runtime::spawn(run_probes(Arc::downgrade(&monitor), ticker, probe));
         monitor
     }
 
@@ -94,7 +94,7 @@ impl DiskMonitor {
         let is_old = |at: &mut Instant| at.elapsed() >= DISK_SPACE_INTERVAL;
         if self.readings.lock().space_read_at.take_if(is_old).is_some() {
             let monitor = Arc::clone(self);
-            tokio::spawn(async move { monitor.read_space().await });
+            tercet_runtime::spawn(async move { monitor.read_space().await });
         }
     }
 

@@ -12,7 +12,6 @@
 //! Invariants: a reply is sent only after a majority has fsynced the entry. Each entry is applied
 //! once. A linearizable read waits for its read index.
 
-mod blocking;
 mod clock;
 mod cluster;
 mod cluster_epoch;

@@ -7,6 +7,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tercet_machine::shrinkable;
+
 /// Members of one shard, learners included. All nodes of a cluster are members of its directory.
 pub const MAX_MEMBERS: usize = 512;
 /// Voters that a shard must keep, because every write is guaranteed three replicas.
@@ -139,8 +141,8 @@ pub const KEPT_SEGMENTS: u64 = 16;
 pub const LOG_SLACK_DIVISOR: u64 = 4;
 /// Log entries of one shard that are kept. The log's index needs four bytes of memory for each.
 pub const LOG_ENTRIES_KEPT: u64 = 1024 * 1024;
-/// The slack of the log (see [`LOG_SLACK_DIVISOR`]), in entries.
-pub const LOG_ENTRIES_SLACK: u64 = LOG_ENTRIES_KEPT / 4;
+/// As [`LOG_SLACK_DIVISOR`], for the number of entries.
+pub const LOG_ENTRIES_SLACK_DIVISOR: u64 = 4;
 /// For a slow member, or one that receives a snapshot, the log may grow to this multiple of its
 /// usual size.
 pub const MAX_LOG_RETENTION_FACTOR: u64 = 4;
@@ -222,6 +224,11 @@ pub const fn reserved_descriptors(shards: usize) -> usize {
     // Besides tables: the row store's other files, a compaction and a snapshot.
     const PER_SHARD: usize = MAX_TABLE_FILES_OPEN.unsigned_abs() as usize + 16;
     PER_PROCESS + shards * PER_SHARD
+}
+
+/// [`LOG_ENTRIES_KEPT`], which a simulation may shrink.
+pub(crate) fn log_entries_kept() -> u64 {
+    shrinkable("LOG_ENTRIES_KEPT", LOG_ENTRIES_KEPT, 40)
 }
 
 const _: () = assert!(MIN_MEMTABLE_BYTES < (*ROW_STORE_MEMORY_MIB.start() << 20) / 10);

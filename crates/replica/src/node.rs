@@ -9,18 +9,19 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tercet_machine::{FeatureLevel, Machine, ShardId};
+use tercet_runtime::run_in_place;
+use tercet_machine::{DenseKeyRange, FeatureLevel, Machine, ShardId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::blocking::run_in_place;
 use crate::clock::WallClock;
 use crate::cluster::Shards;
 use crate::cluster_epoch::ClusterEpoch;
@@ -153,9 +154,7 @@ impl RaftNode {
         let identity = IdentityFile::open(&config.data_dir, config.node, config.max_feature_level)?;
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
         let fsync_histogram = Arc::new(FsyncHistogram::default());
-        let log_dir = config.data_dir.join(LOG);
-        let log = SegmentLog::open_on(volume.clone(), &log_dir, Arc::clone(&fsync_histogram))
-            .map_err(StartError::log)?;
+        let log = open_log(&volume, &config.data_dir, &fsync_histogram)?;
         let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
         let transport = GrpcTransport::with_identity(
             config.tls.clone(),
@@ -164,8 +163,7 @@ impl RaftNode {
         );
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
         let peer_traffic = Arc::clone(&transport.traffic);
-        let (log, transport): (Arc<dyn LogEngine>, Arc<dyn Transport>) =
-            (Arc::new(log), Arc::new(transport));
+        let transport: Arc<dyn Transport> = Arc::new(transport);
         let shards = Arc::new(Shards::new(config.node, Arc::clone(&transport)));
         let (weak_shards, wall) = (Arc::downgrade(&shards), Arc::clone(&config.wall));
         let list_shards =
@@ -231,12 +229,24 @@ impl RaftNode {
     /// Opens a shard. In a cluster without a directory, all nodes become the members of a new one.
     /// With a directory, use [`Self::host_shards`] instead. Loading blocks the task.
     pub async fn add_shard<M: Machine>(&self, id: ShardId) -> Result<RaftGroup<M>, StartError> {
-        let dir = shard_dir(&self.config.data_dir, id);
         let damaged = |error| StartError::damaged(id, &error);
         let log = ShardLog::open(id, Arc::clone(&self.log)).map_err(damaged)?;
-        let open_rows = || RocksRows::open(&dir, self.budget.clone(), log.clone(), M::DENSE_KEYS);
-        let rows = run_in_place(open_rows).map_err(damaged)?;
-        self.open_shard(id, log, Arc::new(rows)).await
+        let rows = run_in_place(|| self.open_rows(id, &log, M::DENSE_KEYS)).map_err(damaged)?;
+        self.open_shard(id, log, rows).await
+    }
+
+    fn open_rows(
+        &self,
+        id: ShardId,
+        log: &ShardLog,
+        dense_keys: Option<DenseKeyRange>,
+    ) -> io::Result<Arc<dyn RowEngine>> {
+        #[cfg(feature = "simulation")]
+        if let Some(disk) = crate::simulation::SimulatedDisk::at(&self.config.data_dir) {
+            return disk.open_rows(id).map_err(io::Error::other);
+        }
+        let dir = shard_dir(&self.config.data_dir, id);
+        Ok(Arc::new(RocksRows::open(&dir, self.budget.clone(), log.clone(), dense_keys)?))
     }
 
     /// Call this when all shards are open. It increases the start counter of the data directory in
@@ -262,7 +272,7 @@ impl RaftNode {
             announce_start(node, &peers, &*transport).await;
         };
         let closed = self.router.wait_closed();
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             tokio::select! {
                 () = count_start => {}
                 () = closed => {}
@@ -467,7 +477,7 @@ impl RaftNode {
     /// Drains or undrains this node. A drained node transfers all its leaderships and takes no new
     /// ones, even after a restart. An undrained node takes back the shards that prefer it as their
     /// leader. After an error nothing has changed.
-    pub async fn drain(&self, is_drained: bool) -> Result<(), std::io::Error> {
+    pub async fn drain(&self, is_drained: bool) -> Result<(), io::Error> {
         let was_drained = self.is_drained();
         if is_drained {
             create_marker(&self.config.data_dir, DRAINED)?;
@@ -579,6 +589,19 @@ impl Drop for RaftNode {
     fn drop(&mut self) {
         self.metadata.store_ids.close();
     }
+}
+
+fn open_log(
+    volume: &Volume,
+    data_dir: &Path,
+    fsyncs: &Arc<FsyncHistogram>,
+) -> Result<Arc<dyn LogEngine>, StartError> {
+    #[cfg(feature = "simulation")]
+    if let Some(disk) = crate::simulation::SimulatedDisk::at(data_dir) {
+        return Ok(disk.open_log()?);
+    }
+    let log = SegmentLog::open_on(volume.clone(), &data_dir.join(LOG), Arc::clone(fsyncs));
+    Ok(Arc::new(log.map_err(StartError::log)?))
 }
 
 /// Sends the new start counter to all peers. Followers exchange no other messages, but need each

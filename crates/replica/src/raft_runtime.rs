@@ -1,5 +1,5 @@
-//! The async runtime of openraft. It delegates everything to tokio, except that random numbers come
-//! from [`crate::rng`], so that simulations are repeatable.
+//! The async runtime of openraft. It delegates everything to tokio, except for the tasks and the
+//! random numbers, which a simulation replaces.
 
 use std::future::Future;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        tercet_runtime::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -19,7 +19,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::blocking;
 use crate::clock::WallClock;
 use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
@@ -86,7 +85,7 @@ impl Scrubber {
     pub(crate) fn start(config: ScrubConfig) -> Self {
         let (stats, stop) = (Arc::<Mutex<ScrubStats>>::default(), watch::Sender::new(false));
         let task = ScrubTask { config, stats: Arc::clone(&stats), stop: stop.subscribe() };
-        Self { stats, stop, task: Mutex::new(Some(tokio::spawn(task.run()))) }
+        Self { stats, stop, task: Mutex::new(Some(tercet_runtime::spawn(task.run()))) }
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
@@ -194,7 +193,7 @@ impl ScrubTask {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Stopped> {
-    blocking::run_blocking(work).await.map_err(|_| Stopped)
+    tercet_runtime::run_blocking(work).await.map_err(|_| Stopped)
 }
 
 #[cfg(test)]

@@ -31,9 +31,9 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use tercet_runtime::run_in_place;
 use tokio::sync::watch;
 
-use crate::blocking::run_in_place;
 use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::errors::StartError;
 use crate::limits::MAX_STORE_IDS;

@@ -27,6 +27,10 @@ impl Volume {
     /// The file system that has `dir`.
     #[must_use]
     pub fn of(dir: &Path) -> Self {
+        #[cfg(feature = "simulation")]
+        if let Some(disk) = crate::simulation::SimulatedDisk::at(dir) {
+            return disk.volume();
+        }
         let dir = dir.to_owned();
         Self::from_fn(move || {
             rustix::fs::statvfs(&dir).map_or((0, 0), |stat| {

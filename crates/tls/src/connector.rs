@@ -92,6 +92,16 @@ impl Connector {
     ) -> Result<Box<dyn Stream>, Error> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        self.secure(stream, address, protocol).await
+    }
+
+    /// As [`Self::stream`], on a connection to `address` that is open already.
+    pub async fn secure(
+        &self,
+        stream: impl Stream + 'static,
+        address: &str,
+        protocol: Protocol,
+    ) -> Result<Box<dyn Stream>, Error> {
         let Some(certificates) = &self.certificates else { return Ok(Box::new(stream)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -5,6 +5,8 @@
 //! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
 //! documentation defines the terms lane, position, tick, unsettled and half message.
 
+use tercet_machine::shrinkable;
+
 /// Queues of one shard: a queue takes about 5 KiB of memory.
 pub const MAX_QUEUES: usize = 10_000;
 /// Topics of one shard (CMQ: 1000 per account).
@@ -358,6 +360,41 @@ const ROWS_PER_DEDUP_ID: usize = 6;
 const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_IDS) as u64
     + (ROWS_PER_DEDUP_ID * MAX_TICK_FORWARDS) as u64
     + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
+
+/// [`MAX_UNSETTLED_PER_QUEUE`], which a simulation may shrink.
+pub(crate) fn max_unsettled_per_queue() -> u64 {
+    shrinkable("MAX_UNSETTLED_PER_QUEUE", MAX_UNSETTLED_PER_QUEUE, 20)
+}
+
+/// [`MAX_IN_TRANSIT`], which a simulation may shrink.
+pub(crate) fn max_in_transit() -> usize {
+    shrinkable("MAX_IN_TRANSIT", MAX_IN_TRANSIT, 3)
+}
+
+/// [`MAX_TICK_ITEMS`], which a simulation may shrink.
+pub(crate) fn max_tick_items() -> usize {
+    shrinkable("MAX_TICK_ITEMS", MAX_TICK_ITEMS, 4)
+}
+
+/// [`MAX_TICK_FORWARDS`], which a simulation may shrink.
+pub(crate) fn max_tick_forwards() -> usize {
+    shrinkable("MAX_TICK_FORWARDS", MAX_TICK_FORWARDS, 2)
+}
+
+/// [`MAX_MIGRATION_MESSAGES`], which a simulation may shrink.
+pub(crate) fn max_migration_messages() -> usize {
+    shrinkable("MAX_MIGRATION_MESSAGES", MAX_MIGRATION_MESSAGES, 3)
+}
+
+/// [`MAX_MIGRATION_DEDUP_IDS`], which a simulation may shrink.
+pub(crate) fn max_migration_dedup_ids() -> usize {
+    shrinkable("MAX_MIGRATION_DEDUP_IDS", MAX_MIGRATION_DEDUP_IDS, 4)
+}
+
+/// [`MAX_LANES_PER_STEP`], which a simulation may shrink.
+pub(crate) fn max_lanes_per_step() -> usize {
+    shrinkable("MAX_LANES_PER_STEP", MAX_LANES_PER_STEP, 2)
+}
 
 // Ids.
 const _: () = assert!(SHARD_BITS + QUEUE_ID_BITS + MESSAGE_BITS == u64::BITS);

@@ -16,7 +16,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tercet_runtime::TcpStream;
+use tokio::net::lookup_host;
 
 use super::address_filter::AddressFilter;
 use super::error::PostError;

@@ -90,7 +90,7 @@ pub(crate) async fn run(
             Pusher { node, shard, filter: filter.clone(), tls: tls.clone(), budget }
         }
     };
-    let dispatchers = tokio::spawn(async move {
+    let dispatchers = tercet_runtime::spawn(async move {
         let Some(mut replicas) = replicas else { return };
         // A dispatcher ends when its replica is closed. The shard may have a new one by then.
         let (mut tasks, mut running) = (JoinSet::new(), BTreeSet::new());
@@ -110,7 +110,7 @@ pub(crate) async fn run(
             }
         }
     });
-    let resolver = tokio::spawn(async move {
+    let resolver = tercet_runtime::spawn(async move {
         loop {
             sleep(RESOLVE_INTERVAL).await;
             resolve_nodes(&node, &filter, &configured_nodes, &mut addresses).await;
@@ -174,7 +174,7 @@ async fn dispatch(pusher: Pusher) {
         for queue in ready.into_iter().map(|pushable| pushable.queue) {
             if let Some(guard) = WorkerGuard::acquire(queue, &workers) {
                 let pusher = pusher.clone();
-                tokio::spawn(async move {
+                tercet_runtime::spawn(async move {
                     pusher.work(queue).await;
                     drop(guard);
                 });

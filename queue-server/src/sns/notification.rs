@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
-use tokio::task::spawn_blocking;
+use tercet_runtime::run_blocking;
 
 use super::signer::Signer;
 use crate::config::Config;
@@ -84,7 +84,7 @@ impl Notifier {
     pub(crate) async fn certificate(self: &Arc<Self>, file: &str) -> Option<String> {
         let (notifier, index) =
             (Arc::clone(self), self.signers.iter().position(|signer| signer.file == file)?);
-        spawn_blocking(move || notifier.signers[index].certificate().to_owned()).await.ok()
+        run_blocking(move || notifier.signers[index].certificate().to_owned()).await.ok()
     }
 
     /// The JSON of a notification. Returns `None` while the process ends.
@@ -93,7 +93,7 @@ impl Notifier {
             return Some(self.to_json(&notification));
         }
         let notifier = Arc::clone(self);
-        spawn_blocking(move || notifier.to_json(&notification)).await.ok()
+        run_blocking(move || notifier.to_json(&notification)).await.ok()
     }
 
     fn signer_of(&self, notification: &SnsNotification) -> Option<&Signer> {

@@ -56,7 +56,7 @@ impl RaftNode {
         let directory: RaftGroup<D> = self.add_shard(ShardId::DIRECTORY).await?;
         let config = self.config.clone();
         let keeper = Keeper { directory: directory.clone(), config, initial_units, replicas };
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             tokio::select! {
                 () = keeper.run() => {}
                 () = keeper.directory.wait_closed() => {}

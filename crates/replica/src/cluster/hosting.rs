@@ -14,12 +14,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tercet_runtime::run_in_place;
 use tercet_machine::{Machine, ShardId};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::blocking::run_in_place;
 use crate::data_dir::delete_shard_dir;
 use crate::errors::StartError;
 use crate::node::RaftNode;
@@ -61,7 +61,7 @@ impl RaftNode {
             watch::channel(opened.iter().map(|shard| (shard.id(), shard.clone())).collect());
         let host = ReplicaHost { node: Arc::downgrade(self), replicas: sender };
         let (missing, closed) = (self.router.missing_shards(), self.router.wait_closed());
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             tokio::select! {
                 _ = host.run(opened, is_of_machine, applied, missing) => {}
                 () = closed => {}

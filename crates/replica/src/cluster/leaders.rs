@@ -306,7 +306,7 @@ impl RaftNode {
         let has_failed = remote.state.lock().has_failed;
         if has_failed && remote.turn.try_lock().is_ok() {
             let shards = Arc::clone(&self.shards);
-            tokio::spawn(async move { shards.look_up(id, &remote).await });
+            tercet_runtime::spawn(async move { shards.look_up(id, &remote).await });
         }
         !has_failed
     }

@@ -130,6 +130,9 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// the replica must not start then.
     fn start(&self, shard: ShardId) -> io::Result<ShardLogState>;
 
+    /// Whether no shard has an entry or a vote.
+    fn is_blank(&self) -> bool;
+
     /// The index of the shard's oldest entry within the last `bytes` bytes of the shared log, if
     /// there is one.
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64>;

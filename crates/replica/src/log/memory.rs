@@ -221,7 +221,7 @@ impl MemoryLog {
         let (jobs, mut queue) = mpsc::unbounded_channel::<LogJob>();
         let (writer_disk, failures_at_open) =
             (Arc::clone(&disk), disk.power_failures.load(Ordering::Relaxed));
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             while let Some(first) = queue.recv().await {
                 let mut batch = vec![first];
                 while let Ok(next) = queue.try_recv() {
@@ -292,6 +292,11 @@ impl LogEngine for MemoryLog {
             None => purged,
         };
         Ok(ShardLogState { vote, committed, purged, cleared, last })
+    }
+
+    fn is_blank(&self) -> bool {
+        let image = self.current.lock();
+        image.values().all(|it| it.frames.is_empty() && it.vote.is_none() && it.purged.is_none())
     }
 
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {

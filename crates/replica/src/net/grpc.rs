@@ -15,8 +15,8 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tercet_machine::FORMAT_VERSION;
-use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
-use tokio::net::TcpStream;
+use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity, peer_channel};
+use tercet_runtime::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Response, Status, Streaming};
@@ -124,12 +124,11 @@ impl GrpcTransport {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(unreachable)?
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
-        Ok(channels.entry(key).or_insert(connector.channel(&endpoint)).clone())
+        Ok(channels.entry(key).or_insert(peer_channel(connector, &endpoint)).clone())
     }
 
     /// The stream for forwarded calls of one class to a peer. One that has ended is replaced.

@@ -73,7 +73,7 @@ impl Multiplexer {
         let calls = Arc::new(Calls { address: address.to_owned(), state: Mutex::default() });
         let (writer, reader) = (Arc::clone(&calls), Arc::clone(&calls));
         let opened = open(in_bursts(stream::poll_fn(move |cx| writer.poll_request(cx))).boxed());
-        let task = tokio::spawn(async move {
+        let task = tercet_runtime::spawn(async move {
             let read = async {
                 let mut responses = opened.await?;
                 while let Some(response) = responses.next().await {

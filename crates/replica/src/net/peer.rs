@@ -131,7 +131,7 @@ impl Peer {
         let (leader_id, sent) = (heartbeat.vote.leader_id, Instant::now());
         let heartbeat_sender = Arc::clone(&self.heartbeat_sender);
         let (heartbeat_acks, node) = (Arc::clone(&self.heartbeat_acks), self.node);
-        let task = tokio::spawn(async move {
+        let task = tercet_runtime::spawn(async move {
             let response =
                 heartbeat_sender.send(heartbeat).await.map_err(|error| rpc_error(&error))?;
             if response.is_ok() {

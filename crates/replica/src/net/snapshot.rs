@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
+use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::{Layout as _, ShardId, Writer};
 use tokio::time::timeout;
 
@@ -17,7 +18,6 @@ use super::message::{
 };
 use super::peer_identity::PeerIdentity;
 use super::transport::{ConnectionClass, Transport, TransportError, call};
-use crate::blocking::{run_blocking, run_in_place};
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft_types::{Config, Snapshot, SnapshotMeta, Vote};
 use crate::shard::ShardError;

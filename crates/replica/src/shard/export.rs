@@ -108,7 +108,7 @@ impl<M: Machine> RaftGroup<M> {
     ) -> ExportStream {
         let (parts, receiver) = mpsc::channel(MAX_EXPORT_PARTS_WAITING);
         let shard = self.clone();
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             if let Err(error) = shard.read_via_leader(BARRIER_TIMEOUT, |_| ()).await {
                 // Errors of sending are ignored, because they only mean that the receiver is gone.
                 let _ = parts.send(Err(error.into())).await;

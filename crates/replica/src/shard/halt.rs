@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_runtime::run_blocking;
 use tercet_machine::{HaltReason, LogIndex, Machine};
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use super::errors::ShardError;
 use super::handle::RaftGroup;
 use super::peer_queries::hello_members;
 use super::status::ShardControl as _;
-use crate::blocking::run_blocking;
 use crate::net::{ConnectionClass, Request, SnapshotRecipient, send_snapshot};
 use crate::raft_types::Snapshot;
 use crate::state::SnapshotData;
@@ -109,7 +109,7 @@ impl<M: Machine> RaftGroup<M> {
         let permit =
             permit.map_err(|_| ShardError::Snapshot("a snapshot is already being sent"))?;
         let shard = self.clone();
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             match shard.send_checkpoint(&address).await {
                 Ok(()) => {
                     tracing::info!(

@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use parking_lot::{Mutex, RwLockReadGuard};
+use tercet_runtime::run_in_place;
 use tercet_machine::{
     Answer, Command, Destination, FeatureLevel, Host, Layout, Machine, OutboxStatus, OutboxStream,
     PendingRecord, RequestId, RowSource, ShardId, StoreFailure, SystemCommand, TimestampMs,
@@ -27,7 +28,6 @@ use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
 use super::write_pause::InFlightSlots;
-use crate::blocking::run_in_place;
 use crate::clock::MachineClock;
 use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
 use crate::log::ShardLog;

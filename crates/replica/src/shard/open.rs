@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use openraft::impls::BasicNode;
 use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
+use tercet_runtime::run_in_place;
 use tercet_machine::placement::{Candidate, directory_voters};
 use tercet_machine::{Machine, ShardId};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -27,7 +28,6 @@ use super::write_pause::InFlightSlots;
 use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, removal, repair,
 };
-use crate::blocking::run_in_place;
 use crate::clock::{MachineClock, WallClock};
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
@@ -134,10 +134,10 @@ impl ShardSetup {
             tasks: Mutex::default(),
         }));
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
-        let mut tasks = vec![tokio::spawn(proposer.run(shard.0.closed.subscribe()))];
+        let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];
         tasks.extend(self.spawn_tasks(&shard));
         if is_blank {
-            tasks.push(tokio::spawn(self.bootstrap(shard.clone())));
+            tasks.push(tercet_runtime::spawn(self.bootstrap(shard.clone())));
         }
         *shard.0.tasks.lock() = tasks;
         Ok(shard)
@@ -146,15 +146,15 @@ impl ShardSetup {
     fn spawn_tasks<M: Machine>(&self, shard: &RaftGroup<M>) -> [tokio::task::JoinHandle<()>; 9] {
         let sink = || Arc::clone(&self.outbox_sink);
         [
-            tokio::spawn(heartbeat::run(shard.clone())),
-            tokio::spawn(health::run(shard.clone())),
-            tokio::spawn(maintenance::run(shard.clone())),
-            tokio::spawn(fast_failover::run(shard.clone())),
-            tokio::spawn(repair::run(shard.clone())),
-            tokio::spawn(feature_level::run(shard.clone())),
-            tokio::spawn(halt::run(shard.clone())),
-            tokio::spawn(outbox_relay::run(shard.clone(), sink())),
-            tokio::spawn(removal::run(shard.clone(), self.nodes.clone(), sink())),
+            tercet_runtime::spawn(heartbeat::run(shard.clone())),
+            tercet_runtime::spawn(health::run(shard.clone())),
+            tercet_runtime::spawn(maintenance::run(shard.clone())),
+            tercet_runtime::spawn(fast_failover::run(shard.clone())),
+            tercet_runtime::spawn(repair::run(shard.clone())),
+            tercet_runtime::spawn(feature_level::run(shard.clone())),
+            tercet_runtime::spawn(halt::run(shard.clone())),
+            tercet_runtime::spawn(outbox_relay::run(shard.clone(), sink())),
+            tercet_runtime::spawn(removal::run(shard.clone(), self.nodes.clone(), sink())),
         ]
     }
 

@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use tercet_runtime::run_blocking;
 use tercet_machine::Machine;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -157,9 +158,9 @@ impl Retention {
                 false
             })
         };
-        self.reclaim = Some(tokio::spawn(async move {
+        self.reclaim = Some(tercet_runtime::spawn(async move {
             let began = Instant::now();
-            let may_free_more = tokio::task::spawn_blocking(reclaim).await.unwrap_or(false);
+            let may_free_more = run_blocking(reclaim).await.unwrap_or(false);
             sleep(
                 (began.elapsed() * RECLAIM_PAUSE_FACTOR).clamp(PURGE_INTERVAL, MAX_RECLAIM_PAUSE),
             )
@@ -183,11 +184,11 @@ fn last_purgeable(
 /// Counts, in the background, the bytes of the bodies in the log that are still needed.
 fn count_live_log_bytes<M: Machine>(shard: &RaftGroup<M>) {
     let (id, rows) = (shard.0.id.0, Arc::clone(&shard.0.state.rows));
-    tokio::task::spawn_blocking(move || {
+    tercet_runtime::spawn(run_blocking(move || {
         if let Err(error) = rows.count_live_log_bytes() {
             tracing::warn!(shard = id, %error, "cannot count the live bodies in the log");
         }
-    });
+    }));
 }
 
 /// Stops a replica with damage that cannot be repaired. The other members continue.

@@ -14,6 +14,7 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
+use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -22,7 +23,6 @@ use super::errors::{ProposeError, ShardError};
 use super::handle::RaftGroup;
 use super::leader_balance;
 use super::leadership::Leadership;
-use crate::blocking::{run_blocking, run_in_place};
 use crate::codec;
 use crate::net::{
     AppendResult, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse, Request,
@@ -165,7 +165,7 @@ impl<M: Machine> RpcHandler<M> {
             writer.append(&file.name, &[])?;
         }
         let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
-        tokio::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
+        tercet_runtime::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
         Ok(Some(transfer.progress()))
     }
 
@@ -224,7 +224,7 @@ impl<M: Machine> RpcHandler<M> {
             finished_transfer.ok_or(ShardError::Snapshot("no such snapshot transfer"))?;
         let shard = self.shard.clone();
         // The installation runs in its own task, so that it finishes even if the sender gives up.
-        let installed = tokio::spawn(async move {
+        let installed = tercet_runtime::spawn(async move {
             let finished = run_blocking(move || transfer.finish()).await?;
             let data = finished?;
             let last = meta.last_log_id;

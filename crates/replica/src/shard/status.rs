@@ -334,7 +334,7 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
             async move { shard.until_closed(leader_balance::reclaim(&shard, &*cluster)).await };
         let mut tasks = self.0.tasks.lock();
         tasks.retain(|task| !task.is_finished());
-        tasks.push(tokio::spawn(task));
+        tasks.push(tercet_runtime::spawn(task));
     }
 
     fn clear_read_only(&self) {

@@ -64,7 +64,7 @@ impl InFlightSlots {
         };
         let slots = self.clone();
         // The caller may never resume.
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             sleep(at_most).await;
             if slots.state.lock().number == number {
                 slots.resume();

@@ -49,6 +49,10 @@ impl LogEngine for FailingLog {
         self.inner.start(shard)
     }
 
+    fn is_blank(&self) -> bool {
+        self.inner.is_blank()
+    }
+
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
         self.inner.first_within(shard, bytes)
     }

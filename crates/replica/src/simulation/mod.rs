@@ -16,6 +16,7 @@
 //! `rng_seed`). Then the same seed always gives the same run.
 
 mod cluster;
+mod disk;
 pub(crate) mod failing_storage;
 mod network;
 mod outbox_network;
@@ -23,6 +24,7 @@ pub(crate) mod seeded_rng;
 mod stored_machine;
 
 pub use cluster::{ClusterSpec, SimulatedCluster};
+pub use disk::{DiskFault, SimulatedDisk};
 pub use network::SimulatedNetwork;
 pub use outbox_network::OutboxNetwork;
 pub use stored_machine::StoredMachine;

@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tercet_runtime::run_in_place;
 use tercet_machine::{
     AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine, Rows,
     ShardId, TimestampMs,
@@ -29,11 +30,10 @@ use tokio::time::Instant;
 use super::change_listener::ChangeListener;
 use super::engine::{Position, RowEngine};
 use super::snapshot::SnapshotData;
-use crate::blocking::run_in_place;
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::limits::{
-    KEPT_SEGMENTS, LOG_ENTRIES_KEPT, LOG_ENTRIES_SLACK, MAX_APPLY_LOCK_WAIT,
+    KEPT_SEGMENTS, log_entries_kept, LOG_ENTRIES_SLACK_DIVISOR, MAX_APPLY_LOCK_WAIT,
     MAX_LOG_RETENTION_FACTOR,
 };
 use crate::log::ShardLog;
@@ -347,13 +347,13 @@ impl ApplyProgress {
     /// The last entry that need not be kept; 0 if there is none.
     pub(crate) fn retention_index(&self, log: &ShardLog) -> u64 {
         let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.kept);
-        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT).unwrap_or(0)
+        log.last_index_before_tail(bytes, log_entries_kept()).unwrap_or(0)
     }
 
     /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &ShardLog) -> u64 {
         let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
-        log.last_index_before_tail(bytes, LOG_ENTRIES_KEPT * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
+        log.last_index_before_tail(bytes, log_entries_kept() * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
     }
 
     /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume
@@ -367,10 +367,10 @@ impl ApplyProgress {
     pub(crate) fn relocation_index(&self, log: &ShardLog) -> Option<u64> {
         let sizes = self.log_sizes(log).filter(|_| !self.is_log_held(log))?;
         let relocated = self.relocated_index.load(Ordering::Relaxed);
-        let max_entries = LOG_ENTRIES_KEPT + LOG_ENTRIES_SLACK;
+        let max_entries = log_entries_kept() + log_entries_kept() / LOG_ENTRIES_SLACK_DIVISOR;
         log.last_index_before_tail(sizes.relocate_above, max_entries)
             .filter(|excess| *excess > relocated)?;
-        let wanted = log.last_index_before_tail(sizes.kept, LOG_ENTRIES_KEPT)?;
+        let wanted = log.last_index_before_tail(sizes.kept, log_entries_kept())?;
         let affordable = log.last_index_before_tail(sizes.min_unrelocated, u64::MAX)?;
         Some(wanted.min(affordable)).filter(|index| *index > relocated)
     }

@@ -18,11 +18,11 @@ use openraft::storage::{
     EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
 };
 use parking_lot::Mutex;
+use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::Halted;
 
 use super::applied_state::Applier;
 use super::snapshot::SnapshotData;
-use crate::blocking::{run_blocking, run_in_place};
 use crate::codec::payload_bytes;
 use crate::limits::MAX_APPLY_INLINE_BYTES;
 use crate::log::ShardLog;

@@ -16,11 +16,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tercet_runtime::run_in_place;
 use tercet_machine::{BodyRef, Host, Key, Machine, RowSource, RowVisitor, ScanRange, StoreFailure};
 
 use super::applied_state::AppliedState;
 use super::engine::RowEngine;
-use crate::blocking::run_in_place;
 use crate::limits::{MAX_READ_ATTEMPTS, MAX_READ_MISSES, READ_AHEAD_BODY_BYTES};
 use crate::memory_only::{self, KeyRange};
 

@@ -11,7 +11,7 @@ use tercet_machine::{Context, Rows};
 use crate::commands::reply::{LeasedMessage, Reply};
 use crate::delivery::dedup::{DedupKey, FirstResult};
 use crate::delivery::leases::Lease;
-use crate::limits::{MAX_BATCH, MAX_LEASE_MS, MAX_UNSETTLED_PER_QUEUE};
+use crate::limits::{MAX_BATCH, MAX_LEASE_MS, max_unsettled_per_queue};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::DeliveryNumber;
 use crate::model::refusal::Refusal;
@@ -54,7 +54,7 @@ impl Queue {
         }
         let mut capacity = options
             .unsettled_capacity
-            .min(MAX_UNSETTLED_PER_QUEUE.saturating_sub(self.unsettled()));
+            .min(max_unsettled_per_queue().saturating_sub(self.unsettled()));
         let (mut deliveries, mut passed_over) = (Vec::new(), 0_usize);
         while deliveries.len() < options.count && passed_over < MAX_BATCH {
             // Once there is a message to return, the search for more is limited.

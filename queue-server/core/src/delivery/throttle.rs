@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{Count as _, Layout, Rows, Tagged, TimestampMs};
 
-use crate::limits::{MAX_LANES_PER_STEP, RATE_SLOTS, READY_LANES_COUNTED};
+use crate::limits::{max_lanes_per_step, RATE_SLOTS, READY_LANES_COUNTED};
 use crate::model::controls::{Rate, TenantLimits};
 use crate::model::ids::QueueId;
 use crate::order::lane::NameHash;
@@ -257,7 +257,7 @@ impl Queue {
     /// Visits a limited number of the windows that are due.
     pub(crate) fn end_due_slots(&mut self, now: TimestampMs) -> WorkOutcome {
         let due = self.throttle.by_due.iter().take_while(|(due, _)| *due <= now);
-        let due: Vec<NameHash> = due.take(MAX_LANES_PER_STEP).map(|(_, it)| *it).collect();
+        let due: Vec<NameHash> = due.take(max_lanes_per_step()).map(|(_, it)| *it).collect();
         due.iter().for_each(|subject| self.end_slots(*subject, now));
         if due.is_empty() { WorkOutcome::NotDue } else { WorkOutcome::Readied(self.id) }
     }

@@ -20,7 +20,7 @@ use tercet_machine::{Count as _, DecodeError, Layout, Rows, Tagged, TimestampMs}
 
 use crate::collections::packed_map::{PackedMap, PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
-use crate::limits::MAX_LANES_PER_STEP;
+use crate::limits::max_lanes_per_step;
 use crate::model::ids::QueueId;
 use crate::order::lane::OldestMessage;
 use crate::order::lanes::{lane_end, lane_of, lane_start};
@@ -207,7 +207,7 @@ impl RetainedMessages {
     /// Removes up to `count` stale messages, from a limited number of lanes.
     pub(crate) fn take_stale(&mut self, count: usize) -> Vec<u64> {
         let mut seqs = Vec::new();
-        for _ in 0..MAX_LANES_PER_STEP {
+        for _ in 0..max_lanes_per_step() {
             let first = self.stale_lanes.first_from(0).filter(|_| seqs.len() < count);
             let Some(lane) = first.map(narrow) else { break };
             self.update_generation(lane);

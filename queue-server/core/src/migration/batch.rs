@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tercet_machine::{Key, StoreFailure, TimestampMs, prefix_end};
 
 use crate::delivery::dedup_store::key_count;
-use crate::limits::{MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_TICK_MIGRATIONS};
+use crate::limits::{max_migration_dedup_ids, max_migration_messages, MAX_TICK_MIGRATIONS};
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::order::lanes::lane_of;
@@ -173,7 +173,7 @@ impl WorkFinder<'_> {
         let (mut failure, mut listed_ids) = (None, 0_usize);
         self.rows.scan(&from, &prefix_end(&keys::dedup_packs(queue.id)), &mut |key, value| {
             match keys::read_dedup_pack(key).and_then(|pack| Ok((pack, key_count(value)?))) {
-                Ok((pack, count)) if listed_ids < MAX_MIGRATION_DEDUP_IDS => {
+                Ok((pack, count)) if listed_ids < max_migration_dedup_ids() => {
                     listed_ids = listed_ids.saturating_add(count.max(1));
                     batch.packs.push(pack);
                 }
@@ -201,14 +201,14 @@ impl WorkFinder<'_> {
         }
         let other_leases =
             queue.leases.iter().filter(|(_, lease)| !queue.batch_leases.contains_key(&lease.seq));
-        for (delivery, lease) in other_leases.take(MAX_MIGRATION_MESSAGES) {
+        for (delivery, lease) in other_leases.take(max_migration_messages()) {
             let seq = lease.seq;
             let message = |body| MigratingMessage::Leased { delivery, seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
                 return Ok(());
             }
         }
-        for (id, _) in queue.half_messages.iter_from(MessageId(0)).take(MAX_MIGRATION_MESSAGES) {
+        for (id, _) in queue.half_messages.iter_from(MessageId(0)).take(max_migration_messages()) {
             if !self.add_message(id, batch, |body| MigratingMessage::Half { id, body })? {
                 break;
             }
@@ -230,7 +230,7 @@ impl WorkFinder<'_> {
                 if queue.is_message_group(lane) { queue.visible_span(lane, from).0 } else { seq };
             from = seq.saturating_add(1);
             for seq in
-                queue.index.list_ready((first, from), MAX_MIGRATION_MESSAGES.saturating_add(1))
+                queue.index.list_ready((first, from), max_migration_messages().saturating_add(1))
             {
                 let message = |body| MigratingMessage::Ready { seq, body };
                 if !self.add_message(queue.index.id(seq), batch, message)? {
@@ -254,7 +254,7 @@ impl WorkFinder<'_> {
             let preceding_range = (queue.visible_span(lane_of(seq), from).0.min(seq), seq);
             // List one more than fits, to detect a full batch.
             for seq in
-                queue.index.list_ready(preceding_range, MAX_MIGRATION_MESSAGES.saturating_add(1))
+                queue.index.list_ready(preceding_range, max_migration_messages().saturating_add(1))
             {
                 let message = |body| MigratingMessage::Ready { seq, body };
                 if !self.add_message(queue.index.id(seq), batch, message)? {
@@ -275,7 +275,7 @@ impl WorkFinder<'_> {
         queue: &Queue,
         batch: &mut MigrationBatch,
     ) -> Result<(), StoreFailure> {
-        for seq in queue.visible_for_migration(MAX_MIGRATION_MESSAGES) {
+        for seq in queue.visible_for_migration(max_migration_messages()) {
             let message = |body| MigratingMessage::Ready { seq, body };
             if !self.add_message(queue.index.id(seq), batch, message)? {
                 return Ok(());
@@ -305,7 +305,7 @@ impl WorkFinder<'_> {
         self.rows.scan(&from, &to, &mut |key, _| match keys::read_delayed(key) {
             Ok((_, due, id)) => {
                 delayed.push((due, id));
-                delayed.len() < MAX_MIGRATION_MESSAGES
+                delayed.len() < max_migration_messages()
             }
             Err(error) => {
                 failure = Some(row_error(key, error));
@@ -322,7 +322,7 @@ impl WorkFinder<'_> {
         batch: &mut MigrationBatch,
         message: impl FnOnce(Bytes) -> MigratingMessage,
     ) -> Result<bool, StoreFailure> {
-        if batch.messages.len() >= MAX_MIGRATION_MESSAGES {
+        if batch.messages.len() >= max_migration_messages() {
             return Ok(false);
         }
         match self.read_body(id)? {

@@ -14,7 +14,7 @@ use crate::commands::reply::Reply;
 use crate::delivery::dedup::DedupCopyTarget;
 use crate::delivery::dedup_store::{DedupPack, entries};
 use crate::limits::{
-    MAX_LANES_PER_STEP, MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS,
+    max_lanes_per_step, MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS,
 };
 use crate::migration::batch::{MigratingMessage, MigrationBatch};
 use crate::migration::messages::{
@@ -231,7 +231,7 @@ impl QueueMachine {
         }
         if migration.phase == MigrationPhase::Leases {
             self.change_queue(id, |queue| {
-                let windows = queue.take_windows(MAX_LANES_PER_STEP);
+                let windows = queue.take_windows(max_lanes_per_step());
                 let schedules = queue.take_schedules(MAX_MIGRATION_SCHEDULES, rows);
                 if !windows.is_empty() || !schedules.is_empty() {
                     let target = migration.target;

@@ -11,7 +11,7 @@
 //!   sent here meanwhile ────────────────> deferred lane   paused until the regular lane is empty
 //! ```
 
-use crate::limits::MAX_LANES_PER_STEP;
+use crate::limits::max_lanes_per_step;
 use crate::order::lane::LaneName;
 use crate::order::lanes::Lanes;
 
@@ -35,7 +35,7 @@ impl Lanes {
     /// Resumes a limited number of deferred lanes after all older messages have arrived. Each is
     /// served as soon as its regular lane is removed.
     pub(crate) fn resume_deferred(&mut self) {
-        for _ in 0..MAX_LANES_PER_STEP {
+        for _ in 0..max_lanes_per_step() {
             let Some(lane) = self.first_awaiting_arrival() else { return };
             let is_paused = self.get(lane).is_some_and(|lane| self.exists(&lane.name.to_regular()));
             self.change(lane, |lane| (lane.awaits_arrival, lane.is_paused) = (false, is_paused));

@@ -33,7 +33,7 @@ use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
 use crate::collections::packed_map::{PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
-use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, MAX_LANES_PER_STEP, MESSAGE_BITS};
+use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, max_lanes_per_step, MESSAGE_BITS};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::order::fair_scheduler::{FairScheduler, ServiceKey};
@@ -438,7 +438,7 @@ impl Lanes {
         self.stale_lanes = self.table.numbers().clone();
         // This is the first step; ticks visit the remaining lanes. It includes the default lane,
         // whose generation is therefore not stored.
-        for lane in self.stale_lanes.list((0, u64::MAX), MAX_LANES_PER_STEP) {
+        for lane in self.stale_lanes.list((0, u64::MAX), max_lanes_per_step()) {
             self.take_stale(narrow(lane), 0);
         }
     }

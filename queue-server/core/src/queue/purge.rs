@@ -6,7 +6,7 @@
 use tercet_machine::{Rows, TimestampMs};
 
 use crate::delivery::leases::Lease;
-use crate::limits::{MAX_ERASED_MESSAGES, MAX_LANES_PER_STEP};
+use crate::limits::{MAX_ERASED_MESSAGES, max_lanes_per_step};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::DeliveryNumber;
 use crate::order::lanes::lane_start;
@@ -83,7 +83,7 @@ impl Queue {
     /// of lanes.
     fn take_stale(&mut self, count: usize) -> Vec<u64> {
         let mut seqs = Vec::new();
-        for _ in 0..MAX_LANES_PER_STEP {
+        for _ in 0..max_lanes_per_step() {
             let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) else { break };
             let span = (lane_start(lane), self.lanes.floor(lane));
             let stale = self.index.take_ready(span, count.saturating_sub(seqs.len()));

@@ -13,7 +13,7 @@ use crate::delivery::dedup_store::key_count;
 use crate::delivery::leases::Lease;
 use crate::limits::{
     EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES,
-    MAX_TICK_EVENT_ERASES, MAX_TICK_FORWARDS, MAX_TICK_ITEMS, MAX_TICK_MIGRATIONS,
+    MAX_TICK_EVENT_ERASES, max_tick_forwards, max_tick_items, MAX_TICK_MIGRATIONS,
 };
 use crate::model::event::NewEvent;
 use crate::model::ids::{MessageId, QueueId};
@@ -128,7 +128,7 @@ impl WorkFinder<'_> {
 
     /// How many items may still be added.
     fn free_items(&self) -> usize {
-        MAX_TICK_ITEMS.saturating_sub(self.items.len())
+        max_tick_items().saturating_sub(self.items.len())
     }
 
     fn count_items(&self, is_kind: fn(&DueWork) -> bool) -> usize {
@@ -194,9 +194,9 @@ impl WorkFinder<'_> {
         let forwards = self.count_items(|item| matches!(item, DueWork::Forward { .. }));
         // After a rejection, one message is enough to see whether the endpoint accepts messages
         // again.
-        let limit = if queue.counters.failing.is_some() { 1 } else { MAX_TICK_FORWARDS };
+        let limit = if queue.counters.failing.is_some() { 1 } else { max_tick_forwards() };
         let max_items =
-            self.free_items().min(limit).min(MAX_TICK_FORWARDS.saturating_sub(forwards));
+            self.free_items().min(limit).min(max_tick_forwards().saturating_sub(forwards));
         let target = self.machine.queue_id(&address.queue).filter(|_| !is_remote);
         for seq in queue.next_forwards(is_remote, max_items) {
             let mut lookup = None;

@@ -20,7 +20,7 @@ use tercet_machine::{Context, Destination, Key, Layout, Rows, ShardId, Timestamp
 
 use crate::commands::outbox_record::OutboxRecord;
 use crate::delivery::leases::Lease;
-use crate::limits::{MAX_ACCEPTED_PER_RECORD, MAX_IN_TRANSIT};
+use crate::limits::{MAX_ACCEPTED_PER_RECORD, max_in_transit};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
@@ -151,7 +151,7 @@ impl QueueMachine {
 impl Queue {
     /// Whether the limit on messages in transit is reached.
     pub(crate) fn is_transit_full(&self) -> bool {
-        self.in_transit.len() >= MAX_IN_TRANSIT
+        self.in_transit.len() >= max_in_transit()
     }
 
     /// Whether one more message may be sent to another shard. While the target rejects

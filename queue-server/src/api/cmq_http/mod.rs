@@ -182,7 +182,7 @@ impl CmqHttp {
         let receiver = pending.subscribe();
         let (connection, client) = DisconnectSignal::new();
         let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             let call = action.execute(&cmq, &caller, pairs, &idempotency_key, client);
             let outcome = call.instrument(span).await;
             drop(permit);

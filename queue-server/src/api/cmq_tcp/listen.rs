@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_net::{Acceptor, ConnectionLimiter, Incoming};
-use tokio::net::TcpListener;
+use tercet_net::{TcpListener, Acceptor, ConnectionLimiter, Incoming};
 
 use super::connection::serve;
 use crate::api::budget::ApiBudgets;

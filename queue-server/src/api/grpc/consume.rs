@@ -66,7 +66,7 @@ pub(super) async fn consume(
     consumer.service.check_local_leader(&consumer.queue).await?;
     consumer.grant(credits)?;
     let (mut replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
-    tokio::spawn(async move {
+    tercet_runtime::spawn(async move {
         if let Err(status) = consumer.serve(requests, &mut replies).await {
             replies.end(status).await;
         }

@@ -44,7 +44,7 @@ pub(super) fn exchange(
     requests: RequestMessages,
 ) -> BoxStream<'static, Result<ExchangeReply, Status>> {
     let (replies, stream) = reply_stream(budget, MAX_CALLS);
-    tokio::spawn(serve(Arc::new(client), requests, replies));
+    tercet_runtime::spawn(serve(Arc::new(client), requests, replies));
     stream.map(|reply| reply.map(|(reply, _)| reply)).boxed()
 }
 

@@ -10,10 +10,9 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
-use tercet_net::{ConnectionLimiter, Incoming};
+use tercet_net::{TcpListener, ConnectionLimiter, Incoming};
 use tercet_proto::limits::MAX_FRAME_BYTES;
 use tercet_proto::queue::v1::{history_server, queue_server, topics_server};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -44,7 +43,7 @@ pub(crate) async fn serve_grpc(
         health.set_service_status(name, ServingStatus::Serving).await;
     }
     let announced = service.node().shutdown().announced();
-    tokio::spawn(async move {
+    tercet_runtime::spawn(async move {
         announced.await;
         for name in HEALTH_NAMES {
             health.set_service_status(name, ServingStatus::NotServing).await;

@@ -111,7 +111,7 @@ impl QueueService {
         }
         let node = Arc::clone(self.node());
         // Hashing reads every row, which would delay other calls on this thread.
-        let hashes = tokio::task::spawn_blocking(move || {
+        let hashes = tercet_runtime::run_blocking(move || {
             let hash = |shard: u32| {
                 let (index, hash) = node.replica().state_hash(ShardId(shard))?;
                 Ok(ShardHash { shard, index, hash })

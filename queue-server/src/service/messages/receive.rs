@@ -197,7 +197,7 @@ impl QueueService {
     ) -> ServiceResult<ReceiveReply> {
         let (mut reply, replied) = oneshot::channel();
         let (service, shard) = (self.clone(), shard.clone());
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             let is_repeatable = call.request.is_some_and(|request| request.session != 0)
                 || !call.idempotency_key.is_empty();
             let return_to = (!is_repeatable).then(|| call.queue.clone());

@@ -15,7 +15,7 @@ use tercet_machine::TimestampMs;
 use tercet_proto::queue::v1::QueueSample;
 use tercet_queue_core::{QueueId, QueueMachine, QueueStatus};
 use tercet_replica::{RaftGroup, View};
-use tokio::task::spawn_blocking;
+use tercet_runtime::run_blocking;
 use tokio::time::sleep;
 
 use crate::node::Node;
@@ -193,15 +193,15 @@ impl QueueSamples {
 /// Samples the queues of a node, and keeps the samples in its data directory. It never ends.
 pub(crate) async fn sample_queues(node: Arc<Node>, data: PathBuf) {
     let path = data.join(FILE);
-    let stored =
-        tokio::fs::read(&path).await.ok().and_then(|it| AllSeries::decode(it.as_slice()).ok());
+    let bytes = tercet_runtime::run_in_place(|| std::fs::read(&path));
+    let stored = bytes.ok().and_then(|bytes| AllSeries::decode(bytes.as_slice()).ok());
     *node.samples.0.lock() = stored.unwrap_or_default();
     loop {
         let now_ms = tercet_replica::system_wall_nanos() / 1_000_000;
         let at_s = (now_ms / 1_000 + 1).next_multiple_of(FINE_STEP);
         sleep(Duration::from_millis(at_s * 1_000 - now_ms)).await;
         let (node, path) = (Arc::clone(&node), path.clone());
-        let sampled = spawn_blocking(move || {
+        let sampled = run_blocking(move || {
             node.shards().iter().for_each(|shard| node.samples.sample(shard, at_s));
             if !at_s.is_multiple_of(COARSE_STEP) {
                 return Ok(());

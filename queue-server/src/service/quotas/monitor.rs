@@ -105,7 +105,7 @@ impl QueueService {
             Some((shard.id(), stored.update(shard, &patterns, MEASURING_STEPS)?))
         };
         let results: Vec<_> =
-            tokio::task::block_in_place(|| led.iter().filter_map(measure).collect());
+            tercet_runtime::run_in_place(|| led.iter().filter_map(measure).collect());
         let mut meters = meters.lock();
         for (pattern, admitted) in patterns.iter().zip(admitted) {
             let Some(meter) = meters.get_mut(pattern) else { continue };

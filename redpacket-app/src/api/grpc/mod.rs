@@ -42,7 +42,7 @@ use redpacket_proto::admin::v1::audits_server::AuditsServer;
 use redpacket_proto::admin::v1::degradation_server::DegradationServer;
 use redpacket_proto::ledger::v1::ledger_server::LedgerServer;
 use redpacket_proto::pay::v1::merchants_server::MerchantsServer;
-use tercet_net::{ConnectionLimiter, Incoming, Shutdown};
+use tercet_net::{TcpListener, ConnectionLimiter, Incoming, Shutdown};
 use tercet_proto::FILE_DESCRIPTOR_SET;
 use tercet_proto::admin::v1::members_server::MembersServer;
 use tercet_proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};
@@ -50,7 +50,6 @@ use tercet_proto::limits::{MAX_DEGRADE_REQUEST_BYTES, MAX_FRAME_BYTES, MAX_WIRE_
 use tercet_proto::outcome::{Hint, not_applied, unknown};
 use tercet_proto::traces;
 use tercet_replica::ReplicationService;
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;

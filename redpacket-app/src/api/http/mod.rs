@@ -27,10 +27,9 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use tercet_net::{ConnectionLimiter, Shutdown};
+use tercet_net::{TcpListener, ConnectionLimiter, Shutdown};
 use tercet_proto::traces;
 use tercet_telemetry::MetricsAccess;
-use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
 use super::authentication::Authentication;

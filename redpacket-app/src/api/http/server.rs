@@ -6,11 +6,10 @@ use axum::Router;
 use axum::response::IntoResponse as _;
 use futures::future::{Either, ready};
 use hyper_util::rt::TokioIo;
-use tercet_net::{
+use tercet_net::{TcpListener, 
     Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown,
     serve_http_connection,
 };
-use tokio::net::TcpListener;
 
 use super::ErrorResponse;
 use super::request::shed;
@@ -80,7 +79,7 @@ mod tests {
         let sign_in =
             async |Extension(peer): Extension<PeerInfo>| peer.protection.for_client("ann");
         let router = Router::new().route("/", get(async || ())).route("/sign-in", get(sign_in));
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+        let listener = tercet_net::listen(([127, 0, 0, 1], 0).into()).expect("loopback has a free port");
         let address = listener.local_addr().expect("the listener is bound");
         let acceptor = Acceptor::new("http", None, Protocol::Http, true);
         let limiter = ConnectionLimiter::new(2, 0);

@@ -117,15 +117,6 @@ impl SegmentLog {
         Self::open_with(path, Arc::default(), segment_bytes, None)
     }
 
-    /// Whether no shard has anything in the log.
-    pub(crate) fn is_blank(&self) -> bool {
-        let is_blank = |entries: &ShardEntries| {
-            let metadata = &entries.metadata;
-            entries.runs.is_empty() && metadata.vote.is_none() && metadata.purged.is_none()
-        };
-        self.index.read().shards.values().all(is_blank)
-    }
-
     /// The oldest segment. Holding the result has the same effect as a read in progress.
     #[cfg(test)]
     pub(super) fn oldest_segment(&self) -> Arc<super::disk::Segment> {
@@ -250,6 +241,14 @@ impl LogEngine for SegmentLog {
         };
         let ShardMetadata { vote, committed, purged, cleared } = metadata;
         Ok(ShardLogState { vote, committed, purged, cleared, last })
+    }
+
+    fn is_blank(&self) -> bool {
+        let is_blank = |entries: &ShardEntries| {
+            let metadata = &entries.metadata;
+            entries.runs.is_empty() && metadata.vote.is_none() && metadata.purged.is_none()
+        };
+        self.index.read().shards.values().all(is_blank)
     }
 
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {

@@ -6,7 +6,7 @@ use tokio::task::{JoinError, block_in_place, spawn_blocking};
 /// Runs `work` on a thread for blocking work. Fails if it panics, or if the runtime stops.
 ///
 /// `work` must not wait for an async task.
-pub(crate) async fn run_blocking<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     // Only simulations use a single-threaded runtime. The work runs inline there, because another
@@ -22,7 +22,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 ///
 /// If `work` were called directly, the task in this worker's LIFO slot would wait until `work`
 /// ends, because other workers cannot steal from that slot.
-pub(crate) fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
+pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
         _ => work(),

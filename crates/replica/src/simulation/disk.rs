@@ -1,0 +1,151 @@
+//! A simulated disk for a whole [`crate::RaftNode`].
+//!
+//! The log and the rows are in memory. The small files of the data directory are real ones. They
+//! are written without a wait, so no fault tears them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tercet_machine::{ShardId, StoreFailure};
+
+use super::failing_storage::{FailingLog, FailingRows};
+use crate::data_dir::{LOCK, LOG, shard_dir};
+use crate::log::{LogEngine, MemoryDisk, MemoryLog, RowsFile};
+use crate::rng::random_u64;
+use crate::state::{MemoryRows, RowEngine};
+use crate::volume::Volume;
+
+const TOTAL_BYTES: u64 = 1 << 40;
+/// An fsync of a healthy disk takes a random time up to this.
+const MAX_FSYNC_US: u64 = 3_000;
+
+thread_local! {
+    static MOUNTED: RefCell<BTreeMap<PathBuf, SimulatedDisk>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+/// A fault of a [`SimulatedDisk`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    /// Each fsync takes this much longer.
+    Slow(Duration),
+    /// No fsync ends.
+    Hanging,
+    /// No space is free. Writes still succeed.
+    NearlyFull,
+    /// Each write of the log fails.
+    FailingLog,
+    /// Each write of the rows fails.
+    FailingRows,
+    /// Every nth of the entries that are committed by now is damaged, until the next start.
+    Corrupt(u64),
+}
+
+/// The disk of one node. It survives the node's restarts. Clones are the same disk.
+#[derive(Clone, Debug)]
+pub struct SimulatedDisk {
+    data_dir: PathBuf,
+    content: Arc<MemoryDisk>,
+    fault: Arc<Mutex<Option<DiskFault>>>,
+    is_log_failing: Arc<AtomicBool>,
+    panics_on_write: Arc<AtomicBool>,
+}
+
+impl SimulatedDisk {
+    /// An empty disk. Each node that this thread opens in `data_dir` uses it.
+    #[must_use]
+    pub fn mount(data_dir: &Path) -> Self {
+        let disk = Self {
+            data_dir: data_dir.to_owned(),
+            content: Arc::default(),
+            fault: Arc::default(),
+            is_log_failing: Arc::default(),
+            panics_on_write: Arc::default(),
+        };
+        MOUNTED.with_borrow_mut(|mounted| mounted.insert(data_dir.to_owned(), disk.clone()));
+        disk
+    }
+
+    pub(crate) fn at(data_dir: &Path) -> Option<Self> {
+        MOUNTED.with_borrow(|mounted| mounted.get(data_dir).cloned())
+    }
+
+    /// Replaces the disk's fault.
+    pub fn set_fault(&self, fault: Option<DiskFault>) {
+        if std::mem::replace(&mut *self.fault.lock(), fault) == fault {
+            return;
+        }
+        self.content.set_hanging(fault == Some(DiskFault::Hanging));
+        self.is_log_failing.store(fault == Some(DiskFault::FailingLog), Ordering::Relaxed);
+        self.content.repair();
+        if let Some(DiskFault::Corrupt(nth)) = fault {
+            self.content.corrupt_entries(nth.max(1));
+        }
+    }
+
+    /// Call this when the node's process has ended. The first `written_percent` of its unsynced
+    /// changes are on the disk, and it can write no more.
+    pub fn crash(&self, written_percent: usize) {
+        self.content.tear_write(written_percent);
+        // The old process may still have the lock. It has none if it ended before it took one.
+        let _ = fs::remove_file(self.data_dir.join(LOCK));
+    }
+
+    /// Drops the newest synced `entries` of each shard, while the node is down. No cluster survives
+    /// this on a majority.
+    pub fn lose_synced_entries(&self, entries: usize) {
+        self.content.lose_synced_entries(entries);
+    }
+
+    /// Makes the next write of the log panic, as a bug would.
+    pub fn panic_on_next_write(&self) {
+        self.panics_on_write.store(true, Ordering::Relaxed);
+    }
+
+    fn fault(&self) -> Option<DiskFault> {
+        *self.fault.lock()
+    }
+
+    fn fsync_duration(&self) -> Duration {
+        let usual = Duration::from_micros(random_u64() % MAX_FSYNC_US);
+        match self.fault() {
+            Some(DiskFault::Slow(extra)) => usual + extra,
+            _ => usual,
+        }
+    }
+
+    pub(crate) fn volume(self) -> Volume {
+        Volume::from_fn(move || match self.fault() {
+            Some(DiskFault::NearlyFull) => (0, TOTAL_BYTES),
+            _ => (TOTAL_BYTES, TOTAL_BYTES),
+        })
+    }
+
+    pub(crate) fn open_log(&self) -> io::Result<Arc<dyn LogEngine>> {
+        // A start checks that the folder of the log is not empty.
+        fs::create_dir_all(self.data_dir.join(LOG).join("in-memory"))?;
+        let disk = self.clone();
+        Ok(Arc::new(FailingLog {
+            inner: MemoryLog::open(Arc::clone(&self.content), move || disk.fsync_duration()),
+            is_failing: Arc::clone(&self.is_log_failing),
+            panics_on_write: Arc::clone(&self.panics_on_write),
+        }))
+    }
+
+    pub(crate) fn open_rows(self, shard: ShardId) -> Result<Arc<dyn RowEngine>, StoreFailure> {
+        // A start opens the shards that have a folder.
+        let created = fs::create_dir_all(shard_dir(&self.data_dir, shard));
+        created.map_err(|error| StoreFailure(error.to_string()))?;
+        Ok(Arc::new(FailingRows {
+            inner: MemoryRows::open(RowsFile::new(Arc::clone(&self.content), shard))?,
+            is_failing: Box::new(move || self.fault() == Some(DiskFault::FailingRows)),
+        }))
+    }
+}

@@ -1,0 +1,28 @@
+//! Tasks and sockets: the parts of tokio that a simulation replaces.
+//!
+//! A server starts its tasks and opens its sockets here. In a release each function is tokio's own.
+//! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
+
+mod blocking;
+#[cfg(feature = "simulation")]
+pub mod simulation;
+mod tcp;
+
+use tokio::task::JoinHandle;
+
+pub use blocking::{run_blocking, run_in_place};
+pub use tcp::{TcpListener, TcpStream};
+
+/// As [`tokio::spawn`]. In a simulation the task pauses and ends with its process.
+#[track_caller]
+pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    #[cfg(feature = "simulation")]
+    if let Some(process) = simulation::Process::current() {
+        return process.spawn(Box::pin(future));
+    }
+    tokio::spawn(future)
+}
