@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use tercet_admin::backup::check_before_restore;
-use tercet_net::{TcpListener, ConnectionLimiter};
+use tercet_net::{ConnectionLimiter, TcpListener};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
@@ -186,7 +186,12 @@ pub(crate) async fn serve(
     let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     if let Some(tcp) = tcp {
-        tercet_runtime::spawn(serve_tcp((tcp, tls_listeners.tcp.clone()), limiter.clone(), cmq, keys));
+        tercet_runtime::spawn(serve_tcp(
+            (tcp, tls_listeners.tcp.clone()),
+            limiter.clone(),
+            cmq,
+            keys,
+        ));
     }
     let others = http_router(service.clone(), metrics_access).merge(cmq_http).merge(console);
     let http_api = HttpApi { guard: Guard::new(&config), sqs, others };

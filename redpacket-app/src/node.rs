@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::backup::check_before_restore;
-use tercet_net::{TcpListener, ConnectionLimiter, Shutdown};
+use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
 use tercet_replica::RaftGroup;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,

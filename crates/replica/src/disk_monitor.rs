@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use tercet_runtime::run_blocking;
 use tercet_machine::ShardId;
+use tercet_runtime::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

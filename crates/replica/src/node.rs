@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tercet_runtime::run_in_place;
 use tercet_machine::{DenseKeyRange, FeatureLevel, Machine, ShardId};
+use tercet_runtime::run_in_place;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

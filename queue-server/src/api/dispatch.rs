@@ -11,7 +11,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
 use futures::FutureExt as _;
-use tercet_net::{TcpListener, Acceptor, ConnectionLimiter, Incoming, Shutdown};
+use tercet_net::{Acceptor, ConnectionLimiter, Incoming, Shutdown, TcpListener};
 
 use super::http::{Guard, HttpConnection};
 use super::limits::CONNECTION_TIMEOUTS;

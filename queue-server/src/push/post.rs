@@ -15,8 +15,8 @@ use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tercet_runtime::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::lookup_host;
 
 use super::address_filter::AddressFilter;

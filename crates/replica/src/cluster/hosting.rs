@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tercet_runtime::run_in_place;
 use tercet_machine::{Machine, ShardId};
+use tercet_runtime::run_in_place;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::{Layout as _, ShardId, Writer};
+use tercet_runtime::{run_blocking, run_in_place};
 use tokio::time::timeout;
 
 use super::message::{

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_runtime::run_blocking;
 use tercet_machine::{HaltReason, LogIndex, Machine};
+use tercet_runtime::run_blocking;
 use tokio::time::Instant;
 
 use super::errors::ShardError;

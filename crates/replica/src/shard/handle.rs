@@ -12,11 +12,11 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use parking_lot::{Mutex, RwLockReadGuard};
-use tercet_runtime::run_in_place;
 use tercet_machine::{
     Answer, Command, Destination, FeatureLevel, Host, Layout, Machine, OutboxStatus, OutboxStream,
     PendingRecord, RequestId, RowSource, ShardId, StoreFailure, SystemCommand, TimestampMs,
 };
+use tercet_runtime::run_in_place;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use openraft::impls::BasicNode;
 use openraft::{Config as RaftConfig, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
-use tercet_runtime::run_in_place;
 use tercet_machine::placement::{Candidate, directory_voters};
 use tercet_machine::{Machine, ShardId};
+use tercet_runtime::run_in_place;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::handle::{RaftGroup, ShardInner};

@@ -31,8 +31,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_runtime::run_blocking;
 use tercet_machine::Machine;
+use tercet_runtime::run_blocking;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

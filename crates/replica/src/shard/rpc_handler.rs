@@ -14,8 +14,8 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
-use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
+use tercet_runtime::{run_blocking, run_in_place};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 

@@ -19,11 +19,11 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tercet_runtime::run_in_place;
 use tercet_machine::{
     AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine, Rows,
     ShardId, TimestampMs,
 };
+use tercet_runtime::run_in_place;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -33,8 +33,8 @@ use super::snapshot::SnapshotData;
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::limits::{
-    KEPT_SEGMENTS, log_entries_kept, LOG_ENTRIES_SLACK_DIVISOR, MAX_APPLY_LOCK_WAIT,
-    MAX_LOG_RETENTION_FACTOR,
+    KEPT_SEGMENTS, LOG_ENTRIES_SLACK_DIVISOR, MAX_APPLY_LOCK_WAIT, MAX_LOG_RETENTION_FACTOR,
+    log_entries_kept,
 };
 use crate::log::ShardLog;
 use crate::raft_types::{Answers, Entry, SnapshotMeta, StoredMembership};
@@ -353,7 +353,8 @@ impl ApplyProgress {
     /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &ShardLog) -> u64 {
         let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
-        log.last_index_before_tail(bytes, log_entries_kept() * MAX_LOG_RETENTION_FACTOR).unwrap_or(0)
+        log.last_index_before_tail(bytes, log_entries_kept() * MAX_LOG_RETENTION_FACTOR)
+            .unwrap_or(0)
     }
 
     /// Whether the log is kept for a backup or a snapshot that reads it. On a nearly full volume

@@ -18,8 +18,8 @@ use openraft::storage::{
     EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
 };
 use parking_lot::Mutex;
-use tercet_runtime::{run_blocking, run_in_place};
 use tercet_machine::Halted;
+use tercet_runtime::{run_blocking, run_in_place};
 
 use super::applied_state::Applier;
 use super::snapshot::SnapshotData;

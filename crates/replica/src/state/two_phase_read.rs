@@ -16,8 +16,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tercet_runtime::run_in_place;
 use tercet_machine::{BodyRef, Host, Key, Machine, RowSource, RowVisitor, ScanRange, StoreFailure};
+use tercet_runtime::run_in_place;
 
 use super::applied_state::AppliedState;
 use super::engine::RowEngine;

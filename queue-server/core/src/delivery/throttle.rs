@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{Count as _, Layout, Rows, Tagged, TimestampMs};
 
-use crate::limits::{max_lanes_per_step, RATE_SLOTS, READY_LANES_COUNTED};
+use crate::limits::{RATE_SLOTS, READY_LANES_COUNTED, max_lanes_per_step};
 use crate::model::controls::{Rate, TenantLimits};
 use crate::model::ids::QueueId;
 use crate::order::lane::NameHash;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tercet_machine::{Key, StoreFailure, TimestampMs, prefix_end};
 
 use crate::delivery::dedup_store::key_count;
-use crate::limits::{max_migration_dedup_ids, max_migration_messages, MAX_TICK_MIGRATIONS};
+use crate::limits::{MAX_TICK_MIGRATIONS, max_migration_dedup_ids, max_migration_messages};
 use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::order::lanes::lane_of;

@@ -14,7 +14,7 @@ use crate::commands::reply::Reply;
 use crate::delivery::dedup::DedupCopyTarget;
 use crate::delivery::dedup_store::{DedupPack, entries};
 use crate::limits::{
-    max_lanes_per_step, MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS,
+    MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS, max_lanes_per_step,
 };
 use crate::migration::batch::{MigratingMessage, MigrationBatch};
 use crate::migration::messages::{

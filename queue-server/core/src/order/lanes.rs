@@ -33,7 +33,7 @@ use tercet_machine::{Count as _, DecodeError, Layout, Rows, TimestampMs};
 
 use crate::collections::packed_map::{PackedSet, narrow};
 use crate::collections::range_set::RangeSet;
-use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, max_lanes_per_step, MESSAGE_BITS};
+use crate::limits::{LANE_NUMBER_BITS, MAX_LANES, MESSAGE_BITS, max_lanes_per_step};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::order::fair_scheduler::{FairScheduler, ServiceKey};

@@ -13,7 +13,7 @@ use crate::delivery::dedup_store::key_count;
 use crate::delivery::leases::Lease;
 use crate::limits::{
     EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES,
-    MAX_TICK_EVENT_ERASES, max_tick_forwards, max_tick_items, MAX_TICK_MIGRATIONS,
+    MAX_TICK_EVENT_ERASES, MAX_TICK_MIGRATIONS, max_tick_forwards, max_tick_items,
 };
 use crate::model::event::NewEvent;
 use crate::model::ids::{MessageId, QueueId};

@@ -107,7 +107,8 @@ pub(super) async fn serve<S>(
     let (responses, queued) = mpsc::channel(MAX_WAITING_RESPONSES);
     let (requests, mut incoming) = mpsc::channel(1);
     let request_budget = Arc::default();
-    let reading = tercet_runtime::spawn(read_requests(reader, Arc::clone(&request_budget), requests));
+    let reading =
+        tercet_runtime::spawn(read_requests(reader, Arc::clone(&request_budget), requests));
     let writing = tercet_runtime::spawn(write_responses(writer, queued));
     let (connected, client) = DisconnectSignal::new();
     let mut connection = Connection {

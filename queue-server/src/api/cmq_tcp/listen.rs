@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_net::{TcpListener, Acceptor, ConnectionLimiter, Incoming};
+use tercet_net::{Acceptor, ConnectionLimiter, Incoming, TcpListener};
 
 use super::connection::serve;
 use crate::api::budget::ApiBudgets;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
-use tercet_net::{TcpListener, ConnectionLimiter, Incoming};
+use tercet_net::{ConnectionLimiter, Incoming, TcpListener};
 use tercet_proto::limits::MAX_FRAME_BYTES;
 use tercet_proto::queue::v1::{history_server, queue_server, topics_server};
 use tokio::sync::watch;

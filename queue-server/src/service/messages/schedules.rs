@@ -171,7 +171,8 @@ impl QueueService {
                 // Due times are whole seconds.
                 wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
                 if is_due {
-                    let start = || tercet_runtime::spawn(self.clone().run_due_schedules(shard.clone()));
+                    let start =
+                        || tercet_runtime::spawn(self.clone().run_due_schedules(shard.clone()));
                     tasks.entry(shard.id()).or_insert_with(start);
                 }
             }

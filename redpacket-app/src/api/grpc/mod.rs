@@ -42,7 +42,7 @@ use redpacket_proto::admin::v1::audits_server::AuditsServer;
 use redpacket_proto::admin::v1::degradation_server::DegradationServer;
 use redpacket_proto::ledger::v1::ledger_server::LedgerServer;
 use redpacket_proto::pay::v1::merchants_server::MerchantsServer;
-use tercet_net::{TcpListener, ConnectionLimiter, Incoming, Shutdown};
+use tercet_net::{ConnectionLimiter, Incoming, Shutdown, TcpListener};
 use tercet_proto::FILE_DESCRIPTOR_SET;
 use tercet_proto::admin::v1::members_server::MembersServer;
 use tercet_proto::admin::v1::{admin_server::AdminServer, backups_server::BackupsServer};

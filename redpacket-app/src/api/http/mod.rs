@@ -27,7 +27,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use tercet_net::{TcpListener, ConnectionLimiter, Shutdown};
+use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
 use tercet_proto::traces;
 use tercet_telemetry::MetricsAccess;
 use tracing::Instrument as _;

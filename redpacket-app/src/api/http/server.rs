@@ -6,8 +6,8 @@ use axum::Router;
 use axum::response::IntoResponse as _;
 use futures::future::{Either, ready};
 use hyper_util::rt::TokioIo;
-use tercet_net::{TcpListener, 
-    Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown,
+use tercet_net::{
+    Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown, TcpListener,
     serve_http_connection,
 };
 
@@ -79,7 +79,8 @@ mod tests {
         let sign_in =
             async |Extension(peer): Extension<PeerInfo>| peer.protection.for_client("ann");
         let router = Router::new().route("/", get(async || ())).route("/sign-in", get(sign_in));
-        let listener = tercet_net::listen(([127, 0, 0, 1], 0).into()).expect("loopback has a free port");
+        let listener =
+            tercet_net::listen(([127, 0, 0, 1], 0).into()).expect("loopback has a free port");
         let address = listener.local_addr().expect("the listener is bound");
         let acceptor = Acceptor::new("http", None, Protocol::Http, true);
         let limiter = ConnectionLimiter::new(2, 0);
