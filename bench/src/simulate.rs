@@ -11,8 +11,8 @@ use tercet_cli::output;
 
 /// The names of the tests that simulate the queue and the app. `TERCET_SEEDS` sets how many seeds
 /// they run.
-const QUEUE_TEST: &str = "seeds::queue_random_seeds";
-const APP_TEST: &str = "seeds::app_random_seeds";
+const QUEUE_TEST: &str = "queue::seeds::random_seeds";
+const APP_TEST: &str = "app::seeds::random_seeds";
 /// Cargo appends a hash to this prefix to name the test program.
 const PROGRAM_PREFIX: &str = "simulation-";
 

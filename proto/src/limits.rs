@@ -19,9 +19,6 @@ pub const MAX_WAIT_MS: u32 = 30_000;
 /// has no reply, a client must not send request `N + SESSION_WINDOW` or a later one.
 pub const SESSION_WINDOW: usize = 1024;
 
-/// Entries that a replica may lag behind its leader and still count as up to date. Some lag is
-/// normal, because the statuses of the nodes are read at slightly different times.
-pub const MAX_LAG_ENTRIES: u64 = 256;
 /// How long a node waits for the status of another when it computes the health for its metrics.
 pub const HEALTH_STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(800);
 /// With a smaller share of a disk free, the health has a warning.

@@ -154,6 +154,9 @@ pub(crate) async fn serve(
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
     let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
+    if config.is_dev {
+        replica.clock().follow_all_steps();
+    }
     if let Some(backup) = &config.restore {
         restore(&replica, backup, &config).await?;
     }

@@ -9,7 +9,7 @@ use redpacket_packets::{ResultCache, SetId, UserId};
 use tercet_client::{Client, Error};
 use tercet_machine::{ShardId, TimestampMs};
 use tercet_net::SharedBudget;
-use tercet_replica::{RaftNode, WallClock, system_wall_clock};
+use tercet_replica::{RaftNode, WallClock};
 use tokio::sync::Semaphore;
 
 use crate::access::admission::AdmissionControl;
@@ -95,6 +95,7 @@ impl App {
     ) -> Result<Self, Error> {
         let degradation = Arc::new(Degradation::load(&config.data));
         let certificates = tls.identity.certificates();
+        let cluster_clock = Arc::clone(replica.clock());
         Ok(Self {
             config: config.clone(),
             replica,
@@ -124,7 +125,7 @@ impl App {
                 MAX_RECONCILIATION_BYTES,
                 MAX_RECONCILIATION_MERCHANT_BYTES,
             ),
-            clock: system_wall_clock(),
+            clock: Arc::new(move || cluster_clock.now_ms()),
         })
     }
 

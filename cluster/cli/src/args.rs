@@ -22,6 +22,7 @@ use crate::schedule::{self, ScheduleCommand};
 use crate::status;
 use crate::support_bundle;
 use crate::target::CommonOptions;
+use crate::time;
 use crate::top::{self, TopOptions};
 use crate::topic::{self, SubscriptionCommand, TopicCommand};
 use crate::units;
@@ -149,6 +150,14 @@ pub(crate) enum ClusterCommand {
         #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
         wait: Duration,
     },
+    /// Make the time of the nodes' system clocks the cluster's time, even if it is earlier. Check
+    /// the clocks first: messages that are too old by them expire at once.
+    #[command(after_help = "Example: tercet cluster accept-time")]
+    AcceptTime {
+        /// Accept the time of the app's nodes instead. They can never set it back.
+        #[arg(long)]
+        app: bool,
+    },
     /// Watch nodes and queues.
     #[command(after_help = "Examples:
   tercet cluster top --sort in --filter orders
@@ -173,6 +182,9 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         }
         TercetCommand::Cluster(ClusterCommand::Health { wait }) => {
             status::health(options, wait).await
+        }
+        TercetCommand::Cluster(ClusterCommand::AcceptTime { app }) => {
+            time::accept_time(options, app).await
         }
         TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,

@@ -39,6 +39,7 @@ mod schedule;
 mod status;
 mod support_bundle;
 pub mod target;
+mod time;
 mod top;
 mod topic;
 pub mod units;

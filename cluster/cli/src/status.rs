@@ -2,7 +2,7 @@
 //! `health` and `top`, `node list` and `shard list` print parts of it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
 use crate::units::SECONDS_PER_DAY;
-use crate::warnings::warnings;
+use crate::warnings::{own_clock_warning, warnings};
 
 const BYTES_PER_GB: u64 = 1_000_000_000;
 /// Pause between two checks of `cluster health --wait`.
@@ -47,7 +47,10 @@ impl ClusterView {
         )
         .await;
         let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
-        Self::new(queue, app, queues)
+        let mut view = Self::new(queue, app, queues);
+        let own_ms = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() * 1_000);
+        view.health.warnings.extend(own_clock_warning(&view.nodes, own_ms));
+        view
     }
 
     pub(crate) fn new(
@@ -319,8 +322,7 @@ fn problems(view: &NodeView) -> Vec<String> {
         status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
     let shard_problems = status.shards.iter().flat_map(|shard| [&shard.halted, &shard.repairing]);
     let drained = status.drained.then(|| "drained".to_owned());
-    let problems =
-        disk_problem(status).map(str::to_owned).into_iter().chain(certificate).chain(drained);
+    let problems = disk_problem(status).into_iter().chain(certificate).chain(drained);
     problems.chain(shard_problems.cloned()).filter(|problem| !problem.is_empty()).collect()
 }
 

@@ -70,6 +70,19 @@ fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
         .collect()
 }
 
+/// A warning if no node has the time `own_ms` of this machine. Nodes that have all started with the
+/// same wrong time cannot notice it, and refuse the signatures of their clients.
+pub(crate) fn own_clock_warning(nodes: &[NodeView], own_ms: u64) -> Option<String> {
+    let differences = admin::responding(nodes).map(|(_, status)| status.wall_ms.abs_diff(own_ms));
+    let minutes = differences.min()? / 60_000;
+    (minutes >= 2).then(|| {
+        format!(
+            "the clocks of all nodes differ from this machine's by {minutes} min, so they may refuse \
+             signed requests; check the time services"
+        )
+    })
+}
+
 /// A warning if the nodes run different versions.
 fn version_warning(responding: &[(&str, &StatusReply)]) -> Option<String> {
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -113,6 +126,15 @@ mod tests {
         let down = NodeView { node: "4".to_owned(), reply: Err("down".to_owned()) };
         let views = [view("1", |_| {}), view("2", |_| {}), view("3", change), down];
         assert_eq!(warnings(&views), expected);
+    }
+
+    #[test]
+    fn clocks_that_are_all_wrong_are_compared_with_this_machine() {
+        let reply = Ok(StatusReply { wall_ms: NOW_MS, ..StatusReply::default() });
+        let nodes = [NodeView { node: "1".to_owned(), reply }];
+        assert_eq!(own_clock_warning(&nodes, NOW_MS + 5_000), None);
+        let warning = own_clock_warning(&nodes, NOW_MS + 1_200_000);
+        assert!(warning.is_some_and(|text| text.contains("by 20 min")));
     }
 
     #[test]

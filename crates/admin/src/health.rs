@@ -5,17 +5,20 @@
 //! replica is running and up to date. It is *unavailable* if some shard cannot commit or refuses
 //! sends. With any other problem it is *degraded*.
 //!
-//! A reason has the form "cause; next step". It has no figure that keeps changing, because it is
-//! also the label of an alert.
+//! The file `problem.rs` lists all reasons.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_machine::FORMAT_VERSION;
-use tercet_proto::admin::v1::{DiskHealth, Role, ShardStatus, StatusReply};
-use tercet_proto::limits::{MAX_LAG_ENTRIES, MIN_DISK_FREE_PERCENT};
+use tercet_machine::{FORMAT_VERSION, ShardId};
+use tercet_proto::admin::v1::{DiskHealth, Role, ShardKind, ShardStatus, StatusReply};
+use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 
 use crate::placement::Placement;
+use crate::problem::Problem;
+
+/// Nodes whose cluster times differ by more than this disagree.
+const MAX_TIME_DIFFERENCE_MS: u64 = 120_000;
 
 /// Why a node has no status of another.
 pub const UNREACHABLE: &str = "cannot be reached";
@@ -57,18 +60,25 @@ impl HealthReport {
     /// Adds the nodes of one kind of server. `kind` is `"queue "` or empty. It is put before the
     /// words "shard" and "node" in the reasons, as in "queue shard 1: no leader".
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
+        let first_reason = self.reasons.len();
+        self.add_problems(kind, nodes);
+        let mut statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        if statuses.any(|status| status.shards.iter().any(is_of_app)) {
+            let reasons = self.reasons[first_reason..].iter_mut();
+            reasons.filter(|it| it.ends_with("accept-time")).for_each(|it| it.push_str(" --app"));
+        }
+    }
+
+    fn add_problems(&mut self, kind: &str, nodes: &[NodeState]) {
         let mut responding: Vec<(&str, &StatusReply)> = Vec::new();
         for (node, status) in nodes {
             match status {
-                Err(reason) => self
-                    .reasons
-                    .push(format!("node {node} is down: {reason}; start it, or replace it")),
+                Err(reason) => self.add(&format!("node {node} "), Problem::Down { reason }),
                 Ok(status) => match other_format_version(status) {
                     // It cannot talk to the others, so its view of the shards would mislead.
-                    Some(version) => self.reasons.push(format!(
-                        "node {node} has format version {version}, not {FORMAT_VERSION}; run the \
-                         same build on all nodes"
-                    )),
+                    Some(version) => {
+                        self.add(&format!("node {node} "), Problem::OtherFormat(version));
+                    }
                     None => {
                         self.add_disk(node, status);
                         responding.push((node, status));
@@ -77,8 +87,16 @@ impl HealthReport {
             }
         }
         if responding.iter().any(|(_, status)| status.directory_full) {
-            let reason = "all names are in use, so no queue or topic can be created; delete some";
-            self.reasons.push(reason.to_owned());
+            self.add("all ", Problem::DirectoryFull);
+        }
+        for (node, status) in &responding {
+            for problem in node_problems(status, &responding) {
+                self.add(&format!("node {node} "), problem);
+            }
+        }
+        let times = responding.iter().map(|(_, status)| cluster_time_ms(status));
+        if times.clone().max() > times.min().map(|min| min + MAX_TIME_DIFFERENCE_MS) {
+            self.add(&format!("the {kind}"), Problem::TimesDiffer);
         }
         for (node, status) in
             responding.iter().filter(|(_, status)| status.undecryptable_secrets > 0)
@@ -101,8 +119,7 @@ impl HealthReport {
         let is_forming =
             responding.iter().all(|(_, status)| status.shards_per_unit > 0) && shards.len() == 1;
         if (shards.is_empty() || is_forming) && !nodes.is_empty() {
-            self.is_unavailable = true;
-            self.reasons.push(format!("no {kind}node has a shard; start the nodes"));
+            self.add(&format!("no {kind}"), Problem::NoShards);
         }
         for shard in shards {
             let replicas = responding.iter().map(|(node, status)| {
@@ -113,11 +130,16 @@ impl HealthReport {
         }
     }
 
+    fn add(&mut self, subject: &str, problem: Problem<'_>) {
+        self.is_unavailable |= problem.is_outage();
+        self.reasons.push(format!("{subject}{problem}"));
+    }
+
     fn add_disk(&mut self, node: &str, status: &StatusReply) {
         let free_percent =
             status.disk_free_bytes.saturating_mul(100).checked_div(status.disk_bytes);
-        if let Some(problem) = disk_problem(status) {
-            self.reasons.push(format!("node {node}: {problem}"));
+        if let Some(problem) = problem_of_disk(status) {
+            self.add(&format!("node {node}: "), problem);
         } else if free_percent.is_some_and(|percent| percent < MIN_DISK_FREE_PERCENT) {
             self.warnings.push(format!(
                 "node {node}: less than {MIN_DISK_FREE_PERCENT} % of the disk is free; add space"
@@ -139,21 +161,27 @@ impl HealthReport {
         let members: Vec<&NodeReplica> =
             replicas.iter().filter(|member| is_member(member, leader)).collect();
         for (node, _) in members.iter().filter(|(_, replica)| replica.is_none()) {
-            self.reasons.push(format!("{shard}: node {node} has no replica; read its log"));
+            self.add(&format!("{shard}: node {node} "), Problem::NoReplica);
         }
         let mut leaders_by_term: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for (node, replica) in leaders {
             leaders_by_term.entry(replica.term).or_default().push(node);
         }
-        for (term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
-            self.reasons.push(format!(
-                "{shard}: two leaders in term {term}: nodes {}; stop one of them",
-                nodes.join(", ")
-            ));
+        let subject = format!("{shard}: ");
+        for (&term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
+            self.add(&subject, Problem::TwoLeaders { term, nodes: &nodes.join(", ") });
         }
         if let Some(outage) = outage(leader, responding) {
-            self.is_unavailable = true;
-            self.reasons.push(format!("{shard}: {outage}"));
+            self.add(&subject, outage);
+        }
+        if leader.is_some_and(|leader| leader.held) {
+            self.add(&subject, Problem::ExpiryHeld);
+        }
+        if let Some(leader) = leader.filter(|leader| leader.time_ahead) {
+            self.add(
+                &subject,
+                if is_of_app(leader) { Problem::TimeSlowed } else { Problem::TimeAhead },
+            );
         }
         // These two are among the problems of the leader's replica.
         self.is_unavailable |=
@@ -166,9 +194,9 @@ impl HealthReport {
                 *other == node
                     && matches!(status.disk_health(), DiskHealth::Slow | DiskHealth::Hanging)
             });
-            let problems = replica_problems(replica, leader.filter(|_| !has_sick_disk));
-            self.reasons
-                .extend(problems.iter().map(|problem| format!("{shard}: node {node} {problem}")));
+            for problem in replica_problems(node, replica, leader.filter(|_| !has_sick_disk)) {
+                self.add(&format!("{shard}: node {node} "), problem);
+            }
         }
     }
 }
@@ -181,24 +209,64 @@ pub fn other_format_version(status: &StatusReply) -> Option<u32> {
 
 /// What is wrong with a node's disk, and the next step.
 #[must_use]
-pub fn disk_problem(status: &StatusReply) -> Option<&'static str> {
+pub fn disk_problem(status: &StatusReply) -> Option<String> {
+    problem_of_disk(status).map(|problem| problem.to_string())
+}
+
+fn problem_of_disk(status: &StatusReply) -> Option<Problem<'static>> {
     match status.disk_health() {
         DiskHealth::Unspecified | DiskHealth::Healthy => None,
-        DiskHealth::Slow => {
-            Some("the disk is slow; repair it, or raise --timer-scale on all nodes")
-        }
-        DiskHealth::NearlyFull => Some("the disk is nearly full; free or add space"),
-        DiskHealth::Hanging => Some("the disk hangs; repair it, or replace the node"),
+        DiskHealth::Slow => Some(Problem::DiskSlow),
+        DiskHealth::NearlyFull => Some(Problem::DiskNearlyFull),
+        DiskHealth::Hanging => Some(Problem::DiskHanging),
     }
+}
+
+fn is_of_app(replica: &ShardStatus) -> bool {
+    matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets)
+}
+
+fn cluster_time_ms(status: &StatusReply) -> u64 {
+    status.wall_ms.saturating_add_signed(status.clock_offset_ms.saturating_neg())
+}
+
+/// The problems of a node's links, of its clock, and of its view of the directory.
+fn node_problems<'a>(
+    status: &'a StatusReply,
+    responding: &[(&str, &StatusReply)],
+) -> Vec<Problem<'a>> {
+    let mut problems = Vec::new();
+    for fault in &status.link_faults {
+        let peer = fault.node.as_str();
+        if !fault.relay.is_empty() {
+            problems.push(Problem::LinkRelayed { peer });
+        } else if responding.iter().any(|(_, status)| status.node == peer) {
+            // Otherwise the peer is reported as down.
+            problems.push(Problem::LinkBroken { peer });
+        }
+    }
+    if status.clock_offset_ms != 0 {
+        let direction = if status.clock_offset_ms > 0 { "ahead of" } else { "behind" };
+        problems.push(Problem::ClockOffset { direction });
+    }
+    let is_stale_directory = |replica: &ShardStatus| {
+        replica.shard == ShardId::DIRECTORY.0
+            && replica.kind() == ShardKind::Directory
+            && replica.cut_off
+    };
+    if status.shards.iter().any(is_stale_directory) {
+        problems.push(Problem::DirectoryStale);
+    }
+    problems
 }
 
 /// Why a shard with this leader cannot commit a write, or refuses sends.
 fn outage(
     leader: Option<&ShardStatus>,
     responding: &[(&str, &StatusReply)],
-) -> Option<&'static str> {
+) -> Option<Problem<'static>> {
     let Some(leader) = leader else {
-        return Some("no leader; start or undrain a majority of its voters");
+        return Some(Problem::NoLeader);
     };
     let voters = leader.members.iter().filter(|member| member.is_voter);
     let disk_of = |voter: &str| {
@@ -207,13 +275,13 @@ fn outage(
     let disks: Vec<_> = voters.map(|voter| disk_of(&voter.node)).collect();
     let writable = disks.iter().flatten().filter(|disk| **disk != DiskHealth::Hanging).count();
     if disks.contains(&Some(DiskHealth::Hanging)) && writable <= disks.len() / 2 {
-        Some("no majority can write to its disk; repair the disks")
+        Some(Problem::MajorityHanging)
     } else if leader.cut_off {
-        Some("no majority answers the leader; start its voters, or check the network")
+        Some(Problem::NoMajority)
     } else if leader.stalled {
-        Some("writes wait, and none completes; check the disks and the network of its voters")
+        Some(Problem::WritesStalled)
     } else if leader.lacks_space {
-        Some("sends are refused because disks are nearly full; free or add space")
+        Some(Problem::NoSpace)
     } else {
         None
     }
@@ -251,39 +319,38 @@ fn is_member((node, replica): &NodeReplica, leader: Option<&ShardStatus>) -> boo
     }
 }
 
-/// The problems of a replica, each worded to follow the node's name.
-fn replica_problems(replica: &ShardStatus, leader: Option<&ShardStatus>) -> Vec<String> {
+/// Whether the replica of `node` lacks an entry that was committed seconds ago, or has not applied
+/// it.
+#[must_use]
+pub fn is_behind(node: &str, replica: &ShardStatus, leader: &ShardStatus) -> bool {
+    replica.behind || leader.members.iter().any(|member| member.node == node && member.is_behind)
+}
+
+fn replica_problems<'a>(
+    node: &str,
+    replica: &'a ShardStatus,
+    leader: Option<&ShardStatus>,
+) -> Vec<Problem<'a>> {
     let mut problems = Vec::new();
     if !replica.halted.is_empty() {
-        problems.push(format!(
-            "has halted: {}; see \"Halted shards\" in docs/operate/troubleshoot.md",
-            replica.halted
-        ));
+        problems.push(Problem::Halted { reason: &replica.halted });
     }
     if !replica.repairing.is_empty() {
-        problems.push(format!(
-            "is repairing its replica: {}; if this repeats, replace the disk",
-            replica.repairing
-        ));
+        problems.push(Problem::Repairing { damage: &replica.repairing });
     }
     if replica.read_only {
-        problems.push("is read-only after a recovery; run: redpacket-app unlock".to_owned());
+        problems.push(Problem::ReadOnly);
     }
     if matches!(replica.role(), Role::Stopped | Role::Unspecified) {
-        problems.push("has stopped; read its log".to_owned());
+        problems.push(Problem::Stopped);
     }
     let Some(leader) = leader else { return problems };
     if replica.leader != leader.leader || (replica.cut_off && replica.role() != Role::Leader) {
-        problems.push("does not follow the leader; check its network".to_owned());
-    }
-    if replica.stalled && replica.role() != Role::Leader {
-        problems.push("applies no entries; check its disk".to_owned());
-    }
-    let behind = leader.committed_index.saturating_sub(replica.applied_index);
-    if behind > MAX_LAG_ENTRIES {
-        problems.push(format!(
-            "is more than {MAX_LAG_ENTRIES} entries behind; if it stays behind, check its disk"
-        ));
+        problems.push(Problem::NotFollowing);
+    } else if replica.stalled && replica.role() != Role::Leader {
+        problems.push(Problem::NotApplying);
+    } else if is_behind(node, replica, leader) && replica.halted.is_empty() {
+        problems.push(Problem::Behind);
     }
     problems
 }
@@ -291,7 +358,7 @@ fn replica_problems(replica: &ShardStatus, leader: Option<&ShardStatus>) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tercet_proto::admin::v1::Member;
+    use tercet_proto::admin::v1::{LinkFault, Member};
 
     /// The reasons without their next steps, which all must have.
     fn causes(report: &HealthReport) -> Vec<&str> {
@@ -300,6 +367,10 @@ mod tests {
 
     fn blank_status() -> StatusReply {
         StatusReply { format_version: FORMAT_VERSION.into(), ..StatusReply::default() }
+    }
+
+    fn link_to_2(relay: &str) -> Vec<LinkFault> {
+        vec![LinkFault { node: "2".to_owned(), relay: relay.to_owned() }]
     }
 
     /// The report about three nodes with one shard that node 1 leads.
@@ -322,7 +393,7 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 12] = [
+        let table: [(Change, &str, &str); 19] = [
             (
                 |[_, node, _]| node.set_disk_health(DiskHealth::Hanging),
                 "degraded",
@@ -336,6 +407,20 @@ mod tests {
             ),
             (|[_, node, _]| node.shards[0].cut_off = true, "degraded", "does not follow"),
             (|[_, node, _]| node.shards[0].stalled = true, "degraded", "applies no entries"),
+            (|[node, ..]| node.shards[0].members[2].is_behind = true, "degraded", "3 is seconds"),
+            (|[node, ..]| node.shards[0].held = true, "degraded", "do not expire"),
+            (|[node, ..]| node.shards[0].time_ahead = true, "degraded", "time is far ahead"),
+            (|[node, ..]| node.clock_offset_ms = -70_000, "degraded", "is far behind"),
+            (|[node, ..]| node.wall_ms = 3_600_000, "degraded", "disagree on the time"),
+            (|[node, ..]| node.link_faults = link_to_2("3"), "degraded", "node 2 only through"),
+            (
+                |[node, peer, _]| {
+                    peer.node = "2".to_owned();
+                    node.link_faults = link_to_2("");
+                },
+                "degraded",
+                "node 1 cannot reach node 2",
+            ),
             (|[node, ..]| node.directory_full = true, "degraded", "all names are in use"),
             (|[node, ..]| node.shards[0].cut_off = true, "unavailable", "no majority answers"),
             (|[node, ..]| node.shards[0].stalled = true, "unavailable", "writes wait"),

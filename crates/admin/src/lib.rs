@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod health;
 pub mod placement;
+mod problem;
 pub mod replica_check;
 
 pub use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};

@@ -18,7 +18,8 @@ pub struct Context {
     pub shard: ShardId,
     /// The index of the log entry.
     pub index: LogIndex,
-    /// The time of the entry. It never decreases from entry to entry.
+    /// The time of the entry. It never decreases from entry to entry, unless
+    /// [`Machine::CAN_SET_TIME_BACK`].
     pub now: TimestampMs,
     /// Random bits, different for each command. The leader draws them from its operating system; a
     /// client cannot choose them.
@@ -26,6 +27,22 @@ pub struct Context {
     /// The feature level that all members of the shard support. Formats and behaviour of a higher
     /// level must not be used yet.
     pub feature_level: FeatureLevel,
+}
+
+/// Something that the time of a shard does besides passing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeEvent {
+    /// The time has jumped far ahead, and nobody knows whether so much time has passed. Work that
+    /// cannot be undone should wait for [`Self::Accepted`]. The event may be repeated.
+    Jumped {
+        /// The time after the jump.
+        to: TimestampMs,
+    },
+    /// An operator has accepted the present time as the true one.
+    Accepted {
+        /// How far the time was set back for that. Often 0.
+        set_back_ms: u64,
+    },
 }
 
 /// Why a state machine cannot be loaded from its rows.
@@ -105,6 +122,10 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// found after a change.
     const DENSE_KEYS: Option<DenseKeyRange> = None;
 
+    /// Whether an operator can set a wrong time back. Otherwise a time that is ahead runs slower
+    /// until it is right.
+    const CAN_SET_TIME_BACK: bool = false;
+
     /// The feature level that introduced `command`. A shard with a lower level rejects the command.
     /// A replica that runs a build with a lower level halts the shard.
     fn required_level(command: &Self::Command) -> FeatureLevel {
@@ -157,6 +178,16 @@ pub trait Machine: Sized + Send + Sync + 'static {
     ) -> Result<Option<Self::Command>, StoreFailure> {
         let _ = (rows, now);
         Ok(None)
+    }
+
+    /// Adapts the state to an event of the time. It may write rows, but can read none.
+    fn handle_time_event(&mut self, context: &Context, event: TimeEvent, rows: &mut Rows) {
+        let _ = (context, event, rows);
+    }
+
+    /// Whether some work waits since a [`TimeEvent::Jumped`].
+    fn is_held(&self) -> bool {
+        false
     }
 
     /// Prepares rows that were restored from a backup, or recovered after the loss of a majority.

@@ -76,7 +76,7 @@ impl Layout for RequestId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// A command that the [`crate::Host`] handles itself, for sessions, the outbox, the feature
-    /// level or the topology.
+    /// level, the topology or the time.
     System(SystemCommand),
     /// An encoded command of the state machine.
     Machine(Bytes),
@@ -141,6 +141,23 @@ pub enum SystemCommand {
         node: u64,
         /// Empty for a node without a zone, or one that has left.
         zone: String,
+    },
+    /// Only records the time of its entry. It shows that an idle shard was running then.
+    #[bilrost(tag(6), message)]
+    KeepAlive {},
+    /// See [`crate::TimeEvent::Jumped`].
+    #[bilrost(tag(7), message)]
+    HoldExpiry {
+        /// The time after the jump.
+        time: TimestampMs,
+    },
+    /// See [`crate::TimeEvent::Accepted`]. It does nothing unless `epoch` is new to the shard.
+    #[bilrost(tag(8), message)]
+    AcceptTime {
+        /// How often an operator has accepted a time.
+        epoch: u64,
+        /// The true time, if that of the shard is far ahead of it.
+        set_back_to: Option<TimestampMs>,
     },
 }
 

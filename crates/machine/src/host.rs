@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::Layout;
-use crate::contract::{Context, LoadError, Machine};
+use crate::contract::{Context, LoadError, Machine, TimeEvent};
 use crate::entry::{Command, EntryView, RequestId, SystemCommand};
 use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
@@ -112,6 +112,7 @@ pub struct Host<M> {
     inbox: Inbox,
     topology: Arc<Topology>,
     now: TimestampMs,
+    time_epoch: u64,
     feature_level: FeatureLevel,
     /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
@@ -138,6 +139,7 @@ impl<M: Machine> Host<M> {
             inbox: Inbox::load(rows)?,
             topology: Arc::new(Topology::load(rows)?),
             now: HostKey::Time.load(rows)?.unwrap_or_default(),
+            time_epoch: HostKey::TimeEpoch.load(rows)?.unwrap_or_default(),
             feature_level,
             supported_level: supported,
         })
@@ -151,6 +153,11 @@ impl<M: Machine> Host<M> {
     /// The time of the last applied entry.
     pub const fn now(&self) -> TimestampMs {
         self.now
+    }
+
+    /// The epoch of the last [`SystemCommand::AcceptTime`].
+    pub const fn time_epoch(&self) -> u64 {
+        self.time_epoch
     }
 
     /// The cluster's shards and zones, if this shard is the directory.
@@ -386,7 +393,34 @@ impl<M: Machine> Host<M> {
                 }
                 Answer::Reply(is_applied.to_bytes())
             }
+            SystemCommand::KeepAlive {} => Answer::Reply(Bytes::new()),
+            SystemCommand::HoldExpiry { time } => {
+                self.machine.handle_time_event(context, TimeEvent::Jumped { to: time }, rows);
+                Answer::Reply(Bytes::new())
+            }
+            SystemCommand::AcceptTime { epoch, set_back_to } => {
+                if epoch > self.time_epoch {
+                    self.accept_time(context, epoch, set_back_to, rows);
+                }
+                Answer::Reply(Bytes::new())
+            }
         }
+    }
+
+    fn accept_time(
+        &mut self,
+        context: &Context,
+        epoch: u64,
+        set_back_to: Option<TimestampMs>,
+        rows: &mut Rows,
+    ) {
+        self.time_epoch = epoch;
+        HostKey::TimeEpoch.put(&epoch, rows);
+        if let Some(time) = set_back_to.filter(|_| M::CAN_SET_TIME_BACK) {
+            self.now = self.now.min(time);
+        }
+        let event = TimeEvent::Accepted { set_back_ms: context.now.since(self.now) };
+        self.machine.handle_time_event(&Context { now: self.now, ..*context }, event, rows);
     }
 
     /// Applies the records that are new, up to the first one that the state machine rejects.

@@ -38,6 +38,8 @@ pub(crate) enum HostKey {
     FeatureLevel,
     /// Value: `Topology`. Only the directory has this row.
     Topology,
+    /// Value: the `u64` epoch of the last accepted time. Without this row it is 0.
+    TimeEpoch,
 }
 
 crate::layout!(enum HostKey {
@@ -50,6 +52,7 @@ crate::layout!(enum HostKey {
     0x07 => Time,
     0x08 => FeatureLevel,
     0x09 => Topology,
+    0x0a => TimeEpoch,
 });
 
 impl HostKey {

@@ -66,15 +66,24 @@ pub fn place_unit<N: Clone>(candidates: &mut [Candidate<N>], replicas: usize) ->
 
 /// The first voters of the directory among `nodes`, which include the first node. They are five if
 /// the rule of zones allows that, or cannot be kept at all.
+///
+/// The first units are placed on three consecutive nodes each. The voters are spread over these, so
+/// that the directory outlives the machines of one unit.
 #[must_use]
 pub fn directory_voters<N: Clone>(nodes: &[Candidate<N>]) -> Vec<N> {
-    let mut free: Vec<&Candidate<N>> = nodes.iter().collect();
-    let (mut voters, mut zones) = (Vec::new(), Vec::new());
+    // Of two units, one has a majority of the voters anyway.
+    let unit_of = |position: usize| if nodes.len() > 6 { position / 3 } else { 0 };
+    let mut free: Vec<(usize, &Candidate<N>)> = nodes.iter().enumerate().collect();
+    let (mut voters, mut zones, mut units) = (Vec::new(), Vec::new(), Vec::new());
     while voters.len() < MAX_DIRECTORY_VOTERS && !free.is_empty() {
-        let chosen = free.remove(0);
+        let (position, chosen) = free.remove(0);
+        units.push(unit_of(position));
         voters.push(chosen.node.clone());
         zones.push(chosen.zone.as_str());
-        free.sort_by_key(|node| count_in_zone(&zones, &node.zone));
+        free.sort_by_key(|(position, node)| {
+            let in_unit = units.iter().filter(|unit| **unit == unit_of(*position)).count();
+            (count_in_zone(&zones, &node.zone), in_unit)
+        });
     }
     let is_safe = |count| zones.get(..count).is_some_and(|zones| majority_zone(zones).is_none());
     // Four voters tolerate no more failures than three.
@@ -142,7 +151,7 @@ mod tests {
         let table: [(&str, &[usize]); 7] = [
             ("..", &[0, 1]),
             ("....", &[0, 1, 2]),
-            (".......", &[0, 1, 2, 3, 4]),
+            (".......", &[0, 1, 3, 4, 6]),
             ("aabc", &[0, 2, 3]),
             ("aaaabc", &[0, 4, 5]),
             ("aaabbbccc", &[0, 3, 4, 6, 7]),
@@ -152,6 +161,19 @@ mod tests {
             let mut voters = directory_voters(&nodes(zones));
             voters.sort_unstable();
             assert_eq!(voters, expected, "{zones}");
+        }
+    }
+
+    #[test]
+    fn no_unit_of_three_has_a_majority_of_the_directory() {
+        for zones in [".........", "abcabcabc", "............"] {
+            let mut nodes = nodes(zones);
+            let voters = directory_voters(&nodes);
+            for _ in 0..3 {
+                let unit = place_unit(&mut nodes, 3);
+                let shared = unit.iter().filter(|node| voters.contains(node)).count();
+                assert!(shared <= voters.len() / 2, "{zones}: {voters:?} and {unit:?}");
+            }
         }
     }
 }

@@ -3,8 +3,8 @@
 use tercet_machine::{FORMAT_VERSION, ShardId, Topology};
 use tercet_net::TlsIdentity;
 use tercet_proto::admin::v1::{
-    CertificateStatus, DiskHealth, FsyncStatus, Member, Role, ScrubStatus, ShardKind, ShardStatus,
-    StatusReply,
+    CertificateStatus, DiskHealth, FsyncStatus, LinkFault, Member, Role, ScrubStatus, ShardKind,
+    ShardStatus, StatusReply,
 };
 use tercet_replica::{RaftNode, ScrubStats};
 
@@ -31,6 +31,10 @@ pub fn node_status(
     shards.retain(|status| !status.is_non_member);
     let is_remote = |id: &u32| shards.iter().all(|status| status.shard.0 != *id);
     let remote_shards = (0..=topology.shard_count()).filter(is_remote).collect();
+    let link_faults = replica.link_faults().into_iter().map(|fault| LinkFault {
+        node: name(fault.node),
+        relay: fault.relay.map(name).unwrap_or_default(),
+    });
     StatusReply {
         node: name(replica.node()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -51,6 +55,8 @@ pub fn node_status(
         max_feature_level: replica.max_feature_level().0,
         cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
         wall_ms: tercet_replica::system_wall_nanos() / 1_000_000,
+        clock_offset_ms: replica.clock().system_offset_ms(),
+        link_faults: link_faults.collect(),
         drained: replica.is_drained(),
         certificate: identity.status().map(|status| CertificateStatus {
             seconds_left: status.seconds_left,
@@ -81,6 +87,7 @@ fn shard_status(
         grpc,
         is_voter: voters.contains(&node),
         matched_index,
+        is_behind: status.lagging.contains(&node),
         zone: topology.zones.get(&node).cloned().unwrap_or_default(),
     };
     ShardStatus {
@@ -101,5 +108,8 @@ fn shard_status(
         cut_off: status.health.is_cut_off,
         stalled: status.health.is_stalled,
         lacks_space: status.health.lacks_space,
+        behind: status.health.is_behind,
+        held: status.is_held,
+        time_ahead: status.is_time_ahead,
     }
 }

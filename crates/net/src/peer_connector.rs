@@ -1,24 +1,32 @@
 //! The connections of a server's gRPC channels to other nodes.
 
-use std::io::Error;
+use std::io::{self, Error};
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use http::Uri;
 use http::uri::Authority;
 use hyper_util::rt::TokioIo;
-use tercet_runtime::TcpStream;
 use tercet_tls::{Connector, Protocol, Stream};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
-/// As [`Connector::channel`], with sockets that a simulation can replace.
+type Connecting = BoxFuture<'static, io::Result<Box<dyn Stream>>>;
+
+/// As [`Connector::channel`], over the connections that `connect` opens. `connector` adds TLS.
 #[must_use]
-pub fn peer_channel(connector: Connector, endpoint: &Endpoint) -> Channel {
-    endpoint.connect_with_connector_lazy(PeerConnector(connector))
+pub fn peer_channel(
+    endpoint: &Endpoint,
+    connector: Connector,
+    connect: impl Fn() -> Connecting + Send + 'static,
+) -> Channel {
+    endpoint.connect_with_connector_lazy(PeerConnector { connector, connect: Box::new(connect) })
 }
 
-struct PeerConnector(Connector);
+struct PeerConnector {
+    connector: Connector,
+    connect: Box<dyn Fn() -> Connecting + Send>,
+}
 
 impl Service<Uri> for PeerConnector {
     type Response = TokioIo<Box<dyn Stream>>;
@@ -30,12 +38,11 @@ impl Service<Uri> for PeerConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.0.clone();
+        let connector = self.connector.clone();
+        let connecting = (self.connect)();
         Box::pin(async move {
             let address = uri.authority().map_or("", Authority::as_str);
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay()?;
-            connector.secure(stream, address, Protocol::Grpc).await.map(TokioIo::new)
+            connector.secure(connecting.await?, address, Protocol::Grpc).await.map(TokioIo::new)
         })
     }
 }

@@ -182,7 +182,7 @@ mod tests {
             let ends = [192, 0, 2, 8, 10, 0, 0, 1, 0x12, 0x67, 0, 80];
             [v2::PROTOCOL_PREFIX, &[command, 0x11, 0, 12], &ends].concat()
         };
-        let listener = crate::listen(([127, 0, 0, 1], 0).into()).expect("a port");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         for (trusted, header, client, is_consumed) in [
             ("127.0.0.1", line, "192.0.2.7", true),
             ("127.0.0.1", &binary(0x21), "192.0.2.8", true),

@@ -1,31 +1,29 @@
 //! The machine time: the clock with which the leader of a shard stamps its log entries. It is the
 //! only time that the replicated state machine sees.
 //!
-//! Message leases, delays and expiries must not end early, even if a leader's wall clock is an hour
-//! ahead or behind. So the machine time advances with the leader's monotonic clock, and is set only
-//! by a majority of the voters' wall clocks. They are compared before a new leader stamps its first
-//! entry, and whenever its own wall clock jumps:
+//! Message leases, delays and expiries must not end early, even if a leader's clock is wrong. So the
+//! machine time advances with the leader's monotonic clock, and is set only by a majority of the
+//! voters' cluster clocks ([`crate::cluster_clock`]). They are compared before a new leader stamps
+//! its first entry, and whenever its own clock jumps:
 //!
 //! ```text
-//!  behind a majority     it steps (jumps) forward at once
-//!  ahead of a majority   it runs a tenth slower until the difference is gone
+//!  behind a majority                       it steps (jumps) forward at once
+//!  far behind, and no node was running     the same, but expiry waits for an operator
+//!  ahead of a majority                     it runs a tenth slower until the difference is gone
+//!  far ahead of an operator's new time     it is set back
 //! ```
 //! Invariant: while a majority of the clocks is right, the machine time is the true time. It is then
 //! the same in all shards, and a deadline keeps its meaning across restarts and migrations.
-//!
-//! This is the only file that reads the wall clock.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use tercet_machine::TimestampMs;
+use tercet_machine::{SystemCommand, TimestampMs};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Returns the wall clock in milliseconds since the Unix epoch. In simulations each node has its
-/// own.
-pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
+use crate::cluster_clock::{ClockReport, ClusterClock, are_far_apart, whole_ms};
+use crate::limits::{MAX_CLOCK_STEP_MS, MAX_UNMEASURED_JUMP_MS};
 
 /// Clocks that differ by at most this agree.
 const TOLERANCE_MS: u64 = 50;
@@ -33,26 +31,21 @@ const TOLERANCE_MS: u64 = 50;
 const SLEW_DIVISOR: u64 = 10;
 const NANOS_PER_MS: u64 = 1_000_000;
 
-fn since_epoch() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+/// What the log of a shard says about its time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShardTime {
+    /// It is 0 in a new shard.
+    pub last_entry: TimestampMs,
+    pub epoch: u64,
+    /// See [`tercet_machine::Machine::CAN_SET_TIME_BACK`].
+    pub can_be_set_back: bool,
 }
 
-/// The wall clock of this computer.
-#[must_use]
-pub fn system_wall_clock() -> WallClock {
-    Arc::new(|| u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX))
-}
-
-/// The wall clock in nanoseconds since the Unix epoch, for traces.
-#[must_use]
-pub fn system_wall_nanos() -> u64 {
-    u64::try_from(since_epoch().as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// The wall clocks of some voters, as of one instant.
+/// The cluster clocks of some voters, as of one instant.
 pub(crate) struct ClockReadings {
     at: Instant,
     own_ms: u64,
+    epoch: u64,
     voters: usize,
     /// In ascending order.
     readings_ms: Vec<u64>,
@@ -100,7 +93,7 @@ impl ClockReadings {
 }
 
 fn elapsed_ms(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+    whole_ms(since.elapsed())
 }
 
 struct ClockState {
@@ -111,12 +104,15 @@ struct ClockState {
     ahead_nanos: u64,
     /// This node's wall clock at the last comparison, if a majority has confirmed it.
     compared: Option<(u64, Instant)>,
+    /// What the state machine must learn about the last jump. Each entry begins with it until it is
+    /// applied, so that no entry has the new time without it.
+    announcement: Option<SystemCommand>,
 }
 
 impl ClockState {
     fn starting_at(time: TimestampMs) -> Self {
         let nanos = time.0.saturating_mul(NANOS_PER_MS);
-        Self { nanos, at: Instant::now(), ahead_nanos: 0, compared: None }
+        Self { nanos, at: Instant::now(), ahead_nanos: 0, compared: None, announcement: None }
     }
 
     fn advance(&mut self) {
@@ -130,20 +126,19 @@ impl ClockState {
 
 /// The clock of one shard, while this node leads it.
 pub(crate) struct MachineClock {
-    wall: WallClock,
+    cluster_clock: Arc<ClusterClock>,
     state: Mutex<ClockState>,
     running: watch::Sender<bool>,
 }
 
 impl MachineClock {
-    pub(crate) fn new(wall: WallClock) -> Self {
+    pub(crate) fn new(cluster_clock: Arc<ClusterClock>) -> Self {
         let state = Mutex::new(ClockState::starting_at(TimestampMs(0)));
-        Self { wall, state, running: watch::Sender::new(false) }
+        Self { cluster_clock, state, running: watch::Sender::new(false) }
     }
 
-    /// The node's wall clock.
-    pub(crate) fn wall_ms(&self) -> u64 {
-        (self.wall)()
+    pub(crate) fn cluster_clock(&self) -> &ClusterClock {
+        &self.cluster_clock
     }
 
     /// Watches whether new entries can get a timestamp. That is true once this node leads and has
@@ -166,7 +161,25 @@ impl MachineClock {
         *self.state.lock() = ClockState::starting_at(now);
     }
 
-    /// The present time. It never decreases.
+    /// The time for a new entry, and the command with which that must begin.
+    pub(crate) fn stamp(&self) -> (TimestampMs, Option<SystemCommand>) {
+        let mut state = self.state.lock();
+        state.advance();
+        (TimestampMs(state.nanos / NANOS_PER_MS), state.announcement.clone())
+    }
+
+    /// Call this when the command from [`Self::stamp`] is applied.
+    pub(crate) fn end_announcement(&self) {
+        self.state.lock().announcement = None;
+    }
+
+    /// Whether the time is so far ahead of the cluster time that running slower takes long.
+    pub(crate) fn is_far_ahead(&self) -> bool {
+        self.is_running()
+            && self.now().0 > self.cluster_clock.now_ms().saturating_add(MAX_CLOCK_STEP_MS)
+    }
+
+    /// The present time. It never decreases, unless an operator sets it back.
     pub(crate) fn now(&self) -> TimestampMs {
         let mut state = self.state.lock();
         state.advance();
@@ -177,41 +190,129 @@ impl MachineClock {
     /// wall clock, or it has jumped since.
     pub(crate) fn needs_readings(&self) -> bool {
         self.state.lock().compared.is_none_or(|(wall_ms, at)| {
-            self.wall_ms().abs_diff(wall_ms.saturating_add(elapsed_ms(at))) > TOLERANCE_MS
+            self.cluster_clock.now_ms().abs_diff(wall_ms.saturating_add(elapsed_ms(at)))
+                > TOLERANCE_MS
         })
     }
 
     /// Begins a comparison of the clocks of `voters` nodes.
     pub(crate) fn start_readings(&self, voters: usize) -> ClockReadings {
-        let own_ms = self.wall_ms();
+        let ClockReport { time_ms: own_ms, epoch, .. } = self.cluster_clock.report();
         ClockReadings {
             at: Instant::now(),
             own_ms,
+            epoch,
             voters,
             readings_ms: Vec::new(),
             reached_ms: Vec::new(),
         }
     }
 
-    /// Corrects the time by the readings. Returns false if they are not those of a majority.
-    pub(crate) fn synchronize(&self, readings: &ClockReadings) -> bool {
+    /// Corrects the time by the readings. Returns false if they are not those of a majority, or if
+    /// this node has taken another time meanwhile.
+    pub(crate) fn synchronize(&self, readings: &ClockReadings, shard: ShardTime) -> bool {
         let Some((earliest_ms, latest_ms)) = readings.bounds_ms() else { return false };
+        let age_ms = readings.age_ms();
+        let own = self.cluster_clock.report();
+        if own.epoch != readings.epoch
+            || are_far_apart(own.time_ms, readings.own_ms.saturating_add(age_ms))
+        {
+            return false;
+        }
         let mut state = self.state.lock();
         state.advance();
-        let age_ms = readings.age_ms();
-        let nanos_now = |ms: u64| ms.saturating_add(age_ms).saturating_mul(NANOS_PER_MS);
-        state.nanos = state.nanos.max(nanos_now(earliest_ms));
-        state.ahead_nanos = state.nanos.saturating_sub(nanos_now(latest_ms));
+        let before_ms = state.nanos / NANOS_PER_MS;
+        let earliest_now_ms = earliest_ms.saturating_add(age_ms);
+        let latest_now_ms = latest_ms.saturating_add(age_ms);
+        let is_far_ahead = before_ms > latest_now_ms.saturating_add(MAX_CLOCK_STEP_MS);
+        if is_far_ahead && self.cluster_clock.follows_all_steps() {
+            self.cluster_clock.accept(latest_now_ms, shard.epoch);
+        } else if !are_far_apart(earliest_ms, latest_ms) {
+            // After a start with clocks that are far behind, the log has the better time.
+            let trusts_log = shard.can_be_set_back && shard.epoch == own.epoch && is_far_ahead;
+            self.cluster_clock.confirm(if trusts_log { before_ms } else { earliest_now_ms });
+        }
+        let mut time_ms = before_ms.max(earliest_now_ms);
+        let report @ ClockReport { epoch, .. } = self.cluster_clock.report();
+        if report.is_news_for(shard.epoch) {
+            let set_back_to = (is_far_ahead && shard.can_be_set_back).then_some(latest_now_ms);
+            time_ms = set_back_to.unwrap_or(time_ms);
+            let set_back_to = set_back_to.map(TimestampMs);
+            state.announcement = Some(SystemCommand::AcceptTime { epoch, set_back_to });
+        } else if shard.last_entry.0 > 0 && self.is_unmeasured_jump(before_ms, time_ms) {
+            state.announcement = Some(SystemCommand::HoldExpiry { time: TimestampMs(time_ms) });
+        }
+        if time_ms != before_ms {
+            state.nanos = time_ms.saturating_mul(NANOS_PER_MS);
+        }
+        state.ahead_nanos = state.nanos.saturating_sub(latest_now_ms.saturating_mul(NANOS_PER_MS));
         let differs = |ms: u64| ms.abs_diff(readings.own_ms) > TOLERANCE_MS;
         let is_confirmed = !differs(earliest_ms) && !differs(latest_ms);
         state.compared = is_confirmed.then_some((readings.own_ms, readings.at));
         true
     }
+
+    /// Whether a long part of a jump is known only from system clocks. It may be an outage, or a
+    /// wrong time server.
+    fn is_unmeasured_jump(&self, from_ms: u64, to_ms: u64) -> bool {
+        let own = self.cluster_clock.report();
+        let measured_ms = if are_far_apart(own.time_ms, to_ms) { 0 } else { own.measured_ms };
+        let unmeasured_ms = to_ms.saturating_sub(from_ms).saturating_sub(measured_ms);
+        unmeasured_ms > MAX_UNMEASURED_JUMP_MS && !self.cluster_clock.follows_all_steps()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    fn clock_at(system_ms: u64) -> MachineClock {
+        MachineClock::new(Arc::new(ClusterClock::new(Arc::new(move || system_ms))))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_jump_is_announced_to_the_state_machine() {
+        const DAY_MS: u64 = 86_400_000;
+        let hold = |day| Some(SystemCommand::HoldExpiry { time: TimestampMs(day * DAY_MS) });
+        let accept = |day: Option<u64>| {
+            let set_back_to = day.map(|day| TimestampMs(day * DAY_MS));
+            Some(SystemCommand::AcceptTime { epoch: 1, set_back_to })
+        };
+        let running = |day, days| ClockReport {
+            time_ms: day * DAY_MS,
+            is_confirmed: true,
+            measured_ms: days * DAY_MS,
+            ..ClockReport::default()
+        };
+        let accepted = |day| ClockReport { epoch: 1, is_accepted: true, ..running(day, 0) };
+        // The last entry is of day 10. The system clock's day, a peer, and the result.
+        let table = [
+            (10, ClockReport::default(), (10, None)),
+            (40, ClockReport::default(), (40, hold(40))),
+            (1, ClockReport::default(), (10, None)),
+            (40, running(10, 5), (10, None)),
+            (12, running(12, 5), (12, None)),
+            (20, running(20, 5), (20, hold(20))),
+            (40, accepted(40), (40, accept(None))),
+            (40, ClockReport { epoch: 1, ..running(40, 0) }, (40, hold(40))),
+            (1, accepted(1), (1, accept(Some(1)))),
+        ];
+        for (system_day, peer, (day, announcement)) in table {
+            let clock = clock_at(system_day * DAY_MS);
+            let last_entry = TimestampMs(10 * DAY_MS);
+            clock.restart(last_entry);
+            clock.cluster_clock().observe(peer);
+            let mut readings = clock.start_readings(1);
+            readings.add_own();
+            let shard = ShardTime { last_entry, epoch: 0, can_be_set_back: true };
+            assert!(clock.synchronize(&readings, shard));
+            let expected = (TimestampMs(day * DAY_MS), announcement);
+            assert_eq!(clock.stamp(), expected, "day {system_day}, {peer:?}");
+            assert_eq!(clock.cluster_clock().now_ms(), day * DAY_MS);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_majority_of_clocks_corrects_the_time() {
@@ -227,11 +328,15 @@ mod tests {
             (&[5, 5], 3, [5_000, 14_000]),
         ];
         for (clocks, voters, expected) in table {
-            let clock = MachineClock::new(Arc::new(|| 0));
+            let clock = clock_at(0);
             clock.restart(TimestampMs(5_000));
             let mut readings = clock.start_readings(voters);
             clocks.iter().for_each(|wall_ms| readings.add(*wall_ms));
-            assert_eq!(clock.synchronize(&readings), clocks.len() > voters / 2, "{clocks:?}");
+            assert_eq!(
+                clock.synchronize(&readings, ShardTime::default()),
+                clocks.len() > voters / 2,
+                "{clocks:?}"
+            );
             let at_once = clock.now().0;
             tokio::time::sleep(Duration::from_secs(10)).await;
             assert_eq!([at_once, clock.now().0], expected, "{clocks:?}");
@@ -240,13 +345,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_late_answer_does_not_move_the_time_past_the_true_time() {
-        let clock = MachineClock::new(Arc::new(|| 3_600_000));
+        let clock = clock_at(3_600_000);
         let mut readings = clock.start_readings(3);
         readings.add_own();
         readings.add(7_000);
         tokio::time::sleep(Duration::from_millis(250)).await;
         readings.add(7_250);
-        assert!(clock.synchronize(&readings));
+        assert!(clock.synchronize(&readings, ShardTime::default()));
         assert_eq!(clock.now().0, 7_250);
     }
 }

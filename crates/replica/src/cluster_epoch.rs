@@ -1,11 +1,12 @@
-//! The cluster epoch keeps the former members of a cluster out after a disaster recovery.
+//! The cluster epoch is the id of a cluster. It keeps out the nodes of other clusters, and the former
+//! members of this one after a disaster recovery.
 //!
-//! A recovery turns one surviving node into a cluster of its own, and gives it a new epoch.
-//! Messages between nodes carry the sender's epoch. A blank node, which has no data yet, adopts the
-//! epoch of the cluster that first writes to it.
+//! A new cluster gets a random epoch. A recovery turns one surviving node into a cluster of its own,
+//! and gives it a new one. Each frame between nodes carries the sender's epoch. A blank node, which
+//! has no data yet, adopts the epoch of the cluster that first writes to it.
 //!
 //! ```text
-//!  members 1 2 3, never recovered     epoch none
+//!  members 1 2 3, never recovered     epoch 0-9c01…
 //!  node 3 is recovered alone          epoch 1-5f3a…, partly random; in every message of node 3
 //!  blank node 4 is added by node 3    takes the epoch of the first vote, entry or snapshot
 //! ```
@@ -27,15 +28,20 @@ const RANDOM_BITS: u32 = 48;
 /// A refused node may call many times a second, so the warning is logged only this often.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The number of recoveries of a cluster, and a random id of the last one.
+/// The number of recoveries of a cluster, and a random id that changes with each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterEpoch(u64);
 
 tercet_machine::newtype!(ClusterEpoch(u64));
 
 impl ClusterEpoch {
-    /// The epoch of a cluster that was never recovered.
+    /// The epoch of a node that has joined no cluster, or one without a directory.
     pub(crate) const NONE: Self = Self(0);
+
+    /// The epoch of a new cluster. It is never [`Self::NONE`].
+    pub(crate) const fn first(random: u64) -> Self {
+        Self(random & ((1 << RANDOM_BITS) - 1) | 1)
+    }
 
     pub(crate) const fn from_number(number: u64) -> Self {
         Self(number)
@@ -56,7 +62,7 @@ impl ClusterEpoch {
         self.recoveries() < other.recoveries()
     }
 
-    const fn recoveries(self) -> u64 {
+    pub(crate) const fn recoveries(self) -> u64 {
         self.0 >> RANDOM_BITS
     }
 }
@@ -77,7 +83,7 @@ impl FromStr for ClusterEpoch {
         let (recoveries, random) = text.split_once('-').ok_or(())?;
         let (recoveries, random) = (recoveries.parse::<u16>(), u64::from_str_radix(random, 16));
         match (recoveries, random) {
-            (Ok(recoveries @ 1..), Ok(random)) if random >> RANDOM_BITS == 0 => {
+            (Ok(recoveries), Ok(random)) if random >> RANDOM_BITS == 0 => {
                 Ok(Self(u64::from(recoveries) << RANDOM_BITS | random))
             }
             _ => Err(()),
@@ -90,8 +96,9 @@ impl FromStr for ClusterEpoch {
 pub enum EpochError {
     #[error(
         "cluster epoch mismatch (this node {own}, the caller {peer}): \
-         one of the nodes was recovered without the other; empty the data directory of \
-         the superseded node, and add it with a new node id"
+         the nodes belong to different clusters, or one was recovered without the other; correct \
+         the addresses, or empty the data directory of the superseded node and add it with a new \
+         node id"
     )]
     Mismatch { own: String, peer: String },
     #[error("cannot store the cluster epoch: {0}")]
@@ -119,7 +126,7 @@ impl Default for EpochGuard {
 
 impl EpochGuard {
     /// `own` is this node's epoch, or `None` for a blank node. `store` is called when a blank node
-    /// adopts the epoch of a recovered cluster.
+    /// adopts the epoch of a cluster.
     pub(crate) fn new(
         own: Option<ClusterEpoch>,
         store: impl Fn(ClusterEpoch) -> io::Result<()> + Send + Sync + 'static,
@@ -140,6 +147,13 @@ impl EpochGuard {
     /// Whether a node with epoch `peer_epoch` can belong to this node's cluster.
     pub(crate) fn is_compatible(&self, peer_epoch: ClusterEpoch) -> bool {
         self.own.lock().is_none_or(|own| own == peer_epoch)
+    }
+
+    /// Whether a node with epoch `peer_epoch` belongs to an unrelated cluster.
+    pub(crate) fn is_stranger(&self, peer_epoch: ClusterEpoch) -> bool {
+        peer_epoch != ClusterEpoch::NONE
+            && !self.is_compatible(peer_epoch)
+            && self.own().recoveries() == peer_epoch.recoveries()
     }
 
     /// Whether a recovery to epoch `peer_epoch` has made this node's data obsolete.
@@ -165,7 +179,7 @@ impl EpochGuard {
             None => {
                 if peer_epoch != ClusterEpoch::NONE {
                     (self.store)(peer_epoch).map_err(EpochError::Store)?;
-                    tracing::info!(cluster_epoch = %peer_epoch, "joining a recovered cluster");
+                    tracing::info!(cluster_epoch = %peer_epoch, "joining a cluster");
                 }
                 *own = Some(peer_epoch);
                 Ok(())
@@ -173,10 +187,10 @@ impl EpochGuard {
         }
     }
 
-    /// Makes a blank node part of a new cluster, which was never recovered. Call this before the
-    /// node stores its first data, so that it cannot adopt the epoch of another cluster later.
-    pub(crate) fn adopt_initial_epoch(&self) -> Result<(), EpochError> {
-        self.admit(ClusterEpoch::NONE, true)
+    /// Makes a blank node part of a new cluster. Call this before the node stores its first data, so
+    /// that it cannot adopt the epoch of another cluster later. Another node keeps its epoch.
+    pub(crate) fn adopt_initial_epoch(&self, epoch: ClusterEpoch) -> Result<(), EpochError> {
+        if self.is_blank() { self.admit(epoch, true) } else { Ok(()) }
     }
 
     fn warn(&self, own: ClusterEpoch, peer_epoch: ClusterEpoch) {
@@ -199,11 +213,11 @@ mod tests {
         let first = ClusterEpoch::NONE.next(u64::MAX);
         assert_eq!(first.to_string(), "1-ffffffffffff");
         assert_eq!(first.next(0x5f3a).to_string(), "2-000000005f3a");
-        for cluster_epoch in [first, first.next(7)] {
+        for cluster_epoch in [ClusterEpoch::first(7), first, first.next(7)] {
             assert_eq!(cluster_epoch.to_string().parse(), Ok(cluster_epoch));
             assert_eq!(ClusterEpoch::from_number(cluster_epoch.number()), cluster_epoch);
         }
-        for bad in ["", "none", "1", "0-000000000001", "1-", "x-1", "70000-1", "1-1000000000000"] {
+        for bad in ["", "none", "1", "1-", "x-1", "70000-1", "1-1000000000000"] {
             assert_eq!(bad.parse::<ClusterEpoch>(), Err(()), "{bad:?}");
         }
     }

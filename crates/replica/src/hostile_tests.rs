@@ -60,6 +60,7 @@ fn valid_messages() -> Vec<Bytes> {
         Request::FetchSnapshot { node: 2 },
         Request::ClaimLeadership { node: 2 },
         Request::Health { node: 2, disk: crate::DiskHealth::Slow },
+        Request::Clock(crate::cluster_clock::ClockReport { time_ms: 9, ..Default::default() }),
     ];
     let mut messages: Vec<Bytes> =
         requests.iter().map(|request| request.encode(ShardId(1))).collect();
@@ -69,7 +70,6 @@ fn valid_messages() -> Vec<Bytes> {
         is_voter: true,
         is_drained: false,
         acknowledged: Some(7),
-        wall_ms: 9,
         max_feature_level: FeatureLevel::LATEST,
         applied: 7,
         cluster_epoch: ClusterEpoch::from_number(9),

@@ -2,10 +2,10 @@
 //! node's id, and the cluster epoch (see [`crate::cluster_epoch`]).
 //!
 //! ```text
-//!  format-version 2           see `FORMAT_VERSION`; version 1 has no such line
+//!  format-version 3           see `FORMAT_VERSION`; version 1 has no such line
 //!  feature-level 1
 //!  node 3
-//!  epoch 1-00000000beef       only if the cluster was recovered
+//!  epoch 1-00000000beef       once the node has joined a cluster
 //!  sum 1a2b3c4d               the checksum of the lines above
 //! ```
 //! The file has the highest feature level of anything in the directory. It is written before the
@@ -34,7 +34,7 @@ pub(crate) struct NodeMetadata {
     /// The feature level of this build.
     pub feature_level: FeatureLevel,
     pub record_level: LevelRecorder,
-    /// The cluster epoch of the data directory, which identifies its cluster after a recovery.
+    /// The cluster epoch of the data directory, which identifies its cluster.
     pub epoch_guard: Arc<EpochGuard>,
     /// The identities of this and other data directories.
     pub store_ids: Arc<StoreIds>,

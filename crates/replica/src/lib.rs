@@ -14,6 +14,7 @@
 
 mod clock;
 mod cluster;
+mod cluster_clock;
 mod cluster_epoch;
 mod codec;
 mod data_dir;
@@ -44,16 +45,16 @@ mod ticker;
 mod timers;
 mod volume;
 
-pub use clock::{WallClock, system_wall_clock, system_wall_nanos};
-pub use cluster::{Replicas, parse_zone};
+pub use cluster::{AcceptedTime, ClocksDisagree, Replicas, parse_zone};
+pub use cluster_clock::{ClusterClock, WallClock, system_wall_clock, system_wall_nanos};
 pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
 pub use errors::StartError;
 pub use identity::check_format_version;
 pub use log::{Fsync, FsyncDurations};
 pub use net::{
-    ConnectionClass, ForwardedCallHandler, GrpcTransport, NodeTls, PeerTraffic, ReplicationService,
-    Transport, TransportError, VectoredMessage, wire,
+    ConnectionClass, ForwardedCallHandler, GrpcTransport, LinkFault, NodeTls, PeerTraffic,
+    ReplicationService, Transport, TransportError, VectoredMessage, wire,
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
 pub use recover::{Inspection, Recovered, Recovery, ShardInspection};

@@ -13,8 +13,6 @@ use tercet_machine::shrinkable;
 pub const MAX_MEMBERS: usize = 512;
 /// Voters that a shard must keep, because every write is guaranteed three replicas.
 pub const MIN_REPLICAS: usize = 3;
-/// Entries that a learner may lag behind when it is promoted. A busy shard has some in flight.
-pub const MAX_PROMOTE_LAG_ENTRIES: u64 = 512;
 /// Bytes of a node's address.
 pub const MAX_NODE_ADDRESS_BYTES: usize = 256;
 /// Bytes of entries in one append request. A larger entry is sent alone.
@@ -122,9 +120,13 @@ pub const DISK_RECOVERY_FACTOR: u32 = 5;
 /// While new data arrives, the free space is read this often. The data of one interval must fit
 /// into the reserve of the smallest volume.
 pub const DISK_SPACE_INTERVAL: Duration = Duration::from_millis(100);
-/// A node stays ready while at most this many committed entries of a shard are not applied. Under
-/// load there are often a few.
-pub const MAX_READY_LAG_ENTRIES: u64 = 1000;
+/// The largest step of a system clock that a running cluster follows.
+pub const MAX_CLOCK_STEP_MS: u64 = 60_000;
+/// If a shard's time jumps by more than this while no node was running, expiry waits for an
+/// operator.
+pub const MAX_UNMEASURED_JUMP_MS: u64 = 60 * 60_000;
+/// An idle shard writes an entry this often, so that its log shows until when it was running.
+pub const KEEP_ALIVE_INTERVAL_MS: u64 = 5 * 60_000;
 /// The largest factor by which Raft's timeouts can be scaled.
 pub const MAX_TIMER_SCALE: u64 = 20;
 /// Peers for which a node remembers the store id, which identifies their data directory.
@@ -232,6 +234,7 @@ pub(crate) fn log_entries_kept() -> u64 {
 }
 
 const _: () = assert!(MIN_MEMTABLE_BYTES < (*ROW_STORE_MEMORY_MIB.start() << 20) / 10);
+const _: () = assert!(10 * KEEP_ALIVE_INTERVAL_MS <= MAX_UNMEASURED_JUMP_MS);
 const _: () = assert!(TAIL_CACHE_BYTES >= MAX_ENTRIES_IN_FLIGHT_BYTES);
 const _: () = assert!(MAX_PROPOSALS_WAITING_BYTES > tercet_machine::limits::MAX_COMMAND_BYTES);
 const _: () =

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,9 +22,8 @@ use tercet_runtime::run_in_place;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::WallClock;
 use crate::cluster::Shards;
-use crate::cluster_epoch::ClusterEpoch;
+use crate::cluster_clock::{ClusterClock, WallClock};
 use crate::data_dir::{
     DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, lock_data_dir,
     read_only_marker, remove_marker, shard_dir,
@@ -35,8 +34,9 @@ use crate::errors::StartError;
 use crate::identity::{IdentityFile, NodeMetadata};
 use crate::log::{Fsync, FsyncHistogram, LogEngine, SegmentLog, ShardLog};
 use crate::net::{
-    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GrpcHandler, GrpcTransport, NodeTls,
-    PeerTraffic, ReplicationService, Request, ShardRouter, Transport, TransportError, call,
+    CatchUpThrottle, ConnectionClass, ForwardedCallHandler, GrpcHandler, GrpcTransport, LinkFault,
+    Links, NodeTls, PeerTraffic, ReplicationService, Request, ShardRouter, Transport,
+    TransportError, call, monitor_links,
 };
 use crate::scrub::{ScrubConfig, ScrubSchedule, ScrubStats, Scrubber};
 use crate::shard::{
@@ -71,7 +71,7 @@ pub struct RaftNodeConfig {
     /// How long a command waits for others to share its log entry. 0, the usual value, gives the
     /// lowest latency: only commands that are ready at the same time share an entry.
     pub linger: Duration,
-    /// The node's wall clock.
+    /// The node's system clock.
     pub wall: WallClock,
     /// The certificates with which nodes authenticate each other, if any.
     pub tls: Option<NodeTls>,
@@ -110,6 +110,8 @@ pub struct RaftNode {
     pub(crate) config: RaftNodeConfig,
     pub(crate) metadata: NodeMetadata,
     transport: Arc<dyn Transport>,
+    links: Arc<Links>,
+    clock: Arc<ClusterClock>,
     catch_up: Arc<CatchUpThrottle>,
     pub(crate) router: Arc<ShardRouter>,
     pub(crate) log: Arc<dyn LogEngine>,
@@ -123,7 +125,7 @@ pub struct RaftNode {
     /// See [`Self::not_ready_reasons`].
     pub(crate) was_ready: AtomicBool,
     /// Receives the reason when the node fails. See [`Self::failed`].
-    failed: watch::Sender<Option<String>>,
+    pub(crate) failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
     peer_traffic: Arc<PeerTraffic>,
     _lock: File,
@@ -156,11 +158,13 @@ impl RaftNode {
         let fsync_histogram = Arc::new(FsyncHistogram::default());
         let log = open_log(&volume, &config.data_dir, &fsync_histogram)?;
         let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
-        let transport = GrpcTransport::with_identity(
-            config.tls.clone(),
-            Arc::clone(&epoch_guard),
-            Arc::clone(&store_ids),
-        );
+        let clock = Arc::new(ClusterClock::new(Arc::clone(&config.wall)));
+        if let Some(tls) = &config.tls {
+            let clock = Arc::clone(&clock);
+            tls.certificates.use_clock(move || clock.now_ms());
+        }
+        let links = Links::new(config.tls.clone(), config.timers, Arc::clone(&epoch_guard));
+        let transport = GrpcTransport::over(Arc::clone(&links), Arc::clone(&store_ids));
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
         let peer_traffic = Arc::clone(&transport.traffic);
         let transport: Arc<dyn Transport> = Arc::new(transport);
@@ -175,6 +179,9 @@ impl RaftNode {
             wall,
         });
         let (started, timers) = (Instant::now(), config.timers);
+        let (weak_shards, configured) = (Arc::downgrade(&shards), config.members.clone());
+        links.set_peers(Box::new(move || peers_of(config.node, &weak_shards, &configured)));
+        tercet_runtime::spawn(monitor_links(Arc::downgrade(&links), Ticker::new(started, timers)));
         // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
         let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
         let probe = data_dir_probe(probed, Arc::downgrade(&log));
@@ -195,6 +202,8 @@ impl RaftNode {
                 volume,
                 zone: config.zone.as_str().into(),
             },
+            clock,
+            links,
             config,
             peer_traffic,
             transport,
@@ -223,7 +232,8 @@ impl RaftNode {
     #[must_use]
     pub fn service(&self) -> ReplicationService {
         let (router, store_ids) = (Arc::clone(&self.router), Arc::clone(&self.metadata.store_ids));
-        ReplicationService::new(GrpcHandler::new(router, store_ids), self.config.tls.clone())
+        let handler = GrpcHandler::new(self.node(), router, store_ids, Arc::clone(&self.links));
+        ReplicationService::new(handler, self.config.tls.clone())
     }
 
     /// Opens a shard. In a cluster without a directory, all nodes become the members of a new one.
@@ -308,7 +318,7 @@ impl RaftNode {
             catch_up: Arc::clone(&self.catch_up),
             router: Arc::clone(&self.router),
             outbox_sink: Arc::clone(&self.shards) as Arc<dyn OutboxSink>,
-            wall: Arc::clone(&self.config.wall),
+            clock: Arc::clone(&self.clock),
             metadata: self.metadata.clone(),
             is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
             failed: self.failed.clone(),
@@ -332,6 +342,18 @@ impl RaftNode {
     #[must_use]
     pub const fn node(&self) -> u64 {
         self.config.node
+    }
+
+    /// The cluster time. Use it instead of the system clock.
+    #[must_use]
+    pub const fn clock(&self) -> &Arc<ClusterClock> {
+        &self.clock
+    }
+
+    /// The links to other nodes that are in use, and are relayed or broken.
+    #[must_use]
+    pub fn link_faults(&self) -> Vec<LinkFault> {
+        self.links.faults()
     }
 
     /// This node's zone. It is empty if the node has none.
@@ -457,7 +479,7 @@ impl RaftNode {
     #[must_use]
     pub fn cluster_epoch(&self) -> Option<String> {
         let cluster_epoch = self.metadata.epoch_guard.own();
-        (cluster_epoch != ClusterEpoch::NONE).then(|| cluster_epoch.to_string())
+        (cluster_epoch.recoveries() > 0).then(|| cluster_epoch.to_string())
     }
 
     /// Makes a recovered shard writable again, durably.
@@ -589,6 +611,18 @@ impl Drop for RaftNode {
     fn drop(&mut self) {
         self.metadata.store_ids.close();
     }
+}
+
+/// The other nodes of the cluster: those in the directory, or else those of the configuration.
+fn peers_of(
+    node: u64,
+    shards: &Weak<Shards>,
+    configured: &BTreeMap<u64, String>,
+) -> BTreeMap<u64, String> {
+    let listed = shards.upgrade().map(|shards| shards.nodes()).filter(|nodes| !nodes.is_empty());
+    let mut peers = listed.unwrap_or_else(|| configured.clone());
+    peers.remove(&node);
+    peers
 }
 
 fn open_log(

@@ -21,10 +21,12 @@ use std::sync::Arc;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LogId as RaftLogId, Membership};
+use sha2::{Digest as _, Sha256};
 use tercet_machine::placement::{Candidate, directory_voters};
 use tercet_machine::{DenseKeyRange, LoadError, Machine, RowSource, Rows, ShardId, Topology};
 
 use crate::cluster::place_units;
+use crate::cluster_epoch::ClusterEpoch;
 use crate::data_dir::{RESTORING, create_marker, remove_marker, shard_dir, shards_in};
 use crate::errors::StartError;
 use crate::log::{LogEngine, ShardLog};
@@ -116,7 +118,7 @@ impl RaftNode {
             }
         };
         create_marker(dir, RESTORING)?;
-        let adopted = self.metadata.epoch_guard.adopt_initial_epoch();
+        let adopted = self.metadata.epoch_guard.adopt_initial_epoch(self.restored_epoch(shards));
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
         for (shard, snapshot) in &staged {
             let mut members = self.config.members.clone();
@@ -138,6 +140,15 @@ impl RaftNode {
         remove_dir_if_exists(&staging_dir)?;
         create_marker(dir, RESTORED)?;
         remove_marker(dir, RESTORING).map_err(StartError::DataDir)
+    }
+
+    /// The id of the restored cluster. All its nodes must find the same without asking each other.
+    fn restored_epoch(&self, shards: &[ShardBackup]) -> ClusterEpoch {
+        let mut hash = Sha256::new();
+        shards.iter().for_each(|shard| hash.update(&shard.hash));
+        self.config.members.values().for_each(|address| hash.update(address));
+        let bytes = hash.finalize().first_chunk().copied().unwrap_or_default();
+        ClusterEpoch::first(u64::from_be_bytes(bytes))
     }
 
     /// Stages the directory, places the shards that it lists, and stages those of this node.

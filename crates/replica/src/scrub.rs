@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::clock::WallClock;
+use crate::cluster_clock::WallClock;
 use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
 use crate::shard::ShardControl;

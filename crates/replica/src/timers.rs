@@ -57,6 +57,18 @@ impl RaftTimers {
         Duration::from_millis(self.min_election_ms)
     }
 
+    /// A member has caught up if it stores within this time all that the leader has. By default that
+    /// is about a second.
+    pub(crate) const fn catch_up_round(self) -> Duration {
+        Duration::from_millis(5 * self.min_election_ms / 2)
+    }
+
+    /// A shard that has had no working leader for this long is unavailable, and not just electing
+    /// one.
+    pub(crate) const fn unavailable_after(self) -> Duration {
+        Duration::from_millis(3 * self.min_election_ms)
+    }
+
     /// A write that takes this long hangs. By default that is two seconds.
     pub(crate) const fn hanging_after(self) -> Duration {
         Duration::from_millis(5 * self.min_election_ms)

@@ -5,14 +5,15 @@
 
 use std::fmt::{self, Debug, Formatter};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 
 use crate::cert_files::{CERTIFICATE_FILE, CertFiles, FileStamps};
@@ -27,6 +28,24 @@ pub struct CertReloader {
     expected_name: Option<CertName>,
     configs: RwLock<Arc<TlsConfigs>>,
     state: Mutex<ReloadState>,
+    clock: Arc<Clock>,
+}
+
+/// The time against which the certificates of peers are checked. By default it is the system's.
+#[derive(Default)]
+struct Clock(OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>);
+
+impl TimeProvider for Clock {
+    fn current_time(&self) -> Option<UnixTime> {
+        let since_epoch = self.0.get().map(|now_ms| Duration::from_millis(now_ms()));
+        Some(since_epoch.map_or_else(UnixTime::now, UnixTime::since_unix_epoch))
+    }
+}
+
+impl Debug for Clock {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str("Clock")
+    }
 }
 
 /// Result of the last check of the files.
@@ -65,7 +84,8 @@ impl CertReloader {
     /// Loads a directory. `expected_name` is the node for which the certificate must be issued.
     pub fn open(folder: &Path, expected_name: Option<CertName>) -> Result<Arc<Self>, TlsError> {
         let stamps = FileStamps::read(folder);
-        let configs = TlsConfigs::read(folder, expected_name.as_ref())?;
+        let clock = Arc::default();
+        let configs = TlsConfigs::read(folder, expected_name.as_ref(), &clock)?;
         let state =
             ReloadState { checked_at: Instant::now(), stamps, renewed: 0, reload_error: None };
         let configs = RwLock::new(Arc::new(configs));
@@ -74,7 +94,14 @@ impl CertReloader {
             expected_name,
             configs,
             state: Mutex::new(state),
+            clock,
         }))
+    }
+
+    /// From now on, checks the certificates of peers at the time that `now_ms` returns, in
+    /// milliseconds since the Unix epoch. Only the first call has an effect.
+    pub fn use_clock(&self, now_ms: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.clock.0.get_or_init(|| Box::new(now_ms));
     }
 
     /// The current state.
@@ -135,7 +162,7 @@ impl CertReloader {
             return;
         }
         state.stamps = stamps;
-        match TlsConfigs::read(&self.folder, self.expected_name.as_ref()) {
+        match TlsConfigs::read(&self.folder, self.expected_name.as_ref(), &self.clock) {
             Ok(configs) => {
                 let days = configs.own_expiry_s.saturating_sub(UnixTime::now().as_secs()) / 86_400;
                 tracing::info!(folder = %self.folder.display(), days, "certificates reloaded");
@@ -170,15 +197,19 @@ impl Debug for CertReloader {
 }
 
 impl TlsConfigs {
-    fn read(folder: &Path, expected_name: Option<&CertName>) -> Result<Self, TlsError> {
+    fn read(
+        folder: &Path,
+        expected_name: Option<&CertName>,
+        clock: &Arc<Clock>,
+    ) -> Result<Self, TlsError> {
         let files = CertFiles::read(folder, expected_name)?;
         let file = folder.join(CERTIFICATE_FILE);
         let invalid = |error: Error| TlsError::certificate(&file, &error);
-        let client = client_config(&files).map_err(invalid)?;
+        let client = client_config(&files, Arc::clone(clock)).map_err(invalid)?;
         let mut servers = Vec::new();
         if files.own.is_some() {
             for allows_anonymous in [false, true] {
-                let config = server_config(&files, allows_anonymous)
+                let config = server_config(&files, allows_anonymous, Arc::clone(clock))
                     .map_err(|reason| TlsError::certificate(&file, &reason))?;
                 for protocol in Protocol::ALL {
                     let mut config = config.clone();
@@ -196,8 +227,8 @@ impl TlsConfigs {
     }
 }
 
-fn client_config(files: &CertFiles) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+fn client_config(files: &CertFiles, clock: Arc<Clock>) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_details(Arc::new(ring::default_provider()), clock);
     let builder = builder
         .with_safe_default_protocol_versions()?
         .with_root_certificates(Arc::clone(&files.roots));
@@ -211,7 +242,11 @@ fn client_config(files: &CertFiles) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-fn server_config(files: &CertFiles, allows_anonymous: bool) -> Result<ServerConfig, String> {
+fn server_config(
+    files: &CertFiles,
+    allows_anonymous: bool,
+    clock: Arc<Clock>,
+) -> Result<ServerConfig, String> {
     let own = files.own.as_ref().ok_or("the directory has no tls.crt")?;
     let provider = Arc::new(ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(
@@ -220,7 +255,7 @@ fn server_config(files: &CertFiles, allows_anonymous: bool) -> Result<ServerConf
     );
     let verifier = if allows_anonymous { verifier.allow_unauthenticated() } else { verifier };
     let verifier = verifier.build().map_err(|error| error.to_string())?;
-    let builder = ServerConfig::builder_with_provider(provider);
+    let builder = ServerConfig::builder_with_details(provider, clock);
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.with_client_cert_verifier(verifier);

@@ -309,6 +309,10 @@ pub const MAX_TICK_ITEMS: usize = 256;
 /// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
 /// 20 ms for a commit they delete 400,000 a second.
 pub const MAX_TICK_DEDUP_IDS: usize = 8_192;
+/// When the time is set back, delays of up to this length that began at the wrong time are corrected.
+pub(crate) const MAX_CORRECTED_DELAY_MS: u64 = 3_600_000;
+/// The delays that one tick corrects.
+pub(crate) const MAX_CORRECTED_DELAYS: usize = 256;
 /// Items of one tick that forward messages.
 pub const MAX_TICK_FORWARDS: usize = 128;
 /// Items of one tick that redrive.

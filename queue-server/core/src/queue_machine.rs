@@ -117,7 +117,11 @@ impl QueueMachine {
     ) -> Option<R> {
         let queue = self.queues.get_mut(&id)?;
         let (unsettled_before, lanes_before) = (queue.unsettled(), queue.used_lanes());
+        queue.counters.held_before = self.row.held_before;
         let result = change(queue);
+        if queue.counters.set_back_to.is_some() && queue.count() == 0 {
+            queue.counters.set_back_to = None;
+        }
         queue.update_group_batches();
         self.unsettled =
             self.unsettled.saturating_add(queue.unsettled()).saturating_sub(unsettled_before);

@@ -6,7 +6,8 @@ use core::fmt::{self, Debug, Formatter};
 use std::collections::BTreeMap;
 
 use tercet_machine::{
-    Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs, key_with_name, scan_kind,
+    Key, Layout, LoadError, RowSource, Rows, ServerBug, Tagged, TimestampMs, key_with_name,
+    scan_kind,
 };
 use tercet_queue_core::limits::MAX_NAME_CHARS;
 use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
@@ -224,6 +225,17 @@ impl KeyPairs {
         Ok(Self(pairs))
     }
 
+    /// Corrects the rotations of a wrong time, so that their former secrets do not stay valid.
+    pub(crate) fn set_time_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
+        for pair in self.0.values_mut().filter(|pair| pair.rotated > now) {
+            pair.rotated = now;
+            if let Some((_, until)) = &mut pair.former {
+                until.0 = until.0.saturating_sub(set_back_ms);
+            }
+            rows.put(row_key(&pair.id), pair.to_bytes());
+        }
+    }
+
     /// For the refusals, see [`KeyCommand`].
     pub(crate) fn apply(
         &mut self,
@@ -298,6 +310,7 @@ impl KeyPairs {
                 }
                 return Ok(());
             }
+            KeyCommand::Revoke { .. } if ServerBug::KeepsRevokedKeys.is_planted() => return Ok(()),
             KeyCommand::Revoke { id } => {
                 self.0.remove(&id).ok_or(KeyRefusal::KeyMissing)?;
                 rows.delete(row_key(&id));

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tercet_machine::{
     Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, Tagged,
-    TimestampMs, key_with_name, read_name, scan_kind,
+    TimeEvent, TimestampMs, key_with_name, read_name, scan_kind,
 };
 use tercet_queue_core::{
     FromDirectory, NameKind, QueueLocation, ToDirectory, is_queue_name, is_topic_name,
@@ -294,6 +294,22 @@ impl DirectoryMachine {
         }
     }
 
+    /// Makes no name wait for a time that was computed from a wrong one.
+    fn set_checks_back(&mut self, now: TimestampMs, rows: &mut Rows) {
+        let latest = now.plus(2 * NAME_CHECK_DELAY_MS);
+        let misdated = self
+            .locations
+            .iter()
+            .filter(|(_, row)| row.check_at > Some(latest) || row.unused_until > latest);
+        for ((kind, name), row) in
+            misdated.map(|(key, row)| (key.clone(), *row)).collect::<Vec<_>>()
+        {
+            let check_at = row.check_at.map(|time| time.min(latest));
+            let unused_until = row.unused_until.min(latest);
+            self.put_name(kind, &name, NameRow { check_at, unused_until, ..row }, rows);
+        }
+    }
+
     fn report_unused(&mut self, now: TimestampMs, name: &str, token: u64, rows: &mut Rows) {
         if let Some(row) = self.name(NameKind::Queue, name).filter(|row| row.token == token) {
             let unused_until = now.plus(2 * NAME_CHECK_DELAY_MS);
@@ -345,6 +361,8 @@ impl Machine for DirectoryMachine {
     type Command = DirectoryCommand;
     type Reply = DirectoryReply;
 
+    const CAN_SET_TIME_BACK: bool = true;
+
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let keys = KeyPairs::load(rows)?;
         let mut directory = Self { keys, quotas: Quotas::load(rows)?, ..Self::default() };
@@ -395,6 +413,13 @@ impl Machine for DirectoryMachine {
     }
 
     fn save(&mut self, _rows: &mut Rows) {}
+
+    fn handle_time_event(&mut self, context: &Context, event: TimeEvent, rows: &mut Rows) {
+        if let TimeEvent::Accepted { set_back_ms: set_back_ms @ 1.. } = event {
+            self.keys.set_time_back(context.now, set_back_ms, rows);
+            self.set_checks_back(context.now, rows);
+        }
+    }
 
     fn deliver(
         &mut self,

@@ -414,9 +414,8 @@ impl Pusher {
                 body,
                 is_simplified: settings.format == NotifyFormat::Simplified,
             };
-            return Some(
-                notification.to_post(secrets, tercet_replica::system_wall_nanos() / 1_000_000_000),
-            );
+            let now_s = self.node.replica().clock().now_ms() / 1_000;
+            return Some(notification.to_post(secrets, now_s));
         }
         let notification = SnsNotification {
             message_id: sns::message_uuid(subscriber.cluster_id, row.sent.0, id),

@@ -129,6 +129,7 @@ fn admin_methods() -> Vec<MethodCase> {
         "PromoteMember" "" PromoteMemberRequest { shard: 99, ..PromoteMemberRequest::default() };
         "RemoveMember" "" RemoveMemberRequest { shard: 99, ..RemoveMemberRequest::default() };
         "Drain" "" DrainRequest { drained: false };
+        "AcceptTime" "" AcceptTimeRequest {};
         ["admin.v1.Backups"]
         "Backup" "" BackupRequest { shard: 99, ..BackupRequest::default() };
         "PauseWrites" "" PauseWritesRequest { shard: 99, timeout_ms: 1 };

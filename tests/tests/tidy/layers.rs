@@ -17,7 +17,10 @@ const SHARED_PROTO_MODULES: [&str; 4] = ["ids", "child_span", "remote_span", "tr
 /// The lowest layer of the queue's state machine.
 const BOTTOM_MODULES: [&str; 3] = ["model", "collections", "limits"];
 /// The only file of the servers that reads the wall clock.
-const CLOCK_FILE: &str = "crates/replica/src/clock.rs";
+const CLOCK_FILE: &str = "crates/replica/src/cluster_clock.rs";
+/// Directories with code that the simulation of whole nodes runs.
+const SIMULATED_DIRECTORIES: [&str; 3] =
+    ["queue-server/src", "crates/replica/src", "crates/net/src"];
 /// Directories with code that does not run in a server.
 const CLIENT_DIRECTORIES: [&str; 6] =
     ["bench", "redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];
@@ -89,6 +92,18 @@ fn check_wall_clock(file: &SourceFile) -> Vec<String> {
     })
 }
 
+/// A task that tokio starts directly would outlive its simulated process.
+fn check_tasks(file: &SourceFile) -> Vec<String> {
+    let is_simulated = SIMULATED_DIRECTORIES.iter().any(|directory| file.is_under(directory));
+    if !is_simulated || file.is_test() || file.has_parent("simulation") {
+        return Vec::new();
+    }
+    find_tokens(file, &["tokio::spawn"], "use tercet_runtime::spawn", |source, index| {
+        source.matches(index, &["tokio", "::", "spawn"])
+            && !(0..index).any(|earlier| source.matches(earlier, &["mod", "tests", "{"]))
+    })
+}
+
 /// Forbids reading `CARGO_MANIFEST_DIR` at compile time. Several checkouts can share a target
 /// directory, so that path may belong to another checkout.
 fn check_build_path(file: &SourceFile) -> Vec<String> {
@@ -100,7 +115,14 @@ fn check_build_path(file: &SourceFile) -> Vec<String> {
 
 #[test]
 fn files_use_only_what_their_layer_allows() {
-    let rules = [check_engines, check_protobuf, check_model, check_wall_clock, check_build_path];
+    let rules = [
+        check_engines,
+        check_protobuf,
+        check_model,
+        check_wall_clock,
+        check_tasks,
+        check_build_path,
+    ];
     let files = files();
     let violations = files.iter().flat_map(|file| rules.iter().flat_map(move |rule| rule(file)));
     assert_no_violations(&violations.collect::<Vec<_>>());
@@ -156,6 +178,15 @@ fn detects_protobuf_outside_the_api_modules() {
                 &[2],
             ),
         ],
+    );
+}
+
+#[test]
+fn detects_a_task_that_the_simulation_cannot_end() {
+    let text = "fn a() { tokio::spawn(b) }\nmod tests {\nfn c() { tokio::spawn(d) } }";
+    assert_lines(
+        check_tasks,
+        &[("queue-server/src/a.rs", text, &[1]), ("bench/src/a.rs", text, &[])],
     );
 }
 

@@ -10,7 +10,6 @@ use tercet_proto::admin::v1::{
     AddMemberRequest, AddShardRequest, PromoteMemberRequest, RemoveMemberRequest, Role,
     TransferLeaderRequest,
 };
-use tercet_proto::limits::MAX_LAG_ENTRIES;
 use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_proto::rpc;
 use tokio::time::{Instant, sleep, timeout};
@@ -154,7 +153,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Waits until a node has applied the committed entries of a shard, except for a small lag.
+    /// Waits until a node has applied the entries of a shard that were committed a moment ago.
     pub(super) async fn wait_for_catch_up(
         &self,
         shard: u32,
@@ -162,6 +161,7 @@ impl<'a> Members<'a> {
         progress: &mut Progress,
     ) -> Result<(), Error> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
+        let mut committed_before = u64::MAX;
         loop {
             let views = self.statuses().await;
             let shards = plan::shards(&views);
@@ -171,8 +171,11 @@ impl<'a> Members<'a> {
             let replica =
                 node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, shard));
             let applied = replica.map_or(0, |replica| replica.applied_index);
-            if committed > 0 && applied > 0 && applied + MAX_LAG_ENTRIES >= committed {
-                return Ok(());
+            if committed > 0 {
+                if applied >= committed.min(committed_before) {
+                    return Ok(());
+                }
+                committed_before = committed;
             }
             let text =
                 format!("shard {shard}: node {node} has applied {applied} of {committed} entries");

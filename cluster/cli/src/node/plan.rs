@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_admin::health::is_behind;
 use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
-use tercet_proto::limits::MAX_LAG_ENTRIES;
 
 use crate::admin::{NodeView, known_shards, placement, responding};
 
@@ -51,17 +51,17 @@ pub(super) fn shards(views: &[NodeView]) -> BTreeMap<u32, Option<ShardLeader<'_>
 /// The voters of a shard that are up and have its committed entries.
 fn caught_up_voters<'a>(views: &'a [NodeView], leader: &ShardLeader<'_>) -> BTreeSet<&'a str> {
     let voters = voters(leader.status);
-    let is_caught_up = |status: &StatusReply| {
+    let is_caught_up = |node: &str, status: &StatusReply| {
         replica(status, leader.status.shard).is_some_and(|replica| {
             matches!(replica.role(), Role::Leader | Role::Follower)
                 && replica.halted.is_empty()
                 && replica.repairing.is_empty()
-                && leader.status.committed_index.saturating_sub(replica.applied_index)
-                    <= MAX_LAG_ENTRIES
+                && !replica.cut_off
+                && !is_behind(node, replica, leader.status)
         })
     };
-    let caught_up =
-        responding(views).filter(|(node, status)| voters.contains(node) && is_caught_up(status));
+    let caught_up = responding(views)
+        .filter(|(node, status)| voters.contains(node) && is_caught_up(node, status));
     caught_up.map(|(node, _)| node).collect()
 }
 
@@ -215,7 +215,7 @@ mod tests {
             role: if node == leader { Role::Leader } else { Role::Follower }.into(),
             term: 1,
             committed_index: 1000,
-            applied_index: if behind.contains(&node) { 1 } else { 1000 },
+            behind: behind.contains(&node),
             leader: leader.to_owned(),
             members: if node == leader { members.clone() } else { Vec::new() },
             ..ShardStatus::default()

@@ -10,7 +10,6 @@
 //! initializes a shard again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use crate::data_dir::delete_shard_dir;
 use crate::errors::StartError;
 use crate::node::RaftNode;
-use crate::shard::{RaftGroup, Role, ShardStatus};
+use crate::shard::RaftGroup;
 
 /// The pause after a replica could not be opened or deleted.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -71,7 +70,7 @@ impl RaftNode {
     }
 
     /// Whether this node must open a shard without being called by its leader.
-    fn is_due(&self, id: ShardId) -> bool {
+    pub(super) fn is_due(&self, id: ShardId) -> bool {
         // The damage of a log is reported when the shard is opened.
         let Ok(log) = self.log.start(id) else { return true };
         log.last.is_some() || (log.vote.is_none() && self.is_first_member(id))
@@ -81,35 +80,6 @@ impl RaftNode {
         self.topology()
             .unit_of(id)
             .is_some_and(|(_, unit)| unit.first_members.contains(&self.node()))
-    }
-
-    /// Why this node should get no requests; see [`ShardStatus::not_ready_reason`]. Once it was
-    /// ready, a new replica that catches up is no reason.
-    #[must_use]
-    pub fn not_ready_reasons(&self) -> Vec<String> {
-        let was_ready = self.was_ready.load(Ordering::Relaxed);
-        let statuses = self.status();
-        let is_new = |status: &ShardStatus| {
-            status.shard != ShardId::DIRECTORY
-                && status.role != Role::Stopped
-                && (status.is_non_member
-                    || (was_ready
-                        && (status.role == Role::Learner || !status.health.has_caught_up)))
-        };
-        let established = statuses.iter().filter(|status| !is_new(status));
-        let mut reasons: Vec<String> =
-            established.filter_map(ShardStatus::not_ready_reason).collect();
-        if !was_ready {
-            let count = self.shard_count();
-            if count == 0 {
-                reasons.push("the directory lists no shards yet".to_owned());
-            }
-            let is_open = |id: &ShardId| statuses.iter().any(|status| status.shard == *id);
-            let due = (1..=count).map(ShardId).filter(|id| !is_open(id) && self.is_due(*id));
-            reasons.extend(due.map(|id| format!("shard {}: the replica is not open yet", id.0)));
-            self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
-        }
-        reasons
     }
 }
 
@@ -202,7 +172,12 @@ impl<M: Machine> ReplicaHost<M> {
             sleep(RELEASE_POLL_INTERVAL).await;
         }
         let node = self.node.upgrade()?;
-        match cleared.and_then(|_| run_in_place(|| delete_shard_dir(&node.config.data_dir, id))) {
+        // The log of all shards refuses every write after one has failed.
+        if let Err(error) = cleared {
+            node.failed.send_replace(Some(format!("shard {}: {error}", id.0)));
+            return None;
+        }
+        match run_in_place(|| delete_shard_dir(&node.config.data_dir, id)) {
             Ok(()) => {
                 tracing::info!(shard = id.0, "not a member of the shard; deleted the replica");
             }

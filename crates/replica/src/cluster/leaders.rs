@@ -35,6 +35,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A leader counts as current for this long after a lookup. While its answer to a call is overdue,
 /// it is looked up this often.
 const CURRENT_FOR: Duration = Duration::from_millis(200);
+/// For readiness a leader is looked up this often, and counts for this long after it was lost.
+const READINESS_INTERVAL: Duration = Duration::from_millis(500);
+const READINESS_GRACE: Duration = Duration::from_millis(1_500);
 
 /// What this node knows about a shard that it has no replica of.
 #[derive(Default)]
@@ -53,6 +56,8 @@ struct LookupState {
     /// The last lookup found no leader.
     has_failed: bool,
     ended_at: Option<Instant>,
+    /// Since when checks of readiness have found no leader that can be reached.
+    unreachable_since: Option<Instant>,
     searched_at: Option<Instant>,
     members: Arc<BTreeMap<u64, String>>,
     term: u64,
@@ -79,6 +84,29 @@ impl Shards {
             true => Arc::clone(self.remote.write().entry(id).or_default()),
             false => Arc::default(),
         })
+    }
+
+    /// Whether this node reaches the leader of a shard in which it does not vote. The result is that
+    /// of the last lookup; the next one runs in the background.
+    pub(super) fn reaches_leader(self: &Arc<Self>, id: ShardId) -> bool {
+        let remote = self.remote(id);
+        let mut state = remote.state.lock();
+        let is_due = state.ended_at.is_none_or(|at| at.elapsed() >= READINESS_INTERVAL);
+        if is_due && remote.turn.try_lock().is_ok() {
+            let (shards, remote) = (Arc::clone(self), Arc::clone(&remote));
+            let had_failed = state.has_failed;
+            tercet_runtime::spawn(async move {
+                shards.look_up(id, &remote).await;
+                // This may be the last check for a long time, so calls must not rely on its failure.
+                remote.state.lock().has_failed &= had_failed;
+            });
+        }
+        let Some(leader) = remote.leader.borrow().clone() else { return false };
+        if state.is_trusted && !self.transport.is_link_broken(&leader.address) {
+            state.unreachable_since = None;
+            return true;
+        }
+        state.unreachable_since.get_or_insert_with(Instant::now).elapsed() < READINESS_GRACE
     }
 
     /// With `since`, a leader that was looked up before that time is looked up again.

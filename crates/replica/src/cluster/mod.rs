@@ -4,12 +4,16 @@
 //!  directory   shard 0, on every node, lists the shards with their first members, and the zones
 //!  hosting     opens the replicas of which this node is a member, and deletes the others
 //!  leaders     finds the leader of any shard, on demand
+//!  readiness   whether this node can serve some shard
+//!  time        an operator accepts the system clocks
 //! ```
 //! For a shard of which it is not a member, a node has no Raft, no files and no task.
 
 mod directory;
 mod hosting;
 mod leaders;
+mod readiness;
+mod time;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +26,7 @@ pub use self::directory::parse_zone;
 pub(crate) use self::directory::place_units;
 pub use self::hosting::Replicas;
 use self::leaders::RemoteShard;
+pub use self::time::{AcceptedTime, ClocksDisagree};
 use crate::net::Transport;
 use crate::shard::{
     DELIVER_TIMEOUT, OutboxSink, ShardControl, ShardError, decode_reply, nth_voter,

@@ -4,49 +4,46 @@
 //! receiver uses them to detect a node of another cluster ([`crate::cluster_epoch`]), and one with
 //! a replaced data directory ([`crate::store_id`]).
 
-use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use parking_lot::Mutex;
-use tercet_machine::FORMAT_VERSION;
-use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity, peer_channel};
-use tercet_runtime::TcpStream;
-use tokio::time::{sleep, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tercet_machine::{FORMAT_VERSION, ShardId};
+use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
+use tokio::time::sleep;
+use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status, Streaming};
 
 use super::append_stream::append;
+use super::link::{FurtherRelay, Link, Links, connect_directly};
 use super::multiplexer::{self, Calls, Multiplexer};
 use super::peer_identity::PeerIdentity;
 use super::router::{Sender, ShardRouter};
 use super::transport::{ConnectionClass, PeerTraffic, ResponseStream, Transport, TransportError};
+use super::tunnel;
 use super::vectored::VectoredMessage;
 use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
-use super::wire::{self, CallFrame, Frame};
+use super::wire::{self, CallFrame, Frame, TunnelFrame};
 use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::store_id::{StoreIdentity, StoreIds};
+use crate::timers::RaftTimers;
 
-/// Short, because peers are close and a dead one must not delay an election.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The interval of HTTP/2 pings, and their timeout. A connection without calls sends none.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// How long a host may take to refuse a connection.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(400);
 /// How often a peer is probed after its connection has ended.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// The HTTP/2 flow control window of one stream.
-const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
 /// The certificates with which nodes authenticate each other.
 #[derive(Clone, Debug)]
 pub struct NodeTls {
-    certificates: Arc<CertReloader>,
+    pub(crate) certificates: Arc<CertReloader>,
     /// The service name that the certificate of every node contains.
     service: &'static str,
 }
@@ -57,6 +54,12 @@ impl NodeTls {
     pub fn of(identity: &TlsIdentity) -> Option<Self> {
         let service = identity.service();
         identity.certificates().map(|certificates| Self { certificates, service })
+    }
+
+    /// A connector that expects the certificate of `node`.
+    pub(super) fn connector_for(&self, node: u64) -> Connector {
+        Connector::new(Some(Arc::clone(&self.certificates)))
+            .with_server_name(CertName::node(self.service, node))
     }
 
     /// The node id in the peer's certificate. Returns `None` if the peer is not a node of this
@@ -71,13 +74,8 @@ impl NodeTls {
 
 /// Sends messages over gRPC.
 pub struct GrpcTransport {
-    tls: Option<NodeTls>,
-    epoch_guard: Arc<EpochGuard>,
+    links: Arc<Links>,
     store_ids: Arc<StoreIds>,
-    /// The node id at each address.
-    nodes: Mutex<BTreeMap<String, u64>>,
-    channels: Mutex<BTreeMap<(ConnectionClass, String), Channel>>,
-    multiplexers: Mutex<BTreeMap<(ConnectionClass, String), Multiplexer>>,
     pub(crate) traffic: Arc<PeerTraffic>,
 }
 
@@ -85,65 +83,36 @@ impl GrpcTransport {
     /// With `tls`, each peer must show the certificate of its node id.
     #[must_use]
     pub fn new(tls: Option<NodeTls>) -> Self {
-        Self::with_identity(tls, Arc::default(), Arc::default())
+        Self::over(Links::new(tls, RaftTimers::default(), Arc::default()), Arc::default())
     }
 
-    /// As [`Self::new`], with the identity of a data directory.
-    pub(crate) fn with_identity(
-        tls: Option<NodeTls>,
-        epoch_guard: Arc<EpochGuard>,
-        store_ids: Arc<StoreIds>,
-    ) -> Self {
-        let (nodes, channels, multiplexers, traffic) = Default::default();
-        Self { tls, epoch_guard, store_ids, nodes, channels, multiplexers, traffic }
-    }
-
-    /// A connector that expects the certificate of the node at `address`.
-    fn connector(&self, address: &str) -> Result<Connector, TransportError> {
-        let Some(tls) = &self.tls else { return Ok(Connector::default()) };
-        let node = self.nodes.lock().get(address).copied();
-        let node = node.ok_or_else(|| TransportError::Unreachable {
-            address: address.to_owned(),
-            reason: "no node is registered at this address".to_owned(),
-        })?;
-        Ok(Connector::new(Some(Arc::clone(&tls.certificates)))
-            .with_server_name(CertName::node(tls.service, node)))
+    /// As [`Self::new`], with the links and the identity of a node.
+    pub(crate) fn over(links: Arc<Links>, store_ids: Arc<StoreIds>) -> Self {
+        Self { links, store_ids, traffic: Arc::default() }
     }
 
     /// The channel of one class to a peer. It connects at its first call.
-    fn channel(&self, class: ConnectionClass, address: &str) -> Result<Channel, TransportError> {
-        let (mut channels, key) = (self.channels.lock(), (class, address.to_owned()));
-        if let Some(channel) = channels.get(&key) {
-            return Ok(channel.clone());
-        }
-        let unreachable = |error: tonic::transport::Error| TransportError::Unreachable {
-            address: address.to_owned(),
+    fn channel(&self, class: ConnectionClass, link: &Arc<Link>) -> Result<Channel, TransportError> {
+        self.links.channel(link, class).map_err(|error| TransportError::Unreachable {
+            address: link.address.clone(),
             reason: error.to_string(),
-        };
-        let connector = self.connector(address)?;
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(unreachable)?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES);
-        Ok(channels.entry(key).or_insert(peer_channel(connector, &endpoint)).clone())
+        })
     }
 
     /// The stream for forwarded calls of one class to a peer. One that has ended is replaced.
     fn forwarded_calls(
         &self,
         class: ConnectionClass,
-        address: &str,
+        link: &Arc<Link>,
     ) -> Result<Arc<Calls>, TransportError> {
-        let (mut multiplexers, key) = (self.multiplexers.lock(), (class, address.to_owned()));
-        if let Some(multiplexer) = multiplexers.get(&key).filter(|open| !open.has_ended()) {
+        let address = link.address.as_str();
+        let mut multiplexers = link.multiplexers.lock();
+        if let Some(multiplexer) = multiplexers.get(&class).filter(|open| !open.has_ended()) {
             return Ok(multiplexer.calls());
         }
-        let channel = self.channel(class, address)?;
+        let channel = self.channel(class, link)?;
         let open = |requests| open_forward_stream(channel, requests);
-        Ok(multiplexers.entry(key).insert_entry(Multiplexer::new(address, open)).get().calls())
+        Ok(multiplexers.entry(class).insert_entry(Multiplexer::new(address, open)).get().calls())
     }
 }
 
@@ -160,22 +129,24 @@ impl Transport for GrpcTransport {
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let cluster_epoch = self.epoch_guard.own().number();
+        let cluster_epoch = self.links.epoch_guard.own().number();
+        let link = self.links.to(address);
         let traffic = Arc::clone(&self.traffic);
+        link.count_request(class);
         traffic.count_request(request.len());
         if matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall) {
-            let calls = self.forwarded_calls(class, address);
+            let calls = self.forwarded_calls(class, &link);
             return Box::pin(async move {
-                let response = calls?.call(request, cluster_epoch).await;
-                response.inspect(|response| traffic.count_response(response))
+                let response = calls?.call(request, cluster_epoch).await?;
+                link.count_response(class);
+                traffic.count_response(&response);
+                Ok(response)
             });
         }
-        let (channel, store_ids, epoch_guard) = (
-            self.channel(class, address),
-            Arc::clone(&self.store_ids),
-            Arc::clone(&self.epoch_guard),
-        );
-        let (node, address) = (self.nodes.lock().get(address).copied(), address.to_owned());
+        let channel = self.channel(class, &link);
+        let store_ids = Arc::clone(&self.store_ids);
+        let epoch_guard = Arc::clone(&self.links.epoch_guard);
+        let (node, address) = (link.node, address.to_owned());
         Box::pin(async move {
             let response = client(channel?)
                 .call(with_store_ids(
@@ -189,16 +160,14 @@ impl Transport for GrpcTransport {
             // The response is returned even if the store ids do not match. If the peer's data
             // directory was replaced, the peer has already seen that in the request, and has
             // refused it.
-            let from =
-                response.from.and_then(read_store_identity).filter(|from| Some(from.node) == node);
-            store_ids.on_response(
-                from,
-                remembered_store(
-                    response.to,
-                    &epoch_guard,
-                    ClusterEpoch::from_number(response.cluster_epoch),
-                ),
-            );
+            let peer_epoch = ClusterEpoch::from_number(response.cluster_epoch);
+            let from = response.from.and_then(read_store_identity);
+            let from = from.filter(|from| Some(from.node) == node);
+            if !epoch_guard.is_stranger(peer_epoch) {
+                store_ids
+                    .on_response(from, remembered_store(response.to, &epoch_guard, peer_epoch));
+            }
+            link.count_response(class);
             traffic.count_response(&response.data);
             Ok(response.data)
         })
@@ -210,50 +179,65 @@ impl Transport for GrpcTransport {
         address: &str,
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
-        let node = self.nodes.lock().get(address).copied();
-        let sender = Frame { cluster_epoch: self.epoch_guard.own().number(), ..Frame::default() };
-        let sender = with_store_ids(&self.store_ids, node, sender);
-        let (sent, received) = (Arc::clone(&self.traffic), Arc::clone(&self.traffic));
-        let requests = requests.inspect(move |request| sent.count_request(request.len())).boxed();
-        let opened =
-            open_stream(self.channel(class, address), address.to_owned(), requests, sender);
+        let link = self.links.to(address);
+        let cluster_epoch = self.links.epoch_guard.own().number();
+        let sender = Frame { cluster_epoch, ..Frame::default() };
+        let sender = with_store_ids(&self.store_ids, link.node, sender);
+        let channel = self.channel(class, &link);
+        let traffic = Arc::clone(&self.traffic);
+        let requests = requests.inspect({
+            let (link, traffic) = (Arc::clone(&link), Arc::clone(&traffic));
+            move |request| {
+                link.count_request(class);
+                traffic.count_request(request.len());
+            }
+        });
+        let opened = open_stream(channel, address.to_owned(), requests.boxed(), sender);
         Box::pin(async move {
-            Ok(opened.await?.inspect_ok(move |response| received.count_response(response)).boxed())
+            // Without a connection, no request of the stream would be counted.
+            link.count_request(class);
+            let responses = opened.await?;
+            link.count_response(class);
+            let counted = responses.inspect_ok(move |response| {
+                link.count_response(class);
+                traffic.count_response(response);
+            });
+            Ok(counted.boxed())
         })
     }
 
     fn register_peer(&self, node: u64, address: &str) {
-        let previous_node = self.nodes.lock().insert(address.to_owned(), node);
-        // The open channels expect the certificate of the previous node.
-        if self.tls.is_some() && previous_node.is_some_and(|previous| previous != node) {
-            self.channels.lock().retain(|(_, channel_address), _| channel_address != address);
-            self.multiplexers.lock().retain(|(_, stream_address), _| stream_address != address);
-        }
+        self.links.register(node, address);
+    }
+
+    fn is_link_broken(&self, address: &str) -> bool {
+        let link = self.links.to(address);
+        link.was_queried.store(true, Ordering::Relaxed);
+        link.is_broken.load(Ordering::Relaxed)
     }
 
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
-        let client = self.channel(ConnectionClass::Control, address).map(client);
-        let address = address.to_owned();
+        let link = self.links.to(address);
+        let client = self.channel(ConnectionClass::Control, &link).map(client);
         Box::pin(async move {
             // An invalid address does not prove that the process is gone.
             let Ok(mut client) = client else { return std::future::pending().await };
             // The call returns `Ok` when the peer announces its stop. An error only means that the
             // connection ended. The peer then counts as gone only if it also refuses a new
             // connection.
-            while client.wait_closed(Frame::default()).await.is_err() && !is_refused(&address).await
-            {
+            while client.wait_closed(Frame::default()).await.is_err() && !is_refused(&link).await {
                 sleep(PROBE_INTERVAL).await;
             }
         })
     }
 }
 
-/// Whether the host refuses a connection. A timeout does not prove that the process is gone.
-async fn is_refused(address: &str) -> bool {
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Err(error)) => error.kind() == std::io::ErrorKind::ConnectionRefused,
-        Ok(Ok(_)) | Err(_) => false,
-    }
+/// Whether the host refuses a connection. A timeout does not prove that the process is gone. Neither
+/// does a refusal on a link that is relayed: that of a firewall may be the reason for the relay.
+async fn is_refused(link: &Link) -> bool {
+    let connected = connect_directly(link.address.clone(), REFUSAL_TIMEOUT).await;
+    link.is_direct()
+        && connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 /// Not an `async fn`, of which the compiler cannot prove that it is `Send`.
@@ -336,11 +320,27 @@ fn remembered_store(
 pub(crate) struct GrpcHandler {
     router: Arc<ShardRouter>,
     store_ids: Arc<StoreIds>,
+    links: Arc<Links>,
+    node: u64,
 }
 
 impl GrpcHandler {
-    pub(crate) const fn new(router: Arc<ShardRouter>, store_ids: Arc<StoreIds>) -> Self {
-        Self { router, store_ids }
+    pub(crate) const fn new(
+        node: u64,
+        router: Arc<ShardRouter>,
+        store_ids: Arc<StoreIds>,
+        links: Arc<Links>,
+    ) -> Self {
+        Self { router, store_ids, links, node }
+    }
+
+    /// Refuses a node of another cluster. A blank one, which has joined none, is let in.
+    fn check_cluster(&self, cluster_epoch: u64) -> Result<(), Status> {
+        let peer_epoch = ClusterEpoch::from_number(cluster_epoch);
+        if peer_epoch == ClusterEpoch::NONE || self.router.epoch_guard().is_compatible(peer_epoch) {
+            return Ok(());
+        }
+        Err(Status::permission_denied("the caller belongs to another cluster"))
     }
 
     /// Checks the identities in a request. Returns its sender, and the node id that it claims.
@@ -352,9 +352,13 @@ impl GrpcHandler {
     ) -> (Sender, Option<u64>) {
         let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
         let from = from.and_then(read_store_identity).filter(|from| peer.may_be(from.node));
-        let stores_match = self
-            .store_ids
-            .on_request(from, remembered_store(to, self.router.epoch_guard(), cluster_epoch));
+        let epoch_guard = self.router.epoch_guard();
+        // A blank node would join any cluster that writes to it, also one that means another node.
+        let is_misdirected = epoch_guard.is_blank() && to.is_some_and(|to| to.node != self.node);
+        let to = remembered_store(to, epoch_guard, cluster_epoch);
+        // The check of the epoch refuses a stranger, and says why.
+        let stores_match = epoch_guard.is_stranger(cluster_epoch)
+            || (!is_misdirected && self.store_ids.on_request(from, to));
         (Sender { peer, cluster_epoch, stores_match }, from.map(|from| from.node))
     }
 }
@@ -402,6 +406,33 @@ impl Replication for GrpcHandler {
         authenticated_peer(&request)?;
         self.router.wait_closed().await;
         Ok(Response::new(Frame::default()))
+    }
+
+    async fn probe(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        authenticated_peer(&request)?;
+        let Frame { data, cluster_epoch, .. } = request.into_inner();
+        self.check_cluster(cluster_epoch)?;
+        Ok(Response::new(Frame { data, ..Frame::default() }))
+    }
+
+    type TunnelStream = BoxStream<'static, Result<TunnelFrame, Status>>;
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<TunnelFrame>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let is_member = self.router.check_member(authenticated_peer(&request)?, ShardId::DIRECTORY);
+        is_member.map_err(|error| Status::permission_denied(error.to_string()))?;
+        let mut requests = request.into_inner();
+        let opening = self.router.while_open(requests.message()).await.transpose()?.flatten();
+        let opening = opening.ok_or_else(|| Status::unavailable("the tunnel was not opened"))?;
+        self.check_cluster(opening.cluster_epoch)?;
+        let further_relay =
+            if opening.may_relay { FurtherRelay::Allowed } else { FurtherRelay::Forbidden };
+        let target = self.links.connect_for_tunnel(opening.node, further_relay).await;
+        let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
+        let responses = tunnel::relay(requests, target).take_until(self.router.wait_closed());
+        Ok(Response::new(responses.map(Ok).boxed()))
     }
 
     type AppendStream = BoxStream<'static, Result<Frame, Status>>;

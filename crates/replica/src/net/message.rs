@@ -19,6 +19,7 @@ use tercet_machine::{
 
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::Urgency;
+use crate::cluster_clock::ClockReport;
 use crate::cluster_epoch::ClusterEpoch;
 use crate::codec;
 use crate::disk_health::DiskHealth;
@@ -51,6 +52,7 @@ mod kind {
     pub(super) const FETCH_SNAPSHOT: u8 = 15;
     pub(super) const CLAIM_LEADERSHIP: u8 = 16;
     pub(super) const HEALTH: u8 = 17;
+    pub(super) const CLOCK: u8 = 18;
 }
 
 /// A request from one node to another.
@@ -115,6 +117,8 @@ pub(crate) enum Request {
         node: u64,
         disk: DiskHealth,
     },
+    /// Reports the sender's clock. The response is the [`ClockReport`] of the receiver.
+    Clock(ClockReport),
     /// A call that one process forwards to another. It is opaque to this crate.
     ForwardedCall {
         payload: Bytes,
@@ -132,8 +136,6 @@ pub(crate) struct Hello {
     pub is_drained: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
     pub acknowledged: Option<u64>,
-    /// The wall clock in milliseconds.
-    pub wall_ms: u64,
     /// The highest supported feature level.
     pub max_feature_level: FeatureLevel,
     /// The last applied index.
@@ -157,6 +159,8 @@ pub(crate) struct PeerHealth {
     pub term: u64,
     /// The leader, if the responding node is in contact with it.
     pub leader: Option<u64>,
+    /// The responding node has no route to the leader of `term`.
+    pub cannot_reach_leader: bool,
 }
 
 impl Tagged for PeerHealth {
@@ -272,6 +276,10 @@ impl Request {
                 out.u64(*node);
                 disk.encode(out);
             }
+            Self::Clock(report) => {
+                out.u8(kind::CLOCK);
+                out.bytes(&report.to_bytes());
+            }
             Self::ForwardedCall { payload } => {
                 out.u8(kind::FORWARDED_CALL);
                 out.bytes(payload);
@@ -346,6 +354,7 @@ impl Request {
             kind::ENTRY => Self::Entry { index: input.u64()? },
             kind::FETCH_SNAPSHOT => Self::FetchSnapshot { node: input.u64()? },
             kind::CLAIM_LEADERSHIP => Self::ClaimLeadership { node: input.u64()? },
+            kind::CLOCK => Self::Clock(ClockReport::from_bytes(&input.bytes()?)?),
             kind::HEALTH => {
                 Self::Health { node: input.u64()?, disk: DiskHealth::decode(&mut input)? }
             }
@@ -623,6 +632,10 @@ mod tests {
                 &Request::Health { node: 8, disk: DiskHealth::Hanging },
                 &format!("11 {EIGHT} 03"),
             ),
+            request_row(
+                &Request::Clock(ClockReport { time_ms: 8, epoch: 9, ..ClockReport::default() }),
+                "12 00000004 0408 0809",
+            ),
         ]
     }
 
@@ -668,7 +681,6 @@ mod tests {
             is_voter: false,
             is_drained: false,
             acknowledged: None,
-            wall_ms: 8,
             max_feature_level: FeatureLevel(2),
             applied: 9,
             cluster_epoch: ClusterEpoch::NONE,
@@ -686,14 +698,15 @@ mod tests {
             is_halted: false,
             term: 8,
             leader: Some(9),
+            cannot_reach_leader: false,
         };
         vec![
             layout_row(&health, "0402 0401 0808 0409"),
             status_row(Ok(Bytes::new()), "00"),
             status_row(Ok(hi()), "00 6869"),
             status_row(Err("hi".to_owned()), "01 6869"),
-            layout_row(&hello, "0401 1008 0402 0409"),
-            layout_row(&recovered, "0401 0401 0809 0408 0402 0409 04effc81fffefe3e"),
+            layout_row(&hello, "0401 1002 0409"),
+            layout_row(&recovered, "0401 0401 0809 0402 0409 04effc81fffefe3e"),
             layout_row(&applied(Answer::Reply(hi())), &format!("00 00 {HI} {LOG_ID}")),
             refused_row(SessionRefusal::RequestTooOld, "01"),
             refused_row(SessionRefusal::TooManySessions, "02"),

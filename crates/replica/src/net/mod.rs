@@ -12,6 +12,8 @@ mod commit_notifier;
 mod grpc;
 mod heartbeat_acks;
 mod heartbeat_sender;
+mod link;
+mod link_monitor;
 mod membership_info;
 mod message;
 mod multiplexer;
@@ -21,12 +23,16 @@ mod router;
 mod service;
 mod snapshot;
 mod transport;
+mod tunnel;
 mod vectored;
 
 pub(crate) use catch_up::CatchUpThrottle;
 pub(crate) use grpc::GrpcHandler;
 pub use grpc::{GrpcTransport, NodeTls};
 pub(crate) use heartbeat_acks::{HeartbeatAcks, TermLeader};
+pub use link::LinkFault;
+pub(crate) use link::Links;
+pub(crate) use link_monitor::monitor_links;
 pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
     AppendResult, Hello, PeerHealth, ProposeResponse, Request, read_response, write_append_result,

@@ -55,9 +55,11 @@ fn claimed_sender(request: &Request) -> Option<u64> {
         | Request::FetchSnapshot { node }
         | Request::ClaimLeadership { node } => Some(*node),
         // These requests name no sender. Commands come from clients, the shard itself checks the
-        // sender of a snapshot transfer, and the remaining requests change nothing.
+        // sender of a snapshot transfer, any member may report a time, and the remaining requests
+        // change nothing.
         Request::Propose { .. }
         | Request::ReadIndex
+        | Request::Clock(_)
         | Request::MembershipInfo
         | Request::ForwardedCall { .. }
         | Request::Body { .. }

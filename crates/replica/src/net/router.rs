@@ -114,7 +114,11 @@ impl ShardRouter {
                 && membership(ShardId::DIRECTORY).flatten().is_none())
     }
 
-    fn check_member(&self, peer: PeerIdentity, shard: ShardId) -> Result<(), ShardError> {
+    pub(super) fn check_member(
+        &self,
+        peer: PeerIdentity,
+        shard: ShardId,
+    ) -> Result<(), ShardError> {
         match peer {
             PeerIdentity::Node(node) if !self.is_member(node, shard) => {
                 Err(ShardError::UnknownPeer(node))
@@ -268,6 +272,9 @@ impl ShardRouter {
         let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
         // A node asks for the membership before it is added, and after it was removed.
         let is_public = matches!(request, Request::MembershipInfo);
+        if is_public && sender.cluster_epoch == ClusterEpoch::NONE && sender.stores_match {
+            return Ok(());
+        }
         let member = if is_public { Ok(()) } else { self.check_member(sender.peer, shard) };
         let admitted = member.and_then(|()| match sender.stores_match {
             true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(ShardError::from),

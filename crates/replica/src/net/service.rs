@@ -27,8 +27,11 @@ use crate::limits::{
 };
 
 /// The paths of the calls that stream their requests.
-const STREAM_PATHS: [&str; 2] =
-    ["/tercet.replica.v1.Replication/Append", "/tercet.replica.v1.Replication/Forward"];
+const STREAM_PATHS: [&str; 3] = [
+    "/tercet.replica.v1.Replication/Tunnel",
+    "/tercet.replica.v1.Replication/Append",
+    "/tercet.replica.v1.Replication/Forward",
+];
 
 /// The service that peers call. Add it to the server that listens on the node's address.
 #[derive(Clone)]

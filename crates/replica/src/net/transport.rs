@@ -27,6 +27,10 @@ pub enum ConnectionClass {
     Snapshot,
 }
 
+impl ConnectionClass {
+    pub(super) const COUNT: usize = Self::Snapshot as usize + 1;
+}
+
 /// Why a request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
@@ -93,6 +97,13 @@ pub trait Transport: Send + Sync + 'static {
     /// certificate of `node`.
     fn register_peer(&self, node: u64, address: &str) {
         let _ = (node, address);
+    }
+
+    /// Whether the last probe has found no route to `address`. A link is probed when its requests
+    /// go unanswered.
+    fn is_link_broken(&self, address: &str) -> bool {
+        let _ = address;
+        false
     }
 
     /// Completes when the process at `address` is gone: it has announced its stop, or its

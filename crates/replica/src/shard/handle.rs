@@ -383,12 +383,12 @@ impl<M: Machine> RaftGroup<M> {
         if self.is_leader() { self.0.clock.now().max(host.now()) } else { host.now() }
     }
 
-    /// The time of the state machine, or this node's wall clock if that is later. Unlike
+    /// The time of the state machine, or the cluster time if that is later. Unlike
     /// [`View::now`], it also advances on a follower of an idle shard, so it is the time by which
     /// credentials expire. Fails as [`Self::read_stale`] does.
     pub fn current_time(&self) -> Result<TimestampMs, ReadError> {
         let machine_time = self.read_stale(|view| view.now)?;
-        Ok(machine_time.max(TimestampMs(self.0.clock.wall_ms())))
+        Ok(machine_time.max(TimestampMs(self.0.clock.cluster_clock().now_ms())))
     }
 
     /// A cheaper [`Self::read_stale`] for lookups that need neither the rows nor the time.

@@ -10,6 +10,11 @@
 //! The healthier majority can elect a leader and commit without the sick replica. Without such a
 //! majority a new leader would gain nothing, so leaders stay when all disks have the same fault.
 //!
+//! A leader also steps aside if it cannot commit, because no route to a majority works. Its
+//! heartbeats may still reach some voters, and would keep them from electing another. So it falls
+//! silent. If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell
+//! it so. They *shun* it: they ignore its heartbeats and entries, and then elect another.
+//!
 //! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
 //! the followers elect another leader.
 
@@ -21,16 +26,16 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tercet_machine::{Layout as _, Machine, ShardId};
-use tokio::time::{Instant, timeout};
+use tercet_machine::{Layout as _, Machine};
+use tokio::time::Instant;
 
 use super::errors::{Leader, ShardError};
 use super::handle::RaftGroup;
+use super::lag::CommitTimes;
 use super::membership::check_caught_up;
 use super::status::{Role, ShardStatus};
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::DiskMonitor;
-use crate::limits::MAX_READY_LAG_ENTRIES;
 use crate::net::{ConnectionClass, PeerHealth, Request};
 use crate::timers::RaftTimers;
 
@@ -45,8 +50,10 @@ pub struct ReplicaHealth {
     pub has_caught_up: bool,
     /// No majority answers this leader, or this follower hears no leader.
     pub is_cut_off: bool,
-    /// The replica is cut off, but other voters have a leader or may have one.
-    pub is_isolated: bool,
+    /// This node leads and commits, or is in contact with the leader. An election does not end that.
+    pub can_serve: bool,
+    /// An entry was committed seconds ago, and this replica has not applied it.
+    pub is_behind: bool,
     /// Entries have waited for seconds, and none was applied.
     pub is_stalled: bool,
     /// The replica is sick, and another voter is healthier.
@@ -55,42 +62,13 @@ pub struct ReplicaHealth {
     pub lacks_space: bool,
 }
 
-impl ShardStatus {
-    /// Why this replica makes its node unfit for requests. A fault that all nodes share is no
-    /// reason, because a load balancer would then have no node left. The text has no user data.
-    #[must_use]
-    pub fn not_ready_reason(&self) -> Option<String> {
-        let reason = if self.role == Role::Stopped {
-            "the replica has stopped"
-        } else if self.is_non_member && self.shard == ShardId::DIRECTORY {
-            "this node is not a member of the cluster"
-        } else if self.health.has_healthier_peer {
-            "the disk of this node hangs, is slow or is nearly full"
-        } else if self.health.is_isolated {
-            "this node is cut off from the others"
-        } else if self.halted.is_some() {
-            // The shard may be halted on every node while the other shards serve.
-            return None;
-        } else if !self.health.has_caught_up {
-            "the replica has not caught up with a leader yet"
-        } else if !self.is_non_member
-            && !self.health.is_stalled
-            && self.committed > self.applied + MAX_READY_LAG_ENTRIES
-        {
-            "the replica is behind"
-        } else {
-            return None;
-        };
-        Some(format!("shard {}: {reason}", self.shard.0))
-    }
-}
-
 /// What the task of this module knows about one replica and its peers.
 pub(super) struct HealthState {
     disk: Arc<DiskMonitor>,
     timers: RaftTimers,
     has_caught_up: AtomicBool,
     findings: Mutex<Findings>,
+    commit_times: Mutex<CommitTimes>,
     /// The last report of each sick member, and when it arrived.
     sick_peers: Mutex<BTreeMap<u64, (DiskHealth, Instant)>>,
 }
@@ -103,7 +81,9 @@ struct Findings {
     commit: Stall,
     /// No voter that answers has a leader.
     leaderless: Stall,
-    is_isolated: bool,
+    /// This node has no working leader.
+    unserved: Stall,
+    has_served: bool,
     has_healthier_peer: bool,
 }
 
@@ -129,8 +109,18 @@ impl HealthState {
             timers,
             has_caught_up: AtomicBool::new(false),
             findings: Mutex::default(),
+            commit_times: Mutex::default(),
             sick_peers: Mutex::default(),
         }
+    }
+
+    pub(super) const fn timers(&self) -> RaftTimers {
+        self.timers
+    }
+
+    /// Whether a replica with the entries up to `index` lacks one that was committed seconds ago.
+    pub(super) fn is_behind(&self, index: u64) -> bool {
+        self.commit_times.lock().lag_at(index) >= self.timers.hanging_after()
     }
 
     /// The health of this replica. A row store that applies nothing counts as a hanging disk.
@@ -193,19 +183,23 @@ impl<M: Machine> RaftGroup<M> {
     /// Completes `status`, in which everything but the health is set.
     pub(super) fn replica_health(&self, status: &ShardStatus) -> ReplicaHealth {
         let state = &self.0.health;
-        let is_current = status.leader.is_some() && status.applied >= status.committed;
         let is_cut_off = match status.role {
             _ if status.is_non_member => false,
             Role::Leader => self.0.leadership.is_cut_off(),
             _ => self.0.leadership.is_leader_silent(),
         };
+        // A replica that has just started knows its last leader from its stored vote.
+        let is_led = status.leader.is_some() && !is_cut_off;
+        let is_current = is_led && status.applied >= status.committed;
         let findings = *state.findings.lock();
         let stall = findings.apply.duration().max(findings.commit.duration());
         ReplicaHealth {
             has_caught_up: state.has_caught_up.fetch_or(is_current, Ordering::Relaxed)
                 || is_current,
             is_cut_off,
-            is_isolated: is_cut_off && findings.is_isolated,
+            can_serve: (findings.has_served || is_led)
+                && findings.unserved.duration() < state.timers.unavailable_after(),
+            is_behind: state.is_behind(status.applied),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
             lacks_space: status.role == Role::Leader && self.check_known_space().is_err(),
@@ -229,6 +223,7 @@ impl<M: Machine> RaftGroup<M> {
             is_halted: status.halted.is_some(),
             term: status.term,
             leader: status.leader.filter(|_| !status.health.is_cut_off),
+            cannot_reach_leader: cannot_reach_leader(self),
         }
     }
 }
@@ -252,23 +247,36 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
 async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     let (state, status) = (&shard.0.health, shard.status());
     let is_active = !status.is_non_member && status.role != Role::Stopped;
+    state.commit_times.lock().record(status.committed);
+    let is_served = is_served(shard, &status);
     {
         let (applied, is_applying) = (status.applied, is_active && status.halted.is_none());
         let mut findings = state.findings.lock();
         findings.apply.observe(applied, is_applying && status.committed > applied);
         let has_proposals = status.role == Role::Leader && status.last > applied;
         findings.commit.observe(applied, is_applying && has_proposals);
+        findings.has_served |= is_served;
+        // Before the first leader there is nothing to lose, and it should count at once.
+        let is_unserved = !is_served && (findings.has_served || !status.health.is_cut_off);
+        findings.unserved.observe(0, is_unserved);
+    }
+    let cannot_commit = cannot_commit(shard, &status);
+    if shard.0.leadership.set_silent(cannot_commit) && cannot_commit {
+        tracing::warn!(shard = shard.0.id.0, "no route to a majority works; sending no heartbeats");
     }
     state.sick_peers.lock().retain(|_, (_, at)| at.elapsed() < state.timers.hanging_after());
     let own = state.own();
-    let is_in_trouble = is_active && (own != DiskHealth::Healthy || status.health.is_cut_off);
-    let VoterAnswers { peers, silent } =
-        if is_in_trouble { query_voters(shard, &status, own).await } else { Default::default() };
+    let is_leader_unreachable = status.voters.contains(&shard.0.node) && cannot_reach_leader(shard);
+    let is_in_trouble = is_active
+        && (own != DiskHealth::Healthy || status.health.is_cut_off || is_leader_unreachable);
+    let peers = if is_in_trouble { query_voters(shard, &status, own).await } else { Vec::new() };
     let majority = status.voters.len() / 2 + 1;
+    let agreeing = peers.iter().filter(|(_, it)| it.cannot_reach_leader && it.term == status.term);
+    let shuns = is_leader_unreachable && agreeing.count() + 1 >= majority;
+    if shard.0.leadership.set_shunned_term(shuns.then_some(status.term)) && shuns {
+        tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
+    }
     let mut healthier: Vec<_> = peers.iter().filter(|(_, peer)| peer.disk < own).collect();
-    // A slow disk delays the answers to heartbeats too, which says nothing about the network.
-    let misses_leader = state.pessimistic() == DiskHealth::Healthy
-        && peers.iter().any(|(_, peer)| peer.leader.is_some() && peer.disk == DiskHealth::Healthy);
     let is_majority_healthier = healthier.len() >= majority;
     let has_no_leader =
         status.health.is_cut_off && peers.iter().all(|(_, peer)| peer.leader.is_none());
@@ -277,7 +285,6 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         // Equal disks fill together, but one may stay just above its reserve.
         findings.has_healthier_peer =
             is_majority_healthier || (own != DiskHealth::NearlyFull && !healthier.is_empty());
-        findings.is_isolated = status.health.is_cut_off && (silent >= majority || misses_leader);
         // The others may be unable to elect a leader, for example because their logs are shorter.
         findings.leaderless.observe(0, has_no_leader);
         findings.leaderless.duration() >= state.timers.hanging_after() * LEADERLESS_FACTOR
@@ -296,6 +303,36 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         hand_over(shard, &status, &healthier).await;
     }
     own
+}
+
+/// Whether calls for the shard can succeed on this node now.
+fn is_served<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
+    let has_working_leader = match shard.leader() {
+        Some(leader) if leader.node == shard.0.node => !status.health.is_stalled,
+        Some(leader) => !shard.0.transport.is_link_broken(&leader.address),
+        None => false,
+    };
+    has_working_leader && !status.health.is_cut_off && status.halted.is_none()
+}
+
+fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    shard.leader().is_some_and(|leader| {
+        leader.node != shard.0.node && shard.0.transport.is_link_broken(&leader.address)
+    })
+}
+
+/// Whether this node leads, makes no progress, and has no route to a majority.
+fn cannot_commit<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
+    let state = &shard.0.health;
+    let is_waiting = state.findings.lock().commit.duration() >= state.timers.slow_after();
+    if status.role != Role::Leader || !(is_waiting || status.health.is_cut_off) {
+        return false;
+    }
+    let voters = status.members.iter().filter(|(node, ..)| status.voters.contains(node));
+    let reachable = voters.filter(|(node, address, _)| {
+        *node == shard.0.node || !shard.0.transport.is_link_broken(address)
+    });
+    reachable.count() <= status.voters.len() / 2
 }
 
 /// Transfers the leadership to the healthiest of `candidates` that has caught up.
@@ -320,67 +357,20 @@ fn newer_leader(node: u64, status: &ShardStatus, peers: &[(u64, PeerHealth)]) ->
     (leader != node).then(|| Leader { node: leader, address: address.clone() })
 }
 
-#[derive(Default)]
-struct VoterAnswers {
-    peers: Vec<(u64, PeerHealth)>,
-    /// The voters that did not answer, although their process may be running.
-    silent: usize,
-}
-
 /// Reports this replica's health to the other voters, and collects theirs.
 async fn query_voters<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
     disk: DiskHealth,
-) -> VoterAnswers {
+) -> Vec<(u64, PeerHealth)> {
     let (node, time_limit) = (shard.0.node, shard.0.health.timers.response_timeout());
     let others = status.members.iter().filter(|(id, _, _)| *id != node);
     let queries =
         others.filter(|(id, _, _)| status.voters.contains(id)).map(|(id, address, _)| async move {
             shard.0.transport.register_peer(*id, address);
-            let (request, until) = (Request::Health { node, disk }, Instant::now() + time_limit);
+            let request = Request::Health { node, disk };
             let body = shard.call_peer(ConnectionClass::Control, address, request, time_limit);
-            let health = body.await.ok().and_then(|body| PeerHealth::from_bytes(&body).ok());
-            let time_left = until.saturating_duration_since(Instant::now());
-            let is_silent = health.is_none()
-                && timeout(time_left, shard.0.transport.wait_until_gone(address)).await.is_err();
-            (health.map(|health| (*id, health)), is_silent)
+            Some((*id, PeerHealth::from_bytes(&body.await.ok()?).ok()?))
         });
-    let answers = join_all(queries).await;
-    VoterAnswers {
-        silent: answers.iter().filter(|(_, is_silent)| *is_silent).count(),
-        peers: answers.into_iter().filter_map(|(peer, _)| peer).collect(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_fault_of_this_node_makes_it_not_ready() {
-        type Change = fn(&mut ShardStatus);
-        let table: [(Change, &str); 11] = [
-            (|_| {}, ""),
-            (|status| status.repairing = Some("damage".to_owned()), ""),
-            (|status| (status.halted, status.committed) = (Some("panic".to_owned()), 9999), ""),
-            (|status| (status.leader, status.health.is_cut_off) = (None, true), ""),
-            (|status| status.health.lacks_space = true, ""),
-            (|status| status.health.is_isolated = true, "cut off"),
-            (|status| status.health.has_healthier_peer = true, "disk"),
-            (|status| status.health.has_caught_up = false, "not caught up"),
-            (|status| status.committed = MAX_READY_LAG_ENTRIES + 1, "behind"),
-            (|status| status.role = Role::Stopped, "stopped"),
-            (|status| (status.shard, status.is_non_member) = (ShardId(0), true), "not a member"),
-        ];
-        for (change, expected) in table {
-            let health = ReplicaHealth { has_caught_up: true, ..ReplicaHealth::default() };
-            let mut status =
-                ShardStatus { shard: ShardId(1), leader: Some(1), health, ..Default::default() };
-            change(&mut status);
-            let reason = status.not_ready_reason().unwrap_or_default();
-            assert!(reason.contains(expected), "{status:?}: {reason}");
-            assert_eq!(reason.is_empty(), expected.is_empty(), "{status:?}: {reason}");
-        }
-    }
+    join_all(queries).await.into_iter().flatten().collect()
 }

@@ -33,7 +33,7 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         let now = Instant::now();
         if now >= next_tick {
             next_tick = ticker.next_after(now);
-            if is_leader && raft.trigger().heartbeat().await.is_err() {
+            if is_leader && !leadership.is_silent() && raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }

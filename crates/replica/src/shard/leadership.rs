@@ -38,8 +38,12 @@ pub(super) struct Leadership {
     /// When Raft last accepted a heartbeat or entries from a leader.
     leader_heard_at: Mutex<Option<Instant>>,
     heartbeat_acks: Arc<HeartbeatAcks>,
-    /// The vote of a leader that has exited.
-    exited_leader: Mutex<Option<Vote>>,
+    /// The vote of a leader that seems to have exited, and since when.
+    exited_leader: Mutex<Option<(Vote, Instant)>>,
+    /// This leader cannot commit. It sends no heartbeats, so that the others elect a new one.
+    is_silent: AtomicBool,
+    /// The term of a leader that no majority reaches. This follower ignores it.
+    shunned_term: Mutex<Option<u64>>,
     is_cut_off: watch::Sender<bool>,
     /// The members have reported a membership without this node.
     is_non_member: watch::Sender<bool>,
@@ -76,6 +80,8 @@ impl Leadership {
             leader_heard_at: Mutex::new(None),
             heartbeat_acks: Arc::default(),
             exited_leader: Mutex::new(None),
+            is_silent: AtomicBool::new(false),
+            shunned_term: Mutex::new(None),
             is_cut_off: watch::Sender::new(false),
             is_non_member: watch::Sender::new(false),
             reported_membership: parking_lot::RwLock::default(),
@@ -99,9 +105,7 @@ impl Leadership {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let node = metrics.current_leader?;
-        if (node == self.node && self.is_cut_off())
-            || *self.exited_leader.lock() == Some(metrics.vote)
-        {
+        if (node == self.node && self.is_cut_off()) || self.has_exited(metrics.vote) {
             return None;
         }
         let member = metrics.membership_config.membership().get_node(&node)?;
@@ -212,7 +216,31 @@ impl Leadership {
 
     /// Records that the process of the leader with this vote has exited.
     pub(super) fn set_leader_exited(&self, vote: Vote) {
-        *self.exited_leader.lock() = Some(vote);
+        *self.exited_leader.lock() = Some((vote, Instant::now()));
+    }
+
+    /// A leader that is still heard has not exited: a firewall has refused this node's connection.
+    fn has_exited(&self, vote: Vote) -> bool {
+        let exited = self.exited_leader.lock().filter(|(exited, _)| *exited == vote);
+        exited.is_some_and(|(_, since)| *self.leader_heard_at.lock() < Some(since + self.lease / 2))
+    }
+
+    pub(super) fn is_shunned(&self, vote: &Vote) -> bool {
+        *self.shunned_term.lock() == Some(vote.leader_id().term)
+    }
+
+    /// Returns whether the value has changed.
+    pub(super) fn set_shunned_term(&self, term: Option<u64>) -> bool {
+        std::mem::replace(&mut *self.shunned_term.lock(), term) != term
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the value has changed.
+    pub(super) fn set_silent(&self, is_silent: bool) -> bool {
+        self.is_silent.swap(is_silent, Ordering::Relaxed) != is_silent
     }
 
     /// Completes when this node is a leader without a majority.
@@ -253,9 +281,8 @@ impl Leadership {
     /// Checks whether this node, the leader since `since`, still has a majority.
     pub(super) fn check_quorum(&self, raft: &Raft<Config, ApplyLoop>, since: Instant) {
         let limit = self.lease.saturating_mul(CUT_OFF_AFTER_LEASES);
-        let is_cut_off = time_since_quorum_ack(raft).is_some_and(|silence| silence > limit)
-            && since.elapsed() > limit;
-        self.set_cut_off(is_cut_off);
+        let silence = time_since_quorum_ack(raft).unwrap_or(Duration::MAX);
+        self.set_cut_off(silence.min(since.elapsed()) > limit);
     }
 
     pub(super) fn set_cut_off(&self, is_cut_off: bool) {
@@ -286,11 +313,15 @@ impl Leadership {
     }
 }
 
-/// The time since a majority last answered this leader. Returns `None` if this node is the only
-/// voter, or has had no answer yet.
+/// The time since a majority last answered this leader. The only voter is a majority itself.
+/// Returns `None` if there has been no answer yet.
 fn time_since_quorum_ack(raft: &Raft<Config, ApplyLoop>) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let is_alone = metrics.membership_config.membership().voter_ids().count() < 2;
-    if is_alone { None } else { metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()) }
+    if is_alone {
+        Some(Duration::ZERO)
+    } else {
+        metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
+    }
 }

@@ -11,12 +11,14 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{Layout as _, Machine, RequestId};
+use tercet_machine::{Command, Machine, RequestId, SystemCommand};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::RaftGroup;
+use super::peer_queries::exchange_clocks;
 use super::retention::Retention;
-use crate::net::{ConnectionClass, Hello, Request};
+use crate::clock::ShardTime;
+use crate::limits::KEEP_ALIVE_INTERVAL_MS;
 use crate::raft_types::StoredMembership;
 
 /// How often a leader checks the timers while entries are applied or a timer is about to expire.
@@ -66,19 +68,18 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         (is_leader, is_idle) = (metrics.borrow_watched().state.is_leader(), false);
         if !is_leader {
             shard.0.clock.set_running(false);
+            learn_time(&shard).await;
             continue;
         }
         if !shard.0.clock.is_running() && !start_clock(&shard).await {
             continue;
         }
-        if shard.0.clock.is_running()
-            && shard.0.clock.needs_readings()
-            && Instant::now() >= next_comparison_at
-        {
+        if needs_comparison(&shard) && Instant::now() >= next_comparison_at {
             synchronize_clock(&shard).await;
             next_comparison_at = Instant::now() + SYNCHRONIZE_INTERVAL;
         }
         shard.0.clock.set_running(true);
+        record_time(&shard).await;
         let is_unchanged = !applied.borrow_and_update().has_changed();
         is_idle = !shard.is_active_leader() || (is_unchanged && !expires_soon(&shard));
         if !is_idle {
@@ -89,15 +90,68 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
 
 /// Starts the machine time of a new leader. The time continues from the last entry of earlier
 /// terms, so all those entries must be applied first. No monotonic clock has measured the time
-/// since that entry, so the voters' wall clocks are compared too. Returns false if the leadership
+/// since that entry, so the voters' clocks are compared too. Returns false if the leadership
 /// is not confirmed, or no majority answers.
 async fn start_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    // The barrier sends heartbeats.
+    if shard.0.leadership.is_silent() {
+        return false;
+    }
     let barrier = shard.0.raft.ensure_linearizable(ReadPolicy::ReadIndex);
     if !matches!(tokio::time::timeout(BARRIER_TIMEOUT, barrier).await, Ok(Ok(_))) {
         return false;
     }
     shard.0.clock.restart(shard.0.state.machine_time());
     synchronize_clock(shard).await
+}
+
+fn shard_time<M: Machine>(shard: &RaftGroup<M>) -> ShardTime {
+    let host = shard.0.state.read_host();
+    ShardTime {
+        last_entry: host.now(),
+        epoch: host.time_epoch(),
+        can_be_set_back: M::CAN_SET_TIME_BACK,
+    }
+}
+
+/// Takes the leader's cluster time, unless this node has a confirmed one that is not outdated.
+async fn learn_time<M: Machine>(shard: &RaftGroup<M>) {
+    let clock = shard.0.clock.cluster_clock();
+    if !clock.observe_epoch(shard.0.state.time_epoch())
+        && shard.0.leadership.has_heard_leader()
+        && let Some(leader) = shard.leader()
+    {
+        // If this node wins an election meanwhile, its clock must start at once.
+        tokio::select! {
+            _ = exchange_clocks(&*shard.0.transport, shard.0.id, &leader.address, clock) => {}
+            () = shard.wait_for_new_leader(Some(leader.node)) => {}
+        }
+    }
+}
+
+/// Whether the running clock of a leader may be wrong.
+fn needs_comparison<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    let clock = &shard.0.clock;
+    let has_new_epoch = clock.cluster_clock().report().is_news_for(shard.0.state.time_epoch());
+    let (_, announcement) = clock.stamp();
+    clock.is_running() && announcement.is_none() && (has_new_epoch || clock.needs_readings())
+}
+
+/// Writes an entry if the time has jumped, or if the last entry is old.
+async fn record_time<M: Machine>(shard: &RaftGroup<M>) {
+    let (now, announcement) = shard.0.clock.stamp();
+    let last_entry = shard.0.state.read_host().now();
+    let is_old = last_entry.0 > 0 && now.since(last_entry) > KEEP_ALIVE_INTERVAL_MS;
+    if !(is_old || announcement.is_some()) || !shard.is_active_leader() {
+        return;
+    }
+    let keep_alive = shard.submit(RequestId::NONE, Command::System(SystemCommand::KeepAlive {}));
+    if while_leader(shard, keep_alive).await
+        && let Some(command) = announcement
+    {
+        tracing::warn!(shard = shard.0.id.0, ?command, "the time of the shard has changed");
+        shard.0.clock.end_announcement();
+    }
 }
 
 /// Whether a timer may expire before the next tick. Looks two ticks ahead, because a tick can be
@@ -113,7 +167,7 @@ async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
         let now = shard.0.clock.now();
         match shard.with_host(|host, rows| host.machine().due(rows, now)) {
             Ok(Some(command)) => {
-                if !propose_while_leader(shard, &command).await {
+                if !while_leader(shard, shard.propose(RequestId::NONE, &command)).await {
                     return;
                 }
             }
@@ -126,9 +180,12 @@ async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
     }
 }
 
-/// Proposes one command. Returns false if that failed, or if this node has lost the leadership.
-async fn propose_while_leader<M: Machine>(shard: &RaftGroup<M>, command: &M::Command) -> bool {
-    let mut proposed = std::pin::pin!(shard.propose(RequestId::NONE, command));
+/// Waits for a proposal. Returns false if it has failed, or if this node has lost the leadership.
+async fn while_leader<M: Machine, T, E>(
+    shard: &RaftGroup<M>,
+    proposal: impl Future<Output = Result<T, E>>,
+) -> bool {
+    let mut proposed = std::pin::pin!(proposal);
     loop {
         if let Ok(result) = tokio::time::timeout(TIMER_POLL_INTERVAL, &mut proposed).await {
             return result.is_ok();
@@ -139,19 +196,18 @@ async fn propose_while_leader<M: Machine>(shard: &RaftGroup<M>, command: &M::Com
     }
 }
 
-/// Corrects the machine time by the voters' wall clocks. Returns false if no majority answers.
+/// Corrects the machine time by the voters' clocks. Returns false if no majority answers.
 async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
     let voters = {
         let metrics = shard.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         voter_addresses(&metrics.membership_config, shard.0.node)
     };
+    let clock = shard.0.clock.cluster_clock();
+    clock.observe_epoch(shard.0.state.time_epoch());
+    let others = voters.iter().filter(|(node, _)| *node != shard.0.node);
     let requests =
-        voters.iter().filter(|(node, _)| *node != shard.0.node).map(|(_, address)| async move {
-            let hello = Request::Hello { node: shard.0.node };
-            let body = shard.call_peer(ConnectionClass::Control, address, hello, BARRIER_TIMEOUT);
-            Hello::from_bytes(&body.await.ok()?).ok().map(|hello| hello.wall_ms)
-        });
+        others.map(|(_, address)| exchange_clocks(&*shard.0.transport, shard.0.id, address, clock));
     let mut requests: FuturesUnordered<_> = requests.collect();
     let mut readings = shard.0.clock.start_readings(voters.len());
     if requests.len() < voters.len() {
@@ -163,10 +219,10 @@ async fn synchronize_clock<M: Machine>(shard: &RaftGroup<M>) -> bool {
             true => timeout_at(tie_break_deadline, requests.next()).await.ok().flatten(),
             false => requests.next().await,
         };
-        let Some(wall_ms) = answer else { break };
-        wall_ms.into_iter().for_each(|wall_ms| readings.add(wall_ms));
+        let Some(report) = answer else { break };
+        report.into_iter().for_each(|report| readings.add(report.time_ms));
     }
-    shard.0.clock.synchronize(&readings)
+    shard.0.clock.synchronize(&readings, shard_time(shard))
 }
 
 /// The ids and addresses of the voters. A leader can be elected without the learners, so its clock

@@ -4,8 +4,11 @@
 //!  blank node ─add─> learner (catches up) ─promote─> voter ─remove─> non-member
 //! ```
 //! Raft allows every change that keeps the log safe. The checks here also keep the shard available
-//! and its replicas complete: at least three voters remain, a majority of them is alive, and a
-//! learner is promoted only after it has caught up.
+//! and its replicas complete: at least three voters remain, a majority of them is alive, and
+//! neither is a learner promoted nor a live voter removed before the other members have caught up.
+//!
+//! *Caught up* is measured as in Ongaro's thesis (4.2.1): within one short round, the member has
+//! stored all that the leader had at its beginning.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,16 +18,17 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError};
 use openraft::impls::BasicNode;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
-use tercet_machine::Machine;
-use tokio::time::timeout;
+use tercet_machine::{Machine, ServerBug};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::{READ_ONLY, RaftGroup};
 use super::peer_queries::{hello_at, membership_at};
-use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES, MAX_PROMOTE_LAG_ENTRIES, MIN_REPLICAS};
+use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES, MIN_REPLICAS};
 use crate::raft_types::Config;
 
 /// A member counts as alive if it has answered the leader within this time.
 const ALIVE_WITHIN: Duration = Duration::from_secs(2);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// After this time the outcome of a change is unknown. A change takes up to two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -228,19 +232,35 @@ impl MemberProgress {
         if !self.addresses.contains_key(&node) {
             return Err(MemberError::NotMember { node });
         }
-        self.check_lag(node)?;
         self.check_majority(&self.voters.iter().copied().chain([node]).collect())?;
         Ok(Some(ChangeMembers::AddVoterIds([node].into())))
     }
 
-    fn check_lag(&self, node: u64) -> Result<(), MemberError> {
-        let matched = self.matched.get(&node).copied();
-        let behind = self.last_index.saturating_sub(matched.unwrap_or(0));
-        // A member that has acknowledged nothing has no copy, however short the log is.
-        if behind > MAX_PROMOTE_LAG_ENTRIES || matched.is_none() {
-            return Err(MemberError::Behind { node, behind });
+    /// Fails unless `node` has stored the entries up to `index`.
+    fn check_stored(&self, node: u64, index: u64) -> Result<(), MemberError> {
+        match self.matched.get(&node).copied() {
+            Some(matched) if matched >= index => Ok(()),
+            // A member that has acknowledged nothing has no copy, however short the log is.
+            matched => {
+                let behind = self.last_index.saturating_sub(matched.unwrap_or(0));
+                Err(MemberError::Behind { node, behind })
+            }
         }
-        Ok(())
+    }
+
+    /// The members that must have all entries before a change: a new voter, or the live voters that
+    /// remain when a live one goes.
+    fn must_be_caught_up(&self, change: &MemberChange) -> Vec<u64> {
+        let live_voters = self.voters.intersection(&self.alive).copied();
+        match *change {
+            MemberChange::Promote { node } => vec![node],
+            MemberChange::Demote { node } | MemberChange::Remove { node }
+                if live_voters.clone().any(|voter| voter == node) =>
+            {
+                live_voters.filter(|voter| ![node, self.node].contains(voter)).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn plan_remove(&self, node: u64) -> Result<Option<ChangeMembers<u64, BasicNode>>, MemberError> {
@@ -309,6 +329,9 @@ pub(super) async fn change<M: Machine>(
         propose_change(shard, ChangeMembers::ReplaceAllVoters(voters), keep_as_learner).await?;
     }
     let Some(raft_change) = member_progress(shard)?.plan(&change)? else { return Ok(()) };
+    if !ServerBug::PromotesEarly.is_planted() {
+        wait_until_caught_up(shard, &change).await?;
+    }
     if let MemberChange::Add { node, address } = &change {
         shard.0.transport.register_peer(*node, address);
         let required = shard.feature_level().0;
@@ -340,6 +363,25 @@ pub(super) async fn change<M: Machine>(
     }
     tracing::info!(shard = shard.0.id.0, ?change, "changing the membership");
     propose_change(shard, raft_change, matches!(change, MemberChange::Demote { .. })).await
+}
+
+/// Waits for one round. Fails if a member that `change` relies on has not caught up in it.
+async fn wait_until_caught_up<M: Machine>(
+    shard: &RaftGroup<M>,
+    change: &MemberChange,
+) -> Result<(), MemberError> {
+    let at_start = member_progress(shard)?;
+    let nodes = at_start.must_be_caught_up(change);
+    let end = Instant::now() + shard.0.health.timers().catch_up_round();
+    loop {
+        let progress = member_progress(shard)?;
+        let result =
+            nodes.iter().try_for_each(|node| progress.check_stored(*node, at_start.last_index));
+        if result.is_ok() || Instant::now() >= end {
+            return result;
+        }
+        sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
 }
 
 fn member_progress<M: Machine>(shard: &RaftGroup<M>) -> Result<MemberProgress, MemberError> {
@@ -389,7 +431,8 @@ pub(super) fn check_caught_up<M: Machine>(
     if !progress.voters.contains(&node) || !progress.alive.contains(&node) {
         return Err(MemberError::NotMember { node });
     }
-    progress.check_lag(node)
+    let matched = progress.matched.get(&node).copied().unwrap_or(0);
+    progress.check_stored(node, if shard.0.health.is_behind(matched) { u64::MAX } else { 0 })
 }
 
 /// Proposes a change to Raft. With `keep_as_learner`, a removed voter stays in the shard as a
@@ -439,7 +482,14 @@ mod tests {
     }
 
     fn check(progress: &MemberProgress, change: &MemberChange, expected: &str) {
-        let result = match progress.plan(change) {
+        let mut relied_on = progress.must_be_caught_up(change).into_iter();
+        let planned = progress.plan(change).and_then(|planned| {
+            if matches!(change, MemberChange::Promote { .. }) {
+                relied_on.try_for_each(|node| progress.check_stored(node, 9_990))?;
+            }
+            Ok(planned)
+        });
+        let result = match planned {
             Ok(None) => "nothing to do".to_owned(),
             Ok(Some(change)) => change.to_string(),
             Err(error) => error.to_string(),
@@ -477,6 +527,19 @@ mod tests {
         // majority.
         check(&progress(&[1, 2, 3], &[4], &[1, 2, 4], &[]), &promote, "AddVoterIds");
         check(&progress(&[1, 2, 3], &[4], &[1, 2], &[]), &promote, "no majority");
+    }
+
+    #[test]
+    fn a_live_voter_goes_only_when_the_others_have_caught_up() {
+        let remove = MemberChange::Remove { node: 2 };
+        assert_eq!(
+            progress(&[1, 2, 3, 4], &[], &[1, 2, 3, 4], &[]).must_be_caught_up(&remove),
+            [3, 4]
+        );
+        assert_eq!(
+            progress(&[1, 2, 3, 4], &[], &[1, 3, 4], &[]).must_be_caught_up(&remove),
+            [0; 0]
+        );
     }
 
     #[test]

@@ -28,7 +28,9 @@ use super::write_pause::InFlightSlots;
 use super::{
     fast_failover, feature_level, halt, heartbeat, maintenance, outbox_relay, removal, repair,
 };
-use crate::clock::{MachineClock, WallClock};
+use crate::clock::MachineClock;
+use crate::cluster_clock::ClusterClock;
+use crate::cluster_epoch::ClusterEpoch;
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
@@ -36,6 +38,7 @@ use crate::limits::{MAX_PROPOSALS_WAITING, MAX_PROPOSALS_WAITING_BYTES};
 use crate::log::ShardLog;
 use crate::net::{CatchUpThrottle, Peers, ShardRouter, Transport};
 use crate::raft_types::Config;
+use crate::rng;
 use crate::state::{AppliedState, Applier, ApplyLoop, RowEngine};
 use crate::ticker::Ticker;
 use crate::timers::RaftTimers;
@@ -61,7 +64,7 @@ pub(crate) struct ShardSetup {
     pub catch_up: Arc<CatchUpThrottle>,
     pub router: Arc<ShardRouter>,
     pub outbox_sink: Arc<dyn OutboxSink>,
-    pub wall: WallClock,
+    pub clock: Arc<ClusterClock>,
     pub metadata: NodeMetadata,
     /// The shard was recovered, and refuses writes until it has been checked.
     pub is_read_only: bool,
@@ -84,6 +87,7 @@ impl ShardSetup {
             .relocated_index
             .store(log_state.purged.as_ref().map_or(0, |id| id.index), Ordering::Relaxed);
         let state = Arc::new(state);
+        self.clock.observe_epoch(state.read_host().time_epoch());
         let last_index = log_state.last.as_ref().map(|id| id.index);
         let is_blank = log_state.last.is_none() && log_state.vote.is_none();
         // A node that was down while a shard was added is a blank voter. The directory shows that
@@ -102,7 +106,7 @@ impl ShardSetup {
         leadership.set_read_only(self.is_read_only);
         let raft =
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
-        let clock = Arc::new(MachineClock::new(Arc::clone(&self.wall)));
+        let clock = Arc::new(MachineClock::new(Arc::clone(&self.clock)));
         let (proposals, proposal_receiver) = mpsc::channel(MAX_PROPOSALS_WAITING);
         let in_flight = InFlightSlots::default();
         let proposer = Proposer {
@@ -271,7 +275,12 @@ impl ShardSetup {
             }
             let members: BTreeMap<u64, BasicNode> =
                 nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
-            if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch() {
+            // Without a directory several nodes initialize shards at once, and could not agree on an id.
+            let epoch = match self.id {
+                ShardId::DIRECTORY => ClusterEpoch::first(rng::random_u64()),
+                _ => ClusterEpoch::NONE,
+            };
+            if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch(epoch) {
                 tracing::warn!(shard = self.id.0, %reason, "cannot initialize the shard");
                 return;
             }

@@ -1,4 +1,4 @@
-//! Requests to other nodes. A [`Hello`] reports a node's applied index, wall clock and supported
+//! Requests to other nodes. A [`Hello`] reports a node's applied index and supported
 //! feature level, among others. The queries return `None` for a node that did not answer.
 
 use std::time::Duration;
@@ -8,12 +8,14 @@ use futures::future::join_all;
 use tercet_machine::{Layout as _, Machine, ShardId};
 
 use super::handle::RaftGroup;
+use crate::cluster_clock::{ClockReport, ClusterClock};
 use crate::net::{
     ConnectionClass, Hello, MembershipInfo, Request, Transport, TransportError, call,
 };
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(300);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Machine> RaftGroup<M> {
     /// Sends a request to this shard on the node at `address`, and returns the response's body.
@@ -60,4 +62,17 @@ pub(crate) async fn membership_of(
     let request = Request::MembershipInfo.encode(shard);
     let body = call(transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
     MembershipInfo::from_bytes(&body.await.ok()?).ok()
+}
+
+/// Exchanges the reports of this node's clock and of that at `address`. Each takes the other's time
+/// if that is the better one.
+pub(crate) async fn exchange_clocks(
+    transport: &dyn Transport,
+    shard: ShardId,
+    address: &str,
+    clock: &ClusterClock,
+) -> Option<ClockReport> {
+    let request = Request::Clock(clock.report()).encode(shard);
+    let body = call(transport, ConnectionClass::Control, address, request, CLOCK_TIMEOUT).await;
+    ClockReport::from_bytes(&body.ok()?).ok().inspect(|report| clock.observe(*report))
 }

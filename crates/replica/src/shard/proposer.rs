@@ -102,6 +102,12 @@ impl Proposer {
             // make one entry for each command.
             yield_now().await;
             let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);
+            let (now, announcement) = self.clock.stamp();
+            if let Some(command) = announcement {
+                entry.push(RequestId::NONE, &Command::System(command));
+                // Nobody waits for its answer.
+                replies.push(oneshot::channel().0);
+            }
             while let Some(proposal) =
                 self.pending.pop_front().or_else(|| self.proposals.try_recv().ok())
             {
@@ -127,7 +133,7 @@ impl Proposer {
             else {
                 return;
             };
-            let payload = Payload::new(entry.finish(self.clock.now(), rng::random_u64()));
+            let payload = Payload::new(entry.finish(now, rng::random_u64()));
             let on_complete = WriteCallback::new(move |result| {
                 drop((slot, bytes_permit));
                 send_replies(result, replies);

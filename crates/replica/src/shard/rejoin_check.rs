@@ -21,11 +21,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tercet_machine::Layout as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::open::ShardSetup;
+use super::peer_queries::exchange_clocks;
 use crate::errors::StartError;
 use crate::limits::REJOIN_CHECK_TIMEOUT;
 use crate::net::{ConnectionClass, Hello, MembershipInfo, Request, call, read_response};
@@ -58,7 +59,7 @@ impl ShardSetup {
         is_blank: bool,
     ) -> Result<(), StartError> {
         loop {
-            let mut results = self.hello_all().await;
+            let (mut results, ()) = join(self.hello_all(), self.learn_time()).await;
             let leaders = self.reported_leaders(&results).await;
             let other_leaders =
                 leaders.iter().filter(|(node, _)| results.iter().all(|peer| peer.node != **node));
@@ -80,6 +81,21 @@ impl ShardSetup {
         }
     }
 
+    /// Takes the time of a running node, before this one can vote with a system clock that is wrong.
+    async fn learn_time(&self) {
+        if self.clock.report().is_confirmed || self.metadata.epoch_guard.is_blank() {
+            return;
+        }
+        let mut peers = self.known_nodes();
+        peers.remove(&self.node);
+        let exchanges = peers.iter().map(|(node, address)| {
+            self.transport.register_peer(*node, address);
+            exchange_clocks(&*self.transport, self.id, address, &self.clock)
+        });
+        // A peer that does not answer in time is no reason to wait.
+        let _ = timeout(HELLO_TIMEOUT, join_all(exchanges)).await;
+    }
+
     fn check_result(
         &self,
         peer: &HelloResult,
@@ -99,9 +115,12 @@ impl ShardSetup {
         Ok(())
     }
 
-    /// Whether the peer that sent `hello` was left behind by a disaster recovery.
+    /// Whether the peer that sent `hello` was left behind by a disaster recovery, or belongs to
+    /// another cluster.
     fn is_peer_superseded(&self, hello: &Hello) -> bool {
-        hello.cluster_epoch.is_before(self.metadata.epoch_guard.own())
+        let epoch_guard = &self.metadata.epoch_guard;
+        hello.cluster_epoch.is_before(epoch_guard.own())
+            || epoch_guard.is_stranger(hello.cluster_epoch)
     }
 
     /// The answers of peers that are not superseded.

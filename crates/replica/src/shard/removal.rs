@@ -155,7 +155,9 @@ impl<M: Machine> RaftGroup<M> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = (*metrics.committed_membership_config).clone();
-        let leader = self.leader().map(|leader| leader.node);
+        // Raft remembers a leader until there is a new one.
+        let is_heard = |node: &u64| *node == self.0.node || !self.0.leadership.is_leader_silent();
+        let leader = self.leader().map(|leader| leader.node).filter(is_heard);
         if leader == Some(self.0.node) && membership.log_id() != metrics.membership_config.log_id()
         {
             return None;

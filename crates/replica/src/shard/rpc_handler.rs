@@ -100,6 +100,11 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
             Request::Health { node, disk } => Ok(self.shard.exchange_health(node, disk).to_bytes()),
+            Request::Clock(report) => {
+                let clock = self.shard.0.clock.cluster_clock();
+                clock.observe(report);
+                Ok(clock.report().to_bytes())
+            }
             Request::ReadIndex => Ok(self.shard.read_index().await?.to_bytes()),
             Request::Body { body } => {
                 // If the body is damaged on this replica too, the response reports it as missing.
@@ -261,7 +266,6 @@ impl<M: Machine> RpcHandler<M> {
             is_voter: membership.voter_ids().any(|voter| voter == node),
             is_drained: self.shard.0.leadership.is_drained(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
-            wall_ms: self.shard.0.clock.wall_ms(),
             max_feature_level: self.shard.0.state.metadata.feature_level,
             cluster_epoch: self.shard.0.state.metadata.epoch_guard.own(),
             applied: *self.shard.0.state.applied_index.borrow(),
@@ -288,10 +292,13 @@ impl<M: Machine> ShardRpc for RpcHandler<M> {
         requests: BoxStream<'static, AppendEntriesRequest<Config>>,
     ) -> BoxStream<'static, Result<AppendResult, ShardError>> {
         let log = self.shard.0.log.clone();
+        let leadership = Arc::clone(&self.shard.0.leadership);
         let requests = requests.take_while(move |request| {
             let entries = request.entries.iter().map(|entry| entry.log_id);
             let ids = request.prev_log_id.into_iter().chain(entries);
-            std::future::ready(log.agrees_with_leader(&request.vote, ids))
+            std::future::ready(
+                !leadership.is_shunned(&request.vote) && log.agrees_with_leader(&request.vote, ids),
+            )
         });
         append(&self.shard.0.raft, Arc::clone(&self.shard.0.leadership), requests.boxed())
     }

@@ -84,6 +84,12 @@ pub struct ShardStatus {
     /// Each member's id, address and last acknowledged index. Only the leader has the indexes. The
     /// list is empty on a non-member.
     pub members: Vec<(u64, String, Option<u64>)>,
+    /// The members that lack an entry which was committed seconds ago. Only the leader knows them.
+    pub lagging: Vec<u64>,
+    /// Expiry waits for an operator, because the time has jumped.
+    pub is_held: bool,
+    /// This leader's time is far ahead of the cluster time.
+    pub is_time_ahead: bool,
     /// The members that vote.
     pub voters: Vec<u64>,
     /// The feature level (the version of the formats) that all members support.
@@ -199,7 +205,12 @@ impl<M: Machine> RaftGroup<M> {
         let members = metrics.membership_config.membership().nodes().filter(|_| !is_non_member);
         let reported_leader = self.0.leadership.reported_leader().map(|leader| leader.node);
         let leader = reported_leader.or(metrics.current_leader);
+        let replication = metrics.replication.iter().flatten();
+        let lagging = replication.filter(|(_, matched)| self.0.health.is_behind(index(matched)));
         let status = ShardStatus {
+            lagging: lagging.map(|(node, _)| *node).collect(),
+            is_held: self.0.state.is_held(),
+            is_time_ahead: self.0.clock.is_far_ahead(),
             shard: self.0.id,
             role: match metrics.state {
                 ServerState::Leader if reported_leader.is_some() => Role::Follower,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::failing_storage::{FailingLog, FailingRows};
 use super::network::{SimulatedNetwork, SimulatedTransport};
 use super::outbox_network::OutboxNetwork;
-use crate::clock::WallClock;
+use crate::cluster_clock::{ClusterClock, WallClock};
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
@@ -322,7 +322,7 @@ impl<M: Machine> SimulatedCluster<M> {
             catch_up: Arc::default(),
             router,
             outbox_sink: Arc::clone(&self.outbox_network) as Arc<dyn OutboxSink>,
-            wall,
+            clock: Arc::new(ClusterClock::new(wall)),
             metadata: NodeMetadata::latest(),
             is_read_only: false,
             failed: state.failed.clone(),

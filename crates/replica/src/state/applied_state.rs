@@ -68,6 +68,9 @@ pub(crate) struct ApplyProgress {
     pub metadata: NodeMetadata,
     /// The shard's feature level.
     pub feature_level: AtomicU32,
+    time_epoch: AtomicU64,
+    /// The last reading of [`Machine::is_held`].
+    was_held: AtomicBool,
     /// Log bytes that were applied since the last flush of rows.
     pub unflushed_bytes: AtomicU64,
     /// No flushed row needs the body of an entry up to this one, so the log can be purged up to it.
@@ -141,6 +144,8 @@ impl<M: Machine> AppliedState<M> {
         let progress = ApplyProgress {
             shard,
             feature_level: AtomicU32::new(host.feature_level().0),
+            time_epoch: AtomicU64::new(host.time_epoch()),
+            was_held: AtomicBool::new(false),
             metadata,
             rows,
             position: Mutex::new(position),
@@ -178,6 +183,14 @@ impl<M: Machine> AppliedState<M> {
         let host = self.read_host();
         let elapsed = self.time_updated.lock().elapsed().as_millis();
         host.now().plus(u64::try_from(elapsed).unwrap_or(u64::MAX))
+    }
+
+    /// See [`Machine::is_held`]. This does not wait while a batch is applied.
+    pub(crate) fn is_held(&self) -> bool {
+        if let Some(host) = self.host.try_read() {
+            self.was_held.store(host.machine().is_held(), Ordering::Relaxed);
+        }
+        self.was_held.load(Ordering::Relaxed)
     }
 
     /// Applies a batch. If the state machine panics, it is loaded again from its rows, and the
@@ -255,6 +268,7 @@ impl<M: Machine> Applier for AppliedState<M> {
             },
         };
         self.record_feature_level(host.feature_level())?;
+        self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
         if batch.is_some() {
             *self.time_updated.lock() = Instant::now();
         }
@@ -303,6 +317,7 @@ impl<M: Machine> Applier for AppliedState<M> {
         self.reload(&mut host)?;
         *self.time_updated.lock() = Instant::now();
         self.record_feature_level(host.feature_level())?;
+        self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
         let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
         *self.position.lock() =
             Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
@@ -327,6 +342,11 @@ impl ApplyProgress {
     /// The shard's feature level.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Relaxed))
+    }
+
+    /// See [`Host::time_epoch`].
+    pub(crate) fn time_epoch(&self) -> u64 {
+        self.time_epoch.load(Ordering::Relaxed)
     }
 
     /// Stores a new feature level in the data directory, before rows of that level are written.

@@ -76,10 +76,11 @@ async fn timestamps_follow_the_clocks_of_the_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clocks_of_all_nodes_are_followed_when_they_are_set() {
+async fn clocks_of_all_nodes_are_followed_only_in_small_steps() {
     let cluster = Cluster::start(7, 3).await.expect("the cluster starts");
     // The jump, the time to wait, and the expected difference from true time.
-    for (by_ms, pause_s, expected_ms) in [(HOUR_MS, 3, HOUR_MS), (-2_000, 30, HOUR_MS - 2_000)] {
+    let steps = [(30_000, 3, 30_000), (-2_000, 30, 28_000), (HOUR_MS, 3, 28_000)];
+    for (by_ms, pause_s, expected_ms) in steps {
         error_ms(&cluster).await;
         (1..=3).for_each(|node| cluster.jump_clock(node, by_ms));
         sleep(Duration::from_secs(pause_s)).await;

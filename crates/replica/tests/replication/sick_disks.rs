@@ -40,9 +40,15 @@ async fn commits(cluster: &Cluster, through: u64) -> bool {
     cluster.propose(through, RequestId::NONE, &write(1, 1), HANDOVER_TIME).await.is_ok()
 }
 
+/// The nodes that leave their calls to one with a healthier disk.
 fn not_ready(cluster: &Cluster) -> Vec<u64> {
-    let is_not_ready = |node: &u64| shard(cluster, *node).status().not_ready_reason().is_some();
+    let is_not_ready = |node: &u64| shard(cluster, *node).status().health.has_healthier_peer;
     cluster.running().into_iter().filter(is_not_ready).collect()
+}
+
+fn unable_to_serve(cluster: &Cluster) -> Vec<u64> {
+    let cannot_serve = |node: &u64| !shard(cluster, *node).status().health.can_serve;
+    cluster.running().into_iter().filter(cannot_serve).collect()
 }
 
 fn repair(cluster: &Cluster, node: u64) {
@@ -184,7 +190,7 @@ async fn nodes_stay_ready_if_only_one_disk_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn isolated_node_is_not_ready_but_the_last_survivor_is() {
+async fn neither_an_isolated_node_nor_the_last_survivor_can_serve() {
     let (cluster, leader) = start(3).await;
     for isolated in [leader, leader % 3 + 1] {
         for other in (1..=3).filter(|other| *other != isolated) {
@@ -192,7 +198,7 @@ async fn isolated_node_is_not_ready_but_the_last_survivor_is() {
             cluster.network().block(other, isolated);
         }
         sleep(HANDOVER_TIME).await;
-        assert_eq!(not_ready(&cluster), [isolated]);
+        assert_eq!(unable_to_serve(&cluster), [isolated]);
         cluster.network().heal();
         sleep(HANDOVER_TIME).await;
     }
@@ -200,7 +206,7 @@ async fn isolated_node_is_not_ready_but_the_last_survivor_is() {
     cluster.kill(2).await;
     sleep(HANDOVER_TIME).await;
     assert!(shard(&cluster, 3).status().health.is_cut_off);
-    assert_eq!(not_ready(&cluster), [0; 0]);
+    assert_eq!(unable_to_serve(&cluster), [3]);
     stop(&cluster).await;
 }
 

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use tercet_machine::{
     Context, DenseKeyRange, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId,
-    StoreFailure, TimestampMs,
+    StoreFailure, TimeEvent, TimestampMs,
 };
 
 use crate::commands::command::{Command, NewMessage};
@@ -157,6 +157,7 @@ impl Machine for QueueMachine {
     type Reply = Reply;
 
     const DENSE_KEYS: Option<DenseKeyRange> = Some(keys::MESSAGES);
+    const CAN_SET_TIME_BACK: bool = true;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         load::load(rows)
@@ -258,6 +259,14 @@ impl Machine for QueueMachine {
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
         let items = work_finder::find_due_work(self, rows, now)?;
         Ok((!items.is_empty()).then_some(Command::Tick { items }))
+    }
+
+    fn handle_time_event(&mut self, context: &Context, event: TimeEvent, rows: &mut Rows) {
+        self.apply_time_event(context.now, event, rows);
+    }
+
+    fn is_held(&self) -> bool {
+        self.has_held_work()
     }
 
     fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {

@@ -106,9 +106,18 @@ impl HalfMessages {
         self.open.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    /// When the next half message is rolled back because it was not decided.
-    pub(crate) fn next_expiry(&self, retention_ms: u64) -> Option<TimestampMs> {
-        let oldest = self.by_sent.first().map(|(sent, _)| sent.plus(retention_ms));
+    /// When the oldest half message was sent.
+    pub(crate) fn oldest(&self) -> Option<TimestampMs> {
+        self.by_sent.first().map(|(sent, _)| *sent)
+    }
+
+    /// When the next half message is rolled back because it was not decided. `expiry` gives the end
+    /// of the retention for a time of sending.
+    pub(crate) fn next_expiry(
+        &self,
+        expiry: impl Fn(TimestampMs) -> TimestampMs,
+    ) -> Option<TimestampMs> {
+        let oldest = self.oldest().map(expiry);
         oldest.into_iter().chain(self.exhausted.first().map(|(deadline, _)| *deadline)).min()
     }
 
@@ -116,7 +125,7 @@ impl HalfMessages {
     /// then those that have outlived the retention.
     pub(crate) fn expired(
         &self,
-        retention_ms: u64,
+        expiry: impl Fn(TimestampMs) -> TimestampMs,
         now: TimestampMs,
     ) -> impl Iterator<Item = MessageId> {
         let is_unanswered =
@@ -126,8 +135,7 @@ impl HalfMessages {
             .iter()
             .take_while(move |(deadline, _)| *deadline <= now)
             .map(|(_, id)| *id);
-        let past_retention =
-            self.by_sent.iter().take_while(move |(sent, _)| sent.plus(retention_ms) <= now);
+        let past_retention = self.by_sent.iter().take_while(move |(sent, _)| expiry(*sent) <= now);
         let is_listed_as_unanswered =
             move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
         unanswered

@@ -238,6 +238,11 @@ impl Queue {
             let lane = self.get_or_create_lane_for(row);
             last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
         }
+        if let Some(set_back) = self.counters.misdated_delays
+            && set_back.due_times().contains(&last_due)
+        {
+            last_due = set_back.correct(last_due);
+        }
         (delay_ms > 0 || last_due.0 > 0).then(|| row.enqueued.plus(delay_ms).max(last_due))
     }
 

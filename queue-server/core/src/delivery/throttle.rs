@@ -262,6 +262,17 @@ impl Queue {
         if due.is_empty() { WorkOutcome::NotDue } else { WorkOutcome::Readied(self.id) }
     }
 
+    pub(crate) fn set_rate_windows_back(&mut self, set_back_ms: u64) {
+        for subject in self.throttle.windows.keys().copied().collect::<Vec<_>>() {
+            self.change_window(subject, |slots| {
+                for slot in slots {
+                    slot.first.0 = slot.first.0.saturating_sub(set_back_ms);
+                    slot.last.0 = slot.last.0.saturating_sub(set_back_ms);
+                }
+            });
+        }
+    }
+
     /// Removes up to `count` windows, because the queue is migrated or deleted.
     pub(crate) fn take_windows(&mut self, count: usize) -> Vec<RateWindow> {
         let taken: Vec<RateWindow> = self.throttle.windows.values().take(count).cloned().collect();

@@ -64,7 +64,7 @@ impl Queue {
     }
 
     fn is_half_expired(&self, half: &HalfMessage, now: TimestampMs) -> bool {
-        let is_past_retention = half.sent.plus(self.definition.attributes.retention_ms()) <= now;
+        let is_past_retention = self.expiry(half.sent) <= now;
         is_past_retention || (half.has_exhausted_checks && half.deadline <= now)
     }
 

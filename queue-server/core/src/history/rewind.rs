@@ -85,7 +85,7 @@ impl Queue {
         if !self.retained.contains(seq) {
             return WorkOutcome::NotDue;
         }
-        let is_expired = enqueued.plus(self.definition.attributes.rewind_ms()) <= now;
+        let is_expired = self.rewind_end(enqueued) <= now;
         let lane = lane_of(seq);
         if !is_expired && self.retained.first_from(lane, 0) != Some(seq) {
             return WorkOutcome::NotDue;

@@ -68,6 +68,9 @@ impl QueueMachine {
             }
             MigrationMessage::Controls { target, windows, schedules } => {
                 if self.incoming.contains_key(&target) {
+                    if schedules.iter().any(|schedule| schedule.is_held) {
+                        self.begin_hold(rows);
+                    }
                     self.change_queue(target, |queue| {
                         windows.into_iter().for_each(|window| queue.add_window(window));
                         schedules.into_iter().for_each(|it| queue.store_schedule(it, rows));

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{ShardId, TimestampMs};
+use tercet_machine::ShardId;
 
 use crate::limits::{
     MAX_DEAD_LETTER_AGE_S, MAX_DEAD_LETTER_LIMIT, MAX_DEDUP_WINDOW_S, MAX_DELAY_S,
@@ -278,12 +278,6 @@ impl Attributes {
         let policy =
             self.dead_letter.as_ref().filter(|policy| policy.count == DeadLetterCount::Age);
         policy.map(|policy| u64::from(policy.limit).saturating_mul(1_000))
-    }
-
-    /// Whether a message that became visible at `enqueued` is a dead letter at `now` because of its
-    /// age.
-    pub(crate) fn is_too_old(&self, enqueued: TimestampMs, now: TimestampMs) -> bool {
-        self.dead_letter_age_ms().is_some_and(|age_ms| enqueued.plus(age_ms) <= now)
     }
 
     /// How long acked messages are kept; 0: not at all. Units: milliseconds.

@@ -303,6 +303,13 @@ impl Lanes {
         }
     }
 
+    /// Call this before a delayed message gets an earlier time than `due`.
+    pub(crate) fn forget_last_due(&mut self, lane: u32, due: TimestampMs) {
+        if lane != DEFAULT_LANE && self.get(lane).is_some_and(|lane| lane.last_due == due) {
+            self.change(lane, |lane| lane.last_due = TimestampMs(0));
+        }
+    }
+
     /// Keeps a lane alive for a message that will be appended later.
     pub(crate) fn reserve(&mut self, lane: u32) {
         if lane != DEFAULT_LANE {

@@ -19,6 +19,7 @@ impl Queue {
         let can_forward =
             self.kind == QueueKind::Forwarded && self.has_transit_capacity(failure.is_some());
         let oldest = self.lanes.oldest().filter(|_| can_forward && self.lanes.has_ready())?;
+        let oldest = self.counters.set_back_to.map_or(oldest, |time| time.min(oldest));
         Some(failure.map_or(oldest, |failure| failure.retry))
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct MachineRow {
     /// The next block of message ids, see `id_pool`.
     pub(crate) next_block: u64,
     pub(crate) lane_limit: LaneLimit,
+    /// Messages from before this time do not expire, see `time_jumps`. Normally it is 0.
+    pub(crate) held_before: TimestampMs,
 }
 
 impl Tagged for MachineRow {}
@@ -94,6 +96,14 @@ pub(crate) struct CountersRow {
 
 impl Tagged for CountersRow {}
 
+/// The time was set back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct SetBack {
+    /// The wrong time.
+    pub(crate) from: TimestampMs,
+    pub(crate) by_ms: u64,
+}
+
 /// Counters over all lanes of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct QueueCounters {
@@ -117,6 +127,13 @@ pub(crate) struct QueueCounters {
     pub(crate) failing: Option<DeliveryFailure>,
     pub(crate) dedup_ids: DedupSummary,
     pub(crate) totals: QueueTotals,
+    /// A copy of [`MachineRow::held_before`].
+    pub(crate) held_before: TimestampMs,
+    /// The time was set back to this, and the queue has not been empty since. So its messages may
+    /// have times in the future.
+    pub(crate) set_back_to: Option<TimestampMs>,
+    /// The last set-back, until the delays that began at the wrong time are corrected.
+    pub(crate) misdated_delays: Option<SetBack>,
 }
 
 impl Default for QueueCounters {
@@ -132,6 +149,9 @@ impl Default for QueueCounters {
             failing: None,
             dedup_ids: DedupSummary::default(),
             totals: QueueTotals::default(),
+            held_before: TimestampMs(0),
+            set_back_to: None,
+            misdated_delays: None,
         }
     }
 }

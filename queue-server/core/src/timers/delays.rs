@@ -130,6 +130,16 @@ impl Queue {
         rows.delete(keys::delayed_by_id(self.id, row.id.0));
     }
 
+    /// Replaces a delayed message by one with another due time.
+    pub(crate) fn move_delayed(&mut self, old: &MessageRow, new: &MessageRow, rows: &mut Rows) {
+        self.delays.remove(old.enqueued);
+        self.delete_delayed_rows(self.counters.delay_generation, old, rows);
+        let lane = self.get_or_create_lane_for(old);
+        self.lanes.forget_last_due(lane, old.enqueued);
+        self.add_delayed(new, rows);
+        self.lanes.release_reservation(lane);
+    }
+
     /// Makes a delayed message visible at `now`. Returns its position.
     pub(crate) fn make_due(&mut self, row: &MessageRow, now: TimestampMs, rows: &mut Rows) -> u64 {
         self.delays.remove(row.enqueued);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tercet_machine::{Key, TimestampMs};
 
 use crate::limits::{
-    MAX_ERASED_EVENTS, MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES, MAX_REDRIVE_CANDIDATES,
-    MAX_TICK_DEDUP_IDS,
+    MAX_CORRECTED_DELAYS, MAX_ERASED_EVENTS, MAX_MIGRATION_DEDUP_IDS, MAX_MIGRATION_MESSAGES,
+    MAX_REDRIVE_CANDIDATES, MAX_TICK_DEDUP_IDS,
 };
 use crate::migration::batch::MigrationBatch;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
@@ -153,6 +153,16 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
+    /// The time was set back, and these delays began at the wrong time.
+    #[bilrost(tag(16), message)]
+    CorrectDelays {
+        /// The queue.
+        queue: QueueId,
+        /// As in `Delay`.
+        generation: u32,
+        /// The due time and the id of each message. If there is none, all are corrected.
+        delayed: Vec<(TimestampMs, MessageId)>,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
@@ -206,6 +216,7 @@ impl DueWork {
     pub(crate) const fn is_too_large(&self) -> bool {
         match self {
             Self::DedupPacks { packs, .. } => packs.len() > MAX_TICK_DEDUP_IDS,
+            Self::CorrectDelays { delayed, .. } => delayed.len() > MAX_CORRECTED_DELAYS,
             Self::Redrive { batch, .. } => batch.candidates.len() > MAX_REDRIVE_CANDIDATES,
             Self::Migrate { batch, .. } => {
                 batch.packs.len() > MAX_MIGRATION_DEDUP_IDS
@@ -231,6 +242,7 @@ impl DueWork {
             | Self::Redrive { .. }
             | Self::ResumeLanes { .. }
             | Self::RateSlots { .. }
+            | Self::CorrectDelays { .. }
             | Self::EndSubscription { .. }
             | Self::Migrate { .. } => None,
         }
@@ -252,6 +264,10 @@ impl DueWork {
             }
             Self::Delay { queue, generation, due, id } => {
                 prefetch.push(keys::delayed(*queue, *generation, *due, *id));
+            }
+            Self::CorrectDelays { queue, generation, delayed } => {
+                let key = |&(due, id)| keys::delayed(*queue, *generation, due, id);
+                prefetch.extend(delayed.iter().map(key));
             }
             Self::DedupPacks { queue, packs } => {
                 prefetch.extend(packs.iter().map(|pack| keys::dedup_pack(*queue, *pack)));

@@ -4,4 +4,5 @@ pub(crate) mod delays;
 pub(crate) mod due_work;
 pub(crate) mod schedules;
 pub(crate) mod tick;
+pub(crate) mod time_jumps;
 pub(crate) mod work_finder;

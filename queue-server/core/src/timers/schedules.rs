@@ -39,6 +39,12 @@ pub struct Schedule {
     pub last: Option<TimestampMs>,
     /// Rises whenever the schedule is replaced or has sent. The state machine sets it.
     pub revision: u64,
+    /// It was overdue after a jump of the time, and waits for an operator. The state machine sets
+    /// this.
+    pub is_held: bool,
+    /// The time was set back, so `next` is only when the real due time is computed again. The state
+    /// machine sets this.
+    pub skips_next: bool,
 }
 
 impl Tagged for Schedule {}
@@ -61,6 +67,10 @@ impl Schedule {
     #[must_use]
     pub fn split_body(&self) -> (Bytes, Vec<MessageAttribute>) {
         split_stored(self.body.clone(), self.attribute_bytes)
+    }
+
+    fn is_due(&self, now: TimestampMs) -> bool {
+        !self.is_held && self.next.is_some_and(|next| next <= now)
     }
 
     /// What it counts towards the metadata of its shard.
@@ -118,7 +128,7 @@ impl QueueMachine {
         let queues = self.queues.values().filter(|queue| !queue.schedules.is_empty());
         let named = queues.filter(|queue| self.queue_id(&queue.definition.name) == Some(queue.id));
         named.flat_map(move |queue| {
-            let due = queue.schedules.values().filter(move |it| it.next.is_some_and(|t| t <= now));
+            let due = queue.schedules.values().filter(move |schedule| schedule.is_due(now));
             due.map(|schedule| (queue.id, queue.definition.name.as_str(), schedule))
         })
     }
@@ -151,11 +161,14 @@ impl QueueMachine {
         self.check_metadata_capacity(old.map_or(0, Schedule::bytes), schedule.bytes())?;
         let has_same_times =
             |old: &&Schedule| (&old.cron, &old.time_zone) == (&schedule.cron, &schedule.time_zone);
-        let next = old.filter(has_same_times).map_or(schedule.next, |old| old.next);
+        let kept = old.filter(has_same_times);
+        let next = kept.map_or(schedule.next, |old| old.next);
+        let is_held = kept.is_some_and(|old| old.is_held);
+        let skips_next = kept.is_some_and(|old| old.skips_next);
         let last = old.and_then(|old| old.last);
         // A schedule that is deleted and created again does not repeat a revision.
         let revision = old.map_or(context.now.0, |old| old.revision.saturating_add(1));
-        let schedule = Schedule { next, last, revision, ..schedule };
+        let schedule = Schedule { next, last, revision, is_held, skips_next, ..schedule };
         self.change_queue(id, |queue| queue.store_schedule(schedule, rows));
         Ok(Reply::Done)
     }
@@ -170,14 +183,19 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         let queue = self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
         let is_due = |schedule: &&Schedule| {
-            let is_due = |due| due <= context.now && next.is_none_or(|next| due < next);
-            schedule.revision == revision && schedule.next.is_some_and(is_due)
+            schedule.revision == revision
+                && schedule.is_due(context.now)
+                && next.is_none_or(|next| schedule.next < Some(next))
         };
         let old = queue.schedules.get(&name).filter(is_due).cloned();
         let old = old.ok_or(Refusal::ScheduleNotDue)?;
-        let reply = self.send(context, id, None, vec![message], rows)?;
-        let schedule =
-            Schedule { next, last: old.next, revision: revision.saturating_add(1), ..old };
+        let (reply, last) = if old.skips_next {
+            (Reply::Done, old.last)
+        } else {
+            (self.send(context, id, None, vec![message], rows)?, old.next)
+        };
+        let revision = revision.saturating_add(1);
+        let schedule = Schedule { next, last, revision, skips_next: false, ..old };
         self.change_queue(id, |queue| queue.store_schedule(schedule, rows));
         Ok(reply)
     }

@@ -124,6 +124,9 @@ impl QueueMachine {
             (DueWork::RateSlots { queue }, _) => {
                 self.change_queue(queue, |queue| queue.end_due_slots(now))
             }
+            (DueWork::CorrectDelays { queue, generation, delayed }, _) => {
+                self.change_queue(queue, |it| it.correct_delays(generation, &delayed, now, rows))
+            }
             (DueWork::Redrive { .. }, _) | (_, None) => None,
         };
         outcome.unwrap_or(WorkOutcome::NotDue)
@@ -159,11 +162,10 @@ impl QueueMachine {
             ended.lease.attempts = ended.lease.attempts.fail();
         }
         let (seq, attempts, enqueued) = (ended.lease.seq, ended.lease.attempts, ended.row.enqueued);
-        let attributes = &queue.definition.attributes;
-        let expiry = enqueued.plus(attributes.retention_ms());
+        let expiry = queue.expiry(enqueued);
         let is_expired = queue.is_dropped(seq) || expiry <= now;
         let is_dead_letter = queue.moves_after_lease(&attempts, ended.lease.is_parked)
-            || attributes.is_too_old(enqueued, now);
+            || queue.is_too_old(enqueued, now);
         if ended.lease.is_in_transit && !is_expired {
             // The retention was extended while the message was in transit.
             let lease = Lease { deadline: expiry, ..ended.lease };
@@ -243,7 +245,7 @@ impl Queue {
         if !self.is_visible(seq) {
             return WorkOutcome::NotDue;
         }
-        let is_expired = enqueued.plus(self.definition.attributes.retention_ms()) <= now;
+        let is_expired = self.expiry(enqueued) <= now;
         let lane = lane_of(seq);
         if !is_expired && self.first_visible(lane, 0) != Some(seq) {
             return WorkOutcome::NotDue;

@@ -12,17 +12,20 @@ use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
 use crate::delivery::dedup_store::key_count;
 use crate::delivery::leases::Lease;
 use crate::limits::{
-    EVENT_RETENTION_MS, MAX_ERASED_EVENTS, MAX_TICK_BYTES, MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES,
-    MAX_TICK_EVENT_ERASES, MAX_TICK_MIGRATIONS, max_tick_forwards, max_tick_items,
+    EVENT_RETENTION_MS, MAX_CORRECTED_DELAYS, MAX_ERASED_EVENTS, MAX_TICK_BYTES,
+    MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES, MAX_TICK_MIGRATIONS,
+    max_tick_forwards, max_tick_items,
 };
 use crate::model::event::NewEvent;
 use crate::model::ids::{MessageId, QueueId};
+use crate::model::message::MessageRow;
 use crate::order::lanes::lane_of;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 use crate::storage::load::row_error;
 use crate::timers::due_work::{DedupLookup, DueWork};
+use crate::timers::time_jumps::has_misdated_delay;
 
 /// The most items that [`WorkFinder::expired_in_lane`] returns.
 const EXPIRY_ITEMS_PER_LANE: usize = 2;
@@ -53,6 +56,7 @@ pub(crate) fn find_due_work(
         finder.add_leases(queue)?;
         finder.add_rate_slots(queue);
         finder.add_delays(queue)?;
+        finder.add_misdated_delays(queue)?;
         finder.add_half_messages(queue);
         finder.add_lanes_to_resume(queue);
         finder.add_dead_letters_by_age(queue)?;
@@ -232,17 +236,45 @@ impl WorkFinder<'_> {
     }
 
     fn add_delays(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
-        if queue.delays.next_due().is_none_or(|next_due| next_due > self.now) {
+        // A message must not overtake one whose due time is still wrong.
+        let is_correcting = queue.counters.misdated_delays.is_some();
+        if is_correcting || queue.delays.next_due().is_none_or(|next_due| next_due > self.now) {
             return Ok(());
         }
         let generation = queue.counters.delay_generation;
         self.scan_delays(queue, (generation, generation.saturating_add(1)), self.now)
     }
 
+    fn add_misdated_delays(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
+        let is_correction = |item: &DueWork| matches!(item, DueWork::CorrectDelays { .. });
+        let Some(set_back) = queue.counters.misdated_delays else { return Ok(()) };
+        if self.free_items() == 0 || self.count_items(is_correction) > 0 {
+            return Ok(());
+        }
+        let generation = queue.counters.delay_generation;
+        let key_at = |due| keys::delayed(queue.id, generation, due, MessageId(0));
+        let from = key_at(*set_back.due_times().start());
+        let to = key_at(set_back.due_times().end().plus(1));
+        let mut failure = None;
+        let mut delayed = Vec::new();
+        self.rows.scan(&from, &to, &mut |key, value| {
+            match MessageRow::from_bytes(&Bytes::copy_from_slice(value)) {
+                Ok(row) if has_misdated_delay(&row, self.now) => {
+                    delayed.push((row.enqueued, row.id));
+                }
+                Ok(_) => {}
+                Err(error) => failure = Some(row_error(key, error)),
+            }
+            failure.is_none() && delayed.len() < MAX_CORRECTED_DELAYS
+        })?;
+        self.items.push(DueWork::CorrectDelays { queue: queue.id, generation, delayed });
+        failure.map_or(Ok(()), Err)
+    }
+
     fn add_expired(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let retention_ms = queue.definition.attributes.retention_ms();
         for (oldest, lane) in queue.lanes.by_age() {
-            if self.free_items() < EXPIRY_ITEMS_PER_LANE || oldest.plus(retention_ms) > self.now {
+            if self.free_items() < EXPIRY_ITEMS_PER_LANE || queue.expiry(oldest) > self.now {
                 break;
             }
             let items = self.expired_in_lane(
@@ -260,7 +292,7 @@ impl WorkFinder<'_> {
     fn add_expired_retained(&mut self, queue: &Queue) -> Result<(), StoreFailure> {
         let rewind_ms = queue.definition.attributes.rewind_ms();
         for (oldest, lane) in queue.retained.by_age() {
-            if self.free_items() < EXPIRY_ITEMS_PER_LANE || oldest.plus(rewind_ms) > self.now {
+            if self.free_items() < EXPIRY_ITEMS_PER_LANE || queue.rewind_end(oldest) > self.now {
                 break;
             }
             let items = self.expired_in_lane(
@@ -302,7 +334,7 @@ impl WorkFinder<'_> {
     /// Whether the message at `seq` was enqueued at least `age_ms` ago.
     fn is_older(&self, queue: &Queue, seq: u64, age_ms: u64) -> Result<bool, StoreFailure> {
         let row = self.machine.message(self.rows, queue.id, seq)?;
-        Ok(row.is_some_and(|row| row.enqueued.plus(age_ms) <= self.now))
+        Ok(row.is_some_and(|row| queue.time_of_age(row.enqueued, age_ms) <= self.now))
     }
 
     fn add_lanes_to_resume(&mut self, queue: &Queue) {
@@ -316,8 +348,7 @@ impl WorkFinder<'_> {
     }
 
     fn add_half_messages(&mut self, queue: &Queue) {
-        let expired =
-            queue.half_messages.expired(queue.definition.attributes.retention_ms(), self.now);
+        let expired = queue.half_messages.expired(|sent| queue.expiry(sent), self.now);
         let items = expired.map(|id| DueWork::HalfMessage { queue: queue.id, id });
         let max_items = self.free_items();
         self.items.extend(items.take(max_items));
@@ -332,7 +363,7 @@ impl WorkFinder<'_> {
         }
         let is_remote = self.has_remote_dead_letter_queue(queue);
         for (oldest, lane) in queue.lanes.by_age() {
-            if self.free_items() == 0 || oldest.plus(age_ms) > self.now {
+            if self.free_items() == 0 || queue.time_of_age(oldest, age_ms) > self.now {
                 break;
             }
             for seq in queue.index.list_ready(queue.visible_span(lane, 0), self.free_items()) {
@@ -487,18 +518,18 @@ impl Queue {
 
     /// When the next lease, delay, half message, retention or window ends.
     fn next_timer(&self) -> Option<TimestampMs> {
-        let attributes = &self.definition.attributes;
         let timers = [
             self.leases.first_deadline(),
             self.delays.next_due(),
             self.throttle.next_due(),
-            self.half_messages.next_expiry(attributes.retention_ms()),
+            self.half_messages.next_expiry(|sent| self.expiry(sent)),
+            self.counters.misdated_delays.map(|_| TimestampMs(0)),
             self.next_forward(),
             self.subscription_end(),
             self.lanes.has_lanes_to_resume().then_some(TimestampMs(0)),
-            self.lanes.oldest().map(|oldest| oldest.plus(attributes.retention_ms())),
+            self.lanes.oldest().map(|oldest| self.expiry(oldest)),
             self.next_dead_letter_by_age(),
-            self.retained.oldest().map(|oldest| oldest.plus(attributes.rewind_ms())),
+            self.retained.oldest().map(|oldest| self.rewind_end(oldest)),
             self.next_pack_end(),
         ];
         let is_live = !self.definition.is_deleted && !self.is_cut_over;

@@ -119,7 +119,7 @@ impl QueueMachine {
         let (now, WaitingMessage { seq, mut row, body }) = (context.now, message);
         let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
         let attributes = &queue.definition.attributes;
-        let is_due = attributes.is_too_old(row.enqueued, now)
+        let is_due = queue.is_too_old(row.enqueued, now)
             && queue.counters.age_retry_at <= now
             && queue.is_visible(seq);
         let Some(policy) = attributes.dead_letter.clone().filter(|_| is_due) else {
@@ -195,6 +195,6 @@ impl Queue {
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
         let oldest = self.lanes.oldest().filter(|_| !self.is_transit_full())?;
-        Some(oldest.plus(age_ms).max(self.counters.age_retry_at))
+        Some(self.time_of_age(oldest, age_ms).max(self.counters.age_retry_at))
     }
 }

@@ -60,8 +60,7 @@ impl QueueMachine {
             return WorkOutcome::NotDue;
         };
         let is_due = queue.next_forward().is_some_and(|due| due <= context.now);
-        let is_expired =
-            row.enqueued.plus(queue.definition.attributes.retention_ms()) <= context.now;
+        let is_expired = queue.expiry(row.enqueued) <= context.now;
         if !is_due || is_expired || !queue.is_visible(seq) || !queue.leads_its_group(seq) {
             return WorkOutcome::NotDue;
         }

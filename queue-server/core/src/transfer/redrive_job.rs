@@ -226,7 +226,7 @@ impl QueueMachine {
         Ok(Reply::Done)
     }
 
-    fn put_redrive(&mut self, id: QueueId, job: RedriveJob, rows: &mut Rows) {
+    pub(crate) fn put_redrive(&mut self, id: QueueId, job: RedriveJob, rows: &mut Rows) {
         rows.put(keys::redrive(id), job.to_bytes());
         self.redrives.insert(id, job);
     }

@@ -174,7 +174,7 @@ impl Queue {
             Some(lease) => lease,
             None => (self.take_without_delivery(seq)?, self.take_attempts(seq, rows)),
         };
-        let deadline = enqueued.plus(self.definition.attributes.retention_ms());
+        let deadline = self.expiry(enqueued);
         let lease =
             Lease { seq, deadline, attempts, length_ms: 0, is_parked: true, is_in_transit: true };
         self.start_lease(delivery, lease);

@@ -42,6 +42,7 @@ mod shard_transfers;
 mod sizes_and_shares;
 mod sns_subscriptions;
 mod test_shard;
+mod time_jumps;
 mod topic_refusals;
 mod topics;
 mod transactions;

@@ -26,6 +26,8 @@ pub(crate) fn schedule(name: &str) -> Schedule {
         next: Some(START.plus(PERIOD_MS)),
         last: None,
         revision: 0,
+        is_held: false,
+        skips_next: false,
     }
 }
 

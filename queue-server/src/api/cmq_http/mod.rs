@@ -32,6 +32,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, RunningCall, charge_response};
 use tercet_proto::traces;
+use tercet_replica::ClusterClock;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
@@ -140,7 +141,7 @@ impl CmqHttp {
         let caller = caller.map_err(authentication_error)?;
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
-        check_time(timestamp)?;
+        self.clock().check_signature_time(|now_s| check_time(timestamp, now_s))?;
         Ok((caller, RequestKey::new(id, &signature.unwrap_or_default(), timestamp)))
     }
 
@@ -151,25 +152,26 @@ impl CmqHttp {
         let encode_error = |error: CmqError| encode(Err(error), &request_id);
         let idempotency_key =
             request_key.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
-        let pending = match self.replay_cache.begin(request_key, now_s()) {
-            Replay::First(pending) => pending,
-            Replay::InProgress(receiver) => {
-                drop(pairs);
-                // Its headers and its connection's buffer stay in memory while it waits.
-                let Some(_permit) = self.budgets.requests(&caller).hold(body_bytes) else {
-                    return encode_error(codes::UNKNOWN.into());
-                };
-                let response = wait_for_response(receiver).await;
-                return response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()));
-            }
-            Replay::Answered(Some(response)) => return response,
-            Replay::Answered(None) => {
-                return encode_error(codes::SIGNATURE.because(ALREADY_ANSWERED));
-            }
-            Replay::TooMany => {
-                return encode_error(codes::THROTTLED.because("too many signed requests"));
-            }
-        };
+        let pending =
+            match self.replay_cache.begin(request_key, self.clock().earliest_signature_time_s()) {
+                Replay::First(pending) => pending,
+                Replay::InProgress(receiver) => {
+                    drop(pairs);
+                    // Its headers and its connection's buffer stay in memory while it waits.
+                    let Some(_permit) = self.budgets.requests(&caller).hold(body_bytes) else {
+                        return encode_error(codes::UNKNOWN.into());
+                    };
+                    let response = wait_for_response(receiver).await;
+                    return response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()));
+                }
+                Replay::Answered(Some(response)) => return response,
+                Replay::Answered(None) => {
+                    return encode_error(codes::SIGNATURE.because(ALREADY_ANSWERED));
+                }
+                Replay::TooMany => {
+                    return encode_error(codes::THROTTLED.because("too many signed requests"));
+                }
+            };
         // Only new requests are throttled, because that error means that nothing was applied.
         let permit = match self.admit(&caller, action, body_bytes) {
             Ok(permit) => permit,
@@ -191,6 +193,10 @@ impl CmqHttp {
         let response = wait_for_response(receiver).await;
         drop(connection);
         response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()))
+    }
+
+    fn clock(&self) -> &ClusterClock {
+        self.cmq.service.node().replica().clock()
     }
 
     /// Counts a call against the load, the rate limit and the request budget of its key pair.
@@ -220,8 +226,7 @@ const ALREADY_ANSWERED: &str =
     "the request was answered before, or its outcome is unknown; sign it again";
 
 /// Refuses a request that was signed too long ago, or by a clock that differs too much.
-fn check_time(timestamp_s: u64) -> CmqResult<()> {
-    let now_s = now_s();
+fn check_time(timestamp_s: u64, now_s: u64) -> CmqResult<()> {
     let cause = format!(
         "Timestamp is {timestamp_s} and the server's clock {now_s}; they may differ by {MAX_CLOCK_SKEW_S} s"
     );
@@ -229,11 +234,6 @@ fn check_time(timestamp_s: u64) -> CmqResult<()> {
         now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S,
         codes::SIGNATURE.because(&cause),
     )
-}
-
-/// The node's clock, in Unix seconds.
-fn now_s() -> u64 {
-    tercet_replica::system_wall_nanos() / 1_000_000_000
 }
 
 /// Waits for the response to a running request. Returns `None` if the request ends without a

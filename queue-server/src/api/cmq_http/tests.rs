@@ -18,7 +18,7 @@ use tercet_queue_directory::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
-use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, now_s, response_body};
+use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, response_body};
 use crate::api::cmq::Cmq;
 use crate::api::http::HttpConnection;
 use crate::service::test_node::TestNode;
@@ -112,6 +112,10 @@ impl Api {
             self.call("AKIDx", &format!("Action=GetQueueAttributes&queueName={queue}")).await;
         answer["activeMsgNum"].as_u64().unwrap_or_else(|| panic!("{answer}"))
     }
+}
+
+fn now_s() -> u64 {
+    tercet_replica::system_wall_nanos() / 1_000_000_000
 }
 
 /// A nonce that no other request has, and the time.

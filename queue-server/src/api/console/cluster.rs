@@ -70,11 +70,11 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     snapshot
 }
 
-/// The current time of the directory shard, or the wall clock if the directory cannot be read.
+/// The current time of the directory shard, or the cluster time if the directory cannot be read.
 pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     let now = directory.and_then(|directory| directory.current_time().ok());
-    now.map_or_else(|| tercet_replica::system_wall_nanos() / 1_000_000, |now| now.0)
+    now.map_or_else(|| console.service.node().replica().clock().now_ms(), |now| now.0)
 }
 
 fn node_json(view: &NodeView) -> Value {

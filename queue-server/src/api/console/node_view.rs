@@ -112,6 +112,7 @@ mod tests {
     fn every_problem_of_a_cluster_is_reported() {
         let leader_view = || view(1, Ok(replica(Role::Leader, 3, "1", 1000)));
         let follower_view = |node| view(node, Ok(replica(Role::Follower, 3, "1", 1000)));
+        let behind = ShardStatus { behind: true, ..replica(Role::Follower, 3, "1", 997) };
         check(&[leader_view(), follower_view(2), follower_view(3)], "healthy", &[]);
         check(
             &[leader_view(), follower_view(2), view(3, Err("refused"))],
@@ -119,9 +120,9 @@ mod tests {
             &["node 3 is down: refused"],
         );
         check(
-            &[leader_view(), follower_view(2), view(3, Ok(replica(Role::Follower, 3, "1", 743)))],
+            &[leader_view(), follower_view(2), view(3, Ok(behind))],
             "degraded",
-            &["shard 1: node 3 is more than 256 entries behind"],
+            &["shard 1: node 3 is seconds behind the leader"],
         );
         check(
             &[leader_view(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],

@@ -97,6 +97,7 @@ static METHODS: &[Method] = &[
     method::<RemoveMemberRequest>(),
     method::<AddShardRequest>(),
     method::<DrainRequest>(),
+    method::<AcceptTimeRequest>(),
     method::<PauseWritesRequest>(),
     method::<ResumeWritesRequest>(),
 ];

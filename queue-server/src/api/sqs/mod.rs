@@ -377,7 +377,8 @@ impl Sqs {
         }
         let signature = claimed?;
         self.keys.check_id(signature.key_id).map_err(|_| self.unknown_key())?;
-        signature.check_claims(parts, tercet_replica::system_wall_nanos() / 1_000_000_000)?;
+        let clock = self.service.node().replica().clock();
+        clock.check_signature_time(|now_s| signature.check_claims(parts, now_s))?;
         Ok(Some(signature))
     }
 
@@ -385,8 +386,8 @@ impl Sqs {
     /// yet, and then returns 503, because SDKs retry after 503 but not after 403.
     fn unknown_key(&self) -> SqsError {
         let node = self.service.node();
-        let has_leader = node.directory().is_some_and(|directory| directory.leader().is_some());
-        if has_leader && node.not_ready_reasons().is_empty() {
+        let is_current = node.directory().is_some_and(|it| it.status().health.can_serve);
+        if is_current && node.not_ready_reasons().is_empty() {
             return SqsError::unknown_key();
         }
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")

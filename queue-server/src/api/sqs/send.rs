@@ -210,7 +210,7 @@ impl SqsCall<'_> {
         let reason = "DelaySeconds must be >= 0 and <= 900.";
         let delay_s = params.delay_seconds.within("DelaySeconds", 0..=MAX_DELAY_S, reason)?;
         let attributes = parse_attributes(params.message_attributes)?;
-        check_controls(&attributes, is_fifo(queue))?;
+        self.check_controls(&attributes, is_fifo(queue))?;
         let trace = parse_trace_header(params.message_system_attributes)?;
         let group =
             parse_token(&params.message_group_id, "MessageGroupId")?.unwrap_or_default().to_owned();
@@ -242,20 +242,24 @@ impl SqsCall<'_> {
         }
         Ok(ValidMessage { message, checksums })
     }
-}
 
-/// Checks the attributes `tercet.*`. The service does so too, but would refuse a whole batch.
-pub(super) fn check_controls(attributes: &[MessageAttribute], is_fifo: bool) -> SqsResult<()> {
-    let deliver_at =
-        MessageControls::parse(attributes, is_fifo).map_err(ServiceError::from)?.deliver_at.0;
-    if deliver_at > MAX_DELAY_MS
-        && deliver_at - MAX_DELAY_MS > tercet_replica::system_wall_nanos() / 1_000_000
-    {
-        return Err(SqsError::invalid(format!(
-            "the attribute {DELIVER_AT} is more than 400 days ahead"
-        )));
+    /// Checks the attributes `tercet.*`. The service does so too, but would refuse a whole batch.
+    pub(super) fn check_controls(
+        &self,
+        attributes: &[MessageAttribute],
+        is_fifo: bool,
+    ) -> SqsResult<()> {
+        let controls = MessageControls::parse(attributes, is_fifo).map_err(ServiceError::from)?;
+        let deliver_at = controls.deliver_at.0;
+        if deliver_at > MAX_DELAY_MS
+            && deliver_at - MAX_DELAY_MS > self.service.node().replica().clock().now_ms()
+        {
+            return Err(SqsError::invalid(format!(
+                "the attribute {DELIVER_AT} is more than 400 days ahead"
+            )));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn parse_body(body: String) -> SqsResult<Bytes> {

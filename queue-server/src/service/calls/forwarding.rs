@@ -33,6 +33,8 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same after [`LEADER_TIMEOUT`] is used up. So a call fails within five seconds.
+const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
 const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(100);
 /// A rewind takes several commands if the queue has very many lanes (its sub-queues by priority,
@@ -176,13 +178,10 @@ impl LeaderRequest for ShardRequest<'_> {
         Some(self.call.run_here(leader).await)
     }
 
-    fn message(&self, _: Duration) -> LeaderMessage {
+    fn message(&self, time_left: Duration) -> LeaderMessage {
+        let timeout = RESPONSE_TIMEOUT.min(time_left.saturating_add(LATE_RESPONSE_TIMEOUT));
         let call = encode_call(self.call, self.shard.id());
-        LeaderMessage::forwarded_call(
-            call,
-            RESPONSE_TIMEOUT + self.call.wait(),
-            DEPOSED_LEADER_GRACE,
-        )
+        LeaderMessage::forwarded_call(call, timeout + self.call.wait(), DEPOSED_LEADER_GRACE)
     }
 
     fn decode_response(&self, _: &Leader, answer: Bytes) -> ServiceResult<AnyReply> {

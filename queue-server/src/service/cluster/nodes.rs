@@ -17,7 +17,7 @@ use tercet_proto::outcome::Hint;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{Leader, MemberChange, MemberError, RaftGroup, ShardError};
+use tercet_replica::{AcceptedTime, Leader, MemberChange, MemberError, RaftGroup, ShardError};
 use tokio::time::timeout;
 
 use crate::service::QueueService;
@@ -290,6 +290,12 @@ impl QueueService {
     pub(in crate::service) async fn drain(&self, call: DrainRequest) -> ServiceResult<DrainReply> {
         self.node().replica().drain(call.drained).await.map_err(ServiceError::not_applied)?;
         Ok(DrainReply {})
+    }
+
+    pub(in crate::service) async fn accept_time(&self) -> ServiceResult<AcceptTimeReply> {
+        let accepted = self.node().replica().accept_time().await;
+        let AcceptedTime { former_ms, time_ms } = accepted.map_err(ServiceError::not_applied)?;
+        Ok(AcceptTimeReply { former_ms, time_ms })
     }
 
     fn member_error(&self, shard: ShardId, error: &MemberError) -> ServiceError {

@@ -122,6 +122,8 @@ impl QueueService {
             next: Some(next),
             last: None,
             revision: 0,
+            is_held: false,
+            skips_next: false,
         };
         let command = Command::PutSchedule { queue, schedule };
         command.check_sizes()?;

@@ -197,7 +197,7 @@ pub(crate) async fn sample_queues(node: Arc<Node>, data: PathBuf) {
     let stored = bytes.ok().and_then(|bytes| AllSeries::decode(bytes.as_slice()).ok());
     *node.samples.0.lock() = stored.unwrap_or_default();
     loop {
-        let now_ms = tercet_replica::system_wall_nanos() / 1_000_000;
+        let now_ms = node.replica().clock().now_ms();
         let at_s = (now_ms / 1_000 + 1).next_multiple_of(FINE_STEP);
         sleep(Duration::from_millis(at_s * 1_000 - now_ms)).await;
         let (node, path) = (Arc::clone(&node), path.clone());

@@ -5,11 +5,12 @@
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::members_server::Members;
 use tercet_proto::admin::v1::{
-    AddMemberReply, AddMemberRequest, AddShardReply, AddShardRequest, DrainReply, DrainRequest,
-    PromoteMemberReply, PromoteMemberRequest, RemoveMemberReply, RemoveMemberRequest,
+    AcceptTimeReply, AcceptTimeRequest, AddMemberReply, AddMemberRequest, AddShardReply,
+    AddShardRequest, DrainReply, DrainRequest, PromoteMemberReply, PromoteMemberRequest,
+    RemoveMemberReply, RemoveMemberRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
-use tercet_replica::{MemberChange, MemberError, RaftNode};
+use tercet_replica::{AcceptedTime, MemberChange, MemberError, RaftNode};
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
@@ -121,5 +122,14 @@ impl Members for ApiService {
             not_applied(&format!("cannot store the drain setting: {error}"), Hint::default())
         }))?;
         Ok(Response::new(DrainReply {}))
+    }
+
+    async fn accept_time(&self, request: Request<AcceptTimeRequest>) -> Reply<AcceptTimeReply> {
+        let replica = &self.app()?.replica;
+        let call = OperatorCall::begin(&request, "AcceptTime", String::new());
+        let accepted = replica.accept_time().await;
+        let AcceptedTime { former_ms, time_ms } = call
+            .finish(accepted.map_err(|error| not_applied(&error.to_string(), Hint::default())))?;
+        Ok(Response::new(AcceptTimeReply { former_ms, time_ms }))
     }
 }

@@ -113,6 +113,8 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
         next: Some(run.now),
         last: None,
         revision: 0,
+        is_held: false,
+        skips_next: false,
     };
     run.accept("manage", &Command::PutSchedule { queue: limited, schedule });
     Queues {

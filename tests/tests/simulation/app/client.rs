@@ -10,7 +10,7 @@ use tercet_machine::{Machine, RequestId, ShardId};
 use tercet_replica::ProposeError;
 
 use super::environment::Environment;
-use crate::harness::{ClusterHarness, NODES};
+use super::harness::{ClusterHarness, NODES};
 
 /// Timeout of one attempt.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);

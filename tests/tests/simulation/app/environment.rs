@@ -17,10 +17,10 @@ use tercet_machine::{ShardId, mix_bits};
 use tercet_replica::simulation::OutboxNetwork;
 use tokio::time::Instant;
 
+use super::harness::ClusterHarness;
 use super::history::AppHistory;
 use super::machines::{LedgerUnderTest, PacketsUnderTest};
 use super::queues::QueueCluster;
-use crate::harness::ClusterHarness;
 
 const MIN_SETS: u64 = 3;
 /// The number of sets rises with the seed, and begins again after this many seeds.

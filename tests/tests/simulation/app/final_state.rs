@@ -11,8 +11,8 @@ use tercet_machine::{LoadError, Machine, RowSource, ShardId};
 use tercet_replica::View;
 
 use super::environment::Environment;
+use super::harness::ClusterHarness;
 use super::notices::Home;
-use crate::harness::ClusterHarness;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const JOURNAL_PAGE_ENTRIES: usize = 1_000;

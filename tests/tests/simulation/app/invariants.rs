@@ -21,7 +21,8 @@ use super::history::{AppHistory, Posting};
 use super::ledger_workload::is_booked;
 use super::notices;
 use super::run::AppStats;
-use crate::invariants::summarize;
+
+const MAX_LISTED_VIOLATIONS: usize = 5;
 
 /// Checks all invariants. The error has one violation per line. Each line starts with a label such
 /// as "lost", on which the tests of planted bugs rely.
@@ -388,5 +389,13 @@ fn remainders_are_refunded_once(_: &AppHistory, final_state: &FinalState) -> Vec
             format!("refund: {key:?} of shard {} still holds {}", shard_id.0, row.balance)
         }));
     }
+    violations
+}
+
+/// Shortens the violations of one invariant to a few examples and a count.
+fn summarize(mut violations: Vec<String>) -> Vec<String> {
+    let omitted = violations.len().saturating_sub(MAX_LISTED_VIOLATIONS);
+    violations.truncate(MAX_LISTED_VIOLATIONS);
+    violations.extend((omitted > 0).then(|| format!("and {omitted} more")));
     violations
 }

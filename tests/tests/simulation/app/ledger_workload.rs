@@ -15,7 +15,7 @@ use tercet_machine::ShardId;
 
 use super::client::AppClient;
 use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, account};
-use crate::harness::NODES;
+use super::harness::NODES;
 
 /// An account that is never opened. Payments to it are reversed.
 const MISSING_ACCOUNT: u128 = 99;

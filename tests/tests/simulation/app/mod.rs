@@ -1,6 +1,6 @@
 //! Simulation of the payment app. It has three to eight sets, each with a ledger shard, a packet
-//! shard and its own queues. Each shard is a cluster (`environment`), and so is the queue. The faults
-//! are those of the queue simulation.
+//! shard and its own queues. Each shard is a cluster (`environment`), and so is the queue. The
+//! `nemesis` injects faults into them (`harness`).
 //!
 //! A red packet is money that a user splits into shares. Another user opens the packet and claims a
 //! share, and a credit pays that share into the user's account. Money that is unclaimed when the
@@ -14,13 +14,16 @@
 mod client;
 mod environment;
 mod final_state;
+mod harness;
 mod history;
 mod invariants;
 mod ledger_workload;
 mod machines;
+mod nemesis;
 mod notices;
 mod packet_workload;
 mod planted_bugs;
 mod queues;
-pub(crate) mod run;
+mod run;
+mod seeds;
 mod workers;

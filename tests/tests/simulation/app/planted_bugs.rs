@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use tercet_queue_core::Command;
+use tercet_queue_core::planted_bug::plant_bug;
 
 use super::environment::{Environment, SET_COUNTS};
+use super::harness::MEMBERS;
 use super::machines::{AppBug, plant};
-use super::run::{no_faults, run_seed};
-use crate::harness::MEMBERS;
-use crate::queue_machine::{self, QueueBug};
-use crate::run::in_simulated_time;
+use super::run::{in_simulated_time, no_faults, run_seed};
 
 /// A planted bug can keep work from finishing, so these runs give up early.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -64,12 +64,22 @@ detects! {
 
 #[test]
 fn detects_lost_queue_messages() {
-    let run_with_bug = |seed| {
-        queue_machine::plant(QueueBug::LosesSends);
-        let violations = in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, no_faults)).err();
-        queue_machine::plant(QueueBug::None);
-        violations
-    };
+    // Each test has a thread of its own.
+    plant_bug(|context, command, rows, apply| {
+        let purge = match command {
+            Command::Send { queue, .. } if context.index.0.is_multiple_of(3) => {
+                Some(Command::Purge { queue })
+            }
+            _ => None,
+        };
+        let reply = apply(command, rows);
+        if let Some(purge) = purge {
+            apply(purge, rows);
+        }
+        reply
+    });
+    let run_with_bug =
+        |seed| in_simulated_time(seed, run_seed(seed, SHORT_TIMEOUT, no_faults)).err();
     let violations =
         SEEDS.into_iter().find_map(run_with_bug).expect("the checker missed the lost messages");
     assert!(violations.lines().any(|line| line.starts_with("order")), "{violations}");

@@ -16,15 +16,15 @@ use parking_lot::Mutex;
 use redpacket_packets::SetId;
 use tercet_machine::ShardId;
 use tercet_queue_core::{
-    Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, Reply, SettleAction,
+    Attributes, Command, DeliveryNumber, MessageId, NewMessage, QueueId, QueueMachine, Reply,
+    SettleAction,
 };
 use tercet_replica::simulation::OutboxNetwork;
 
 use super::client::AppClient;
 use super::environment::Environment;
 use super::final_state;
-use crate::harness::ClusterHarness;
-use crate::queue_machine::{QueueUnderTest, has_ready};
+use super::harness::ClusterHarness;
 
 const SHARD: ShardId = ShardId(201);
 const LEASE_MS: u64 = 1_000;
@@ -40,7 +40,7 @@ pub(crate) enum WorkQueue {
 }
 
 pub(crate) struct QueueCluster {
-    pub(crate) harness: ClusterHarness<QueueUnderTest>,
+    pub(crate) harness: ClusterHarness<QueueMachine>,
     ids: Mutex<Vec<(WorkQueue, QueueId)>>,
 }
 
@@ -93,8 +93,7 @@ impl QueueCluster {
     pub(crate) async fn are_empty(&self) -> bool {
         let ids: Vec<QueueId> = self.ids.lock().iter().map(|(_, id)| *id).collect();
         let remaining = final_state::read_from_leader(&self.harness, |view| {
-            let status =
-                |id: &QueueId| view.machine.queues().status(*id).map(|status| status.counts);
+            let status = |id: &QueueId| view.machine.status(*id).map(|status| status.counts);
             let counts = ids.iter().filter_map(status);
             counts.map(|counts| counts.visible + counts.leased + counts.delayed).sum::<u64>()
         });
@@ -172,4 +171,12 @@ pub(crate) async fn ack(
         Some(Reply::Settled { .. }) | None => {}
         Some(other) => env.report(format!("queue: unexpected reply to an ack: {other:?}")),
     }
+}
+
+/// Whether any running replica has a message ready for delivery. The result may be stale.
+fn has_ready(harness: &ClusterHarness<QueueMachine>, queue: QueueId) -> bool {
+    let cluster = &harness.cluster;
+    let mut replicas = cluster.running().into_iter().filter_map(|node| cluster.shard(node));
+    replicas
+        .any(|replica| replica.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false))
 }

@@ -4,7 +4,6 @@
 //! healed, and the remaining work must finish in time (the liveness check). Finally the invariants
 //! are checked against the clients' history and the final state.
 
-use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ use tokio::time::Instant;
 
 use super::client::AppClient;
 use super::environment::{ACCOUNTS, CHAT, Environment, OWNER, account, users_of};
+use super::harness::MEMBERS;
+use super::nemesis::{FAULT_PHASE, QUIET_PHASE, inject_fault};
 use super::queues::QueueCluster;
 use super::{final_state, invariants, ledger_workload, packet_workload, workers};
-use crate::harness::MEMBERS;
-use crate::nemesis::{FAULT_PHASE, QUIET_PHASE, inject_fault};
 
 const PAYERS: u64 = 3;
 const OPENERS: u64 = 2;
@@ -42,17 +41,6 @@ pub(crate) struct AppStats {
     pub(crate) faults: u64,
     /// A hash that is equal for identical runs.
     pub(crate) fingerprint: u64,
-}
-
-impl AddAssign for AppStats {
-    fn add_assign(&mut self, other: Self) {
-        self.postings += other.postings;
-        self.packets += other.packets;
-        self.claims += other.claims;
-        self.unknown_outcomes += other.unknown_outcomes;
-        self.faults += other.faults;
-        self.fingerprint ^= other.fingerprint;
-    }
 }
 
 /// Injects faults into all clusters and loses outbox records between them.
@@ -198,4 +186,16 @@ async fn expect_done(env: &Environment, client: &mut AppClient, set: SetId, comm
     if reply != Some(Reply::Done) {
         env.report(format!("unexpected reply to {command:?}: {reply:?}"));
     }
+}
+
+/// Runs a future with paused time and a seeded scheduler.
+pub(crate) fn in_simulated_time<T>(seed: u64, run: impl Future<Output = T>) -> T {
+    let mut bytes = [0; 32];
+    bytes[..8].copy_from_slice(&seed.to_be_bytes());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .rng_seed(tokio::runtime::RngSeed::from_bytes(&bytes))
+        .build();
+    runtime.expect("a runtime starts").block_on(run)
 }

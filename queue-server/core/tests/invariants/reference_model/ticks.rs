@@ -59,7 +59,10 @@ impl Model {
                 queue.remove_unused_lanes();
                 queue.remove_floors();
             }
-            DueWork::Events { .. } | DueWork::DedupPacks { .. } | DueWork::RateSlots { .. } => {}
+            DueWork::Events { .. }
+            | DueWork::DedupPacks { .. }
+            | DueWork::RateSlots { .. }
+            | DueWork::CorrectDelays { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
             DueWork::Migrate { .. } | DueWork::ResumeLanes { .. } => {
                 panic!("these histories have no migrations")

@@ -134,7 +134,7 @@ impl SqsCall<'_> {
             }
         };
         let attributes = parse_attributes(params.message_attributes)?;
-        if let Err(error) = crate::api::sqs::send::check_controls(&attributes, is_fifo(topic)) {
+        if let Err(error) = self.check_controls(&attributes, is_fifo(topic)) {
             return Ok(Err(error));
         }
         let mut headers = BTreeMap::from_iter(self.trace_header(None)?);

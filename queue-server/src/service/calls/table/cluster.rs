@@ -179,6 +179,20 @@ impl ServiceOperation for DrainRequest {
     }
 }
 
+impl ServiceOperation for AcceptTimeRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(String::new()))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        context.service.accept_time().boxed()
+    }
+}
+
 impl ServiceOperation for PauseWritesRequest {
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, ALL)

@@ -1,0 +1,109 @@
+//! The list of everything that makes a cluster unhealthy.
+//!
+//! A text follows its subject, such as "node 2" or "shard 1:", and has the form "cause; next step".
+//! It has no figure that keeps changing, because it is also the label of an alert.
+
+use tercet_machine::FORMAT_VERSION;
+
+/// A reason why a cluster is not healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem<'a> {
+    // Of the cluster.
+    #[error("node has a shard; start the nodes")]
+    NoShards,
+    #[error("names are in use, so no queue or topic can be created; delete some")]
+    DirectoryFull,
+    #[error(
+        "nodes disagree on the time; correct their system clocks, and run: tercet cluster \
+         accept-time"
+    )]
+    TimesDiffer,
+
+    // Of a node.
+    #[error("is down: {reason}; start it, or replace it")]
+    Down { reason: &'a str },
+    #[error("has format version {0}, not {FORMAT_VERSION}; run the same build on all nodes")]
+    OtherFormat(u32),
+    #[error("the disk is slow; repair it, or raise --timer-scale on all nodes")]
+    DiskSlow,
+    #[error("the disk is nearly full; free or add space")]
+    DiskNearlyFull,
+    #[error("the disk hangs; repair it, or replace the node")]
+    DiskHanging,
+    #[error("reaches node {peer} only through another node; check the network between them")]
+    LinkRelayed { peer: &'a str },
+    #[error("cannot reach node {peer}; check the network between them")]
+    LinkBroken { peer: &'a str },
+    #[error(
+        "has a system clock that is far {direction} the cluster's time; correct the clock, or if \
+         it is right, run: tercet cluster accept-time"
+    )]
+    ClockOffset { direction: &'static str },
+    #[error(
+        "reaches no leader of the directory, so it serves the queues and keys that it knows, and \
+         learns of no revoked key; start a majority of shard 0, or check the network"
+    )]
+    DirectoryStale,
+
+    // Of a shard.
+    #[error("no leader; start or undrain a majority of its voters")]
+    NoLeader,
+    #[error("two leaders in term {term}: nodes {nodes}; stop one of them")]
+    TwoLeaders { term: u64, nodes: &'a str },
+    #[error("no majority can write to its disk; repair the disks")]
+    MajorityHanging,
+    #[error("no majority answers the leader; start its voters, or check the network")]
+    NoMajority,
+    #[error("writes wait, and none completes; check the disks and the network of its voters")]
+    WritesStalled,
+    #[error("sends are refused because disks are nearly full; free or add space")]
+    NoSpace,
+    #[error(
+        "the time has jumped ahead while no node was running, so old messages do not expire and \
+         overdue schedules wait; check the system clocks, and run: tercet cluster accept-time"
+    )]
+    ExpiryHeld,
+    #[error(
+        "its time is far ahead of the system clocks; check them, and run: tercet cluster \
+         accept-time"
+    )]
+    TimeAhead,
+    #[error(
+        "its time is far ahead of the system clocks, and runs a tenth slower until it is right; \
+         check the clocks"
+    )]
+    TimeSlowed,
+
+    // Of a replica.
+    #[error("has no replica; read its log")]
+    NoReplica,
+    #[error("has halted: {reason}; see \"Halted shards\" in docs/operate/troubleshoot.md")]
+    Halted { reason: &'a str },
+    #[error("is repairing its replica: {damage}; if this repeats, replace the disk")]
+    Repairing { damage: &'a str },
+    #[error("is read-only after a recovery; run: redpacket-app unlock")]
+    ReadOnly,
+    #[error("has stopped; read its log")]
+    Stopped,
+    #[error("does not follow the leader; check its network")]
+    NotFollowing,
+    #[error("applies no entries; check its disk")]
+    NotApplying,
+    #[error("is seconds behind the leader; if it stays behind, check its disk and its network")]
+    Behind,
+}
+
+impl Problem<'_> {
+    /// Whether some shard cannot commit, or refuses sends.
+    pub(crate) const fn is_outage(self) -> bool {
+        matches!(
+            self,
+            Self::NoShards
+                | Self::NoLeader
+                | Self::MajorityHanging
+                | Self::NoMajority
+                | Self::WritesStalled
+                | Self::NoSpace
+        )
+    }
+}

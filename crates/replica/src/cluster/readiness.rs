@@ -1,0 +1,123 @@
+//! Whether a load balancer should send requests to this node.
+//!
+//! A node is ready if it can serve some shard: it leads one, or reaches the leader of one. It is not
+//! ready while it starts, or while another node would serve better because this one is sick. The
+//! failure of one shard, or of the directory's majority, leaves the nodes ready for the other shards.
+//!
+//! The reasons are public, so they have no user data.
+
+use std::sync::atomic::Ordering;
+
+use tercet_machine::ShardId;
+
+use crate::limits::REJOIN_CHECK_TIMEOUT;
+use crate::node::RaftNode;
+use crate::shard::{Role, ShardStatus};
+
+impl RaftNode {
+    /// Why this node should get no requests. It is ready if the list is empty.
+    #[must_use]
+    pub fn not_ready_reasons(&self) -> Vec<String> {
+        let statuses = self.status();
+        let mut reasons: Vec<String> = statuses.iter().filter_map(replica_fault).collect();
+        if !self.was_ready.load(Ordering::Relaxed) {
+            reasons.extend(self.start_up_reasons(&statuses));
+        }
+        if reasons.is_empty() && !self.can_serve_any_shard(&statuses) {
+            reasons.push("this node reaches no shard that has a leader and a majority".to_owned());
+        }
+        self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
+        reasons
+    }
+
+    /// A rolling restart waits for readiness, so a replica must first catch up with its leader. One
+    /// that hears no leader is waited for only briefly.
+    fn start_up_reasons(&self, statuses: &[ShardStatus]) -> Vec<String> {
+        let count = self.shard_count();
+        if count == 0 {
+            return vec!["the directory lists no shards yet".to_owned()];
+        }
+        let is_early = self.uptime() < REJOIN_CHECK_TIMEOUT;
+        let mut reasons = Vec::new();
+        for id in (0..=count).map(ShardId) {
+            let reason = match statuses.iter().find(|status| status.shard == id) {
+                None if self.is_due(id) => "the replica is not open yet",
+                Some(status)
+                    if is_catching_up(status) && (is_early || !status.health.is_cut_off) =>
+                {
+                    "the replica has not caught up with a leader yet"
+                }
+                _ => continue,
+            };
+            reasons.push(format!("shard {}: {reason}", id.0));
+        }
+        reasons
+    }
+
+    /// Other nodes are asked only if no shard in which this one votes will do.
+    fn can_serve_any_shard(&self, statuses: &[ShardStatus]) -> bool {
+        let own: Vec<&ShardStatus> = statuses
+            .iter()
+            .filter(|it| it.shard != ShardId::DIRECTORY && it.voters.contains(&self.node()))
+            .collect();
+        let shards = (1..=self.shard_count()).map(ShardId);
+        let mut others = shards.filter(|shard| own.iter().all(|status| status.shard != *shard));
+        own.iter().any(|status| status.health.can_serve)
+            || others.any(|shard| self.shards.reaches_leader(shard))
+    }
+}
+
+fn is_catching_up(status: &ShardStatus) -> bool {
+    !status.health.has_caught_up && !status.is_non_member && status.halted.is_none()
+}
+
+/// What makes the node unfit although it may reach a leader.
+fn replica_fault(status: &ShardStatus) -> Option<String> {
+    // Every call needs this node's replica of the directory.
+    let is_directory = status.shard == ShardId::DIRECTORY;
+    let reason = if status.role == Role::Stopped {
+        "the replica has stopped"
+    } else if status.health.has_healthier_peer {
+        "the disk of this node hangs, is slow or is nearly full"
+    } else if is_directory && status.is_non_member {
+        "this node is not a member of the cluster"
+    } else if is_directory && status.halted.is_some() {
+        "the replica has halted"
+    } else if is_directory && status.health.is_behind && !status.health.is_stalled {
+        "the replica is behind"
+    } else {
+        return None;
+    };
+    Some(format!("shard {}: {reason}", status.shard.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_directory_and_the_disk_concern_the_whole_node() {
+        type Change = fn(&mut ShardStatus);
+        // The reason if the replica is that of the directory, and whether another shard has it too.
+        let table: [(Change, &str, bool); 9] = [
+            (|_| {}, "", true),
+            (|status| status.repairing = Some("damage".to_owned()), "", true),
+            (|status| status.health.is_cut_off = true, "", true),
+            (|status| status.health.lacks_space = true, "", true),
+            (|status| status.health.has_healthier_peer = true, "disk", true),
+            (|status| status.role = Role::Stopped, "stopped", true),
+            (|status| status.halted = Some("panic".to_owned()), "halted", false),
+            (|status| status.health.is_behind = true, "behind", false),
+            (|status| status.is_non_member = true, "not a member", false),
+        ];
+        for (change, reason, is_general) in table {
+            for (shard, expected) in [(0, reason), (1, if is_general { reason } else { "" })] {
+                let mut status = ShardStatus { shard: ShardId(shard), ..ShardStatus::default() };
+                change(&mut status);
+                let found = replica_fault(&status).unwrap_or_default();
+                assert!(found.contains(expected), "{status:?}: {found}");
+                assert_eq!(found.is_empty(), expected.is_empty(), "{status:?}: {found}");
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! An operator's decision that the system clocks are right; see [`crate::cluster_clock`].
+
+use futures::future::join_all;
+use tercet_machine::ShardId;
+
+use crate::cluster_clock::{ClockReport, are_far_apart};
+use crate::node::RaftNode;
+use crate::shard::exchange_clocks;
+
+/// The system clocks do not show what the time is. Nothing has changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "only {agreeing} of the {nodes} nodes answer and have the same time on their system clocks; \
+     start the others, or correct their clocks"
+)]
+pub struct ClocksDisagree {
+    /// The nodes whose clocks are near the median.
+    pub agreeing: usize,
+    /// The nodes of the cluster.
+    pub nodes: usize,
+}
+
+/// The result of [`RaftNode::accept_time`]. Both are milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcceptedTime {
+    /// The cluster time before.
+    pub former_ms: u64,
+    /// The cluster time now.
+    pub time_ms: u64,
+}
+
+impl RaftNode {
+    /// Makes the time of a majority of the system clocks the cluster time, even if it is earlier.
+    /// Each shard follows within seconds, and ends its hold on expiry. A node that is down follows
+    /// when it returns.
+    pub async fn accept_time(&self) -> Result<AcceptedTime, ClocksDisagree> {
+        let mut reports = self.exchange_clocks().await;
+        let own = self.clock().report();
+        reports.push(own);
+        reports.sort_by_key(|report| report.system_ms);
+        let time_ms = reports[reports.len() / 2].system_ms;
+        let agreeing = reports.iter().filter(|it| !are_far_apart(it.system_ms, time_ms)).count();
+        let nodes = self.nodes().len();
+        if agreeing <= nodes / 2 {
+            return Err(ClocksDisagree { agreeing, nodes });
+        }
+        self.clock().accept(time_ms, own.epoch);
+        tracing::warn!(former_ms = own.time_ms, time_ms, "an operator has accepted the time");
+        self.exchange_clocks().await;
+        Ok(AcceptedTime { former_ms: own.time_ms, time_ms })
+    }
+
+    /// Returns the reports of the other nodes that answer.
+    async fn exchange_clocks(&self) -> Vec<ClockReport> {
+        let mut peers = self.nodes();
+        peers.remove(&self.node());
+        let transport = &*self.shards.transport;
+        let exchanges = peers.iter().map(|(node, address)| {
+            transport.register_peer(*node, address);
+            exchange_clocks(transport, ShardId::DIRECTORY, address, self.clock())
+        });
+        join_all(exchanges).await.into_iter().flatten().collect()
+    }
+}

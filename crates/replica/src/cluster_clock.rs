@@ -1,0 +1,332 @@
+//! The cluster time: what a node takes for the true time. It is the node's system clock, unless that
+//! has made a large step.
+//!
+//! Nodes usually share one time server, so their system clocks fail together. A step of a month
+//! would expire every message. But a running node knows from its monotonic clock that no month has
+//! passed.
+//!
+//! ```text
+//!  the system clock steps by up to a minute   the cluster time follows
+//!  it steps further                           the cluster time does not; health reports the offset
+//!  the machine was suspended                  that is no step
+//!  a node starts                              it takes the time of a running node
+//!  all nodes start                            a majority of a shard's voters confirms the time
+//!  an operator accepts the system clocks      the time epoch rises, and all nodes take that time
+//! ```
+//! The time of each shard follows the cluster time of its voters; see [`crate::clock`].
+//!
+//! This is the only file that reads the system clock.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::time::{ClockId, clock_gettime};
+use tercet_machine::{ServerBug, Tagged};
+use tokio::time::Instant;
+
+use crate::limits::MAX_CLOCK_STEP_MS;
+
+/// Returns a time in milliseconds since the Unix epoch.
+pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The system clock of this computer.
+#[must_use]
+pub fn system_wall_clock() -> WallClock {
+    Arc::new(|| whole_ms(since_epoch()))
+}
+
+/// The system clock in nanoseconds since the Unix epoch, for traces.
+#[must_use]
+pub fn system_wall_nanos() -> u64 {
+    u64::try_from(since_epoch().as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// How long this machine has been suspended since its boot. The monotonic clock leaves that out.
+fn system_suspended_ms() -> u64 {
+    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
+    let awake = read(ClockId::Monotonic);
+    whole_ms(read(ClockId::Boottime).saturating_sub(awake))
+}
+
+/// Whether two times differ by more than a step that is followed.
+pub(crate) const fn are_far_apart(first_ms: u64, second_ms: u64) -> bool {
+    first_ms.abs_diff(second_ms) > MAX_CLOCK_STEP_MS
+}
+
+/// What nodes tell each other about their clocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct ClockReport {
+    /// The cluster time.
+    pub time_ms: u64,
+    pub system_ms: u64,
+    /// Rises each time that an operator accepts the system clocks.
+    pub epoch: u64,
+    /// A majority has agreed on this time. Until then it is only this node's system clock.
+    pub is_confirmed: bool,
+    /// For how long monotonic clocks have measured this time without a break, here and on the nodes
+    /// from which it was taken.
+    pub measured_ms: u64,
+    /// An operator has accepted this time, and some node has been running ever since.
+    pub is_accepted: bool,
+}
+
+impl ClockReport {
+    /// Whether a shard with this time epoch has yet to learn that the time was accepted. After a
+    /// restart of all nodes it never does, because their new time may be another wrong one.
+    pub(crate) const fn is_news_for(&self, shard_epoch: u64) -> bool {
+        self.is_accepted && self.epoch > shard_epoch
+    }
+}
+
+impl Tagged for ClockReport {
+    const IGNORES_UNKNOWN_FIELDS: bool = true;
+}
+
+struct State {
+    /// The last reading, and when it was made.
+    report: ClockReport,
+    read_at: Instant,
+    /// The part of the machine's suspended time that is counted already.
+    suspended_ms: u64,
+    follows_all_steps: bool,
+}
+
+impl State {
+    /// The cluster time is the system clock itself if that is near.
+    fn set_time(&mut self, time_ms: u64) {
+        let system_ms = self.report.system_ms;
+        let is_offset = are_far_apart(time_ms, system_ms) && !self.follows_all_steps;
+        self.report.time_ms = if is_offset { time_ms } else { system_ms };
+    }
+}
+
+/// The cluster time of one node.
+pub struct ClusterClock {
+    system: WallClock,
+    suspended_ms: Box<dyn Fn() -> u64 + Send + Sync>,
+    state: Mutex<State>,
+}
+
+impl ClusterClock {
+    pub(crate) fn new(system: WallClock) -> Self {
+        Self::with_suspended_time(system, Box::new(system_suspended_ms))
+    }
+
+    fn with_suspended_time(
+        system: WallClock,
+        suspended_ms: Box<dyn Fn() -> u64 + Send + Sync>,
+    ) -> Self {
+        let system_ms = system();
+        let state = State {
+            report: ClockReport { time_ms: system_ms, system_ms, ..ClockReport::default() },
+            read_at: Instant::now(),
+            suspended_ms: suspended_ms(),
+            follows_all_steps: ServerBug::FollowsClockSteps.is_planted(),
+        };
+        Self { system, suspended_ms, state: Mutex::new(state) }
+    }
+
+    /// Makes the cluster time the system clock, whatever that does. It is for a test server.
+    pub fn follow_all_steps(&self) {
+        self.state.lock().follows_all_steps = true;
+    }
+
+    pub(crate) fn follows_all_steps(&self) -> bool {
+        self.state.lock().follows_all_steps
+    }
+
+    /// The cluster time in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.read().report.time_ms
+    }
+
+    /// How far the system clock is ahead of the cluster time. It is 0, or more than a minute.
+    #[must_use]
+    pub fn system_offset_ms(&self) -> i64 {
+        let ClockReport { time_ms, system_ms, .. } = self.report();
+        system_ms.wrapping_sub(time_ms).cast_signed()
+    }
+
+    /// Checks the time of a client's signature. `check` gets the present time, in seconds since the
+    /// Unix epoch. After a large step a client may have either the cluster time or that of the system
+    /// clock, so one of them must pass. The error is that for the cluster time.
+    pub fn check_signature_time<E>(&self, check: impl Fn(u64) -> Result<(), E>) -> Result<(), E> {
+        let ClockReport { time_ms, system_ms, .. } = self.report();
+        check(time_ms / 1_000).or_else(|error| check(system_ms / 1_000).map_err(|_| error))
+    }
+
+    /// The earlier of the times that [`Self::check_signature_time`] tries.
+    #[must_use]
+    pub fn earliest_signature_time_s(&self) -> u64 {
+        let ClockReport { time_ms, system_ms, .. } = self.report();
+        time_ms.min(system_ms) / 1_000
+    }
+
+    pub(crate) fn report(&self) -> ClockReport {
+        self.read().report
+    }
+
+    /// Brings the state up to date.
+    fn read(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let last = state.report;
+        let system_ms = (self.system)();
+        let mut passed_ms = whole_ms(state.read_at.elapsed());
+        state.read_at += Duration::from_millis(passed_ms);
+        if are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms)) {
+            let suspended_ms = (self.suspended_ms)().max(state.suspended_ms);
+            passed_ms += suspended_ms - std::mem::replace(&mut state.suspended_ms, suspended_ms);
+        }
+        state.report.system_ms = system_ms;
+        state.report.measured_ms = last.measured_ms.saturating_add(passed_ms);
+        if !are_far_apart(system_ms, last.system_ms.saturating_add(passed_ms)) {
+            state.set_time(last.time_ms.saturating_add(system_ms).saturating_sub(last.system_ms));
+        } else if last.is_confirmed {
+            state.set_time(last.time_ms.saturating_add(passed_ms));
+            let time_ms = state.report.time_ms;
+            tracing::warn!(system_ms, time_ms, "the system clock has made a large step");
+        } else {
+            state.report.time_ms = system_ms;
+            state.report.measured_ms = 0;
+        }
+        state
+    }
+
+    /// Takes the time of a peer that knows better: it has a later epoch, or this node has just
+    /// started.
+    pub(crate) fn observe(&self, peer: ClockReport) {
+        self.observe_epoch(peer.epoch);
+        let mut state = self.read();
+        if state.report.is_confirmed || !peer.is_confirmed || peer.epoch < state.report.epoch {
+            return;
+        }
+        state.set_time(peer.time_ms);
+        state.report.is_confirmed = true;
+        state.report.measured_ms = peer.measured_ms;
+        state.report.is_accepted = peer.is_accepted;
+    }
+
+    /// Forgets the time if an operator has accepted another one since. Returns whether the time is
+    /// confirmed.
+    pub(crate) fn observe_epoch(&self, epoch: u64) -> bool {
+        let mut state = self.state.lock();
+        if epoch > state.report.epoch {
+            let system_ms = state.report.system_ms;
+            state.report =
+                ClockReport { time_ms: system_ms, system_ms, epoch, ..ClockReport::default() };
+        }
+        state.report.is_confirmed
+    }
+
+    /// Sets the time on which a majority has agreed, unless there is one already.
+    pub(crate) fn confirm(&self, time_ms: u64) {
+        let mut state = self.read();
+        if !std::mem::replace(&mut state.report.is_confirmed, true) {
+            state.set_time(time_ms);
+        }
+    }
+
+    /// Begins an epoch after `last_epoch`, with a time that an operator has accepted.
+    pub(crate) fn accept(&self, time_ms: u64, last_epoch: u64) {
+        let mut state = self.read();
+        state.set_time(time_ms);
+        state.report.epoch = state.report.epoch.max(last_epoch).saturating_add(1);
+        state.report.is_confirmed = true;
+        state.report.is_accepted = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+    use super::*;
+
+    const START_MS: u64 = 1_800_000_000_000;
+    const DAY_MS: i64 = 86_400_000;
+
+    /// A node on which no time passes by itself.
+    struct Node {
+        clock: ClusterClock,
+        error_ms: Arc<AtomicI64>,
+        suspended_ms: Arc<AtomicU64>,
+    }
+
+    impl Node {
+        fn start(error_ms: i64) -> Self {
+            let error_ms = Arc::new(AtomicI64::new(error_ms));
+            let suspended_ms = Arc::new(AtomicU64::new(0));
+            let error = Arc::clone(&error_ms);
+            let suspended = Arc::clone(&suspended_ms);
+            let clock = ClusterClock::with_suspended_time(
+                Arc::new(move || START_MS.saturating_add_signed(error.load(Ordering::Relaxed))),
+                Box::new(move || suspended.load(Ordering::Relaxed)),
+            );
+            Self { clock, error_ms, suspended_ms }
+        }
+
+        fn running() -> Self {
+            let node = Self::start(0);
+            node.clock.confirm(START_MS);
+            node
+        }
+
+        /// Sets the system clock, and returns how far the cluster time is from the start.
+        fn step_to(&self, error_ms: i64) -> i64 {
+            self.error_ms.store(error_ms, Ordering::Relaxed);
+            self.clock.now_ms().wrapping_sub(START_MS).cast_signed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_running_node_follows_only_small_steps() {
+        let node = Node::running();
+        for (error_ms, expected_ms) in
+            [(2_000, 2_000), (0, 0), (30 * DAY_MS, 0), (-DAY_MS, 0), (500, 500)]
+        {
+            assert_eq!(node.step_to(error_ms), expected_ms, "a step to {error_ms}");
+            assert_eq!(node.clock.system_offset_ms(), error_ms - expected_ms);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_suspension_is_no_step_and_excuses_no_later_one() {
+        let node = Node::running();
+        node.suspended_ms.store(DAY_MS.unsigned_abs(), Ordering::Relaxed);
+        assert_eq!(node.step_to(DAY_MS), DAY_MS);
+        assert_eq!(node.clock.report().measured_ms, DAY_MS.unsigned_abs());
+        assert_eq!(node.step_to(2 * DAY_MS), DAY_MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_test_server_follows_every_step() {
+        let node = Node::running();
+        node.clock.follow_all_steps();
+        assert_eq!([node.step_to(DAY_MS), node.step_to(-DAY_MS)], [DAY_MS, -DAY_MS]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_spreads_to_starting_nodes_and_from_later_epochs() {
+        let running = Node::running();
+        let starting = Node::start(DAY_MS);
+        running.clock.observe(starting.clock.report());
+        starting.clock.observe(running.clock.report());
+        assert_eq!([running.step_to(0), starting.step_to(DAY_MS)], [0, 0]);
+
+        let stale = running.clock.report();
+        starting.clock.accept(START_MS + DAY_MS.unsigned_abs(), 0);
+        starting.clock.observe(stale);
+        running.clock.observe(starting.clock.report());
+        assert_eq!([running.step_to(0), starting.step_to(DAY_MS)], [DAY_MS, DAY_MS]);
+    }
+}

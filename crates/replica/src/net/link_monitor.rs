@@ -1,0 +1,336 @@
+//! Finds a route that works for each link on which requests go unanswered.
+//!
+//! ```text
+//!  a request waits for a whole tick ─> probe the route ─ no answer soon ─> probe the other routes too
+//!                                           │                                  │              │
+//!                                      it answers: keep it        another one answers:    none does:
+//!                                                                      take that        the link is broken
+//! ```
+//! A link whose requests are answered is never probed, so this costs a healthy cluster nothing. A
+//! link that is relayed or broken is probed for as long as it is used.
+//!
+//! A probe opens a new connection, and is larger than a jumbo frame in both directions. So it also
+//! fails on a path that drops only large packets, where heartbeats still pass.
+//!
+//! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow on
+//! all routes keeps its connections.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, MaybeDone, join, maybe_done};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use tercet_machine::ServerBug;
+use tokio::time::{Instant, timeout};
+use tonic::transport::Channel;
+
+use super::link::{FurtherRelay, Link, Links, Route, Traffic};
+use super::transport::ConnectionClass;
+use super::wire::Frame;
+use super::wire::replication_client::ReplicationClient;
+use crate::rng;
+use crate::ticker::Ticker;
+
+static PROBE: [u8; 9_216] = [0; 9_216];
+/// A probe may take this many response timeouts.
+const PROBE_TIMEOUT_FACTOR: u32 = 3;
+/// The least time between the starts of two probes of a link.
+const PROBE_INTERVAL: Duration = Duration::from_millis(900);
+/// The relays that are tried at once.
+const MAX_RELAYS: usize = 8;
+/// A link becomes direct again after that route has answered this many probes in a row.
+const DIRECT_PROBES_TO_RETURN: u32 = 4;
+/// What is known about a link is forgotten when it has not been used for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(30);
+
+/// Notices when more requests of one class are unanswered than before. Some always are: long polls,
+/// and those whose callers have given up.
+#[derive(Clone, Copy, Default)]
+struct Backlog {
+    requests_at_last_tick: i64,
+    responses_at_last_tick: i64,
+    /// The unanswered requests that are no news.
+    known: i64,
+}
+
+impl Backlog {
+    /// Call this once in each tick. Returns whether a further request has waited for a whole tick,
+    /// and no other was answered in it. A peer that is only overloaded still answers some.
+    fn has_grown(&mut self, requests: i64, responses: i64) -> bool {
+        let overdue = std::mem::replace(&mut self.requests_at_last_tick, requests) - responses;
+        let is_silent = std::mem::replace(&mut self.responses_at_last_tick, responses) == responses;
+        let has_grown = is_silent && overdue > self.known;
+        self.known = if has_grown { overdue } else { self.known.min(requests - responses) };
+        has_grown
+    }
+}
+
+/// What the monitor knows about one link.
+struct Watched {
+    link: Arc<Link>,
+    backlogs: [Backlog; ConnectionClass::COUNT],
+    /// When this node, and when another node through it, has last needed the link.
+    used_at: Option<Instant>,
+    requested_at: Option<Instant>,
+    is_suspect: bool,
+    is_probing: bool,
+    probed_at: Option<Instant>,
+    /// The probes in a row that the direct route has answered while the link was relayed.
+    direct_successes: u32,
+}
+
+/// The result of probing one link.
+struct Finding {
+    link: Arc<Link>,
+    /// `None` if no route works.
+    route: Option<Route>,
+    /// It is known only for a relayed link.
+    is_direct_working: bool,
+}
+
+fn is_recent(time: Option<Instant>, limit: Duration) -> bool {
+    time.is_some_and(|time| time.elapsed() < limit)
+}
+
+impl Watched {
+    fn new(link: Arc<Link>) -> Self {
+        Self {
+            link,
+            backlogs: Default::default(),
+            used_at: None,
+            requested_at: None,
+            is_suspect: false,
+            is_probing: false,
+            probed_at: None,
+            direct_successes: 0,
+        }
+    }
+
+    fn observe_traffic(&mut self) {
+        let mut is_used = self.link.was_queried.swap(false, Ordering::Relaxed);
+        for (backlog, Traffic { requests, responses }) in
+            self.backlogs.iter_mut().zip(&self.link.traffic)
+        {
+            let responses = responses.load(Ordering::Relaxed);
+            let requests = requests.load(Ordering::Relaxed);
+            is_used |= requests != backlog.requests_at_last_tick;
+            self.is_suspect |= backlog.has_grown(requests, responses);
+        }
+        if is_used {
+            self.used_at = Some(Instant::now());
+        }
+        if self.link.was_requested.swap(false, Ordering::Relaxed) {
+            self.requested_at = Some(Instant::now());
+            self.is_suspect = true;
+        }
+    }
+
+    /// Call this once in each tick. Returns how to probe the link, if a probe is due.
+    fn next_probe(&mut self) -> Option<FurtherRelay> {
+        self.observe_traffic();
+        if self.is_probing || is_recent(self.probed_at, PROBE_INTERVAL) {
+            return None;
+        }
+        let is_used = is_recent(self.used_at, FORGET_AFTER);
+        if !is_used && !is_recent(self.requested_at, FORGET_AFTER) {
+            self.link.is_broken.store(false, Ordering::Relaxed);
+            self.set_route(Route::Direct);
+            return None;
+        }
+        if !std::mem::take(&mut self.is_suspect) && self.link.fault().is_none() {
+            return None;
+        }
+        self.is_probing = true;
+        self.probed_at = Some(Instant::now());
+        // Otherwise the nodes would ask each other about a dead one for ever.
+        Some(if is_used { FurtherRelay::Allowed } else { FurtherRelay::Forbidden })
+    }
+
+    fn record(&mut self, finding: Finding) {
+        self.is_probing = false;
+        self.direct_successes =
+            if finding.is_direct_working { self.direct_successes + 1 } else { 0 };
+        let was_broken = self.link.is_broken.swap(finding.route.is_none(), Ordering::Relaxed);
+        let node = self.link.node;
+        match finding.route {
+            None if !was_broken => tracing::warn!(node, "a node cannot be reached on any route"),
+            Some(_) if was_broken => tracing::info!(node, "a node can be reached again"),
+            _ => {}
+        }
+        let route = finding.route.filter(|_| self.direct_successes < DIRECT_PROBES_TO_RETURN);
+        self.set_route(route.unwrap_or_default());
+    }
+
+    fn set_route(&self, route: Route) {
+        if *self.link.route.borrow() == route {
+            return;
+        }
+        let node = self.link.node;
+        match route {
+            Route::Direct => tracing::info!(node, "connecting to a node directly again"),
+            Route::Relayed { node: relay, .. } => {
+                tracing::warn!(node, relay, "a node is reached only through another one");
+            }
+        }
+        self.link.route.send_replace(route);
+    }
+}
+
+/// Runs until `links` is dropped.
+pub(crate) async fn monitor_links(links: Weak<Links>, ticker: Ticker) {
+    let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
+    let mut probes: FuturesUnordered<BoxFuture<'static, Finding>> = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            () = ticker.tick() => {}
+            Some(finding) = probes.next() => {
+                let state = watched.get_mut(&finding.link.address);
+                if let Some(state) = state.filter(|state| Arc::ptr_eq(&state.link, &finding.link)) {
+                    state.record(finding);
+                }
+                continue;
+            }
+        }
+        let Some(links) = links.upgrade() else { return };
+        for link in links.all().into_iter().filter(|link| link.node.is_some()) {
+            if watched.get(&link.address).is_none_or(|state| !Arc::ptr_eq(&state.link, &link)) {
+                watched.insert(link.address.clone(), Watched::new(link));
+            }
+        }
+        for state in watched.values_mut() {
+            if let Some(further_relay) = state.next_probe() {
+                let link = Arc::clone(&state.link);
+                probes
+                    .push(Prober { links: Arc::clone(&links), link, further_relay }.run().boxed());
+            }
+        }
+    }
+}
+
+/// Probes the routes of one link.
+struct Prober {
+    links: Arc<Links>,
+    link: Arc<Link>,
+    further_relay: FurtherRelay,
+}
+
+impl Prober {
+    async fn run(self) -> Finding {
+        let current = self.link.route.borrow().clone();
+        let is_relayed = current != Route::Direct;
+        // If the direct route is still broken, the result of the other probes must not wait for it.
+        let direct = async {
+            is_relayed && timeout(PROBE_INTERVAL, self.probe(Route::Direct)).await == Ok(true)
+        };
+        let (route, is_direct_working) = join(self.find_usable_route(current), direct).await;
+        Finding { link: self.link, route, is_direct_working }
+    }
+
+    /// If no new connection can be opened, as without DNS, an open one may still work.
+    async fn find_usable_route(&self, current: Route) -> Option<Route> {
+        let open = self.link.channels.lock().get(&ConnectionClass::ForwardedCall).cloned();
+        let mut fallback = pin!(maybe_done(self.probe_channel(open)));
+        let mut search = pin!(self.find_route(current.clone()));
+        let found = tokio::select! {
+            biased;
+            found = &mut search => found,
+            () = &mut fallback => search.await,
+        };
+        if found.is_some() {
+            return found;
+        }
+        fallback.as_mut().await;
+        matches!(*fallback, MaybeDone::Done(true)).then_some(current)
+    }
+
+    /// The `current` route has a head start, and some more time after another one has answered.
+    async fn find_route(&self, current: Route) -> Option<Route> {
+        let head_start = self.links.timers.response_timeout() / 2;
+        let mut incumbent = pin!(maybe_done(self.probe(current.clone())));
+        let has_answered = |probe: &MaybeDone<_>| matches!(probe, MaybeDone::Done(true));
+        // The result is read from `incumbent`.
+        let _ = timeout(head_start, &mut incumbent).await;
+        if has_answered(&incumbent) {
+            return Some(current);
+        }
+        let other = tokio::select! {
+            biased;
+            true = async { incumbent.as_mut().await; has_answered(&incumbent) } => None,
+            other = self.find_other_route(&current) => other,
+        };
+        if other.is_some() {
+            let _ = timeout(head_start / 2, &mut incumbent).await;
+        } else {
+            incumbent.as_mut().await;
+        }
+        if has_answered(&incumbent) { Some(current) } else { other }
+    }
+
+    /// The first to answer of the direct route and of some relays.
+    async fn find_other_route(&self, current: &Route) -> Option<Route> {
+        let mut peers: Vec<(u64, String)> = self.links.peers().into_iter().collect();
+        peers.retain(|(_, address)| *address != self.link.address);
+        if ServerBug::UsesNoRelays.is_planted() {
+            peers.clear();
+        }
+        peers.sort_by_cached_key(|_| rng::random_u64());
+        let relays = peers.into_iter().map(|(node, address)| Route::Relayed { node, address });
+        let routes = [Route::Direct].into_iter().chain(relays.take(MAX_RELAYS));
+        let mut probes = FuturesUnordered::new();
+        for route in routes.filter(|route| route != current) {
+            probes.push(async move { self.probe(route.clone()).await.then_some(route) });
+        }
+        while let Some(result) = probes.next().await {
+            if result.is_some() {
+                return result;
+            }
+        }
+        None
+    }
+
+    /// Whether a node of this cluster answers on a new connection.
+    fn probe(&self, route: Route) -> BoxFuture<'static, bool> {
+        self.probe_channel(self.links.channel_on(&self.link, route, self.further_relay).ok())
+    }
+
+    fn probe_channel(&self, channel: Option<Channel>) -> BoxFuture<'static, bool> {
+        let cluster_epoch = self.links.epoch_guard.own().number();
+        let frame = Frame { data: Bytes::from_static(&PROBE), cluster_epoch, ..Frame::default() };
+        let time_limit = self.links.timers.response_timeout() * PROBE_TIMEOUT_FACTOR;
+        Box::pin(async move {
+            let Some(channel) = channel else { return false };
+            let mut client = ReplicationClient::new(channel);
+            matches!(timeout(time_limit, client.probe(frame)).await, Ok(Ok(_)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_further_request_that_waits_for_a_whole_tick_is_news() {
+        // The requests and the responses so far, at successive ticks.
+        let ticks = [
+            ((5, 3), false, "they have just been sent"),
+            ((9, 7), false, "the earlier ones are answered"),
+            ((9, 8), false, "one has waited, but the peer answers"),
+            ((9, 8), true, "now it does not"),
+            ((9, 8), false, "it may be a long poll"),
+            ((20, 19), false, "others pass it"),
+            ((20, 20), false, "it is answered"),
+            ((21, 20), false, "a new one is sent"),
+            ((21, 20), true, "and waits"),
+        ];
+        let mut backlog = Backlog::default();
+        for ((requests, responses), expected, why) in ticks {
+            assert_eq!(backlog.has_grown(requests, responses), expected, "{why}");
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The nemesis, as in Jepsen: it injects and heals random faults.
+
+use std::time::Duration;
+
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{random, random_range};
+use tercet_replica::simulation::DiskFault;
+use tercet_runtime::simulation::{LinkEffect, LinkFault, Packets};
+use tokio::time::sleep;
+
+use super::admin::ClusterStatus;
+use super::cluster::{CLIENT_HOST, GRPC_PORT, Stop, host_of};
+use super::plan::Plan;
+use super::run::Run;
+use super::system_calls::now;
+
+const MINUTE_MS: i64 = 60_000;
+pub(crate) const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
+/// What fits into one packet of a link with too small an MTU.
+const SMALL_PACKET_BYTES: usize = 1_400;
+
+/// What a plan can choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    Crash,
+    Restart,
+    Pause,
+    BrokenLink,
+    BlockedPort,
+    LargePackets,
+    Partition,
+    SlowLinks,
+    SickDisk,
+    FailingDisk,
+    WrongClock,
+    /// The clocks of a majority are wrong in the same way.
+    BadTimeServer,
+    /// All machines, also that of the clients, start again with clocks that are far ahead.
+    LateStart,
+}
+
+impl FaultKind {
+    pub(crate) const ALL: [Self; 13] = [
+        Self::Crash,
+        Self::Restart,
+        Self::Pause,
+        Self::BrokenLink,
+        Self::BlockedPort,
+        Self::LargePackets,
+        Self::Partition,
+        Self::SlowLinks,
+        Self::SickDisk,
+        Self::FailingDisk,
+        Self::WrongClock,
+        Self::BadTimeServer,
+        Self::LateStart,
+    ];
+}
+
+/// A fault, for as long as it lasts.
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    Down {
+        nodes: Vec<u64>,
+        stop: Stop,
+    },
+    Paused {
+        node: u64,
+    },
+    Links(Links),
+    /// No machine reaches this one, not even that of the clients.
+    Unplugged {
+        node: u64,
+    },
+    Disk {
+        node: u64,
+        fault: DiskFault,
+    },
+    Clocks {
+        nodes: Vec<u64>,
+        offset_ms: i64,
+    },
+    LateStart {
+        offset_ms: i64,
+    },
+}
+
+/// A fault of the links from some nodes to others.
+#[derive(Clone, Debug)]
+pub(crate) struct Links {
+    from: Vec<u64>,
+    to: Vec<u64>,
+    is_mutual: bool,
+    packets: Packets,
+    effect: LinkEffect,
+}
+
+impl Links {
+    fn dropped(from: Vec<u64>, to: Vec<u64>) -> Self {
+        Self { from, to, is_mutual: random(), packets: Packets::All, effect: LinkEffect::Drop }
+    }
+
+    pub(crate) fn cut(from: Vec<u64>, to: Vec<u64>) -> Self {
+        Self { is_mutual: true, ..Self::dropped(from, to) }
+    }
+
+    pub(crate) fn blocked_port(from: Vec<u64>, to: u64, effect: LinkEffect) -> Self {
+        Self { from, to: vec![to], is_mutual: false, packets: Packets::ToPort(GRPC_PORT), effect }
+    }
+
+    pub(crate) fn throttled(from: Vec<u64>, to: Vec<u64>) -> Self {
+        Self { effect: LinkEffect::Throttle(100_000), ..Self::cut(from, to) }
+    }
+
+    fn affects(&self, from: u64, to: u64) -> bool {
+        let is_listed = |from, to| self.from.contains(&from) && self.to.contains(&to);
+        is_listed(from, to) || (self.is_mutual && is_listed(to, from))
+    }
+}
+
+/// The faults that exist at one time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Faults(Vec<Fault>);
+
+impl Faults {
+    fn is_down(&self, node: u64) -> bool {
+        self.0
+            .iter()
+            .any(|fault| matches!(fault, Fault::Down { nodes, .. } if nodes.contains(&node)))
+    }
+
+    fn is_paused(&self, node: u64) -> bool {
+        self.0.iter().any(|fault| matches!(fault, Fault::Paused { node: it } if *it == node))
+    }
+
+    fn is_unplugged(&self, node: u64) -> bool {
+        self.0.iter().any(|fault| matches!(fault, Fault::Unplugged { node: it } if *it == node))
+    }
+
+    fn disk_fault(&self, node: u64) -> Option<DiskFault> {
+        self.0.iter().find_map(|fault| match fault {
+            Fault::Disk { node: it, fault } if *it == node => Some(*fault),
+            _ => None,
+        })
+    }
+
+    /// How far the clocks of the clients, and of all nodes, are ahead.
+    fn common_offset_ms(&self) -> Option<i64> {
+        self.0.iter().find_map(|fault| match fault {
+            Fault::LateStart { offset_ms } => Some(*offset_ms),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn has_other_time_than_clients(&self) -> bool {
+        self.0.iter().any(|fault| matches!(fault, Fault::Clocks { .. }))
+    }
+
+    fn clock_offset_ms(&self, node: u64) -> i64 {
+        let offset_ms = self.0.iter().find_map(|fault| match fault {
+            Fault::Clocks { nodes, offset_ms } if nodes.contains(&node) => Some(*offset_ms),
+            _ => None,
+        });
+        offset_ms.or_else(|| self.common_offset_ms()).unwrap_or(0)
+    }
+
+    fn links(&self, from: u64, to: u64) -> impl Iterator<Item = &Links> {
+        self.0.iter().filter_map(move |fault| match fault {
+            Fault::Links(links) if links.affects(from, to) => Some(links),
+            _ => None,
+        })
+    }
+
+    /// Whether clients can expect answers from the node.
+    pub(crate) fn is_answering(&self, node: u64) -> bool {
+        !self.is_down(node) && !self.is_paused(node) && !self.is_unplugged(node)
+    }
+
+    /// Whether nothing is wrong with the node, apart from its clock and its links.
+    pub(crate) fn is_healthy(&self, node: u64) -> bool {
+        self.is_answering(node) && self.disk_fault(node).is_none()
+    }
+
+    /// Whether the link between two nodes has no fault in either direction.
+    pub(crate) fn are_linked(&self, first: u64, second: u64) -> bool {
+        self.links(first, second).chain(self.links(second, first)).next().is_none()
+    }
+
+    fn link_faults(&self, plan: &Plan) -> Vec<LinkFault> {
+        let mut faults = Vec::new();
+        for node in plan.node_ids() {
+            let from = host_of(node);
+            let peers = plan.node_ids().filter(|peer| *peer != node);
+            for peer in peers.clone() {
+                faults.extend(self.links(node, peer).map(|&Links { packets, effect, .. }| {
+                    LinkFault { from, to: host_of(peer), packets, effect }
+                }));
+            }
+            if self.is_unplugged(node) {
+                for to in peers.map(host_of).chain([CLIENT_HOST]) {
+                    let fault =
+                        LinkFault { from, to, packets: Packets::All, effect: LinkEffect::Drop };
+                    faults.extend([fault, LinkFault { from: to, to: from, ..fault }]);
+                }
+            }
+        }
+        faults
+    }
+
+    /// Makes these the faults of the cluster.
+    pub(crate) fn apply(&self, run: &Run) {
+        run.network.set_faults(self.link_faults(&run.plan));
+        run.clients.host().set_clock_offset_ms(self.common_offset_ms().unwrap_or(0));
+        for machine in run.machines() {
+            machine.set_enabled(!self.is_down(machine.node));
+            machine.set_paused(self.is_paused(machine.node));
+            machine.set_disk_fault(self.disk_fault(machine.node));
+            machine.set_clock_offset_ms(self.clock_offset_ms(machine.node));
+        }
+    }
+
+    /// Adds a fault. It takes effect with [`Self::apply`].
+    pub(crate) fn inject(&mut self, run: &Run, fault: Fault) {
+        // Two wrong clocks could form a majority by a small amount, which no node can notice.
+        let is_of_clocks =
+            |fault: &Fault| matches!(fault, Fault::Clocks { .. } | Fault::LateStart { .. });
+        if is_of_clocks(&fault) && self.0.iter().any(is_of_clocks) {
+            return;
+        }
+        run.log(format!("inject {fault:?}"));
+        if let Fault::Down { nodes, stop } = &fault {
+            nodes.iter().for_each(|node| run.machine(*node).stop(*stop));
+        }
+        if matches!(fault, Fault::LateStart { .. }) {
+            run.machines().iter().for_each(|machine| machine.stop(Stop::PowerFailure));
+        }
+        self.0.push(fault);
+    }
+}
+
+/// Injects and heals faults until the end of the plan's fault phase. Returns those that are left.
+pub(crate) async fn inject_faults(run: &Run) -> Faults {
+    let end = now() + run.plan.fault_phase;
+    let mut faults = Faults::default();
+    while now() < end {
+        let is_long = rand::random_ratio(1, 4);
+        sleep(Duration::from_millis(random_range(if is_long { 2_000..6_000 } else { 50..1_000 })))
+            .await;
+        if random_range(0..=run.plan.max_faults) < faults.0.len() {
+            let healed = faults.0.remove(random_range(0..faults.0.len()));
+            run.log(format!("heal {healed:?}"));
+        } else if faults.0.len() < run.plan.max_faults
+            && let Some(kind) = run.plan.faults.choose(&mut rand::rng())
+        {
+            let node = choose_victim(&run.plan).await;
+            faults.inject(run, random_fault(&run.plan, *kind, node));
+        }
+        faults.apply(run);
+    }
+    // A run that freezes no fault would demand no progress during one.
+    if let Some(kind) = run.plan.faults.choose(&mut rand::rng()).filter(|_| faults.0.is_empty()) {
+        let node = choose_victim(&run.plan).await;
+        faults.inject(run, random_fault(&run.plan, *kind, node));
+        faults.apply(run);
+    }
+    faults
+}
+
+fn one_of<T: Copy>(choices: &[T]) -> T {
+    *choices.choose(&mut rand::rng()).expect("there is a choice")
+}
+
+/// Between `min` and all of the nodes.
+fn some_nodes(plan: &Plan, min: u64) -> Vec<u64> {
+    let count = usize::try_from(random_range(min..=plan.nodes)).expect("a small number");
+    plan.node_ids().choose_multiple(&mut rand::rng(), count)
+}
+
+fn all_but(plan: &Plan, nodes: &[u64]) -> Vec<u64> {
+    plan.node_ids().filter(|node| !nodes.contains(node)).collect()
+}
+
+/// Most faults matter most at a leader, so half of them hit one.
+async fn choose_victim(plan: &Plan) -> u64 {
+    let shard = random_range(0..=plan.shards);
+    let status = if random() { Some(ClusterStatus::read(plan).await) } else { None };
+    let leader = status.as_ref().and_then(|status| status.leader(shard));
+    leader.map_or_else(|| random_range(1..=plan.nodes), |(node, _)| node)
+}
+
+fn random_fault(plan: &Plan, kind: FaultKind, node: u64) -> Fault {
+    let others = all_but(plan, &[node]);
+    let peers = if random() { vec![one_of(&others)] } else { others.clone() };
+    let zone = plan.node_ids().filter(|it| plan.zone_of(*it) == plan.zone_of(node)).collect();
+    let group = match random_range(0..8) {
+        0 => some_nodes(plan, 2),
+        1 => zone,
+        _ => vec![node],
+    };
+    match kind {
+        FaultKind::Crash => {
+            Fault::Down { nodes: group, stop: one_of(&[Stop::Kill, Stop::PowerFailure]) }
+        }
+        FaultKind::Restart => Fault::Down { nodes: vec![node], stop: Stop::Terminate },
+        FaultKind::Pause => Fault::Paused { node },
+        FaultKind::BrokenLink => {
+            let peers = others.into_iter().choose_multiple(&mut rand::rng(), random_range(1..=3));
+            Fault::Links(Links::dropped(vec![node], peers))
+        }
+        FaultKind::BlockedPort => {
+            let effect = one_of(&[LinkEffect::Drop, LinkEffect::Reject]);
+            Fault::Links(Links::blocked_port(peers, node, effect))
+        }
+        FaultKind::LargePackets => Fault::Links(Links {
+            packets: Packets::LargerThan(SMALL_PACKET_BYTES),
+            ..Links::dropped(vec![node], peers)
+        }),
+        FaultKind::Partition if rand::random_ratio(1, 3) => Fault::Unplugged { node },
+        FaultKind::Partition => Fault::Links(Links::dropped(all_but(plan, &group), group)),
+        FaultKind::SlowLinks => Fault::Links(Links {
+            effect: one_of(&[LinkEffect::Lose(30), LinkEffect::Throttle(100_000)]),
+            ..Links::dropped(others, vec![node])
+        }),
+        FaultKind::SickDisk => {
+            let slow = DiskFault::Slow(Duration::from_millis(random_range(1..1_000)));
+            Fault::Disk { node, fault: one_of(&[slow, DiskFault::Hanging, DiskFault::NearlyFull]) }
+        }
+        FaultKind::FailingDisk => {
+            let faults = [DiskFault::FailingLog, DiskFault::FailingRows, DiskFault::Corrupt(3)];
+            Fault::Disk { node, fault: one_of(&faults) }
+        }
+        FaultKind::WrongClock => Fault::Clocks {
+            nodes: vec![node],
+            offset_ms: one_of(&[-1, 1]) * one_of(&[2_000, 20 * MINUTE_MS, 300 * DAY_MS]),
+        },
+        FaultKind::BadTimeServer => Fault::Clocks {
+            nodes: some_nodes(plan, plan.nodes / 2 + 1),
+            offset_ms: one_of(&[-1, 1]) * one_of(&[120 * MINUTE_MS, 30 * DAY_MS]),
+        },
+        FaultKind::LateStart => {
+            Fault::LateStart { offset_ms: one_of(&[120 * MINUTE_MS, 30 * DAY_MS]) }
+        }
+    }
+}

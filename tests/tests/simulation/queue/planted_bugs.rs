@@ -1,0 +1,371 @@
+//! Tests of the simulation itself. Each plants a bug, and the expected invariant must report it.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_machine::{Context, Rows, ServerBug};
+use tercet_queue_core::planted_bug::{CorrectApply, plant_bug};
+use tercet_queue_core::{
+    Attributes, Command, DueWork, QueueId, Refusal, Reply, SettleAction, TopicCommand,
+};
+use tercet_runtime::simulation::Process;
+use tokio::time::sleep;
+
+use super::cluster::{Stop, host_of};
+use super::nemesis::{DAY_MS, Fault, Faults, Links, inject_faults};
+use super::plan::{Feature, Plan};
+use super::run::{EXPECTED_PANIC, Report, Run, run_plan};
+
+/// A single seed may not trigger a bug.
+const SEEDS: std::ops::Range<u64> = 1..6;
+/// A bug that affects only some commands hits every nth log entry.
+const TRIGGER_INTERVAL: u64 = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    /// Acknowledges a batch, and stores only its first message.
+    LosesSends,
+    ForgetsDeletes,
+    ShortensVisibility,
+    ReusesReceipts,
+    IgnoresDelays,
+    IgnoresGroups,
+    DuplicatesSends,
+    /// Writes a row that differs between replicas.
+    Diverges,
+    IgnoresFilters,
+    /// Takes a repeated publish for a new one.
+    ForgetsPublishes,
+    ReversesPublishes,
+    RaisesMaxInFlight,
+    RaisesRates,
+    IgnoresPauses,
+    IgnoresBackoff,
+    RepeatsDueTimes,
+    SkipsDueTimes,
+    /// Delivers nothing from the queues that probe a node.
+    RefusesProbes,
+    /// Forwards no copy from a topic to a queue.
+    DropsForwards,
+    /// Stores a send, and says that it has not.
+    DeniesSends,
+    /// Copies a message to the dead-letter queue, and keeps it.
+    KeepsDeadLetters,
+}
+
+thread_local! {
+    static BUG: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+fn change_attributes(bug: Bug, attributes: &mut Attributes) {
+    match bug {
+        Bug::RaisesMaxInFlight => {
+            attributes.max_in_flight *= 2;
+            attributes.tenant_max_in_flight *= 2;
+        }
+        Bug::RaisesRates => {
+            attributes.max_rate.count *= 2;
+            attributes.tenant_max_rate.count *= 2;
+        }
+        Bug::IgnoresBackoff => attributes.backoff.min_ms /= 10,
+        _ => {}
+    }
+}
+
+fn change_command(bug: Bug, context: &Context, command: &mut Command) {
+    let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
+    match (bug, command) {
+        (_, Command::CreateQueue { attributes, .. }) => change_attributes(bug, attributes),
+        (Bug::LosesSends, Command::SendWithKey { messages, .. }) if is_triggered => {
+            let first = messages[0].clone();
+            messages.fill(first);
+        }
+        (Bug::IgnoresDelays, Command::SendWithKey { messages, .. }) => {
+            messages.iter_mut().for_each(|message| message.delay_ms = None);
+        }
+        (Bug::IgnoresGroups, Command::SendWithKey { messages, .. }) => {
+            messages.iter_mut().for_each(|message| message.group.clone_from(&message.dedup_id));
+        }
+        (Bug::ForgetsDeletes, Command::Settle { settlements, .. }) if is_triggered => {
+            for settlement in settlements.iter_mut().filter(|it| it.action == SettleAction::AckLate)
+            {
+                settlement.action = SettleAction::Return;
+            }
+        }
+        (Bug::ShortensVisibility, Command::ReceiveWithKey { lease_ms, .. }) => *lease_ms = Some(50),
+        (Bug::IgnoresPauses, Command::SetQueueAttributes { changes, .. }) => {
+            changes.is_paused = None;
+        }
+        (Bug::SkipsDueTimes, Command::RunSchedule { run, .. }) if is_triggered => {
+            run.next = run.next.map(|next| next.plus(1_000));
+        }
+        (Bug::ReusesReceipts, Command::ReceiveWithKey { key, count, lease_ms, .. }) => {
+            "always the same".clone_into(key);
+            *count = 1;
+            *lease_ms = Some(8_000);
+        }
+        (Bug::RefusesProbes, Command::ReceiveWithKey { count, .. }) => *count = 0,
+        (Bug::DropsForwards, Command::Tick { items }) => {
+            items.retain(|item| !matches!(item, DueWork::Forward { .. }));
+        }
+        (Bug::IgnoresFilters, Command::Topic(TopicCommand::Subscribe { attributes, .. })) => {
+            attributes.filter_policy.clear();
+        }
+        (Bug::ReversesPublishes, Command::Topic(TopicCommand::Publish { messages, .. })) => {
+            messages.reverse();
+        }
+        (Bug::ForgetsPublishes, Command::Topic(TopicCommand::Publish { messages, .. })) => {
+            for message in messages {
+                message.dedup_id = format!("{}/{}", message.dedup_id, context.index.0);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// What the bug does besides the command.
+fn extra_command(bug: Bug, command: &Command) -> Option<Command> {
+    match (bug, command) {
+        (Bug::DuplicatesSends, Command::SendWithKey { queue, messages, .. }) => {
+            Some(Command::Send { queue: *queue, messages: messages.clone() })
+        }
+        (Bug::KeepsDeadLetters, Command::SendWithKey { queue, messages, .. }) => {
+            // The dead-letter queue was created just before.
+            Some(Command::Send { queue: QueueId(queue.0 - 1), messages: messages.clone() })
+        }
+        (Bug::RepeatsDueTimes, Command::RunSchedule { queue, run }) => {
+            Some(Command::Send { queue: *queue, messages: vec![run.message.clone()] })
+        }
+        _ => None,
+    }
+}
+
+fn apply_with_bug(
+    context: &Context,
+    mut command: Command,
+    rows: &mut Rows,
+    apply: CorrectApply<'_>,
+) -> Reply {
+    let bug = BUG.get().expect("a bug is planted");
+    let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
+    let extra = extra_command(bug, &command).filter(|_| is_triggered);
+    change_command(bug, context, &mut command);
+    let mut reply = apply(command, rows);
+    if let Some(extra) = extra {
+        apply(extra, rows);
+    }
+    match (bug, &mut reply) {
+        (Bug::DeniesSends, Reply::Sent { .. }) if is_triggered => {
+            reply = Reply::Refused(Refusal::QueueMissing);
+        }
+        (Bug::Diverges, _) => {
+            let value = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
+            rows.put(Bytes::from_static(&[0xee]), value);
+        }
+        _ => {}
+    }
+    reply
+}
+
+/// `expected` is the beginning of a violation.
+fn assert_reported(expected: &str, run: impl Fn(u64) -> Report) {
+    let mut reports = String::new();
+    for report in SEEDS.map(run) {
+        if report.violations.iter().any(|violation| violation.starts_with(expected)) {
+            return;
+        }
+        reports.push_str(&format!("{report}\n\n"));
+    }
+    panic!("no run reports {expected:?}:\n{reports}");
+}
+
+fn run_with_bug(bug: Bug, plan: Plan) -> Report {
+    let plant = move || {
+        BUG.set(Some(bug));
+        plant_bug(apply_with_bug);
+    };
+    run_plan(plan, plant, inject_faults)
+}
+
+fn assert_detected(bug: Bug, feature: Feature, expected: &str) {
+    assert_reported(expected, |seed| run_with_bug(bug, Plan::quiet(seed, feature)));
+}
+
+macro_rules! detects {
+    ($($name:ident: $bug:ident, $feature:ident, $expected:literal;)*) => {
+        $(#[test]
+        fn $name() {
+            assert_detected(Bug::$bug, Feature::$feature, $expected);
+        })*
+    };
+}
+
+detects! {
+    lost_sends: LosesSends, DeadLetters, "lost: jobs";
+    forgotten_deletes: ForgetsDeletes, DeadLetters, "redelivered";
+    shortened_visibility: ShortensVisibility, Hoarding, "visibility";
+    reused_receipts: ReusesReceipts, Hoarding, "receipt";
+    ignored_delays: IgnoresDelays, DeadLetters, "early: jobs";
+    ignored_message_groups: IgnoresGroups, Fifo, "order: ordered.fifo";
+    duplicated_sends: DuplicatesSends, DeadLetters, "duplicate: jobs";
+    diverging_replicas: Diverges, Migrations, "replicas";
+    ignored_filters: IgnoresFilters, Topics, "unexpected: heavy";
+    duplicated_publishes: ForgetsPublishes, FifoTopics, "duplicate: light";
+    reordered_publishes: ReversesPublishes, FifoTopics, "order: even.fifo";
+    too_many_in_flight: RaisesMaxInFlight, QueueLimits, "in flight: limited";
+    too_many_in_flight_for_a_tenant: RaisesMaxInFlight, TenantLimits, "in flight: fair";
+    an_exceeded_rate: RaisesRates, QueueLimits, "rate: limited";
+    an_exceeded_rate_of_a_tenant: RaisesRates, TenantLimits, "rate: fair";
+    ignored_pauses: IgnoresPauses, QueueLimits, "pause";
+    a_shortened_backoff: IgnoresBackoff, QueueLimits, "backoff";
+    repeated_due_times: RepeatsDueTimes, Schedules, "duplicate: scheduled";
+    skipped_due_times: SkipsDueTimes, Schedules, "lost: scheduled";
+    a_ready_node_that_serves_nothing: RefusesProbes, Migrations, "false readiness";
+    a_healthy_cluster_that_serves_nothing: RefusesProbes, Migrations, "false health";
+    a_refused_send_that_is_stored: DeniesSends, Hoarding, "refused";
+    a_dead_letter_that_stays: KeepsDeadLetters, DeadLetters, "dead letter";
+}
+
+#[test]
+fn copies_that_do_not_flow_to_another_shard() {
+    assert_reported("no flow: copies", |seed| {
+        run_with_bug(
+            Bug::DropsForwards,
+            Plan { shards: 2, ..Plan::quiet(seed, Feature::Migrations) },
+        )
+    });
+}
+
+/// Injects `fault` after some seconds of work, and keeps it.
+async fn inject_one(run: &Run, fault: Fault) -> Faults {
+    sleep(Duration::from_secs(3)).await;
+    let mut faults = Faults::default();
+    faults.inject(run, fault);
+    faults.apply(run);
+    faults
+}
+
+fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &str) {
+    assert_reported(expected, |seed| {
+        let fault = fault.clone();
+        let nemesis = async move |run: &Run| inject_one(run, fault).await;
+        run_plan(Plan::quiet(seed, Feature::Hoarding), || bug.plant(), nemesis)
+    });
+}
+
+#[test]
+fn a_broken_link_that_is_not_relayed() {
+    let fault = Fault::Links(Links::cut(vec![1], vec![2]));
+    assert_detected_with(ServerBug::UsesNoRelays, &fault, "stall");
+    assert_detected_with(ServerBug::UsesNoRelays, &fault, "unready");
+}
+
+#[test]
+fn a_revoked_key_that_stays() {
+    assert_detected_with(ServerBug::KeepsRevokedKeys, &Fault::Paused { node: 3 }, "revoked key");
+}
+
+#[test]
+fn a_cluster_that_follows_a_bad_time_server() {
+    let fault = Fault::Clocks { nodes: vec![1, 2, 3], offset_ms: 30 * DAY_MS };
+    assert_detected_with(ServerBug::FollowsClockSteps, &fault, "lost: hoard");
+}
+
+#[test]
+fn messages_that_expire_after_a_late_start() {
+    let fault = Fault::LateStart { offset_ms: 30 * DAY_MS };
+    assert_detected_with(ServerBug::HoldsNothing, &fault, "lost: hoard");
+}
+
+#[test]
+fn a_replica_that_is_promoted_early() {
+    assert_reported("promotion", |seed| {
+        let features = vec![Feature::ReplicaMoves, Feature::LargeMessages];
+        let plan = Plan { nodes: 4, features, ..Plan::quiet(seed, Feature::ReplicaMoves) };
+        let throttle = async |run: &Run| {
+            let mut faults = Faults::default();
+            faults.inject(run, Fault::Links(Links::throttled(vec![1, 2, 3], vec![4])));
+            sleep(Duration::from_secs(3)).await;
+            faults.apply(run);
+            sleep(Duration::from_secs(15)).await;
+            faults
+        };
+        run_plan(plan, || ServerBug::PromotesEarly.plant(), throttle)
+    });
+}
+
+#[test]
+fn a_call_that_hangs() {
+    let hide_fault = async |run: &Run| {
+        inject_one(run, Fault::Paused { node: 3 }).await;
+        // Only one node is paused, but a probe expects an answer of it.
+        let mut claimed = Faults::default();
+        claimed.inject(run, Fault::Links(Links::cut(vec![3], vec![1, 2])));
+        claimed
+    };
+    assert_reported("slow failure", |seed| {
+        run_plan(Plan::quiet(seed, Feature::Migrations), || (), hide_fault)
+    });
+}
+
+thread_local! {
+    /// The nodes on which `apply` panics.
+    static PANICKING_NODES: Cell<&'static [u64]> = const { Cell::new(&[]) };
+}
+
+fn apply_or_panic(
+    context: &Context,
+    command: Command,
+    rows: &mut Rows,
+    apply: CorrectApply<'_>,
+) -> Reply {
+    let host = Process::current().map(|process| process.host().address());
+    let is_affected = PANICKING_NODES.get().iter().any(|node| Some(host_of(*node)) == host);
+    assert!(!is_affected || !context.index.0.is_multiple_of(20), "{EXPECTED_PANIC}");
+    apply(command, rows)
+}
+
+/// A panic in `apply` halts a replica. Once the nodes start with a fix, all invariants must hold.
+#[test]
+fn nothing_is_lost_while_replicas_are_halted() {
+    let cases: [&[u64]; 2] = [&[1, 2, 3], &[2]];
+    for (seed, nodes) in SEEDS.zip(cases) {
+        let Plan { faults, .. } = Plan::random(seed);
+        let plan = Plan { faults, ..Plan::quiet(seed, Feature::Fifo) };
+        let nemesis = async move |run: &Run| {
+            PANICKING_NODES.set(nodes);
+            inject_faults(run).await;
+            PANICKING_NODES.set(&[]);
+            Faults::default().apply(run);
+            run.machines().iter().for_each(|machine| machine.stop(Stop::Kill));
+            Faults::default()
+        };
+        let report = run_plan(plan, || plant_bug(apply_or_panic), nemesis);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn synced_writes_that_all_disks_lose() {
+    let lose_entries = async |run: &Run| {
+        sleep(Duration::from_secs(6)).await;
+        for machine in run.machines() {
+            machine.stop(Stop::PowerFailure);
+            machine.disk.lose_synced_entries(8);
+        }
+        Faults::default()
+    };
+    assert_reported("lost", |seed| {
+        run_plan(Plan::quiet(seed, Feature::Hoarding), || (), lose_entries)
+    });
+}
+
+#[test]
+fn a_panic_of_a_node() {
+    let cause_panic = async |run: &Run| {
+        run.machine(1).disk.panic_on_next_write();
+        Faults::default()
+    };
+    assert_reported("panic", |seed| run_plan(Plan::quiet(seed, Feature::Fifo), || (), cause_panic));
+}

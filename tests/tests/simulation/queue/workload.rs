@@ -1,0 +1,397 @@
+//! The producers, publishers and consumers. They record what they see in the history.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
+
+use rand::{random, random_range, random_ratio};
+use serde_json::{Value, json};
+use tercet_proto::queue::v1::{DeleteScheduleRequest, PutScheduleRequest, Schedule};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::admin;
+use super::history::{Call, Delivery, Outcome, Sent};
+use super::plan::Feature;
+use super::queues::{Queue, Topic, parameter};
+use super::run::{Phase, Run};
+use super::sdk::{Reply, topic_arn};
+use super::system_calls::{WALL_TIME_AT_START, now};
+
+/// The message groups, and the tenants.
+const GROUPS: [&str; 2] = ["a", "b"];
+/// No consumer of [`Queue::Jobs`] deletes a message whose number is a multiple of this.
+const POISON_INTERVAL: u64 = 7;
+const LARGE_PADDING_BYTES: usize = 30_000;
+const SCHEDULE: &str = "each-second";
+
+async fn pause(range_ms: Range<u64>) {
+    sleep(Duration::from_millis(random_range(range_ms))).await;
+}
+
+/// Starts the clients. Returns those that add messages, which end when the faults are healed.
+pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
+    let mut sources = Vec::new();
+    for queue in Queue::of(&run.plan) {
+        for _ in 0..2 {
+            run.clients.run(consume(Rc::clone(run), queue));
+        }
+        if queue.has_producer() {
+            sources.push(run.clients.run(produce(Rc::clone(run), queue)));
+        }
+    }
+    for topic in Topic::of(&run.plan) {
+        sources.push(run.clients.run(publish(Rc::clone(run), topic)));
+    }
+    if run.plan.has(Feature::QueueLimits) {
+        sources.push(run.clients.run(pause_queue(Rc::clone(run))));
+    }
+    if run.plan.has(Feature::Schedules) {
+        sources.push(run.clients.run(keep_schedule(Rc::clone(run))));
+    }
+    sources
+}
+
+struct NewMessage {
+    number: u64,
+    group: Option<&'static str>,
+    delay: Duration,
+    body: String,
+}
+
+impl NewMessage {
+    /// Some messages do not fit into one packet.
+    fn random(run: &Run, has_group: bool) -> Self {
+        let padding_bytes = if random_ratio(1, 10) { 2_000 } else { random_range(0..200) };
+        Self::new(run, has_group, padding_bytes)
+    }
+
+    fn new(run: &Run, has_group: bool, padding_bytes: usize) -> Self {
+        let number = run.next_number();
+        let padding = "x".repeat(padding_bytes);
+        Self {
+            number,
+            group: has_group.then(|| GROUPS[random_range(0..GROUPS.len())]),
+            delay: Duration::ZERO,
+            body: format!(r#"{{"number":{number},"kg":{},"padding":"{padding}"}}"#, number % 5),
+        }
+    }
+
+    fn for_queue(run: &Run, queue: Queue) -> Self {
+        match queue {
+            Queue::Large => Self::new(run, false, LARGE_PADDING_BYTES),
+            Queue::Jobs if random_ratio(1, 3) => {
+                Self { delay: Duration::from_secs(random_range(1..=3)), ..Self::random(run, false) }
+            }
+            _ => Self::random(run, matches!(queue, Queue::Ordered | Queue::Fair)),
+        }
+    }
+
+    fn sqs_parameters(&self, queue: Queue) -> Value {
+        let mut parameters = json!({"MessageBody": self.body});
+        if let Some(group) = self.group {
+            parameters["MessageGroupId"] = json!(group);
+        }
+        if queue.is_fifo() {
+            parameters["MessageDeduplicationId"] = json!(self.number.to_string());
+        } else {
+            parameters["DelaySeconds"] = json!(self.delay.as_secs());
+        }
+        parameters
+    }
+
+    fn sns_parameters(&self, position: u32) -> Vec<(String, String)> {
+        let entry = format!("PublishBatchRequestEntries.member.{position}");
+        let attribute = format!("{entry}.MessageAttributes.entry.1");
+        let mut parameters = vec![
+            parameter(format!("{entry}.Id"), self.number.to_string()),
+            parameter(format!("{entry}.Message"), &self.body),
+            parameter(format!("{attribute}.Name"), "parity"),
+            parameter(format!("{attribute}.Value.DataType"), "String"),
+            parameter(format!("{attribute}.Value.StringValue"), (self.number % 2).to_string()),
+        ];
+        if let Some(group) = self.group {
+            parameters.push(parameter(format!("{entry}.MessageGroupId"), group));
+            let id = self.number.to_string();
+            parameters.push(parameter(format!("{entry}.MessageDeduplicationId"), id));
+        }
+        parameters
+    }
+
+    fn sent(&self, queue: Queue, call: Call) -> Sent {
+        Sent { queue, number: self.number, group: self.group, delay: self.delay, call }
+    }
+}
+
+/// Makes a call with deduplication ids until it succeeds, and sometimes once more. The next message
+/// of a group is sent only afterwards.
+async fn repeat(call: impl AsyncFn() -> Reply) -> Call {
+    let began = now();
+    while call().await.result.is_err() {
+        pause(100..500).await;
+    }
+    let ended = now();
+    if random_ratio(1, 4) {
+        call().await;
+    }
+    Call { began, ended, outcome: Outcome::Applied }
+}
+
+/// An entry of a batch can fail although the call succeeds. No entry of the workload is invalid.
+fn check_entries(run: &Run, reply: Reply) -> Reply {
+    if let Ok(body) = &reply.result
+        && body.contains("SenderFault")
+    {
+        run.report(format!("unexpected: an entry of a batch has failed: {body}"));
+    }
+    reply
+}
+
+async fn send(run: &Run, queue: Queue, messages: &[NewMessage]) -> Reply {
+    if let [message] = messages {
+        return run.sdk().sqs("SendMessage", queue.name(), message.sqs_parameters(queue)).await;
+    }
+    let entries = messages.iter().map(|message| {
+        let mut entry = message.sqs_parameters(queue);
+        entry["Id"] = json!(message.number.to_string());
+        entry
+    });
+    let parameters = json!({"Entries": entries.collect::<Value>()});
+    check_entries(run, run.sdk().sqs("SendMessageBatch", queue.name(), parameters).await)
+}
+
+async fn produce(run: Rc<Run>, queue: Queue) {
+    // A backlog from the start keeps a queue at its limits.
+    let mut count = 10;
+    while run.phase() < Phase::Healed {
+        let messages: Vec<_> = (0..count).map(|_| NewMessage::for_queue(&run, queue)).collect();
+        let call = if queue.is_fifo() {
+            repeat(async || send(&run, queue, &messages).await).await
+        } else {
+            send(&run, queue, &messages).await.call
+        };
+        run.history.borrow_mut().sent.extend(messages.iter().map(|it| it.sent(queue, call)));
+        pause(200..2_000).await;
+        count = random_range(1..=3);
+    }
+}
+
+async fn publish(run: Rc<Run>, topic: Topic) {
+    while run.phase() < Phase::Healed {
+        let is_fifo = topic == Topic::News;
+        let count = random_range(1..=4);
+        let messages: Vec<_> = (0..count).map(|_| NewMessage::random(&run, is_fifo)).collect();
+        let mut parameters = vec![parameter("TopicArn", topic_arn(topic.name()))];
+        for (position, message) in (1..).zip(&messages) {
+            parameters.extend(message.sns_parameters(position));
+        }
+        let publish_batch =
+            async || check_entries(&run, run.sdk().sns("PublishBatch", &parameters).await);
+        let call = if is_fifo { repeat(publish_batch).await } else { publish_batch().await.call };
+        for subscription in topic.subscriptions() {
+            let wanted = messages.iter().filter(|message| (subscription.wants)(message.number));
+            run.history
+                .borrow_mut()
+                .sent
+                .extend(wanted.map(|it| it.sent(subscription.queue, call)));
+        }
+        pause(200..2_000).await;
+    }
+}
+
+/// A message that a consumer holds.
+struct Received {
+    /// Its position among the deliveries of the history.
+    position: usize,
+    number: u64,
+    handle: String,
+}
+
+/// The number of a message. That of a schedule's message is its due time, in seconds of the run.
+fn number_in(body: &str) -> Option<u64> {
+    let body: Value = body.parse().ok()?;
+    let Some(due) = body["due"].as_str() else { return body["number"].as_u64() };
+    let due = humantime::parse_rfc3339(due).ok()?;
+    Some(due.duration_since(SystemTime::UNIX_EPOCH + WALL_TIME_AT_START).ok()?.as_secs())
+}
+
+async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received> {
+    let parameters = json!({
+        "MaxNumberOfMessages": random_range(1..=10),
+        "VisibilityTimeout": visibility.as_secs(),
+        "WaitTimeSeconds": if random() { 0 } else { random_range(1..=3) },
+    });
+    let reply = run.sdk().sqs("ReceiveMessage", queue.name(), parameters).await;
+    let batch = run.history.borrow().deliveries.len();
+    let mut received = Vec::new();
+    for message in reply.json()["Messages"].as_array().into_iter().flatten() {
+        let text = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
+        let Some(number) = number_in(&text("Body")) else {
+            run.report(format!("unexpected: {} has the message {message}", queue.name()));
+            continue;
+        };
+        let handle = text("ReceiptHandle");
+        run.history.borrow_mut().deliveries.push(Delivery {
+            queue,
+            number,
+            message_id: text("MessageId"),
+            receipt: u64::from_str_radix(&handle[..16], 16).expect("it begins with the receipt"),
+            call: reply.call,
+            batch,
+            visibility,
+            change: None,
+            delete: None,
+        });
+        received.push(Received { position: batch + received.len(), number, handle });
+    }
+    received
+}
+
+/// What the history has of a call until it ends.
+fn running_call() -> Call {
+    Call { began: now(), ended: Duration::MAX, outcome: Outcome::Unknown }
+}
+
+async fn delete(run: &Run, queue: Queue, message: &Received) -> bool {
+    run.history.borrow_mut().deliveries[message.position].delete = Some(running_call());
+    let parameters = json!({"ReceiptHandle": message.handle});
+    let call = run.sdk().sqs("DeleteMessage", queue.name(), parameters).await.call;
+    run.history.borrow_mut().deliveries[message.position].delete = Some(call);
+    call.outcome == Outcome::Applied
+}
+
+async fn change_visibility(run: &Run, queue: Queue, message: &Received, seconds: u64) {
+    let visibility = Duration::from_secs(seconds);
+    let record = |call| {
+        run.history.borrow_mut().deliveries[message.position].change = Some((call, visibility));
+    };
+    record(running_call());
+    let parameters = json!({"ReceiptHandle": message.handle, "VisibilityTimeout": seconds});
+    record(run.sdk().sqs("ChangeMessageVisibility", queue.name(), parameters).await.call);
+}
+
+/// Works on a message in a random way. Returns whether it is deleted.
+async fn process(run: &Run, queue: Queue, message: &Received, visibility: Duration) -> bool {
+    if queue == Queue::Jobs && message.number.is_multiple_of(POISON_INTERVAL) {
+        change_visibility(run, queue, message, 0).await;
+        return false;
+    }
+    if run.phase() >= Phase::Healed {
+        return delete(run, queue, message).await;
+    }
+    if queue == Queue::Hoard {
+        return false;
+    }
+    pause(0..60).await;
+    match random_range(0..16) {
+        0 => {
+            change_visibility(run, queue, message, random_range(0..=1)).await;
+            return false;
+        }
+        // The consumer has died.
+        1 => return false,
+        // The delete comes too late.
+        2 => sleep(visibility).await,
+        3 => change_visibility(run, queue, message, visibility.as_secs() + 2).await,
+        _ => {}
+    }
+    delete(run, queue, message).await
+}
+
+/// Consumes until the run ends.
+async fn consume(run: Rc<Run>, queue: Queue) {
+    loop {
+        let visibility =
+            Duration::from_secs(if queue == Queue::Hoard { 8 } else { random_range(1..=3) });
+        let messages = receive(&run, queue, visibility).await;
+        for message in &messages {
+            // The rest of a batch may be of the same message group, and must not overtake.
+            if !process(&run, queue, message, visibility).await && queue.is_fifo() {
+                break;
+            }
+        }
+        let is_idle = messages.is_empty() || queue == Queue::Hoard;
+        pause(if is_idle { 200..900 } else { 1..50 }).await;
+    }
+}
+
+async fn set_paused(run: &Run, is_paused: bool) -> Call {
+    let parameters = json!({"Tags": {"tercet:paused": is_paused.to_string()}});
+    run.sdk().sqs("TagQueue", Queue::Limited.name(), parameters).await.call
+}
+
+/// Pauses and resumes a queue. A call with several attempts may be applied again much later, so
+/// only the first pauses of a run are recorded, until a call is slow.
+async fn pause_queue(run: Rc<Run>) {
+    let is_single_attempt = |call: Call| {
+        call.outcome == Outcome::Applied && call.ended - call.began < Duration::from_millis(100)
+    };
+    let mut is_certain = true;
+    while run.phase() < Phase::Healed {
+        pause(1_000..4_000).await;
+        let paused = set_paused(&run, true).await;
+        is_certain &= is_single_attempt(paused);
+        pause(500..2_000).await;
+        let resumed = set_paused(&run, false).await;
+        if is_certain {
+            run.history.borrow_mut().pauses.push(paused.ended..resumed.began);
+        }
+        is_certain &= is_single_attempt(resumed);
+    }
+    run.clients.run(keep_resuming(Rc::clone(&run)));
+}
+
+async fn keep_resuming(run: Rc<Run>) {
+    loop {
+        set_paused(&run, false).await;
+        sleep(Duration::from_secs(3)).await;
+    }
+}
+
+/// Calls random nodes until one succeeds.
+async fn insist<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) {
+    while let Err(status) = admin::call(random_range(1..=run.plan.nodes), request).await {
+        // An earlier attempt has deleted it.
+        if status.code() == tonic::Code::NotFound {
+            return;
+        }
+        pause(100..500).await;
+    }
+}
+
+/// Creates a schedule before the first fault. See [`keep_schedule`].
+pub(crate) async fn create_schedule(run: &Run) {
+    let schedule = Schedule {
+        name: SCHEDULE.to_owned(),
+        cron: "* * * * * *".to_owned(),
+        body: r#"{"due":"<tercet.due-at>"}"#.into(),
+        ..Schedule::default()
+    };
+    let queue = Queue::Scheduled.name().to_owned();
+    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule) }).await;
+}
+
+/// Records a send for each due time. Deletes the schedule once it has sent the message of a time
+/// after the faults.
+async fn keep_schedule(run: Rc<Run>) {
+    let first_certain = now().as_secs() + 2;
+    run.reach(Phase::Healed).await;
+    let last_certain = now().as_secs();
+    let has_caught_up = async || {
+        let history = run.history.borrow();
+        let mut deliveries = history.deliveries.iter();
+        deliveries.any(|it| it.queue == Queue::Scheduled && it.number >= last_certain).then_some(())
+    };
+    run.wait_for(has_caught_up).await;
+    let queue = Queue::Scheduled.name().to_owned();
+    insist(&run, &DeleteScheduleRequest { queue, name: SCHEDULE.to_owned() }).await;
+    for number in 0..=now().as_secs() + 1 {
+        let is_certain = (first_certain..=last_certain).contains(&number);
+        let outcome = if is_certain { Outcome::Applied } else { Outcome::Unknown };
+        let due = Duration::from_secs(number);
+        let call = Call { began: due, ended: due, outcome };
+        let sent =
+            Sent { queue: Queue::Scheduled, number, group: None, delay: Duration::ZERO, call };
+        run.history.borrow_mut().sent.push(sent);
+    }
+}
