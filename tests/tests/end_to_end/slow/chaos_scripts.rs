@@ -4,14 +4,15 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tercet_tests::local::LocalCluster;
+use tercet_tests::local::{LocalCluster, binary};
+use tercet_tests::skipped::report_skip;
 
 use crate::chaos_scripts::{CANNOT_INJECT, run_script, script, script_command};
 use crate::checked_load::CheckedLoad;
 
-const SCRIPTS: [&str; 11] = [
+const SCRIPTS: [&str; 12] = [
     "kill", "pause", "net", "disk", "fsync", "corrupt", "delay", "flood", "catch-up", "replace",
-    "table",
+    "table", "clients",
 ];
 
 #[test]
@@ -119,4 +120,18 @@ fn delayed_replication_traffic_leaves_the_cluster_healthy() {
             && refused.stderr.starts_with(b"error: node 1 has no group id"),
         "{refused:?}"
     );
+}
+
+#[test]
+fn boto3_behind_haproxy_outlasts_a_silent_machine_a_broken_link_and_a_bad_time_server() {
+    let failures = "follower's machine|link breaks|all clocks jump ahead";
+    let output = Command::new(script("clients"))
+        .args(["--only", failures, "--slack", "2"])
+        .env("TERCET_BIN", binary("tercet").with_file_name(""))
+        .output()
+        .expect("run the script");
+    if output.status.code() == Some(CANNOT_INJECT) {
+        return report_skip(String::from_utf8_lossy(&output.stderr).trim());
+    }
+    assert!(output.status.success(), "{output:?}");
 }
