@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_tls::CertReloader;
+use tercet_tls::{CertReloader, Dialer};
 
 use crate::credentials::Credentials;
 
@@ -28,6 +28,8 @@ pub struct ClientConfig {
     /// The trusted certificate authorities, and optionally a client certificate. Their files are
     /// reloaded when they change. With `None`, connections are not encrypted.
     pub tls: Option<Arc<CertReloader>>,
+    /// Opens the connections, for example through a proxy. With `None`, they are TCP sockets.
+    pub dialer: Option<Dialer>,
 }
 
 impl ClientConfig {
@@ -45,6 +47,7 @@ impl ClientConfig {
             keepalive_timeout: Duration::from_millis(400),
             credentials: None,
             tls: None,
+            dialer: None,
         }
     }
 }

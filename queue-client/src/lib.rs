@@ -40,7 +40,7 @@ pub use credentials::Credentials;
 pub use deliveries::Deliveries;
 pub use error::Error;
 pub use producer::{Producer, ProducerConfig, SendResult, Sent};
-pub use tercet_tls::{CertReloader, TlsError};
+pub use tercet_tls::{CertReloader, Dialer, TlsError};
 pub use topics::SubscriptionChange;
 
 pub use tercet_proto::queue::v1::{

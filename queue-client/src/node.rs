@@ -54,7 +54,10 @@ impl Node {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(MAX_FRAME_BYTES);
-        let connector = Connector::new(config.tls.clone());
+        let mut connector = Connector::new(config.tls.clone());
+        if let Some(dialer) = &config.dialer {
+            connector = connector.with_dialer(dialer.clone());
+        }
         let credentials =
             CallCredentials::new(config.credentials.as_ref(), address, !connector.is_plain());
         let channel = InterceptedService::new(connector.channel(&endpoint), credentials);

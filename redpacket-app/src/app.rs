@@ -175,13 +175,17 @@ impl App {
         TimestampMs((self.clock)())
     }
 
-    /// The readiness check: this node's replicas have caught up, and it serves their sets.
-    pub(crate) fn is_ready(&self) -> bool {
-        let node = self.replica.node();
-        let is_served = |shard: &tercet_replica::ShardStatus| {
-            let set = SetId::of_shard(shard.shard).filter(|_| shard.voters.contains(&node));
-            set.is_none_or(|set| self.sets.local(set).is_some())
-        };
-        self.replica.not_ready_reasons().is_empty() && self.replica.status().iter().all(is_served)
+    /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
+    pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
+        let mut reasons = self.replica.not_ready_reasons();
+        for status in self.replica.status() {
+            if let Some(set) = SetId::of_shard(status.shard)
+                && status.voters.contains(&self.replica.node())
+                && self.sets.local(set).is_none()
+            {
+                reasons.push(format!("shard {}: its set is not served yet", status.shard.0));
+            }
+        }
+        reasons
     }
 }

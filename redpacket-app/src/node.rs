@@ -96,7 +96,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     let metrics_access = tercet_telemetry::MetricsAccess::from_env(config.open_registration)
         .map_err(NodeError::Config)?;
     let tls = TlsSetup::new(&config).map_err(|error| NodeError::Config(error.to_string()))?;
-    tokio::spawn(tls.identity.clone().watch());
+    tercet_runtime::spawn(tls.identity.clone().watch());
     // The directory, and at first at most all sets.
     let shards = 1 + 2 * usize::from(config.sets);
     let reserved = tercet_replica::limits::reserved_descriptors(shards);
@@ -113,7 +113,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     let peers = PeerService::start(&replica, tls.identity.clone(), &app_cell, shutdown.clone());
     let grpc = listen(config.grpc)?;
     let http = listen(config.http)?;
-    let mut grpc = tokio::spawn(api::grpc::serve(
+    let mut grpc = tercet_runtime::spawn(api::grpc::serve(
         (grpc, tls.grpc.clone()),
         (limiter.clone(), shutdown.clone()),
         replica.service(),
@@ -122,7 +122,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     // A listener on loopback refuses requests for other host names, which a foreign web page could
     // send. With `--plain` it may be behind a proxy, and then such requests are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
-    let mut http = tokio::spawn(api::http::serve(
+    let mut http = tercet_runtime::spawn(api::http::serve(
         (http, is_local),
         tls.http.clone(),
         (limiter, shutdown.clone()),

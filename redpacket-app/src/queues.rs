@@ -56,6 +56,7 @@ pub(crate) fn connect(
     let mut config = ClientConfig::new(nodes.iter().cloned());
     config.credentials = key_file.map(Credentials::read).transpose()?;
     config.tls = tls;
+    config.dialer = Some(tercet_net::server_dialer());
     config.attempt_timeout = Duration::from_secs(2);
     Client::new(config)
 }

@@ -249,6 +249,9 @@ fn node_problems<'a>(
         let direction = if status.clock_offset_ms > 0 { "ahead of" } else { "behind" };
         problems.push(Problem::ClockOffset { direction });
     }
+    if status.refuses_signatures {
+        problems.push(Problem::SignaturesRefused);
+    }
     let is_stale_directory = |replica: &ShardStatus| {
         replica.shard == ShardId::DIRECTORY.0
             && replica.kind() == ShardKind::Directory
@@ -393,7 +396,7 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 19] = [
+        let table: [(Change, &str, &str); 20] = [
             (
                 |[_, node, _]| node.set_disk_health(DiskHealth::Hanging),
                 "degraded",
@@ -411,6 +414,7 @@ mod tests {
             (|[node, ..]| node.shards[0].held = true, "degraded", "do not expire"),
             (|[node, ..]| node.shards[0].time_ahead = true, "degraded", "time is far ahead"),
             (|[node, ..]| node.clock_offset_ms = -70_000, "degraded", "is far behind"),
+            (|[node, ..]| node.refuses_signatures = true, "degraded", "refuses all signed calls"),
             (|[node, ..]| node.wall_ms = 3_600_000, "degraded", "disagree on the time"),
             (|[node, ..]| node.link_faults = link_to_2("3"), "degraded", "node 2 only through"),
             (

@@ -40,6 +40,11 @@ pub(crate) enum Problem<'a> {
     )]
     ClockOffset { direction: &'static str },
     #[error(
+        "refuses all signed calls, because their time is far from its own; check the clocks of the \
+         nodes and of the clients"
+    )]
+    SignaturesRefused,
+    #[error(
         "reaches no leader of the directory, so it serves the queues and keys that it knows, and \
          learns of no revoked key; start a majority of shard 0, or check the network"
     )]

@@ -17,6 +17,7 @@ use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
+use crate::planted_bug::planted_in_machine;
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
 use crate::split_mix::mix_bits;
@@ -343,7 +344,11 @@ impl<M: Machine> Host<M> {
         let answer = match command {
             DecodedCommand::System(command) => self.apply_system(context, command, rows),
             DecodedCommand::Machine(command) => {
-                Answer::Reply(self.machine.apply(context, command, rows).to_bytes())
+                let reply = match planted_in_machine::<M>() {
+                    None => self.machine.apply(context, command, rows),
+                    Some(bug) => bug.apply(&mut self.machine, context, command, rows),
+                };
+                Answer::Reply(reply.to_bytes())
             }
         };
         for (target, record) in rows.take_posts() {
@@ -446,7 +451,11 @@ impl<M: Machine> Host<M> {
                 refused = Some(format!("record {expected} is missing"));
                 break;
             }
-            if let Err(reason) = self.machine.deliver(context, source.shard, record, rows) {
+            let delivered = match planted_in_machine::<M>() {
+                None => self.machine.deliver(context, source.shard, record, rows),
+                Some(bug) => bug.deliver(&mut self.machine, context, source.shard, record, rows),
+            };
+            if let Err(reason) = delivered {
                 refused = Some(reason);
                 break;
             }

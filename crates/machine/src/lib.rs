@@ -58,7 +58,9 @@ pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
-pub use planted_bug::ServerBug;
+#[cfg(feature = "simulation")]
+pub use planted_bug::plant_in_machine;
+pub use planted_bug::{MachineBug, ServerBug};
 pub use row_kinds::{key_with_name, read_name, scan_kind};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;

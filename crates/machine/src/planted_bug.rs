@@ -1,6 +1,14 @@
 //! Bugs that a simulation can switch on, to show that its invariants detect them. No other build
 //! has them.
 
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use crate::contract::{Context, Machine};
+use crate::ids::ShardId;
+use crate::rows::Rows;
+
 /// A bug that Tercet has had, or might have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerBug {
@@ -8,7 +16,7 @@ pub enum ServerBug {
     KeepsRevokedKeys,
     /// A broken link is not relayed.
     UsesNoRelays,
-    /// A learner is promoted whatever it has.
+    /// A learner counts as caught up while it lacks up to 512 entries.
     PromotesEarly,
     /// The cluster time follows every step of the system clock.
     FollowsClockSteps,
@@ -19,9 +27,21 @@ pub enum ServerBug {
 #[cfg(feature = "simulation")]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<ServerBug>> = const { std::cell::Cell::new(None) };
+    /// An `Rc<dyn MachineBug<M>>`.
+    static PLANTED_IN_MACHINE: std::cell::OnceCell<Box<dyn std::any::Any>> =
+        const { std::cell::OnceCell::new() };
 }
 
 impl ServerBug {
+    /// Each of the bugs.
+    pub const ALL: [Self; 5] = [
+        Self::KeepsRevokedKeys,
+        Self::UsesNoRelays,
+        Self::PromotesEarly,
+        Self::FollowsClockSteps,
+        Self::HoldsNothing,
+    ];
+
     /// Gives this bug to all nodes on this thread.
     #[cfg(feature = "simulation")]
     pub fn plant(self) {
@@ -41,4 +61,46 @@ impl ServerBug {
     pub const fn is_planted(self) -> bool {
         false
     }
+}
+
+/// A bug in the state machine `M`. Its methods are called instead of those of [`Machine`].
+pub trait MachineBug<M: Machine> {
+    /// See [`Machine::apply`].
+    fn apply(
+        &self,
+        machine: &mut M,
+        context: &Context,
+        command: M::Command,
+        rows: &mut Rows,
+    ) -> M::Reply;
+
+    /// See [`Machine::deliver`].
+    fn deliver(
+        &self,
+        machine: &mut M,
+        context: &Context,
+        source: ShardId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        machine.deliver(context, source, record, rows)
+    }
+}
+
+/// Gives `bug` to all state machines of the type `M` on this thread. Only the first call has an
+/// effect.
+#[cfg(feature = "simulation")]
+pub fn plant_in_machine<M: Machine>(bug: impl MachineBug<M> + 'static) {
+    let bug: Rc<dyn MachineBug<M>> = Rc::new(bug);
+    PLANTED_IN_MACHINE.with(|planted| drop(planted.set(Box::new(bug))));
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) fn planted_in_machine<M: Machine>() -> Option<Rc<dyn MachineBug<M>>> {
+    PLANTED_IN_MACHINE.with(|planted| planted.get()?.downcast_ref().cloned())
+}
+
+#[cfg(not(feature = "simulation"))]
+pub(crate) const fn planted_in_machine<M: Machine>() -> Option<Rc<dyn MachineBug<M>>> {
+    None
 }

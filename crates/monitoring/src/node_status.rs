@@ -56,6 +56,7 @@ pub fn node_status(
         cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
         wall_ms: tercet_replica::system_wall_nanos() / 1_000_000,
         clock_offset_ms: replica.clock().system_offset_ms(),
+        refuses_signatures: replica.clock().refuses_signatures(),
         link_faults: link_faults.collect(),
         drained: replica.is_drained(),
         certificate: identity.status().map(|status| CertificateStatus {

@@ -16,13 +16,13 @@ mod connection_limiter;
 #[cfg(test)]
 mod connection_tests;
 mod cross_site;
+mod dialer;
 mod http_server;
 mod identity;
 mod incoming;
 mod limits;
 mod listeners;
 mod peer_body;
-mod peer_connector;
 mod peer_stream;
 mod proxies;
 mod request_body;
@@ -39,13 +39,13 @@ pub use admission::{Admission, RunningCall};
 pub use budget::{Budget, BudgetPermit, SharedBudget};
 pub use connection_limiter::{ConnectionLimiter, Protection};
 pub use cross_site::{cross_site, foreign_site, is_own_host};
+pub use dialer::{dial, server_dialer};
 pub use http_server::{HttpLimits, route, serve_http_connection};
 pub use identity::TlsIdentity;
 pub use incoming::{Incoming, listen};
 pub use limits::{MIN_COUNTED_RESPONSE_BYTES, SMALL_BODY_BYTES};
 pub use listeners::{Listener, ListenerFlags, check_listeners, is_loopback};
 pub use peer_body::{PeerBody, PeerBodyLimits};
-pub use peer_connector::peer_channel;
 pub use peer_stream::{PeerInfo, PeerStream};
 pub use proxies::{NetworkSyntaxError, ProxyNetwork, TrustedProxies};
 pub use request_body::{BodyError, BodyReader, ChargedBody};
@@ -57,7 +57,7 @@ pub use socket::Socket;
 pub use tercet_runtime::TcpListener;
 pub use tercet_tls::{
     AUTHORITY_FILE, CERT_CHECK_INTERVAL, CERTIFICATE_FILE, CertName, CertReloader, CertStatus,
-    Connector, KEY_FILE, Protocol, Stream, TlsError,
+    Connector, Dialer, KEY_FILE, Protocol, Stream, TlsError,
 };
 pub use unread_response::{
     Buffered, NOT_READ_IN_TIME, ResponseLimits, WeakBuffered, charge_response, holding,

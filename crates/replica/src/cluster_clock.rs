@@ -27,6 +27,10 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_CLOCK_STEP_MS;
 
+/// Health reports this many signatures in a row that had another time, for so long after the last.
+const REFUSALS_TO_REPORT: u32 = 3;
+const REFUSALS_REPORTED_FOR: Duration = Duration::from_secs(60);
+
 /// Returns a time in milliseconds since the Unix epoch.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
@@ -98,6 +102,8 @@ struct State {
     /// The part of the machine's suspended time that is counted already.
     suspended_ms: u64,
     follows_all_steps: bool,
+    /// The signatures in a row that were refused for their time, and when the last one was.
+    refusals: Option<(u32, Instant)>,
 }
 
 impl State {
@@ -131,6 +137,7 @@ impl ClusterClock {
             read_at: Instant::now(),
             suspended_ms: suspended_ms(),
             follows_all_steps: ServerBug::FollowsClockSteps.is_planted(),
+            refusals: None,
         };
         Self { system, suspended_ms, state: Mutex::new(state) }
     }
@@ -161,8 +168,22 @@ impl ClusterClock {
     /// Unix epoch. After a large step a client may have either the cluster time or that of the system
     /// clock, so one of them must pass. The error is that for the cluster time.
     pub fn check_signature_time<E>(&self, check: impl Fn(u64) -> Result<(), E>) -> Result<(), E> {
-        let ClockReport { time_ms, system_ms, .. } = self.report();
-        check(time_ms / 1_000).or_else(|error| check(system_ms / 1_000).map_err(|_| error))
+        let mut state = self.read();
+        let ClockReport { time_ms, system_ms, .. } = state.report;
+        let result =
+            check(time_ms / 1_000).or_else(|error| check(system_ms / 1_000).map_err(|_| error));
+        let count = state.refusals.map_or(0, |(count, _)| count);
+        state.refusals = result.is_err().then(|| (count.saturating_add(1), Instant::now()));
+        result
+    }
+
+    /// Whether all recent signatures had another time. After a start of all nodes with wrong
+    /// clocks, nothing else shows that.
+    #[must_use]
+    pub fn refuses_signatures(&self) -> bool {
+        self.state.lock().refusals.is_some_and(|(count, last)| {
+            count >= REFUSALS_TO_REPORT && last.elapsed() < REFUSALS_REPORTED_FOR
+        })
     }
 
     /// The earlier of the times that [`Self::check_signature_time`] tries.
@@ -306,6 +327,21 @@ mod tests {
         assert_eq!(node.step_to(DAY_MS), DAY_MS);
         assert_eq!(node.clock.report().measured_ms, DAY_MS.unsigned_abs());
         assert_eq!(node.step_to(2 * DAY_MS), DAY_MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_recent_refusals_in_a_row_are_reported() {
+        let clock = Node::running().clock;
+        let reports_after = |results: &[Result<(), ()>]| {
+            for result in results {
+                assert_eq!(clock.check_signature_time(|_| *result), *result);
+            }
+            clock.refuses_signatures()
+        };
+        assert!(!reports_after(&[Err(()), Err(()), Ok(()), Err(()), Err(())]));
+        assert!(reports_after(&[Err(())]));
+        tokio::time::sleep(REFUSALS_REPORTED_FOR).await;
+        assert!(!reports_after(&[]));
     }
 
     #[tokio::test(start_paused = true)]

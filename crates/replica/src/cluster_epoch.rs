@@ -2,12 +2,12 @@
 //! members of this one after a disaster recovery.
 //!
 //! A new cluster gets a random epoch. A recovery turns one surviving node into a cluster of its own,
-//! and gives it a new one. Each frame between nodes carries the sender's epoch. A blank node, which
+//! and gives it a new one, which begins as the old one does. Each frame between nodes carries the sender's epoch. A blank node, which
 //! has no data yet, adopts the epoch of the cluster that first writes to it.
 //!
 //! ```text
-//!  members 1 2 3, never recovered     epoch 0-9c01…
-//!  node 3 is recovered alone          epoch 1-5f3a…, partly random; in every message of node 3
+//!  members 1 2 3, never recovered     epoch 0-9c01d2e47b33
+//!  node 3 is recovered alone          epoch 1-9c01d25f3a08, in every message of node 3
 //!  blank node 4 is added by node 3    takes the epoch of the first vote, entry or snapshot
 //! ```
 //! A lost member still has its own votes, terms and entries. If it came back, it could become the
@@ -25,6 +25,9 @@ use parking_lot::Mutex;
 
 /// How many low bits of an epoch are random. The higher bits count the recoveries.
 const RANDOM_BITS: u32 = 48;
+/// A recovery draws the lower half of the random bits anew. The upper half stays with the cluster.
+const RECOVERY_MASK: u64 = (1 << (RANDOM_BITS / 2)) - 1;
+const LINEAGE_MASK: u64 = RECOVERY_MASK << (RANDOM_BITS / 2);
 /// A refused node may call many times a second, so the warning is logged only this often.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -54,12 +57,13 @@ impl ClusterEpoch {
     /// The epoch after one more recovery.
     pub(crate) const fn next(self, random: u64) -> Self {
         let recoveries = self.recoveries().saturating_add(1);
-        Self(recoveries << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
+        Self(recoveries << RANDOM_BITS | self.0 & LINEAGE_MASK | random & RECOVERY_MASK)
     }
 
-    /// Whether `other` has had more recoveries than this epoch.
+    /// Whether `other` is this cluster after further recoveries.
     pub(crate) const fn is_before(self, other: Self) -> bool {
-        self.recoveries() < other.recoveries()
+        let is_related = self.0 == Self::NONE.0 || (self.0 ^ other.0) & LINEAGE_MASK == 0;
+        is_related && self.recoveries() < other.recoveries()
     }
 
     pub(crate) const fn recoveries(self) -> u64 {
@@ -151,9 +155,11 @@ impl EpochGuard {
 
     /// Whether a node with epoch `peer_epoch` belongs to an unrelated cluster.
     pub(crate) fn is_stranger(&self, peer_epoch: ClusterEpoch) -> bool {
+        let own = self.own();
         peer_epoch != ClusterEpoch::NONE
             && !self.is_compatible(peer_epoch)
-            && self.own().recoveries() == peer_epoch.recoveries()
+            && !own.is_before(peer_epoch)
+            && !peer_epoch.is_before(own)
     }
 
     /// Whether a recovery to epoch `peer_epoch` has made this node's data obsolete.
@@ -211,7 +217,7 @@ mod tests {
     #[test]
     fn epoch_round_trips_as_text() {
         let first = ClusterEpoch::NONE.next(u64::MAX);
-        assert_eq!(first.to_string(), "1-ffffffffffff");
+        assert_eq!(first.to_string(), "1-000000ffffff");
         assert_eq!(first.next(0x5f3a).to_string(), "2-000000005f3a");
         for cluster_epoch in [ClusterEpoch::first(7), first, first.next(7)] {
             assert_eq!(cluster_epoch.to_string().parse(), Ok(cluster_epoch));
@@ -231,6 +237,17 @@ mod tests {
                 && !first.is_before(sibling)
                 && !first.is_before(first)
         );
+    }
+
+    #[test]
+    fn another_cluster_is_a_stranger_however_often_it_was_recovered() {
+        let own = ClusterEpoch::first(0x9c01_d2e4_7b33);
+        let foreign = ClusterEpoch::first(0x1234_5678_9abc);
+        let guard = EpochGuard::new(Some(own), |_| Ok(()));
+        for stranger in [foreign, foreign.next(7), foreign.next(7).next(8)] {
+            assert!(guard.is_stranger(stranger) && !guard.is_superseded_by(stranger), "{stranger}");
+        }
+        assert!(!guard.is_stranger(own.next(7)) && guard.is_superseded_by(own.next(7)));
     }
 
     #[test]

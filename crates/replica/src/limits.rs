@@ -228,6 +228,11 @@ pub const fn reserved_descriptors(shards: usize) -> usize {
     PER_PROCESS + shards * PER_SHARD
 }
 
+/// [`MAX_APPEND_BYTES`], which a simulation may shrink.
+pub(crate) fn max_append_bytes() -> usize {
+    shrinkable("MAX_APPEND_BYTES", MAX_APPEND_BYTES, 8 * 1024)
+}
+
 /// [`LOG_ENTRIES_KEPT`], which a simulation may shrink.
 pub(crate) fn log_entries_kept() -> u64 {
     shrinkable("LOG_ENTRIES_KEPT", LOG_ENTRIES_KEPT, 40)

@@ -17,6 +17,19 @@ pub async fn run_blocking<T: Send + 'static>(
     spawn_blocking(work).await
 }
 
+/// As [`run_blocking`], for `work` that waits for async tasks.
+///
+/// A simulated process has no second thread, so there the work never begins.
+pub async fn run_on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::Process::current().is_some() {
+        return std::future::pending().await;
+    }
+    spawn_blocking(work).await
+}
+
 /// Runs blocking `work` on the current thread, after tokio has moved the other tasks of this thread
 /// to another worker. That move costs as much as waking a thread.
 ///

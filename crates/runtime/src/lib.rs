@@ -10,7 +10,7 @@ mod tcp;
 
 use tokio::task::JoinHandle;
 
-pub use blocking::{run_blocking, run_in_place};
+pub use blocking::{run_blocking, run_in_place, run_on_thread};
 pub use tcp::{TcpListener, TcpStream};
 
 /// As [`tokio::spawn`]. In a simulation the task pauses and ends with its process.

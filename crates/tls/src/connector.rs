@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -23,16 +23,12 @@ use tower_service::Service;
 
 use crate::cert_name::CertName;
 use crate::cert_reloader::CertReloader;
+use crate::dialer::{Dialer, Stream};
 use crate::handshake::{HANDSHAKE_TIMEOUT, describe};
 use crate::protocol::Protocol;
 
 /// Size of the buffer for the server's first bytes.
 const HEAD_BYTES: usize = 1024;
-
-/// A connection, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// Opens connections to servers.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +36,7 @@ pub struct Connector {
     certificates: Option<Arc<CertReloader>>,
     /// The name that the server's certificate must have. With `None`, it is the host name.
     name: Option<CertName>,
+    dialer: Option<Dialer>,
 }
 
 impl Connector {
@@ -47,14 +44,20 @@ impl Connector {
     /// name.
     #[must_use]
     pub fn new(certificates: Option<Arc<CertReloader>>) -> Self {
-        Self { certificates, name: None }
+        Self { certificates, name: None, dialer: None }
     }
 
     /// A connector that expects `name` in the server's certificate, instead of the server's host
     /// name.
     #[must_use]
     pub fn with_server_name(&self, name: CertName) -> Self {
-        Self { certificates: self.certificates.clone(), name: Some(name) }
+        Self { name: Some(name), ..self.clone() }
+    }
+
+    /// A connector whose connections are opened by `dialer`.
+    #[must_use]
+    pub fn with_dialer(self, dialer: Dialer) -> Self {
+        Self { dialer: Some(dialer), ..self }
     }
 
     /// Whether connections are not encrypted.
@@ -67,7 +70,7 @@ impl Connector {
     /// because this connector adds the TLS layer, not tonic.
     #[must_use]
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
-        if self.is_plain() {
+        if self.is_plain() && self.dialer.is_none() {
             endpoint.connect_lazy()
         } else {
             endpoint.connect_with_connector_lazy(self.clone())
@@ -76,7 +79,7 @@ impl Connector {
 
     /// Connects a channel at once. Fails if the server is unreachable or a certificate is rejected.
     pub async fn connected(&self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-        if self.is_plain() {
+        if self.is_plain() && self.dialer.is_none() {
             endpoint.connect().await
         } else {
             endpoint.connect_with_connector(self.clone()).await
@@ -90,19 +93,8 @@ impl Connector {
         address: &str,
         protocol: Protocol,
     ) -> Result<Box<dyn Stream>, Error> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        self.secure(stream, address, protocol).await
-    }
-
-    /// As [`Self::stream`], on a connection to `address` that is open already.
-    pub async fn secure(
-        &self,
-        stream: impl Stream + 'static,
-        address: &str,
-        protocol: Protocol,
-    ) -> Result<Box<dyn Stream>, Error> {
-        let Some(certificates) = &self.certificates else { return Ok(Box::new(stream)) };
+        let stream = self.dial(address).await?;
+        let Some(certificates) = &self.certificates else { return Ok(stream) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = self.name.as_ref().map_or_else(|| host.to_owned(), CertName::dns);
@@ -137,6 +129,15 @@ impl Connector {
                 Error::new(kind, format!("TLS with {address}: {}", describe(&error)))
             },
         )
+    }
+
+    async fn dial(&self, address: &str) -> Result<Box<dyn Stream>, Error> {
+        if let Some(dialer) = &self.dialer {
+            return dialer.dial(address).await;
+        }
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream))
     }
 }
 

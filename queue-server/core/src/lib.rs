@@ -33,8 +33,6 @@ mod migration;
 mod model;
 mod naming;
 mod order;
-#[cfg(feature = "simulation")]
-pub mod planted_bug;
 mod queue;
 mod queue_machine;
 mod storage;

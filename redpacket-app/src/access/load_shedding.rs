@@ -129,7 +129,7 @@ impl LoadShedder {
         let mut load = self.0.lock();
         if load.probe.is_none() && load.average.is_none_or(|(_, at)| now - at >= PROBE_EVERY) {
             (load.probe, load.arrivals) = (Some(now), 0);
-            tokio::spawn(self.clone().probe());
+            tercet_runtime::spawn(self.clone().probe());
         }
         load.arrivals += 1;
         if class.accepts(position, load.delay(now)) {

@@ -149,7 +149,7 @@ async fn run_blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Failure> {
-    let result = tokio::task::spawn_blocking(move || {
+    let result = tercet_runtime::run_blocking(move || {
         let result = work();
         drop(permit);
         result

@@ -314,7 +314,7 @@ impl ForwardedRequests {
         if part.stream.is_some() {
             let (reader, reads) = mpsc::channel(1);
             self.streams.lock().insert(id, reader);
-            tokio::spawn(serve_stream(id, body, reads, Arc::clone(&self.streams)));
+            tercet_runtime::spawn(serve_stream(id, body, reads, Arc::clone(&self.streams)));
         }
         let (status, headers) = (head.status.as_u16(), encode_headers(head.headers.iter()));
         Some(ResponsePart { status, headers, ..part }.encode_to_bytes())

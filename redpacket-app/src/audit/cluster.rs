@@ -57,7 +57,7 @@ impl ClusterAudits {
             let job = rand::random_range(1..=u64::MAX);
             let (sender, state) =
                 watch::channel(Ok(JobState::Running { job, progress: "beginning".to_owned() }));
-            tokio::spawn(run(Arc::clone(sets), ids, is_full, sender));
+            tercet_runtime::spawn(run(Arc::clone(sets), ids, is_full, sender));
             self.jobs.lock().put(job, state.clone());
             state
         });

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_machine::LoadError;
+use tercet_runtime::run_on_thread;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::checkpoint::Checkpoint;
@@ -178,7 +178,7 @@ impl Auditor {
             let mut is_full = false;
             self.jobs.send_modify(|jobs| is_full = jobs.begin());
             let (auditor, stop) = (Arc::clone(&self), stop.clone());
-            let result = spawn_blocking(move || auditor.run_job(is_full, &stop)).await;
+            let result = run_on_thread(move || auditor.run_job(is_full, &stop)).await;
             let result = result.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
                 tracing::warn!(reason, "the audit was interrupted");
                 Failure::NotApplied(format!("the audit was interrupted: {reason}"))

@@ -175,7 +175,7 @@ impl PacketOpener {
             }
             // The user's home sees the credit arrive, so the reply need not wait.
             Ok(Booking::Sent { index }) => {
-                drop(tokio::spawn(self.clone().follow_delivery(*credit, index)));
+                drop(tercet_runtime::spawn(self.clone().follow_delivery(*credit, index)));
             }
             Ok(Booking::Suspended) => return false,
             Err(failure) => {
@@ -207,7 +207,7 @@ impl PacketOpener {
         // Mark the credit as queued only after the queue has confirmed it, because this status
         // makes a repeated open return "waiting".
         let (credit_status, credit) = (self.credit_status.clone(), *credit);
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             if let Err(failure) = credit_status.mark_queued(&credit).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");
             }

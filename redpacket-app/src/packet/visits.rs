@@ -140,7 +140,7 @@ impl Set {
         }
         // No money depends on the index, so the reply need not wait for it.
         let (pending, credit) = (self.pending.clone(), *credit);
-        tokio::spawn(async move { pending.add_to_index(&credit).await });
+        tercet_runtime::spawn(async move { pending.add_to_index(&credit).await });
         if is_booked { CreditStatus::Waiting } else { status }
     }
 

@@ -110,7 +110,7 @@ impl Host {
             leads_ledger.then_some(ledger).into_iter().chain(leads_packets.then_some(packets))
         {
             let replica = Arc::clone(replica);
-            tokio::spawn(async move { replica.transfer_leader(shard, None).await });
+            tercet_runtime::spawn(async move { replica.transfer_leader(shard, None).await });
         }
     }
 }

@@ -89,7 +89,7 @@ impl LedgerBatcher {
     /// Starts the background task of a shard; it ends with the last clone.
     pub(crate) fn start(shard: Arc<LedgerShard>) -> Self {
         let (requests, receiver) = mpsc::channel(MAX_BATCH_REQUESTS_WAITING);
-        tokio::spawn(run(shard, receiver));
+        tercet_runtime::spawn(run(shard, receiver));
         Self { requests }
     }
 
@@ -145,7 +145,7 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
         let (batch, not_in_batch) = collect(first, || requests.try_recv().ok());
         leftover = not_in_batch;
         if !batch.is_empty() {
-            tokio::spawn(propose(Arc::clone(&shard), batch, permits));
+            tercet_runtime::spawn(propose(Arc::clone(&shard), batch, permits));
         }
     }
 }

@@ -28,7 +28,7 @@ impl CreditStatusUpdater {
     /// Starts the background task; it ends with the last clone.
     pub(crate) fn start(shard: Arc<PacketShard>) -> Self {
         let (background, updates) = mpsc::channel(MAX_STATUS_UPDATES_WAITING);
-        tokio::spawn(run(Arc::clone(&shard), updates));
+        tercet_runtime::spawn(run(Arc::clone(&shard), updates));
         Self { shard, background }
     }
 
@@ -76,7 +76,7 @@ async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<(PacketId, u16
     while let Some((packet, share)) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
         let shard = Arc::clone(&shard);
-        tokio::spawn(async move {
+        tercet_runtime::spawn(async move {
             let command = Command::MarkCredited { packet, share };
             if let Err(failure) = update(&shard, Urgency::Background, command).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");

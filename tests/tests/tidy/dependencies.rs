@@ -78,6 +78,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-net",
             "tercet-proto",
             "tercet-replica",
+            "tercet-runtime",
             "tercet-telemetry",
         ],
     ),

@@ -19,8 +19,8 @@ const BOTTOM_MODULES: [&str; 3] = ["model", "collections", "limits"];
 /// The only file of the servers that reads the wall clock.
 const CLOCK_FILE: &str = "crates/replica/src/cluster_clock.rs";
 /// Directories with code that the simulation of whole nodes runs.
-const SIMULATED_DIRECTORIES: [&str; 3] =
-    ["queue-server/src", "crates/replica/src", "crates/net/src"];
+const SIMULATED_DIRECTORIES: [&str; 4] =
+    ["queue-server/src", "redpacket-app/src", "crates/replica/src", "crates/net/src"];
 /// Directories with code that does not run in a server.
 const CLIENT_DIRECTORIES: [&str; 6] =
     ["bench", "redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];

@@ -120,10 +120,10 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses the newest `entries` synced entries of each shard, like a disk that ignores fsync.
+    /// Loses the newest `entries` synced entries of a shard, like a disk that ignores fsync.
     /// Flushed rows stay.
-    pub(crate) fn lose_synced_entries(&self, entries: usize) {
-        for shard in self.synced.lock().values_mut() {
+    pub(crate) fn lose_synced_entries(&self, shard: ShardId, entries: usize) {
+        if let Some(shard) = self.synced.lock().get_mut(&shard) {
             shard.committed = None;
             for _ in 0..entries {
                 shard.frames.pop_last();

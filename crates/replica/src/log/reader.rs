@@ -16,7 +16,7 @@ use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 
 use super::shard_log::{RemoteLog, ShardLog};
-use crate::limits::MAX_APPEND_BYTES;
+use crate::limits::max_append_bytes;
 use crate::raft_types::{Config, Entry, Vote};
 
 impl ShardLog {
@@ -90,7 +90,7 @@ impl RaftLogReader<Config> for ShardLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let result = self.read_or_fetch(start, end, MAX_APPEND_BYTES).await;
+        let result = self.read_or_fetch(start, end, max_append_bytes()).await;
         // Raft can purge entries while it still reads them for a follower that has disconnected.
         // The result would then be later entries, or an error that stops the replica. So no entries
         // are returned instead.

@@ -18,8 +18,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Fuse, FusedFuture as _};
 use parking_lot::{Mutex, RwLock};
-use tercet_net::{Connector, Stream, peer_channel};
-use tercet_runtime::TcpStream;
+use tercet_net::{Connector, Dialer, Stream, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -186,6 +185,11 @@ impl Links {
         self.by_address.read().values().cloned().collect()
     }
 
+    /// Closes the connections to an address, once no call uses them.
+    pub(super) fn remove(&self, address: &str) {
+        self.by_address.write().remove(address);
+    }
+
     /// The links that are relayed or broken.
     pub(crate) fn faults(&self) -> Vec<LinkFault> {
         self.all().iter().filter_map(|link| link.fault()).collect()
@@ -237,7 +241,7 @@ impl Links {
         &self,
         node: Option<u64>,
         address: &str,
-        connect: impl Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + 'static,
+        connect: impl Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync + 'static,
     ) -> io::Result<Channel> {
         let connector = match (&self.tls, node) {
             (None, _) => Connector::default(),
@@ -251,7 +255,7 @@ impl Links {
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
-        Ok(peer_channel(&endpoint, connector, connect))
+        Ok(connector.with_dialer(Dialer::new(move |_| connect())).channel(&endpoint))
     }
 
     /// Opens a connection on the link's route, without TLS. It fails when the route changes.
@@ -314,9 +318,7 @@ pub(super) async fn connect_directly(
     address: String,
     time_limit: Duration,
 ) -> io::Result<Box<dyn Stream>> {
-    let stream = timeout(time_limit, TcpStream::connect(address)).await??;
-    stream.set_nodelay()?;
-    Ok(Box::new(stream))
+    timeout(time_limit, dial(address)).await?
 }
 
 fn route_change() -> io::Error {

@@ -136,8 +136,7 @@ impl Watched {
         if self.is_probing || is_recent(self.probed_at, PROBE_INTERVAL) {
             return None;
         }
-        let is_used = is_recent(self.used_at, FORGET_AFTER);
-        if !is_used && !is_recent(self.requested_at, FORGET_AFTER) {
+        if !self.is_needed() {
             self.link.is_broken.store(false, Ordering::Relaxed);
             self.set_route(Route::Direct);
             return None;
@@ -148,7 +147,12 @@ impl Watched {
         self.is_probing = true;
         self.probed_at = Some(Instant::now());
         // Otherwise the nodes would ask each other about a dead one for ever.
+        let is_used = is_recent(self.used_at, FORGET_AFTER);
         Some(if is_used { FurtherRelay::Allowed } else { FurtherRelay::Forbidden })
+    }
+
+    fn is_needed(&self) -> bool {
+        is_recent(self.used_at.max(self.requested_at), FORGET_AFTER)
     }
 
     fn record(&mut self, finding: Finding) {
@@ -185,6 +189,7 @@ impl Watched {
 pub(crate) async fn monitor_links(links: Weak<Links>, ticker: Ticker) {
     let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
     let mut probes: FuturesUnordered<BoxFuture<'static, Finding>> = FuturesUnordered::new();
+    let mut cleaned_at = Instant::now();
     loop {
         tokio::select! {
             () = ticker.tick() => {}
@@ -209,6 +214,21 @@ pub(crate) async fn monitor_links(links: Weak<Links>, ticker: Ticker) {
                     .push(Prober { links: Arc::clone(&links), link, further_relay }.run().boxed());
             }
         }
+        if cleaned_at.elapsed() >= FORGET_AFTER {
+            remove_departed(&links, &mut watched);
+            cleaned_at = Instant::now();
+        }
+    }
+}
+
+/// Removes the idle links to addresses that have left the cluster.
+fn remove_departed(links: &Links, watched: &mut BTreeMap<String, Watched>) {
+    let peers = links.peers();
+    let has_departed = |address: &String, state: &mut Watched| {
+        !state.is_needed() && peers.values().all(|peer| peer != address)
+    };
+    for (address, _) in watched.extract_if(.., has_departed) {
+        links.remove(&address);
     }
 }
 
@@ -313,6 +333,19 @@ impl Prober {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::timers::RaftTimers;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_link_to_a_node_that_has_left_is_removed() {
+        let timers = RaftTimers::default();
+        let links = Links::new(None, timers, Arc::default());
+        links.set_peers(Box::new(|| [(2, "stays:1".to_owned())].into()));
+        links.register(2, "stays:1");
+        links.register(3, "left:1");
+        tokio::spawn(monitor_links(Arc::downgrade(&links), Ticker::new(Instant::now(), timers)));
+        tokio::time::sleep(3 * FORGET_AFTER).await;
+        assert_eq!(links.all().iter().map(|link| link.node).collect::<Vec<_>>(), [Some(2)]);
+    }
 
     #[test]
     fn only_a_further_request_that_waits_for_a_whole_tick_is_news() {

@@ -329,9 +329,7 @@ pub(super) async fn change<M: Machine>(
         propose_change(shard, ChangeMembers::ReplaceAllVoters(voters), keep_as_learner).await?;
     }
     let Some(raft_change) = member_progress(shard)?.plan(&change)? else { return Ok(()) };
-    if !ServerBug::PromotesEarly.is_planted() {
-        wait_until_caught_up(shard, &change).await?;
-    }
+    wait_until_caught_up(shard, &change).await?;
     if let MemberChange::Add { node, address } = &change {
         shard.0.transport.register_peer(*node, address);
         let required = shard.feature_level().0;
@@ -372,11 +370,12 @@ async fn wait_until_caught_up<M: Machine>(
 ) -> Result<(), MemberError> {
     let at_start = member_progress(shard)?;
     let nodes = at_start.must_be_caught_up(change);
+    let tolerance = if ServerBug::PromotesEarly.is_planted() { 512 } else { 0 };
+    let index = at_start.last_index.saturating_sub(tolerance);
     let end = Instant::now() + shard.0.health.timers().catch_up_round();
     loop {
         let progress = member_progress(shard)?;
-        let result =
-            nodes.iter().try_for_each(|node| progress.check_stored(*node, at_start.last_index));
+        let result = nodes.iter().try_for_each(|node| progress.check_stored(*node, index));
         if result.is_ok() || Instant::now() >= end {
             return result;
         }

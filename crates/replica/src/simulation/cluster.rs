@@ -236,7 +236,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// this on a majority; tests use it to prove that their checker detects lost writes.
     pub fn lose_synced_entries(&self, node: u64, entries: usize) {
         if let Some(node) = self.nodes.get(&node) {
-            node.disk.lose_synced_entries(entries);
+            node.disk.lose_synced_entries(self.shard, entries);
         }
     }
 

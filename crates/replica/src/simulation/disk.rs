@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::{ShardId, StoreFailure};
+use tercet_machine::{RowSource, ShardId, StoreFailure};
 
 use super::failing_storage::{FailingLog, FailingRows};
 use crate::data_dir::{LOCK, LOG, shard_dir};
@@ -56,6 +56,7 @@ pub struct SimulatedDisk {
     fault: Arc<Mutex<Option<DiskFault>>>,
     is_log_failing: Arc<AtomicBool>,
     panics_on_write: Arc<AtomicBool>,
+    open_rows: Arc<Mutex<BTreeMap<ShardId, Weak<FailingRows>>>>,
 }
 
 impl SimulatedDisk {
@@ -68,6 +69,7 @@ impl SimulatedDisk {
             fault: Arc::default(),
             is_log_failing: Arc::default(),
             panics_on_write: Arc::default(),
+            open_rows: Arc::default(),
         };
         MOUNTED.with_borrow_mut(|mounted| mounted.insert(data_dir.to_owned(), disk.clone()));
         disk
@@ -98,10 +100,16 @@ impl SimulatedDisk {
         let _ = fs::remove_file(self.data_dir.join(LOCK));
     }
 
-    /// Drops the newest synced `entries` of each shard, while the node is down. No cluster survives
+    /// Drops the newest synced `entries` of a shard, while the node is down. No cluster survives
     /// this on a majority.
-    pub fn lose_synced_entries(&self, entries: usize) {
-        self.content.lose_synced_entries(entries);
+    pub fn lose_synced_entries(&self, shard: ShardId, entries: usize) {
+        self.content.lose_synced_entries(shard, entries);
+    }
+
+    /// The rows of a shard as the node has applied them, while its replica is open.
+    #[must_use]
+    pub fn rows(&self, shard: ShardId) -> Option<Arc<dyn RowSource>> {
+        Some(self.open_rows.lock().get(&shard)?.upgrade()?)
     }
 
     /// Makes the next write of the log panic, as a bug would.
@@ -139,13 +147,16 @@ impl SimulatedDisk {
         }))
     }
 
-    pub(crate) fn open_rows(self, shard: ShardId) -> Result<Arc<dyn RowEngine>, StoreFailure> {
+    pub(crate) fn open_rows(&self, shard: ShardId) -> Result<Arc<dyn RowEngine>, StoreFailure> {
         // A start opens the shards that have a folder.
         let created = fs::create_dir_all(shard_dir(&self.data_dir, shard));
         created.map_err(|error| StoreFailure(error.to_string()))?;
-        Ok(Arc::new(FailingRows {
+        let disk = self.clone();
+        let rows = Arc::new(FailingRows {
             inner: MemoryRows::open(RowsFile::new(Arc::clone(&self.content), shard))?,
-            is_failing: Box::new(move || self.fault() == Some(DiskFault::FailingRows)),
-        }))
+            is_failing: Box::new(move || disk.fault() == Some(DiskFault::FailingRows)),
+        });
+        self.open_rows.lock().insert(shard, Arc::downgrade(&rows));
+        Ok(rows)
     }
 }

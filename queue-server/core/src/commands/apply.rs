@@ -201,10 +201,6 @@ impl Machine for QueueMachine {
     }
 
     fn apply(&mut self, context: &Context, command: Command, rows: &mut Rows) -> Reply {
-        #[cfg(feature = "simulation")]
-        if let Some(bug) = crate::planted_bug::planted_bug() {
-            return self.apply_with_bug(bug, context, command, rows);
-        }
         self.apply_command(context, command, rows).unwrap_or_else(Reply::Refused)
     }
 

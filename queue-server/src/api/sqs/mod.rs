@@ -377,8 +377,9 @@ impl Sqs {
         }
         let signature = claimed?;
         self.keys.check_id(signature.key_id).map_err(|_| self.unknown_key())?;
+        let signed_s = signature.check_claims(parts)?;
         let clock = self.service.node().replica().clock();
-        clock.check_signature_time(|now_s| signature.check_claims(parts, now_s))?;
+        clock.check_signature_time(|now_s| signature.check_time(signed_s, now_s))?;
         Ok(Some(signature))
     }
 

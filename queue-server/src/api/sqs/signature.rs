@@ -132,9 +132,9 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// Checks the signed headers, the scope and the time of the signature. This needs neither the
-    /// secret nor the body.
-    pub(super) fn check_claims(&self, parts: &Parts, now_s: u64) -> SqsResult<()> {
+    /// Checks the signed headers and the scope, which needs neither the secret nor the body. Returns
+    /// the time of the signature, for [`Self::check_time`].
+    pub(super) fn check_claims(&self, parts: &Parts) -> SqsResult<u64> {
         let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
             incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
         })?;
@@ -162,6 +162,11 @@ impl<'a> SigV4<'a> {
         if self.scope.split('/').next() != self.timestamp.get(..8) {
             return Err(mismatch("Date in Credential scope does not match X-Amz-Date."));
         }
+        Ok(signed_s)
+    }
+
+    /// Both times are seconds since the Unix epoch.
+    pub(super) fn check_time(&self, signed_s: u64, now_s: u64) -> SqsResult<()> {
         let (timestamp, now) = (echo(self.timestamp), || format_timestamp(now_s));
         if signed_s + MAX_CLOCK_SKEW_S < now_s {
             let (limit, now) = (format_timestamp(now_s - MAX_CLOCK_SKEW_S), now());
@@ -303,7 +308,7 @@ mod tests {
         for (parts, body, expected) in table {
             let query = parse_form(parts.uri.query().unwrap_or("").as_bytes()).expect("a query");
             let signature = SigV4::parse(&parts, &query).expect("the signature is well-formed");
-            assert_eq!(signature.check_claims(&parts, SIGNED_S), Ok(()));
+            assert_eq!(signature.check_claims(&parts), Ok(SIGNED_S));
             let text =
                 signature.string_to_sign((&parts, &query), "127.0.0.1:8080", &Sha256::digest(body));
             assert!(text.ends_with(expected), "{text}");
@@ -317,7 +322,8 @@ mod tests {
         use SqsErrorKind::{IncompleteSignature, SignatureDoesNotMatch};
         let check = |authorization: &str, now_s| {
             let (parts, query) = (post(authorization), Vec::new());
-            SigV4::parse(&parts, &query)?.check_claims(&parts, now_s)
+            let signature = SigV4::parse(&parts, &query)?;
+            signature.check_time(signature.check_claims(&parts)?, now_s)
         };
         for (from, to, expected) in [
             ("us-east-1", "anywhere", None),

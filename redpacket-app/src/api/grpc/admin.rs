@@ -56,7 +56,7 @@ impl Admin for ApiService {
             shards = app.replica.status().iter().map(|status| status.shard).collect();
         }
         let replica = std::sync::Arc::clone(&app.replica);
-        let hashes = tokio::task::spawn_blocking(move || {
+        let hashes = tercet_runtime::run_blocking(move || {
             let hash = |shard: ShardId| {
                 replica.state_hash(shard).map(|(index, hash)| ShardHash {
                     shard: shard.0,

@@ -23,7 +23,7 @@ impl Degradation for ApiService {
         let call = is_change.then(|| OperatorCall::begin(&request, "Degrade", subject));
         let settings = request.into_inner().settings;
         // The task also writes the audit log, because it continues if the caller disconnects.
-        let task = tokio::task::spawn_blocking(move || -> Reply<DegradeReply> {
+        let task = tercet_runtime::run_blocking(move || -> Reply<DegradeReply> {
             if let Some(call) = call {
                 call.finish(degradation.change(&settings).map_err(|error| to_status(&error)))?;
             }

@@ -82,7 +82,7 @@ pub(crate) async fn serve(
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<LedgerServer<ApiService>>().await;
     let announced = shutdown.announced();
-    tokio::spawn(async move {
+    tercet_runtime::spawn(async move {
         announced.await;
         health.set_service_status("", ServingStatus::NotServing).await;
         health.set_not_serving::<LedgerServer<ApiService>>().await;

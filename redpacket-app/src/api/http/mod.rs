@@ -100,12 +100,14 @@ async fn traced(request: Request, next: Next) -> Response {
 async fn ready(
     State(app_cell): State<AppCell>,
     Extension(shutdown): Extension<Shutdown>,
-) -> (StatusCode, &'static str) {
-    if shutdown.is_announced() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n");
+) -> (StatusCode, String) {
+    let reasons = match app_cell.get() {
+        _ if shutdown.is_announced() => vec!["the node is stopping".to_owned()],
+        None => vec!["the node is starting".to_owned()],
+        Some(app) => app.not_ready_reasons(),
+    };
+    if reasons.is_empty() {
+        return (StatusCode::OK, "ready\n".to_owned());
     }
-    match app_cell.get() {
-        Some(app) if app.is_ready() => (StatusCode::OK, "ready\n"),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
-    }
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", reasons.join("\n")))
 }

@@ -1,20 +1,24 @@
 //! Reads the state at the end of a run of the app simulation: the journals and balances of each
-//! ledger shard, and the red packets. All reads are linearizable. `invariants` checks the result.
+//! ledger shard, and the red packets. They are read from the disks of the leaders. `invariants` checks
+//! the result.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use redpacket_ledger::{Account, AccountKey, JournalEntry, JournalNumber, LedgerView};
-use redpacket_packets::read::PacketView;
+use futures::future::try_join_all;
+use redpacket_ledger::{
+    Account, AccountKey, JournalEntry, JournalNumber, LedgerMachine, LedgerView,
+};
+use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{PacketId, SetId};
-use tercet_machine::{LoadError, Machine, RowSource, ShardId};
-use tercet_replica::View;
+use tercet_machine::{LoadError, Machine as _, RowSource, ShardId};
+use tercet_proto::admin::v1::{OutboxStatusRequest, QueuesRequest};
+use tonic::Status;
 
-use super::environment::Environment;
-use super::harness::ClusterHarness;
 use super::notices::Home;
+use super::run::Run;
+use crate::harness::admin::ClusterStatus;
+use crate::harness::seeds::Counts;
 
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const JOURNAL_PAGE_ENTRIES: usize = 1_000;
 
 #[derive(Clone, Debug, Default)]
@@ -32,90 +36,103 @@ pub(crate) struct FinalState {
     pub(crate) audit_findings: Vec<String>,
 }
 
-/// Makes a linearizable read. Returns `None` if there is no leader or the read fails.
-pub(crate) async fn read_from_leader<M: Machine, T>(
-    harness: &ClusterHarness<M>,
-    read: impl Fn(&View<'_, M>) -> T,
-) -> Option<T> {
-    let leader = harness.cluster.leader()?;
-    tokio::time::timeout(READ_TIMEOUT, harness.cluster.read(leader, read)).await.ok()?.ok()
+impl FinalState {
+    /// Counts the postings as confirmed, and the packets and their claims as delivered.
+    pub(crate) fn counts(&self) -> Counts {
+        Counts {
+            confirmed: self.shards.values().map(|shard| shard.journal.len() as u64).sum(),
+            delivered: self.packets.values().map(|view| 1 + view.shares.len() as u64).sum(),
+            ..Counts::default()
+        }
+    }
 }
 
-/// Whether all work is done. No money is reserved by a hold, no record waits in a shard's outbox,
-/// no packet can still be opened, no credit or refund is pending, and the queues are empty.
-pub(crate) async fn is_idle(env: &Environment) -> bool {
+/// The rows of each shard at its leader.
+struct Leaders<'a> {
+    run: &'a Run,
+    status: ClusterStatus,
+}
+
+impl<'a> Leaders<'a> {
+    async fn find(run: &'a Run) -> Self {
+        Self { run, status: run.app.status().await }
+    }
+
+    fn read<T>(
+        &self,
+        shard: ShardId,
+        read: impl FnOnce(&dyn RowSource) -> Result<T, LoadError>,
+    ) -> Result<T, String> {
+        let leader = self.status.leader(shard.0).map(|(node, _)| self.run.app.machine(node));
+        let rows = leader.and_then(|machine| machine.disk.rows(shard));
+        let rows = rows.ok_or_else(|| format!("progress: shard {} has no leader", shard.0))?;
+        read(&*rows).map_err(|error| format!("rows: shard {}: {error}", shard.0))
+    }
+}
+
+/// Whether any record waits in an outbox.
+async fn has_outbox_records(run: &Run) -> Result<bool, Status> {
+    let calls = run.app.members().into_iter().map(|it| run.app.call(it, &OutboxStatusRequest {}));
+    let mut backlogs = try_join_all(calls).await?.into_iter().flat_map(|reply| reply.pairs);
+    Ok(backlogs.any(|backlog| backlog.waiting > 0))
+}
+
+async fn has_messages(run: &Run) -> Result<bool, Status> {
+    let calls = run.queue.members().into_iter().map(|it| run.queue.call(it, &QueuesRequest {}));
+    let mut queues = try_join_all(calls).await?.into_iter().flat_map(|reply| reply.queues);
+    Ok(queues.any(|queue| queue.visible + queue.leased + queue.delayed > 0))
+}
+
+/// Fails while work is left: a hold, a record in an outbox, a message, a packet that can be opened,
+/// a credit or a refund.
+pub(crate) async fn check_idle(run: &Run) -> Result<(), String> {
     // Work moves from the ledgers through the queues to the packets, so it cannot pass these checks.
-    for set in &env.sets {
-        let holds = read_from_leader(&set.ledger, |view| view.machine.shard().counts().holds).await;
-        if holds != Some(0) || !is_outbox_empty(&set.ledger) {
-            return false;
+    if has_outbox_records(run).await.unwrap_or(true) {
+        return Err("an outbox has records".to_owned());
+    }
+    if has_messages(run).await.unwrap_or(true) {
+        return Err("a queue has messages".to_owned());
+    }
+    let leaders = Leaders::find(run).await;
+    for set in run.plan.sets() {
+        let holds = leaders.read(set.ledger_shard(), LedgerMachine::load)?.counts().holds;
+        let counts = leaders.read(set.packet_shard(), read::counts)?;
+        if holds + counts.live + counts.uncredited > 0 || counts.fen.refunding.0 > 0 {
+            return Err(format!("set {set} has {holds} holds, and {counts:?}"));
         }
     }
-    if !env.queues.are_empty().await {
-        return false;
+    // The last credits may have caused notices.
+    if has_outbox_records(run).await.unwrap_or(true) {
+        Err("notices wait".to_owned())
+    } else {
+        Ok(())
     }
-    let has_no_work = |counts: redpacket_packets::PacketCounts| {
-        counts.live == 0 && counts.uncredited == 0 && counts.fen.refunding.0 == 0
-    };
-    for set in &env.sets {
-        let counts = read_from_leader(&set.packets, |view| *view.machine.shard().counts()).await;
-        if !counts.is_some_and(has_no_work) || !is_outbox_empty(&set.packets) {
-            return false;
-        }
-    }
-    true
 }
 
-fn is_outbox_empty<M: Machine>(harness: &ClusterHarness<M>) -> bool {
-    let leader = harness.cluster.leader().and_then(|leader| harness.cluster.shard(leader));
-    leader.is_some_and(|leader| leader.outbox_status().is_empty())
-}
-
-/// Reads all shards and packets. Call it once [`is_idle`] holds.
-pub(crate) async fn read_all(env: &Environment) -> Result<FinalState, String> {
-    let mut final_state = FinalState::default();
-    for shard_id in env.ledger_shards() {
-        let result =
-            read_from_leader(env.ledger(shard_id), |view| read_shard(&LedgerView::over(view.rows)))
-                .await;
-        let result = result.ok_or("progress: a shard cannot be read after healing")?;
-        let (shard, discrepancies) = result.map_err(|error| error.to_string())?;
-        final_state.audit_findings.extend(
-            discrepancies.into_iter().map(|finding| format!("shard {}: {finding}", shard_id.0)),
-        );
-        final_state.shards.insert(shard_id, shard);
-    }
-    for set in &env.sets {
-        let (report, views) = read_packets(env, set.id, |rows| {
-            let mut views = Vec::new();
-            let report = redpacket_packets::audit(rows, &mut |view| {
-                views.push((view.id, view.clone()));
+/// Reads all shards and packets. Call it once [`check_idle`] has passed.
+pub(crate) async fn read_all(run: &Run) -> Result<FinalState, String> {
+    let leaders = Leaders::find(run).await;
+    let mut state = FinalState::default();
+    for set in run.plan.sets() {
+        let (shard, discrepancies) =
+            leaders.read(set.ledger_shard(), |rows| read_shard(&LedgerView::over(rows)))?;
+        state.shards.insert(set.ledger_shard(), shard);
+        let report = leaders.read(set.packet_shard(), |rows| {
+            redpacket_packets::audit(rows, &mut |view| {
+                state.packets.insert(view.id, view.clone());
                 Ok(())
-            })?;
-            Ok((report, views))
-        })
-        .await?;
-        let findings =
-            report.violations.iter().map(|it| format!("packets of set {}: {it:?}", set.id));
-        final_state.audit_findings.extend(findings);
-        final_state.packets.extend(views);
+            })
+        })?;
+        let violations = report.violations.iter().map(|violation| format!("{violation:?}"));
+        let findings = discrepancies.into_iter().chain(violations);
+        state.audit_findings.extend(findings.map(|finding| format!("set {set}: {finding}")));
     }
-    for set in &env.sets {
-        let home = read_packets(env, set.id, |rows| Home::read(rows, set.id, &final_state.packets))
-            .await?;
-        final_state.homes.insert(set.id, home);
+    for set in run.plan.sets() {
+        let home =
+            leaders.read(set.packet_shard(), |rows| Home::read(rows, set, &state.packets))?;
+        state.homes.insert(set, home);
     }
-    Ok(final_state)
-}
-
-async fn read_packets<T>(
-    env: &Environment,
-    set: SetId,
-    read: impl Fn(&dyn RowSource) -> Result<T, LoadError>,
-) -> Result<T, String> {
-    let result = read_from_leader(env.packets(set), |view| read(view.rows)).await;
-    let result = result.ok_or("progress: the packets cannot be read after healing")?;
-    result.map_err(|error| error.to_string())
+    Ok(state)
 }
 
 /// Returns the state of a shard, and the discrepancies that the ledger's own audit finds in it.

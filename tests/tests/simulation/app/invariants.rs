@@ -11,30 +11,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redpacket_ledger::{AccountKey, Currency, IdempotencyKey, JournalEntry, PaymentId, ShareId};
-use redpacket_packets::PacketId;
 use redpacket_packets::read::PacketView;
+use redpacket_packets::{PacketId, SetId};
 use tercet_machine::ShardId;
 
-use super::environment::shard_of;
-use super::final_state::{FinalState, ShardState};
-use super::history::{AppHistory, Posting};
-use super::ledger_workload::is_booked;
+use super::accounts::{probing_user, shard_of};
+use super::final_state::FinalState;
+use super::history::{AppHistory, Outcome, Posting};
 use super::notices;
-use super::run::AppStats;
 
 const MAX_LISTED_VIOLATIONS: usize = 5;
 
-/// Checks all invariants. The error has one violation per line. Each line starts with a label such
-/// as "lost", on which the tests of planted bugs rely.
-pub(crate) fn check_invariants(
-    history: &AppHistory,
-    final_state: &FinalState,
-) -> Result<AppStats, String> {
-    let mut violations = history.violations.clone();
+/// Returns the violations. Each begins with a label such as "lost".
+pub(crate) fn check(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
     violations.extend(final_state.audit_findings.iter().map(|finding| format!("audit: {finding}")));
     for invariant in [
         no_lost_postings,
         no_duplicate_postings,
+        retries_get_the_first_result,
         no_unrequested_postings,
         refused_requests_are_not_booked,
         chains_are_atomic,
@@ -54,19 +49,7 @@ pub(crate) fn check_invariants(
     ] {
         violations.extend(summarize(invariant(history, final_state)));
     }
-    if !violations.is_empty() {
-        return Err(violations.join("\n"));
-    }
-    let postings = final_state.shards.values().map(|shard| shard.journal.len() as u64).sum();
-    let claims = final_state.packets.values().map(|view| view.shares.len() as u64).sum();
-    Ok(AppStats {
-        postings,
-        packets: final_state.packets.len() as u64,
-        claims,
-        unknown_outcomes: history.unknown_outcomes,
-        faults: 0,
-        fingerprint: 0,
-    })
+    violations
 }
 
 fn journal_entries(final_state: &FinalState) -> impl Iterator<Item = (ShardId, &JournalEntry)> {
@@ -81,15 +64,28 @@ fn entries_by_key(final_state: &FinalState) -> BTreeMap<(ShardId, IdempotencyKey
 }
 
 fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
-    let empty = ShardState::default();
+    let booked_entries = entries_by_key(final_state);
     let mut violations = Vec::new();
-    for ((shard, key), request) in &history.requests {
-        let Some(effect) = request.effect().filter(|effect| is_booked(*effect)) else { continue };
-        let journal = &final_state.shards.get(shard).unwrap_or(&empty).journal;
-        let entry = effect.journal_number().and_then(|number| journal.get(&number));
-        if entry.is_none_or(|entry| entry.key != *key) {
-            violations
-                .push(format!("lost: {key:?} was acknowledged by shard {} as {effect:?}", shard.0));
+    for (&(shard, key), request) in &history.requests {
+        let journal = &final_state.shards[&shard].journal;
+        let lost = request.outcomes.iter().find(|outcome| match outcome {
+            Outcome::Booked(Some(number)) => journal.get(number).is_none_or(|it| it.key != key),
+            Outcome::Booked(None) => !booked_entries.contains_key(&(shard, key)),
+            Outcome::Refused | Outcome::Unknown => false,
+        });
+        if let Some(outcome) = lost {
+            violations.push(format!("lost: {key:?} of shard {} was {outcome:?}", shard.0));
+        }
+    }
+    violations
+}
+
+fn retries_get_the_first_result(history: &AppHistory, _: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for ((_, key), request) in &history.requests {
+        let mut known = request.outcomes.iter().filter(|outcome| **outcome != Outcome::Unknown);
+        if known.next().is_some_and(|first| known.any(|later| later != first)) {
+            violations.push(format!("retry: {key:?} has got {:?}", request.outcomes));
         }
     }
     violations
@@ -107,7 +103,11 @@ fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String
 fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for (shard, entry) in journal_entries(final_state) {
+        let set = SetId::of_shard(shard).expect("a ledger belongs to a set");
         let is_requested = match entry.key {
+            _ if entry.credit == AccountKey::Customer(probing_user(set).account()) => true,
+            // The servers request these, and the invariants of packets check them.
+            IdempotencyKey::Credit(_) | IdempotencyKey::Refund(_) => true,
             // `cross_shard_payments_arrive_once` checks these.
             IdempotencyKey::IncomingShare(..)
             | IdempotencyKey::IncomingTransfer(..)
@@ -134,11 +134,14 @@ fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalStat
     let refused = history
         .requests
         .iter()
-        .filter(|(_, request)| !request.has_unknown_attempt && request.effect().is_none());
+        .filter(|(_, request)| request.outcomes.iter().all(|it| *it == Outcome::Refused));
     let booked = refused.filter(|(key, _)| booked_entries.contains_key(key));
     booked
         .map(|((shard, key), request)| {
-            format!("refused: {key:?} is booked in shard {} despite {:?}", shard.0, request.results)
+            format!(
+                "refused: {key:?} is booked in shard {} despite {:?}",
+                shard.0, request.outcomes
+            )
         })
         .collect()
 }
@@ -146,11 +149,10 @@ fn refused_requests_are_not_booked(history: &AppHistory, final_state: &FinalStat
 fn chains_are_atomic(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let booked_entries = entries_by_key(final_state);
     let mut violations = Vec::new();
-    for (shard, chain) in &history.chains {
-        let booked =
-            chain.iter().filter(|key| booked_entries.contains_key(&(*shard, **key))).count();
+    for chain in &history.chains {
+        let booked = chain.iter().filter(|key| booked_entries.contains_key(key)).count();
         if booked != 0 && booked != chain.len() {
-            violations.push(format!("chain: shard {} has booked {booked} of {chain:?}", shard.0));
+            violations.push(format!("chain: {booked} of {chain:?} are booked"));
         }
     }
     violations
@@ -259,7 +261,7 @@ const fn clearing_shard(key: AccountKey) -> Option<ShardId> {
     if let AccountKey::Clearing(shard, Currency::CNY) = key { Some(shard) } else { None }
 }
 
-fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+fn paid_packets_exist(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let orders =
         journal_entries(final_state).filter_map(|(_, entry)| match (entry.key, entry.credit) {
             (IdempotencyKey::Order(_), AccountKey::Escrow(packet)) => {
@@ -279,10 +281,6 @@ fn paid_packets_exist(history: &AppHistory, final_state: &FinalState) -> Vec<Str
     }
     let unpaid = final_state.packets.keys().filter(|packet| !paid.contains_key(packet));
     violations.extend(unpaid.map(|packet| format!("order: {packet:?} exists, but is not paid")));
-    let cancelled = history.purchases.iter().filter(|(_, purchase)| purchase.is_cancelled);
-    let cancelled = cancelled.filter(|(packet, _)| paid.contains_key(packet));
-    violations
-        .extend(cancelled.map(|(packet, _)| format!("order: {packet:?} is cancelled and paid")));
     violations
 }
 
@@ -316,13 +314,13 @@ fn packets_add_up(history: &AppHistory, final_state: &FinalState) -> Vec<String>
 fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for ((packet, user), credits) in &history.opened {
-        let claim = |number: u16| {
-            let position = usize::from(number).checked_sub(1)?;
+        let claim = |number: u32| {
+            let position = (number as usize).checked_sub(1)?;
             final_state.packets.get(packet)?.shares.get(position)
         };
         for credit in credits {
             if claim(credit.share)
-                .is_none_or(|share| share.user != *user || share.fen != credit.fen)
+                .is_none_or(|share| share.user != *user || share.fen.0 != credit.fen)
             {
                 violations
                     .push(format!("open: {user:?} got {credit:?}, but there is no such claim"));
@@ -332,27 +330,32 @@ fn opens_match_the_claims(history: &AppHistory, final_state: &FinalState) -> Vec
     violations
 }
 
-/// The id and the amount in fen of each claimed share of a packet.
-fn shares(view: &PacketView) -> impl Iterator<Item = (ShareId, i64)> {
+/// Each claimed share of a packet, with the posting that credits it in the packet's set.
+fn credits_of(view: &PacketView) -> impl Iterator<Item = (ShareId, Posting)> {
     let packet = view.id;
-    (1_u32..).zip(&view.shares).map(move |(share, row)| (ShareId { packet, share }, row.fen.0))
+    (1_u32..).zip(&view.shares).map(move |(share, row)| {
+        let credit = match row.user.set() {
+            home if home == packet.set() => AccountKey::Customer(row.user.account()),
+            home => AccountKey::Clearing(home.ledger_shard(), Currency::CNY),
+        };
+        let posting = Posting { debit: AccountKey::Escrow(packet), credit, fen: row.fen.0 };
+        (ShareId { packet, share }, posting)
+    })
 }
 
 fn shares_are_credited_once(_: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let credits = journal_entries(final_state).filter_map(|(shard, entry)| match entry.key {
-        IdempotencyKey::Credit(share) => Some(((shard, share), entry.money.amount.0)),
+        IdempotencyKey::Credit(share) => Some(((shard, share), posting(entry))),
         _ => None,
     });
-    let mut credits: BTreeMap<(ShardId, ShareId), i64> = credits.collect();
+    let mut credits: BTreeMap<(ShardId, ShareId), Posting> = credits.collect();
     let mut violations = Vec::new();
     for view in final_state.packets.values() {
         let shard = shard_of(view.packet.terms.payer);
-        for (share, fen) in shares(view) {
+        for (share, due) in credits_of(view) {
             let credit = credits.remove(&(shard, share));
-            if credit != Some(fen) {
-                violations.push(format!(
-                    "credit: {share:?} is worth {fen}, and credited with {credit:?}"
-                ));
+            if credit != Some(due) {
+                violations.push(format!("credit: {share:?} needs {due:?}, and has {credit:?}"));
             }
         }
     }

@@ -1,255 +1,294 @@
-//! The ledger workload of the app simulation: transfers, holds, linked transfers and cross-shard
-//! payments, and audits of random replicas during the faults.
+//! The programs that call the ledger: transfers, holds and linked transfers, within a set and between
+//! sets. Meanwhile random replicas are audited.
 //!
-//! A shard holds a part of the accounts. A hold reserves money, like a card
-//! authorization. It is later posted (booked) or voided, or it expires.
+//! A hold reserves money, like a card authorization. It is later posted (booked) or voided, or it
+//! expires.
 
-use std::sync::Arc;
+use std::rc::Rc;
+use std::time::Duration;
 
-use rand::Rng as _;
+use bytes::Bytes;
+use rand::seq::IndexedRandom as _;
+use rand::{random, random_range, random_ratio};
+use redpacket_client::{CallError, Endpoints};
 use redpacket_ledger::{
-    AccountId, AccountKey, BatchItem, Command, CrossShardTransfer, Effect, ExternalTransfer, Fen,
-    Hold, LedgerView, Money, Operation, PostHold, ReplyBody, Transfer, TransferId, VoidHold,
+    AccountId, AccountKey, Currency, IdempotencyKey, JournalNumber, LedgerView, TransferId,
 };
-use tercet_machine::ShardId;
+use redpacket_packets::SetId;
+use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
+use redpacket_proto::ledger::v1::{
+    AccountKind, BatchRequest, BatchTransfer, FundRequest, HoldRequest, OpenAccountRequest,
+    PostRequest, TransferReply, TransferRequest, VoidRequest, WithdrawRequest,
+};
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
-use super::client::AppClient;
-use super::environment::{ACCOUNTS, Environment, INITIAL_BALANCE_FEN, account};
-use super::harness::NODES;
+use super::accounts::{ACCOUNTS, INITIAL_BALANCE_FEN, account, shard_of};
+use super::history::{Outcome, Posting, PostingKey};
+use super::run::Run;
+use crate::harness::admin::channel;
+use crate::harness::server::Server;
+use crate::harness::world::pause;
 
+const PAYERS: usize = 2;
 /// An account that is never opened. Payments to it are reversed.
 const MISSING_ACCOUNT: u128 = 99;
+/// The counter-account of deposits and withdrawals.
+const ISSUE: AccountKey = AccountKey::Issue(Currency::CNY);
 
-struct Payer {
-    env: Arc<Environment>,
-    client: AppClient,
-    client_id: u64,
-    id_count: u64,
-    /// Successful operations, for [`Self::repeat_earlier`].
-    succeeded: Vec<(ShardId, Operation)>,
+/// Starts the clients. They end when the faults are healed.
+pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
+    let mut clients = vec![run.world.clients.run(audit_replicas(Rc::clone(run)))];
+    clients.extend((0..PAYERS).map(|_| run.world.clients.run(Payer::new(run).pay())));
+    clients
 }
 
-/// Runs random operations until the faults are healed.
-pub(crate) async fn pay(env: Arc<Environment>, client_id: u64, client: AppClient) {
-    let mut payer = Payer { env, client, client_id, id_count: 0, succeeded: Vec::new() };
-    while !payer.env.is_healed() {
-        let shard = payer.env.random_ledger(&mut payer.client.rng);
-        match payer.client.rng.random_range(0..13) {
-            0..=4 => payer.transfer(shard).await,
-            5..=6 => payer.hold(shard).await,
-            7 => payer.chain(shard).await,
-            8..=9 => payer.cross_shard_transfer(shard).await,
-            10 => payer.fund_or_withdraw(shard).await,
-            _ => payer.repeat_earlier().await,
+/// How long a client tries a call. Some give up soon, as if they crashed.
+pub(crate) fn random_timeout() -> Duration {
+    Duration::from_millis(if random_ratio(1, 5) { 500 } else { 10_000 })
+}
+
+fn bytes(id: u128) -> Bytes {
+    Bytes::copy_from_slice(&id.to_be_bytes())
+}
+
+/// A call that books one posting.
+#[derive(Clone, Debug)]
+enum Request {
+    Transfer(TransferRequest),
+    Fund(FundRequest),
+    Withdraw(WithdrawRequest),
+    Post(PostRequest),
+}
+
+impl Request {
+    async fn send(self, channel: Channel) -> Result<Response<TransferReply>, Status> {
+        let mut client = LedgerClient::new(channel);
+        match self {
+            Self::Transfer(request) => client.transfer(request).await,
+            Self::Fund(request) => client.fund(request).await,
+            Self::Withdraw(request) => client.withdraw(request).await,
+            Self::Post(request) => client.post(request).await,
         }
-        payer.client.sleep_random_ms(1..80).await;
     }
+}
+
+/// A request, and what the journal of its shard has if it is booked.
+#[derive(Clone, Debug)]
+struct Payment<R = Request> {
+    request: R,
+    key: PostingKey,
+    posting: Posting,
+}
+
+fn key_of(account: AccountId, id: u128) -> PostingKey {
+    (shard_of(account), IdempotencyKey::Client(TransferId(id)))
+}
+
+pub(crate) struct Payer {
+    run: Rc<Run>,
+    endpoints: Endpoints,
 }
 
 impl Payer {
-    fn next_id(&mut self) -> TransferId {
-        self.id_count += 1;
-        TransferId(u128::from(self.client_id) << 64 | u128::from(self.id_count))
+    pub(crate) fn new(run: &Rc<Run>) -> Self {
+        let addresses = run.app.members().into_iter().map(|node| Server::App.grpc_address(node));
+        let channels = addresses.map(|address| (address.to_string(), channel(address))).collect();
+        let endpoints = Endpoints::new(channels, random::<u8>().into()).expect("there are nodes");
+        Self { run: Rc::clone(run), endpoints }
     }
 
-    fn random_amount(&mut self) -> i64 {
-        // Some amounts exceed every balance.
-        if self.client.rng.random_range(0..8) == 0 {
-            1_000_000
-        } else {
-            self.client.rng.random_range(1..400)
+    /// Opens and funds the accounts of a set.
+    pub(crate) async fn open_accounts(&self, set: SetId) -> Result<(), String> {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        for account in (1..=ACCOUNTS).map(|number| account(set, number)) {
+            let kind = AccountKind::User.into();
+            let request = OpenAccountRequest { account: bytes(account.0), kind, currency: 0 };
+            let open =
+                async |channel| LedgerClient::new(channel).open_account(request.clone()).await;
+            self.endpoints.call(TIMEOUT, |it| open(it)).await.map_err(|error| error.to_string())?;
+            self.book(&self.funding(account, INITIAL_BALANCE_FEN), TIMEOUT).await;
         }
+        Ok(())
     }
 
-    fn random_account(&mut self, shard: ShardId) -> AccountId {
-        account(shard, self.client.rng.random_range(1..=ACCOUNTS))
-    }
-
-    fn other_shard(&mut self, shard: ShardId) -> ShardId {
-        let others: Vec<ShardId> =
-            self.env.ledger_shards().filter(|other| *other != shard).collect();
-        others[self.client.rng.random_range(0..others.len())]
-    }
-
-    fn random_transfer(&mut self, shard: ShardId) -> Transfer {
-        let (id, debit, credit) =
-            (self.next_id(), self.random_account(shard), self.random_account(shard));
-        Transfer { id, debit, credit, money: Money::cny(self.random_amount()), code: 1, memo: 0 }
-    }
-
-    async fn execute(&mut self, shard: ShardId, operation: Operation) {
-        if let Some(Ok(_)) = self.client.execute(&self.env, shard, operation.clone()).await {
-            self.succeeded.push((shard, operation));
-        }
-    }
-
-    async fn transfer(&mut self, shard: ShardId) {
-        let transfer = self.random_transfer(shard);
-        self.execute(shard, Operation::Transfer(transfer)).await;
-    }
-
-    async fn cross_shard_transfer(&mut self, shard: ShardId) {
-        let other_shard = self.other_shard(shard);
-        let mut transfer = self.random_transfer(shard);
-        let is_missing = self.client.rng.random_range(0..4) == 0;
-        transfer.credit = if is_missing {
-            account(other_shard, MISSING_ACCOUNT)
-        } else {
-            self.random_account(other_shard)
-        };
-        self.execute(
-            shard,
-            Operation::CrossShardTransfer(CrossShardTransfer { transfer, to_shard: other_shard }),
-        )
-        .await;
-    }
-
-    async fn fund_or_withdraw(&mut self, shard: ShardId) {
-        let (id, account) = (self.next_id(), self.random_account(shard));
-        let external = ExternalTransfer {
-            id,
-            account,
-            money: Money::cny(self.client.rng.random_range(1..200)),
-            memo: 0,
-        };
-        let is_funding = self.client.rng.random_range(0..2) == 0;
-        self.execute(
-            shard,
-            if is_funding { Operation::Fund(external) } else { Operation::Withdraw(external) },
-        )
-        .await;
-    }
-
-    /// Repeats a successful operation, like a client that lost the reply.
-    async fn repeat_earlier(&mut self) {
-        if !self.succeeded.is_empty() {
-            let position = self.client.rng.random_range(0..self.succeeded.len());
-            let (shard, operation) = self.succeeded[position].clone();
-            self.client.execute(&self.env, shard, operation).await;
-        }
-    }
-
-    /// Places a hold. Then leaves it to expire, voids it, or posts all or half of its amount.
-    async fn hold(&mut self, shard: ShardId) {
-        let Transfer { id: hold, debit, mut credit, money, code, memo } =
-            self.random_transfer(shard);
-        let to_shard = if self.client.rng.random() { shard } else { self.other_shard(shard) };
-        if to_shard != shard {
-            credit = self.random_account(to_shard);
-        }
-        let hold_ms = self.client.rng.random_range(300..4_000);
-        let operation =
-            Operation::Hold(Hold { id: hold, debit, credit, to_shard, money, hold_ms, code, memo });
-        let result = self.client.execute(&self.env, shard, operation).await;
-        if matches!(result, Some(Err(_))) {
-            return;
-        }
-        self.client.sleep_random_ms(1..600).await;
-        let id = self.next_id();
-        let credit = if to_shard == shard {
-            AccountKey::Customer(credit)
-        } else {
-            AccountKey::Clearing(to_shard, money.currency)
-        };
-        match self.client.rng.random_range(0..4) {
-            // The hold expires.
-            0 => {}
-            1 => {
-                self.client
-                    .execute(
-                        &self.env,
-                        shard,
-                        Operation::VoidHold(VoidHold { id, hold, debit, credit }),
-                    )
-                    .await;
+    async fn pay(self) {
+        let mut booked = Vec::new();
+        while !self.run.is_healed() {
+            let set = self.run.random_set();
+            let payment = match random_range(0..13) {
+                0..=5 => Some(self.transfer(set, self.random_payee(set)).into()),
+                6 => self.hold(set).await,
+                7 => {
+                    self.chain(set).await;
+                    None
+                }
+                8 => Some(self.funding(random_account(set), random_range(1..200))),
+                9 => Some(self.withdrawal(random_account(set))),
+                // Like a client that has lost the reply.
+                _ => booked.choose(&mut rand::rng()).cloned(),
+            };
+            if let Some(payment) = payment
+                && matches!(self.book(&payment, random_timeout()).await, Outcome::Booked(_))
+            {
+                booked.push(payment);
             }
-            choice => {
-                let fen =
-                    if choice == 2 { money.amount.0 } else { money.amount.0 - money.amount.0 / 2 };
-                self.execute(
-                    shard,
-                    Operation::PostHold(PostHold {
-                        id,
+            pause(1..400).await;
+        }
+    }
+
+    async fn book(&self, payment: &Payment, timeout: Duration) -> Outcome {
+        let reply = self.endpoints.call(timeout, |channel| payment.request.clone().send(channel));
+        let outcome = match reply.await {
+            Ok(reply) => Outcome::Booked(Some(JournalNumber(reply.journal))),
+            Err(CallError::Refused { may_have_happened: false, .. }) => Outcome::Refused,
+            Err(_) => Outcome::Unknown,
+        };
+        self.run.history.borrow_mut().record(payment.key, payment.posting, outcome);
+        outcome
+    }
+
+    fn next_id(&self) -> u128 {
+        self.run.world.next_number().into()
+    }
+
+    fn random_payee(&self, set: SetId) -> AccountId {
+        match random_range(0..8) {
+            0 => account(self.run.random_set(), MISSING_ACCOUNT),
+            1..=3 => random_account(self.run.random_set()),
+            _ => random_account(set),
+        }
+    }
+
+    fn transfer(&self, set: SetId, payee: AccountId) -> Payment<TransferRequest> {
+        let id = self.next_id();
+        let payer = random_account(set);
+        // Some amounts exceed every balance.
+        let fen = if random_ratio(1, 6) { 1_000_000 } else { random_range(1..400) };
+        // A clearing account holds money on its way to another shard.
+        let credit = if shard_of(payee) == shard_of(payer) {
+            AccountKey::Customer(payee)
+        } else {
+            AccountKey::Clearing(shard_of(payee), Currency::CNY)
+        };
+        let request = TransferRequest {
+            id: bytes(id),
+            debit: bytes(payer.0),
+            credit: bytes(payee.0),
+            amount_fen: fen,
+            ..TransferRequest::default()
+        };
+        let posting = Posting { debit: AccountKey::Customer(payer), credit, fen };
+        Payment { request, key: key_of(payer, id), posting }
+    }
+
+    fn funding(&self, account: AccountId, fen: i64) -> Payment {
+        let id = self.next_id();
+        let request =
+            FundRequest { id: bytes(id), account: bytes(account.0), amount_fen: fen, currency: 0 };
+        let posting = Posting { debit: ISSUE, credit: AccountKey::Customer(account), fen };
+        Payment { request: Request::Fund(request), key: key_of(account, id), posting }
+    }
+
+    fn withdrawal(&self, account: AccountId) -> Payment {
+        let id = self.next_id();
+        let fen = random_range(1..200);
+        let request = WithdrawRequest {
+            id: bytes(id),
+            account: bytes(account.0),
+            amount_fen: fen,
+            currency: 0,
+        };
+        let posting = Posting { debit: AccountKey::Customer(account), credit: ISSUE, fen };
+        Payment { request: Request::Withdraw(request), key: key_of(account, id), posting }
+    }
+
+    /// Places a hold. Then leaves it to expire, voids it, or returns the call that posts a part of it.
+    async fn hold(&self, set: SetId) -> Option<Payment> {
+        let held = self.transfer(set, random_account(self.run.random_set()));
+        let TransferRequest { id: hold, debit, amount_fen, .. } = held.request.clone();
+        let request =
+            HoldRequest { transfer: Some(held.request), timeout_ms: random_range(300..4_000) };
+        let place = async |channel| LedgerClient::new(channel).hold(request.clone()).await;
+        if let Err(CallError::Refused { .. }) =
+            self.endpoints.call(random_timeout(), |it| place(it)).await
+        {
+            return None;
+        }
+        pause(1..600).await;
+        let id = self.next_id();
+        match random_range(0..4) {
+            0 => None,
+            1 => {
+                let request = VoidRequest { id: bytes(id), hold, debit };
+                let void = async |channel| LedgerClient::new(channel).void(request.clone()).await;
+                // Otherwise the hold expires.
+                let _ = self.endpoints.call(random_timeout(), |it| void(it)).await;
+                None
+            }
+            _ => {
+                let fen = random_range(1..=amount_fen);
+                Some(Payment {
+                    request: Request::Post(PostRequest {
+                        id: bytes(id),
                         hold,
+                        amount_fen: fen,
                         debit,
-                        credit,
-                        amount: Some(Fen(fen)),
                     }),
-                )
-                .await;
+                    key: (set.ledger_shard(), IdempotencyKey::Client(TransferId(id))),
+                    posting: Posting { fen, ..held.posting },
+                })
             }
         }
     }
 
     /// Requests a chain of linked transfers, which must be booked completely or not at all.
-    async fn chain(&mut self, shard: ShardId) {
-        let count = self.client.rng.random_range(2..=3);
-        let operations: Vec<Operation> =
-            (0..count).map(|_| Operation::Transfer(self.random_transfer(shard))).collect();
-        let to_batch_item = |(position, operation): (usize, &Operation)| BatchItem {
-            is_linked: position + 1 < count,
-            ..BatchItem::single(operation.clone())
-        };
-        let items = operations.iter().enumerate().map(to_batch_item).collect();
-        {
-            let mut history = self.env.history.lock();
-            operations.iter().for_each(|operation| history.record_request(shard, operation));
-            history
-                .chains
-                .push((shard, operations.iter().filter_map(Operation::idempotency_key).collect()));
-        }
-        let response =
-            self.client.call(&self.env, self.env.ledger(shard), &Command::Batch(items)).await;
-        let mut history = self.env.history.lock();
-        match response.map(|response| (response.is_only_attempt, response.reply.body)) {
-            None => {
-                operations.iter().for_each(|operation| history.record_unknown(shard, operation));
-            }
-            Some((is_only_attempt, ReplyBody::Batch(results)))
-                if results.len() == operations.len() =>
-            {
-                operations.iter().zip(results).for_each(|(operation, result)| {
-                    history.record_result(shard, operation, result, is_only_attempt);
-                });
-            }
-            Some((_, body)) => {
-                history.violations.push(format!("unexpected reply to a chain: {body:?}"));
-            }
+    async fn chain(&self, set: SetId) {
+        let count = random_range(2..=3);
+        let payments: Vec<_> =
+            (0..count).map(|_| self.transfer(set, random_account(set))).collect();
+        let transfers = (1..).zip(&payments).map(|(number, payment)| BatchTransfer {
+            transfer: Some(payment.request.clone()),
+            linked: number < count,
+        });
+        let request = BatchRequest { transfers: transfers.collect(), ..BatchRequest::default() };
+        let send = async |channel| LedgerClient::new(channel).batch(request.clone()).await;
+        let reply = self.endpoints.call(random_timeout(), |it| send(it)).await;
+        let mut history = self.run.history.borrow_mut();
+        history.chains.push(payments.iter().map(|payment| payment.key).collect());
+        for (position, payment) in payments.iter().enumerate() {
+            // The ledger stores the refusal of a chain, so no earlier attempt can be booked.
+            let outcome = match reply.as_ref().map(|reply| &reply.results[position]) {
+                Ok(result) if result.refusal != 0 => Outcome::Refused,
+                Ok(result) => Outcome::Booked(Some(JournalNumber(result.journal))),
+                Err(_) => Outcome::Unknown,
+            };
+            history.record(payment.key, payment.posting, outcome);
         }
     }
+}
+
+impl From<Payment<TransferRequest>> for Payment {
+    fn from(Payment { request, key, posting }: Payment<TransferRequest>) -> Self {
+        Self { request: Request::Transfer(request), key, posting }
+    }
+}
+
+fn random_account(set: SetId) -> AccountId {
+    account(set, random_range(1..=ACCOUNTS))
 }
 
 /// Audits random replicas until the faults are healed. The audit must pass at every log index.
-pub(crate) async fn audit_replicas(env: Arc<Environment>, mut client: AppClient) {
-    while !env.is_healed() {
-        let shard = env.random_ledger(&mut client.rng);
-        if let Some(replica) = env.ledger(shard).cluster.shard(client.rng.random_range(NODES))
-            && let Ok(audit) = replica.read_stale(|view| LedgerView::over(view.rows).audit())
-        {
-            let result = audit.map_err(|error| error.to_string()).and_then(|audit| {
-                let discrepancies = audit.discrepancies;
-                if discrepancies.is_empty() {
-                    Ok(())
-                } else {
-                    Err(format!("audit: shard {} during the run: {discrepancies:?}", shard.0))
-                }
-            });
-            env.report_if_err(result);
+async fn audit_replicas(run: Rc<Run>) {
+    while !run.is_healed() {
+        let shard = run.random_set().ledger_shard();
+        if let Some(rows) = run.app.machine(run.app.random_member()).disk.rows(shard) {
+            let findings = LedgerView::over(&*rows).audit().map(|audit| audit.discrepancies);
+            if !findings.as_ref().is_ok_and(Vec::is_empty) {
+                run.world.report(format!("audit: shard {} during the run: {findings:?}", shard.0));
+            }
         }
-        client.sleep_random_ms(300..1_500).await;
+        pause(300..1_500).await;
     }
-}
-
-/// Whether the effect is a journal entry under the request's idempotency key.
-pub(crate) const fn is_booked(effect: Effect) -> bool {
-    matches!(effect, Effect::Booked(_) | Effect::Sent(_))
-}
-
-pub(crate) fn initial_funding(account: AccountId) -> Operation {
-    Operation::Fund(ExternalTransfer {
-        id: TransferId(account.0),
-        account,
-        money: Money::cny(INITIAL_BALANCE_FEN),
-        memo: 0,
-    })
 }

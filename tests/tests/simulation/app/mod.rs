@@ -1,29 +1,24 @@
-//! Simulation of the payment app. It has three to eight sets, each with a ledger shard, a packet
-//! shard and its own queues. Each shard is a cluster (`environment`), and so is the queue. The
-//! `nemesis` injects faults into them (`harness`).
+//! The simulation of a cluster of payment nodes with two to four sets, and of the queue cluster
+//! that it uses. Both get faults.
 //!
 //! A red packet is money that a user splits into shares. Another user opens the packet and claims a
 //! share, and a credit pays that share into the user's account. Money that is unclaimed when the
 //! packet expires is refunded.
 //!
-//! Clients move money (`ledger_workload`) and send and open packets (`packet_workload`). Background
-//! `workers` create paid packets and book credits and refunds. After all faults are healed, the
-//! `invariants` compare the clients' `history` with the `final_state`. They recompute all sums from
-//! the journals. `notices` checks what each set has learnt from the others.
+//! Programs move money over gRPC (`ledger_workload`), and phones send and open packets over HTTP
+//! (`packet_workload`). After all faults are healed, the `invariants` compare the clients' `history`
+//! with the `final_state`. They recompute all sums from the journals. `notices` checks what each set
+//! has learnt from the others.
 
-mod client;
-mod environment;
+mod accounts;
 mod final_state;
-mod harness;
 mod history;
 mod invariants;
 mod ledger_workload;
-mod machines;
-mod nemesis;
 mod notices;
 mod packet_workload;
+mod plan;
 mod planted_bugs;
-mod queues;
+mod probes;
 mod run;
 mod seeds;
-mod workers;

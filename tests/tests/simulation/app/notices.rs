@@ -7,7 +7,7 @@ use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{Chat, PacketId, PacketTerms, Receipt, SetId, UserId, YearTotals, lists};
 use tercet_machine::{LoadError, RowSource};
 
-use super::environment::{CHAT, users_of};
+use super::accounts::{CHAT, users_of};
 use super::final_state::FinalState;
 use super::history::AppHistory;
 

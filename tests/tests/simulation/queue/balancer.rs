@@ -9,9 +9,9 @@ use http::{Request, Response};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::cluster::http_address;
-use super::http_client::{HttpClient, NoResponse, check_ready};
-use super::plan::Plan;
+use crate::harness::http_client::{HttpClient, NoResponse, check_ready};
+use crate::harness::plan::ClusterPlan;
+use crate::harness::server::Server;
 
 /// `check inter 1s fall 2 rise 1`, and `retries 5`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ impl Backend {
     async fn check_forever(&self) {
         let mut failed_checks = 0;
         loop {
-            let is_ready = check_ready(http_address(self.node)).await.is_ok();
+            let is_ready = check_ready(Server::Queue.http_address(self.node)).await.is_ok();
             failed_checks = if is_ready { 0 } else { failed_checks + 1 };
             if is_ready {
                 self.is_up.set(true);
@@ -57,10 +57,10 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(crate) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &ClusterPlan) -> Self {
         let backends = plan.node_ids().map(|node| Backend {
             node,
-            client: HttpClient::new(http_address(node)),
+            client: HttpClient::new(Server::Queue.http_address(node)),
             is_up: Cell::new(false),
             marked_down: Notify::new(),
         });
@@ -72,8 +72,8 @@ impl Balancer {
         join_all(self.backends.iter().map(Backend::check_forever)).await;
     }
 
-    pub(crate) fn are_all_up(&self) -> bool {
-        self.backends.iter().all(|backend| backend.is_up.get())
+    pub(crate) fn is_any_up(&self) -> bool {
+        self.backends.iter().any(|backend| backend.is_up.get())
     }
 
     fn next_backend(&self) -> Option<&Backend> {

@@ -4,21 +4,25 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{Context, Rows, ServerBug};
-use tercet_queue_core::planted_bug::{CorrectApply, plant_bug};
+use tercet_machine::{
+    Context, Machine as _, MachineBug, Rows, ServerBug, ShardId, plant_in_machine,
+};
 use tercet_queue_core::{
-    Attributes, Command, DueWork, QueueId, Refusal, Reply, SettleAction, TopicCommand,
+    Attributes, Command, QueueId, QueueMachine, Refusal, Reply, SettleAction, TopicCommand,
 };
 use tercet_runtime::simulation::Process;
 use tokio::time::sleep;
 
-use super::cluster::{Stop, host_of};
-use super::nemesis::{DAY_MS, Fault, Faults, Links, inject_faults};
 use super::plan::{Feature, Plan};
-use super::run::{EXPECTED_PANIC, Report, Run, run_plan};
+use super::run::run_plan;
+use crate::harness::cluster::Cluster;
+use crate::harness::machine::Stop;
+use crate::harness::nemesis::{DAY_MS, Fault, Links, inject_faults};
+use crate::harness::plan::Change;
+use crate::harness::seeds::assert_reported;
+use crate::harness::server::Server;
+use crate::harness::world::{EXPECTED_PANIC, Report};
 
-/// A single seed may not trigger a bug.
-const SEEDS: std::ops::Range<u64> = 1..6;
 /// A bug that affects only some commands hits every nth log entry.
 const TRIGGER_INTERVAL: u64 = 3;
 
@@ -46,16 +50,12 @@ enum Bug {
     SkipsDueTimes,
     /// Delivers nothing from the queues that probe a node.
     RefusesProbes,
-    /// Forwards no copy from a topic to a queue.
-    DropsForwards,
+    /// Confirms the records of another shard without applying them.
+    DropsRecords,
     /// Stores a send, and says that it has not.
     DeniesSends,
     /// Copies a message to the dead-letter queue, and keeps it.
     KeepsDeadLetters,
-}
-
-thread_local! {
-    static BUG: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
 fn change_attributes(bug: Bug, attributes: &mut Attributes) {
@@ -106,9 +106,6 @@ fn change_command(bug: Bug, context: &Context, command: &mut Command) {
             *lease_ms = Some(8_000);
         }
         (Bug::RefusesProbes, Command::ReceiveWithKey { count, .. }) => *count = 0,
-        (Bug::DropsForwards, Command::Tick { items }) => {
-            items.retain(|item| !matches!(item, DueWork::Forward { .. }));
-        }
         (Bug::IgnoresFilters, Command::Topic(TopicCommand::Subscribe { attributes, .. })) => {
             attributes.filter_policy.clear();
         }
@@ -141,55 +138,56 @@ fn extra_command(bug: Bug, command: &Command) -> Option<Command> {
     }
 }
 
-fn apply_with_bug(
-    context: &Context,
-    mut command: Command,
-    rows: &mut Rows,
-    apply: CorrectApply<'_>,
-) -> Reply {
-    let bug = BUG.get().expect("a bug is planted");
-    let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
-    let extra = extra_command(bug, &command).filter(|_| is_triggered);
-    change_command(bug, context, &mut command);
-    let mut reply = apply(command, rows);
-    if let Some(extra) = extra {
-        apply(extra, rows);
-    }
-    match (bug, &mut reply) {
-        (Bug::DeniesSends, Reply::Sent { .. }) if is_triggered => {
-            reply = Reply::Refused(Refusal::QueueMissing);
+impl MachineBug<QueueMachine> for Bug {
+    fn apply(
+        &self,
+        machine: &mut QueueMachine,
+        context: &Context,
+        mut command: Command,
+        rows: &mut Rows,
+    ) -> Reply {
+        let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
+        let extra = extra_command(*self, &command).filter(|_| is_triggered);
+        change_command(*self, context, &mut command);
+        let mut reply = machine.apply(context, command, rows);
+        if let Some(extra) = extra {
+            machine.apply(context, extra, rows);
         }
-        (Bug::Diverges, _) => {
-            let value = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
-            rows.put(Bytes::from_static(&[0xee]), value);
+        match (self, &mut reply) {
+            (Self::DeniesSends, Reply::Sent { .. }) if is_triggered => {
+                reply = Reply::Refused(Refusal::QueueMissing);
+            }
+            (Self::Diverges, _) => {
+                let value = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
+                rows.put(Bytes::from_static(&[0xee]), value);
+            }
+            _ => {}
         }
-        _ => {}
+        reply
     }
-    reply
-}
 
-/// `expected` is the beginning of a violation.
-fn assert_reported(expected: &str, run: impl Fn(u64) -> Report) {
-    let mut reports = String::new();
-    for report in SEEDS.map(run) {
-        if report.violations.iter().any(|violation| violation.starts_with(expected)) {
-            return;
+    fn deliver(
+        &self,
+        machine: &mut QueueMachine,
+        context: &Context,
+        source: ShardId,
+        record: &Bytes,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        if *self == Self::DropsRecords {
+            Ok(())
+        } else {
+            machine.deliver(context, source, record, rows)
         }
-        reports.push_str(&format!("{report}\n\n"));
     }
-    panic!("no run reports {expected:?}:\n{reports}");
 }
 
 fn run_with_bug(bug: Bug, plan: Plan) -> Report {
-    let plant = move || {
-        BUG.set(Some(bug));
-        plant_bug(apply_with_bug);
-    };
-    run_plan(plan, plant, inject_faults)
+    run_plan(plan, move || plant_in_machine(bug), inject_faults)
 }
 
 fn assert_detected(bug: Bug, feature: Feature, expected: &str) {
-    assert_reported(expected, |seed| run_with_bug(bug, Plan::quiet(seed, feature)));
+    assert_reported(&[expected], |seed| run_with_bug(bug, Plan::quiet(seed, feature)));
 }
 
 macro_rules! detects {
@@ -221,75 +219,70 @@ detects! {
     a_shortened_backoff: IgnoresBackoff, QueueLimits, "backoff";
     repeated_due_times: RepeatsDueTimes, Schedules, "duplicate: scheduled";
     skipped_due_times: SkipsDueTimes, Schedules, "lost: scheduled";
-    a_ready_node_that_serves_nothing: RefusesProbes, Migrations, "false readiness";
-    a_healthy_cluster_that_serves_nothing: RefusesProbes, Migrations, "false health";
     a_refused_send_that_is_stored: DeniesSends, Hoarding, "refused";
     a_dead_letter_that_stays: KeepsDeadLetters, DeadLetters, "dead letter";
 }
 
 #[test]
-fn copies_that_do_not_flow_to_another_shard() {
-    assert_reported("no flow: copies", |seed| {
-        run_with_bug(
-            Bug::DropsForwards,
-            Plan { shards: 2, ..Plan::quiet(seed, Feature::Migrations) },
-        )
+fn a_ready_and_healthy_cluster_that_serves_nothing() {
+    assert_reported(&["false readiness", "false health"], |seed| {
+        run_with_bug(Bug::RefusesProbes, Plan::quiet(seed, Feature::Migrations))
     });
 }
 
-/// Injects `fault` after some seconds of work, and keeps it.
-async fn inject_one(run: &Run, fault: Fault) -> Faults {
-    sleep(Duration::from_secs(3)).await;
-    let mut faults = Faults::default();
-    faults.inject(run, fault);
-    faults.apply(run);
-    faults
+#[test]
+fn copies_and_dead_letters_that_do_not_flow_to_another_shard() {
+    assert_reported(&["no flow: copies", "no flow: dead letters"], |seed| {
+        let mut plan = Plan::quiet(seed, Feature::Migrations);
+        plan.cluster.units = 2;
+        run_with_bug(Bug::DropsRecords, plan)
+    });
 }
 
-fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &str) {
+/// The fault comes after some seconds of work, and stays.
+fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &[&str]) {
     assert_reported(expected, |seed| {
         let fault = fault.clone();
-        let nemesis = async move |run: &Run| inject_one(run, fault).await;
-        run_plan(Plan::quiet(seed, Feature::Hoarding), || bug.plant(), nemesis)
+        let nemesis = async move |cluster: &Cluster| {
+            sleep(Duration::from_secs(3)).await;
+            cluster.inject(fault);
+        };
+        run_plan(Plan::quiet(seed, Feature::Hoarding), move || bug.plant(), nemesis)
     });
 }
 
 #[test]
 fn a_broken_link_that_is_not_relayed() {
     let fault = Fault::Links(Links::cut(vec![1], vec![2]));
-    assert_detected_with(ServerBug::UsesNoRelays, &fault, "stall");
-    assert_detected_with(ServerBug::UsesNoRelays, &fault, "unready");
+    assert_detected_with(ServerBug::UsesNoRelays, &fault, &["stall", "unready"]);
 }
 
 #[test]
 fn a_revoked_key_that_stays() {
-    assert_detected_with(ServerBug::KeepsRevokedKeys, &Fault::Paused { node: 3 }, "revoked key");
+    assert_detected_with(ServerBug::KeepsRevokedKeys, &Fault::Paused { node: 3 }, &["revoked key"]);
 }
 
 #[test]
 fn a_cluster_that_follows_a_bad_time_server() {
     let fault = Fault::Clocks { nodes: vec![1, 2, 3], offset_ms: 30 * DAY_MS };
-    assert_detected_with(ServerBug::FollowsClockSteps, &fault, "lost: hoard");
+    assert_detected_with(ServerBug::FollowsClockSteps, &fault, &["lost: hoard"]);
 }
 
 #[test]
 fn messages_that_expire_after_a_late_start() {
     let fault = Fault::LateStart { offset_ms: 30 * DAY_MS };
-    assert_detected_with(ServerBug::HoldsNothing, &fault, "lost: hoard");
+    assert_detected_with(ServerBug::HoldsNothing, &fault, &["lost: hoard"]);
 }
 
 #[test]
 fn a_replica_that_is_promoted_early() {
-    assert_reported("promotion", |seed| {
-        let features = vec![Feature::ReplicaMoves, Feature::LargeMessages];
-        let plan = Plan { nodes: 4, features, ..Plan::quiet(seed, Feature::ReplicaMoves) };
-        let throttle = async |run: &Run| {
-            let mut faults = Faults::default();
-            faults.inject(run, Fault::Links(Links::throttled(vec![1, 2, 3], vec![4])));
-            sleep(Duration::from_secs(3)).await;
-            faults.apply(run);
-            sleep(Duration::from_secs(15)).await;
-            faults
+    assert_reported(&["promotion"], |seed| {
+        let mut plan = Plan { shrinks_limits: true, ..Plan::quiet(seed, Feature::LargeMessages) };
+        plan.cluster.nodes = 4;
+        plan.cluster.changes = vec![Change::ReplicaMoves];
+        let throttle = async |cluster: &Cluster| {
+            cluster.inject(Fault::Links(Links::throttled(vec![1, 2, 3], vec![4])));
+            sleep(Duration::from_secs(10)).await;
         };
         run_plan(plan, || ServerBug::PromotesEarly.plant(), throttle)
     });
@@ -297,75 +290,74 @@ fn a_replica_that_is_promoted_early() {
 
 #[test]
 fn a_call_that_hangs() {
-    let hide_fault = async |run: &Run| {
-        inject_one(run, Fault::Paused { node: 3 }).await;
-        // Only one node is paused, but a probe expects an answer of it.
-        let mut claimed = Faults::default();
-        claimed.inject(run, Fault::Links(Links::cut(vec![3], vec![1, 2])));
-        claimed
+    let pause_in_secret = async |cluster: &Cluster| {
+        cluster.inject(Fault::Links(Links::cut(vec![3], vec![1, 2])));
+        cluster.machine(3).set_paused(true);
     };
-    assert_reported("slow failure", |seed| {
-        run_plan(Plan::quiet(seed, Feature::Migrations), || (), hide_fault)
+    assert_reported(&["slow failure"], |seed| {
+        run_plan(Plan::quiet(seed, Feature::Migrations), || (), pause_in_secret)
     });
 }
 
 thread_local! {
-    /// The nodes on which `apply` panics.
+    /// The nodes on which [`Panics`] does.
     static PANICKING_NODES: Cell<&'static [u64]> = const { Cell::new(&[]) };
 }
 
-fn apply_or_panic(
-    context: &Context,
-    command: Command,
-    rows: &mut Rows,
-    apply: CorrectApply<'_>,
-) -> Reply {
-    let host = Process::current().map(|process| process.host().address());
-    let is_affected = PANICKING_NODES.get().iter().any(|node| Some(host_of(*node)) == host);
-    assert!(!is_affected || !context.index.0.is_multiple_of(20), "{EXPECTED_PANIC}");
-    apply(command, rows)
+struct Panics;
+
+impl MachineBug<QueueMachine> for Panics {
+    fn apply(
+        &self,
+        machine: &mut QueueMachine,
+        context: &Context,
+        command: Command,
+        rows: &mut Rows,
+    ) -> Reply {
+        let host = Process::current().map(|process| process.host().address());
+        let mut hosts = PANICKING_NODES.get().iter().map(|node| Server::Queue.host(*node));
+        let is_affected = hosts.any(|it| Some(it) == host);
+        assert!(!is_affected || !context.index.0.is_multiple_of(20), "{EXPECTED_PANIC}");
+        machine.apply(context, command, rows)
+    }
 }
 
 /// A panic in `apply` halts a replica. Once the nodes start with a fix, all invariants must hold.
 #[test]
 fn nothing_is_lost_while_replicas_are_halted() {
     let cases: [&[u64]; 2] = [&[1, 2, 3], &[2]];
-    for (seed, nodes) in SEEDS.zip(cases) {
-        let Plan { faults, .. } = Plan::random(seed);
-        let plan = Plan { faults, ..Plan::quiet(seed, Feature::Fifo) };
-        let nemesis = async move |run: &Run| {
+    for (seed, nodes) in (1..).zip(cases) {
+        let mut plan = Plan::quiet(seed, Feature::Fifo);
+        plan.cluster.faults = Plan::random(seed).cluster.faults;
+        let nemesis = async move |cluster: &Cluster| {
             PANICKING_NODES.set(nodes);
-            inject_faults(run).await;
+            inject_faults(cluster).await;
             PANICKING_NODES.set(&[]);
-            Faults::default().apply(run);
-            run.machines().iter().for_each(|machine| machine.stop(Stop::Kill));
-            Faults::default()
+            cluster.heal_all();
+            cluster.machines().iter().for_each(|machine| machine.stop(Stop::Kill));
         };
-        let report = run_plan(plan, || plant_bug(apply_or_panic), nemesis);
+        let report = run_plan(plan, || plant_in_machine(Panics), nemesis);
         assert!(report.violations.is_empty(), "{report}");
     }
 }
 
 #[test]
 fn synced_writes_that_all_disks_lose() {
-    let lose_entries = async |run: &Run| {
+    let lose_entries = async |cluster: &Cluster| {
         sleep(Duration::from_secs(6)).await;
-        for machine in run.machines() {
-            machine.stop(Stop::PowerFailure);
-            machine.disk.lose_synced_entries(8);
-        }
-        Faults::default()
+        cluster.inject(Fault::Down { nodes: vec![1, 2, 3], stop: Stop::PowerFailure });
+        cluster.machines().iter().for_each(|it| it.disk.lose_synced_entries(ShardId(1), 8));
+        cluster.heal_all();
     };
-    assert_reported("lost", |seed| {
+    assert_reported(&["lost"], |seed| {
         run_plan(Plan::quiet(seed, Feature::Hoarding), || (), lose_entries)
     });
 }
 
 #[test]
 fn a_panic_of_a_node() {
-    let cause_panic = async |run: &Run| {
-        run.machine(1).disk.panic_on_next_write();
-        Faults::default()
-    };
-    assert_reported("panic", |seed| run_plan(Plan::quiet(seed, Feature::Fifo), || (), cause_panic));
+    let cause_panic = async |cluster: &Cluster| cluster.machine(1).disk.panic_on_next_write();
+    assert_reported(&["panic"], |seed| {
+        run_plan(Plan::quiet(seed, Feature::Fifo), || (), cause_panic)
+    });
 }

@@ -13,10 +13,10 @@ use tercet_client::Credentials;
 use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
-use super::cluster::http_address;
 use super::history::{Call, Outcome};
-use super::http_client::{HttpClient, NoResponse};
-use super::system_calls::now;
+use crate::harness::http_client::{HttpClient, NoResponse};
+use crate::harness::server::Server;
+use crate::harness::system_calls::now;
 
 /// The address by which clients know the cluster.
 const HOST: &str = "127.0.1.1:9324";
@@ -73,7 +73,7 @@ impl<'a> Sdk<'a> {
 
     /// A client that calls one node, and makes one attempt.
     pub(crate) fn of_node(node: u64) -> Self {
-        let endpoint = Endpoint::Node(HttpClient::new(http_address(node)));
+        let endpoint = Endpoint::Node(HttpClient::new(Server::Queue.http_address(node)));
         Self { endpoint, key: local_key(), max_attempts: 1 }
     }
 

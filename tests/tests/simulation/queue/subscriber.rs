@@ -15,12 +15,13 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tercet_runtime::TcpListener;
 
-use super::cluster::CLIENT_HOST;
 use super::history::{Call, Delivery, Outcome};
 use super::queues::{Queue, parameter, subscribe};
-use super::run::{Phase, Run};
+use super::run::Run;
 use super::sdk::topic_arn;
-use super::system_calls::now;
+use crate::harness::server::CLIENT_HOST;
+use crate::harness::system_calls::now;
+use crate::harness::world::Phase;
 
 const ADDRESS: SocketAddr = SocketAddr::new(CLIENT_HOST, 8080);
 
@@ -29,7 +30,9 @@ pub(crate) async fn serve(run: Rc<Run>) {
     while let Ok((stream, _)) = listener.accept().await {
         let shared = Rc::clone(&run);
         let service = service_fn(move |request| respond(Rc::clone(&shared), request));
-        run.clients.run(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        run.world
+            .clients
+            .run(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
     }
 }
 
@@ -46,10 +49,10 @@ async fn respond(
         return Ok(response);
     }
     let Some(number) = body["number"].as_u64() else {
-        run.report(format!("unexpected: subscriber got {body}"));
+        run.world.report(format!("unexpected: subscriber got {body}"));
         return Ok(response);
     };
-    let is_accepted = run.phase() >= Phase::Healed || rand::random_ratio(4, 5);
+    let is_accepted = run.world.phase() >= Phase::Healed || rand::random_ratio(4, 5);
     let call = Call { began: now(), ended: now(), outcome: Outcome::Applied };
     run.history.borrow_mut().deliveries.push(Delivery {
         queue: Queue::Subscriber,
@@ -75,7 +78,7 @@ pub(crate) async fn subscribe_to(
     attributes: &[(&str, &str)],
 ) -> Result<(), String> {
     subscribe(run, topic, format!("http://{ADDRESS}/"), attributes).await?;
-    let token = run.wait_for(async || run.confirmation_token.take()).await;
+    let token = run.world.wait_for(async || run.confirmation_token.take()).await;
     let token = token.ok_or("no confirmation is pushed")?;
     let parameters = [parameter("TopicArn", topic_arn(topic)), parameter("Token", token)];
     run.sdk().sns("ConfirmSubscription", &parameters).await.result.map(drop)

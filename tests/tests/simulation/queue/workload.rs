@@ -1,22 +1,25 @@
 //! The producers, publishers and consumers. They record what they see in the history.
 
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
+use rand::seq::IteratorRandom as _;
 use rand::{random, random_range, random_ratio};
 use serde_json::{Value, json};
-use tercet_proto::queue::v1::{DeleteScheduleRequest, PutScheduleRequest, Schedule};
+use tercet_proto::queue::v1::{
+    DeleteScheduleRequest, MigrateQueueRequest, PutScheduleRequest, Schedule,
+};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::admin;
 use super::history::{Call, Delivery, Outcome, Sent};
 use super::plan::Feature;
 use super::queues::{Queue, Topic, parameter};
-use super::run::{Phase, Run};
+use super::run::Run;
 use super::sdk::{Reply, topic_arn};
-use super::system_calls::{WALL_TIME_AT_START, now};
+use crate::harness::operator::outcome;
+use crate::harness::system_calls::{WALL_TIME_AT_START, now};
+use crate::harness::world::{Phase, pause};
 
 /// The message groups, and the tenants.
 const GROUPS: [&str; 2] = ["a", "b"];
@@ -25,31 +28,44 @@ const POISON_INTERVAL: u64 = 7;
 const LARGE_PADDING_BYTES: usize = 30_000;
 const SCHEDULE: &str = "each-second";
 
-async fn pause(range_ms: Range<u64>) {
-    sleep(Duration::from_millis(random_range(range_ms))).await;
-}
-
 /// Starts the clients. Returns those that add messages, which end when the faults are healed.
 pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     let mut sources = Vec::new();
     for queue in Queue::of(&run.plan) {
         for _ in 0..2 {
-            run.clients.run(consume(Rc::clone(run), queue));
+            run.world.clients.run(consume(Rc::clone(run), queue));
         }
         if queue.has_producer() {
-            sources.push(run.clients.run(produce(Rc::clone(run), queue)));
+            sources.push(run.world.clients.run(produce(Rc::clone(run), queue)));
         }
     }
     for topic in Topic::of(&run.plan) {
-        sources.push(run.clients.run(publish(Rc::clone(run), topic)));
+        sources.push(run.world.clients.run(publish(Rc::clone(run), topic)));
     }
     if run.plan.has(Feature::QueueLimits) {
-        sources.push(run.clients.run(pause_queue(Rc::clone(run))));
+        sources.push(run.world.clients.run(pause_queue(Rc::clone(run))));
     }
     if run.plan.has(Feature::Schedules) {
-        sources.push(run.clients.run(keep_schedule(Rc::clone(run))));
+        sources.push(run.world.clients.run(keep_schedule(Rc::clone(run))));
+    }
+    if run.plan.has(Feature::Migrations) {
+        run.world.clients.run(migrate_queues(Rc::clone(run)));
     }
     sources
+}
+
+/// Migrates queues until the faults are frozen.
+async fn migrate_queues(run: Rc<Run>) {
+    pause(300..3_000).await;
+    while run.world.phase() == Phase::Faults
+        && let Some(queue) = Queue::of(&run.plan).map(Queue::name).choose(&mut rand::rng())
+    {
+        let shard = random_range(1..=run.plan.cluster.units);
+        let request = MigrateQueueRequest { request: None, queue: queue.to_owned(), shard };
+        let result = run.cluster.call(run.cluster.random_member(), &request).await;
+        run.world.log(format!("migrate {queue} to shard {shard}: {}", outcome(&result)));
+        pause(300..3_000).await;
+    }
 }
 
 struct NewMessage {
@@ -67,7 +83,7 @@ impl NewMessage {
     }
 
     fn new(run: &Run, has_group: bool, padding_bytes: usize) -> Self {
-        let number = run.next_number();
+        let number = run.world.next_number();
         let padding = "x".repeat(padding_bytes);
         Self {
             number,
@@ -142,7 +158,7 @@ fn check_entries(run: &Run, reply: Reply) -> Reply {
     if let Ok(body) = &reply.result
         && body.contains("SenderFault")
     {
-        run.report(format!("unexpected: an entry of a batch has failed: {body}"));
+        run.world.report(format!("unexpected: an entry of a batch has failed: {body}"));
     }
     reply
 }
@@ -163,7 +179,7 @@ async fn send(run: &Run, queue: Queue, messages: &[NewMessage]) -> Reply {
 async fn produce(run: Rc<Run>, queue: Queue) {
     // A backlog from the start keeps a queue at its limits.
     let mut count = 10;
-    while run.phase() < Phase::Healed {
+    while run.world.phase() < Phase::Healed {
         let messages: Vec<_> = (0..count).map(|_| NewMessage::for_queue(&run, queue)).collect();
         let call = if queue.is_fifo() {
             repeat(async || send(&run, queue, &messages).await).await
@@ -177,7 +193,7 @@ async fn produce(run: Rc<Run>, queue: Queue) {
 }
 
 async fn publish(run: Rc<Run>, topic: Topic) {
-    while run.phase() < Phase::Healed {
+    while run.world.phase() < Phase::Healed {
         let is_fifo = topic == Topic::News;
         let count = random_range(1..=4);
         let messages: Vec<_> = (0..count).map(|_| NewMessage::random(&run, is_fifo)).collect();
@@ -227,7 +243,7 @@ async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received>
     for message in reply.json()["Messages"].as_array().into_iter().flatten() {
         let text = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
         let Some(number) = number_in(&text("Body")) else {
-            run.report(format!("unexpected: {} has the message {message}", queue.name()));
+            run.world.report(format!("unexpected: {} has the message {message}", queue.name()));
             continue;
         };
         let handle = text("ReceiptHandle");
@@ -276,7 +292,7 @@ async fn process(run: &Run, queue: Queue, message: &Received, visibility: Durati
         change_visibility(run, queue, message, 0).await;
         return false;
     }
-    if run.phase() >= Phase::Healed {
+    if run.world.phase() >= Phase::Healed {
         return delete(run, queue, message).await;
     }
     if queue == Queue::Hoard {
@@ -327,7 +343,7 @@ async fn pause_queue(run: Rc<Run>) {
         call.outcome == Outcome::Applied && call.ended - call.began < Duration::from_millis(100)
     };
     let mut is_certain = true;
-    while run.phase() < Phase::Healed {
+    while run.world.phase() < Phase::Healed {
         pause(1_000..4_000).await;
         let paused = set_paused(&run, true).await;
         is_certain &= is_single_attempt(paused);
@@ -338,7 +354,7 @@ async fn pause_queue(run: Rc<Run>) {
         }
         is_certain &= is_single_attempt(resumed);
     }
-    run.clients.run(keep_resuming(Rc::clone(&run)));
+    run.world.clients.run(keep_resuming(Rc::clone(&run)));
 }
 
 async fn keep_resuming(run: Rc<Run>) {
@@ -350,7 +366,7 @@ async fn keep_resuming(run: Rc<Run>) {
 
 /// Calls random nodes until one succeeds.
 async fn insist<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) {
-    while let Err(status) = admin::call(random_range(1..=run.plan.nodes), request).await {
+    while let Err(status) = run.cluster.call(run.cluster.random_member(), request).await {
         // An earlier attempt has deleted it.
         if status.code() == tonic::Code::NotFound {
             return;
@@ -375,14 +391,14 @@ pub(crate) async fn create_schedule(run: &Run) {
 /// after the faults.
 async fn keep_schedule(run: Rc<Run>) {
     let first_certain = now().as_secs() + 2;
-    run.reach(Phase::Healed).await;
+    run.world.reach(Phase::Healed).await;
     let last_certain = now().as_secs();
     let has_caught_up = async || {
         let history = run.history.borrow();
         let mut deliveries = history.deliveries.iter();
         deliveries.any(|it| it.queue == Queue::Scheduled && it.number >= last_certain).then_some(())
     };
-    run.wait_for(has_caught_up).await;
+    run.world.wait_for(has_caught_up).await;
     let queue = Queue::Scheduled.name().to_owned();
     insist(&run, &DeleteScheduleRequest { queue, name: SCHEDULE.to_owned() }).await;
     for number in 0..=now().as_secs() + 1 {

@@ -1,18 +1,19 @@
 //! The nemesis, as in Jepsen: it injects and heals random faults.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
 use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::{LinkEffect, LinkFault, Packets};
-use tokio::time::sleep;
 
-use super::admin::ClusterStatus;
-use super::cluster::{CLIENT_HOST, GRPC_PORT, Stop, host_of};
-use super::plan::Plan;
-use super::run::Run;
+use super::cluster::Cluster;
+use super::machine::Stop;
+use super::plan::ClusterPlan;
+use super::server::GRPC_PORT;
 use super::system_calls::now;
+use super::world::pause;
 
 const MINUTE_MS: i64 = 60_000;
 pub(crate) const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
@@ -68,9 +69,9 @@ pub(crate) enum Fault {
         node: u64,
     },
     Links(Links),
-    /// No machine reaches this one, not even that of the clients.
+    /// No machine reaches these, not even that of the clients.
     Unplugged {
-        node: u64,
+        nodes: Vec<u64>,
     },
     Disk {
         node: u64,
@@ -123,21 +124,23 @@ impl Links {
 pub(crate) struct Faults(Vec<Fault>);
 
 impl Faults {
-    fn is_down(&self, node: u64) -> bool {
+    pub(super) fn is_down(&self, node: u64) -> bool {
         self.0
             .iter()
             .any(|fault| matches!(fault, Fault::Down { nodes, .. } if nodes.contains(&node)))
     }
 
-    fn is_paused(&self, node: u64) -> bool {
+    pub(super) fn is_paused(&self, node: u64) -> bool {
         self.0.iter().any(|fault| matches!(fault, Fault::Paused { node: it } if *it == node))
     }
 
     fn is_unplugged(&self, node: u64) -> bool {
-        self.0.iter().any(|fault| matches!(fault, Fault::Unplugged { node: it } if *it == node))
+        self.0
+            .iter()
+            .any(|fault| matches!(fault, Fault::Unplugged { nodes } if nodes.contains(&node)))
     }
 
-    fn disk_fault(&self, node: u64) -> Option<DiskFault> {
+    pub(super) fn disk_fault(&self, node: u64) -> Option<DiskFault> {
         self.0.iter().find_map(|fault| match fault {
             Fault::Disk { node: it, fault } if *it == node => Some(*fault),
             _ => None,
@@ -145,7 +148,7 @@ impl Faults {
     }
 
     /// How far the clocks of the clients, and of all nodes, are ahead.
-    fn common_offset_ms(&self) -> Option<i64> {
+    pub(super) fn common_offset_ms(&self) -> Option<i64> {
         self.0.iter().find_map(|fault| match fault {
             Fault::LateStart { offset_ms } => Some(*offset_ms),
             _ => None,
@@ -156,7 +159,7 @@ impl Faults {
         self.0.iter().any(|fault| matches!(fault, Fault::Clocks { .. }))
     }
 
-    fn clock_offset_ms(&self, node: u64) -> i64 {
+    pub(super) fn clock_offset_ms(&self, node: u64) -> i64 {
         let offset_ms = self.0.iter().find_map(|fault| match fault {
             Fault::Clocks { nodes, offset_ms } if nodes.contains(&node) => Some(*offset_ms),
             _ => None,
@@ -186,84 +189,76 @@ impl Faults {
         self.links(first, second).chain(self.links(second, first)).next().is_none()
     }
 
-    fn link_faults(&self, plan: &Plan) -> Vec<LinkFault> {
+    /// Whether data takes long to reach the node's disk.
+    pub(super) fn is_slow(&self, node: u64) -> bool {
+        self.0.iter().any(|fault| match fault {
+            Fault::Links(Links { to, effect: LinkEffect::Throttle(_), .. }) => to.contains(&node),
+            Fault::Disk { node: it, fault: DiskFault::Slow(_) } => *it == node,
+            _ => false,
+        })
+    }
+
+    /// `hosts` are all machines of the run.
+    pub(super) fn link_faults(&self, plan: &ClusterPlan, hosts: &[IpAddr]) -> Vec<LinkFault> {
         let mut faults = Vec::new();
         for node in plan.node_ids() {
-            let from = host_of(node);
-            let peers = plan.node_ids().filter(|peer| *peer != node);
-            for peer in peers.clone() {
+            let from = plan.server.host(node);
+            for peer in plan.node_ids().filter(|peer| *peer != node) {
                 faults.extend(self.links(node, peer).map(|&Links { packets, effect, .. }| {
-                    LinkFault { from, to: host_of(peer), packets, effect }
+                    LinkFault { from, to: plan.server.host(peer), packets, effect }
                 }));
             }
-            if self.is_unplugged(node) {
-                for to in peers.map(host_of).chain([CLIENT_HOST]) {
-                    let fault =
-                        LinkFault { from, to, packets: Packets::All, effect: LinkEffect::Drop };
-                    faults.extend([fault, LinkFault { from: to, to: from, ..fault }]);
-                }
+            for &to in hosts.iter().filter(|to| self.is_unplugged(node) && **to != from) {
+                let fault = LinkFault { from, to, packets: Packets::All, effect: LinkEffect::Drop };
+                faults.extend([fault, LinkFault { from: to, to: from, ..fault }]);
             }
         }
         faults
     }
 
-    /// Makes these the faults of the cluster.
-    pub(crate) fn apply(&self, run: &Run) {
-        run.network.set_faults(self.link_faults(&run.plan));
-        run.clients.host().set_clock_offset_ms(self.common_offset_ms().unwrap_or(0));
-        for machine in run.machines() {
-            machine.set_enabled(!self.is_down(machine.node));
-            machine.set_paused(self.is_paused(machine.node));
-            machine.set_disk_fault(self.disk_fault(machine.node));
-            machine.set_clock_offset_ms(self.clock_offset_ms(machine.node));
-        }
-    }
-
-    /// Adds a fault. It takes effect with [`Self::apply`].
-    pub(crate) fn inject(&mut self, run: &Run, fault: Fault) {
-        // Two wrong clocks could form a majority by a small amount, which no node can notice.
+    /// Two wrong clocks could form a majority by a small amount, which no node can notice.
+    pub(super) fn allow(&self, new: &Fault) -> bool {
         let is_of_clocks =
             |fault: &Fault| matches!(fault, Fault::Clocks { .. } | Fault::LateStart { .. });
-        if is_of_clocks(&fault) && self.0.iter().any(is_of_clocks) {
-            return;
-        }
-        run.log(format!("inject {fault:?}"));
-        if let Fault::Down { nodes, stop } = &fault {
-            nodes.iter().for_each(|node| run.machine(*node).stop(*stop));
-        }
-        if matches!(fault, Fault::LateStart { .. }) {
-            run.machines().iter().for_each(|machine| machine.stop(Stop::PowerFailure));
-        }
+        !is_of_clocks(new) || !self.0.iter().any(is_of_clocks)
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn push(&mut self, fault: Fault) {
         self.0.push(fault);
+    }
+
+    pub(super) fn remove_random(&mut self) -> Fault {
+        self.0.remove(random_range(0..self.0.len()))
     }
 }
 
-/// Injects and heals faults until the end of the plan's fault phase. Returns those that are left.
-pub(crate) async fn inject_faults(run: &Run) -> Faults {
-    let end = now() + run.plan.fault_phase;
-    let mut faults = Faults::default();
+/// Injects and heals faults until the end of the plan's fault phase. Some are left.
+pub(crate) async fn inject_faults(cluster: &Cluster) {
+    let plan = &cluster.plan;
+    let end = now() + plan.fault_phase;
     while now() < end {
-        let is_long = rand::random_ratio(1, 4);
-        sleep(Duration::from_millis(random_range(if is_long { 2_000..6_000 } else { 50..1_000 })))
-            .await;
-        if random_range(0..=run.plan.max_faults) < faults.0.len() {
-            let healed = faults.0.remove(random_range(0..faults.0.len()));
-            run.log(format!("heal {healed:?}"));
-        } else if faults.0.len() < run.plan.max_faults
-            && let Some(kind) = run.plan.faults.choose(&mut rand::rng())
-        {
-            let node = choose_victim(&run.plan).await;
-            faults.inject(run, random_fault(&run.plan, *kind, node));
+        pause(if rand::random_ratio(1, 4) { 2_000..6_000 } else { 50..1_000 }).await;
+        let count = cluster.faults().len();
+        if random_range(0..=plan.max_faults) < count {
+            cluster.heal_one();
+        } else if count < plan.max_faults {
+            inject_random_fault(cluster).await;
         }
-        faults.apply(run);
     }
     // A run that freezes no fault would demand no progress during one.
-    if let Some(kind) = run.plan.faults.choose(&mut rand::rng()).filter(|_| faults.0.is_empty()) {
-        let node = choose_victim(&run.plan).await;
-        faults.inject(run, random_fault(&run.plan, *kind, node));
-        faults.apply(run);
+    if cluster.faults().len() == 0 {
+        inject_random_fault(cluster).await;
     }
-    faults
+}
+
+async fn inject_random_fault(cluster: &Cluster) {
+    let Some(kind) = cluster.plan.faults.choose(&mut rand::rng()) else { return };
+    let node = choose_victim(cluster).await;
+    cluster.inject(random_fault(&cluster.plan, *kind, node));
 }
 
 fn one_of<T: Copy>(choices: &[T]) -> T {
@@ -271,24 +266,24 @@ fn one_of<T: Copy>(choices: &[T]) -> T {
 }
 
 /// Between `min` and all of the nodes.
-fn some_nodes(plan: &Plan, min: u64) -> Vec<u64> {
+fn some_nodes(plan: &ClusterPlan, min: u64) -> Vec<u64> {
     let count = usize::try_from(random_range(min..=plan.nodes)).expect("a small number");
     plan.node_ids().choose_multiple(&mut rand::rng(), count)
 }
 
-fn all_but(plan: &Plan, nodes: &[u64]) -> Vec<u64> {
+fn all_but(plan: &ClusterPlan, nodes: &[u64]) -> Vec<u64> {
     plan.node_ids().filter(|node| !nodes.contains(node)).collect()
 }
 
 /// Most faults matter most at a leader, so half of them hit one.
-async fn choose_victim(plan: &Plan) -> u64 {
-    let shard = random_range(0..=plan.shards);
-    let status = if random() { Some(ClusterStatus::read(plan).await) } else { None };
+async fn choose_victim(cluster: &Cluster) -> u64 {
+    let shard = random_range(cluster.plan.shards());
+    let status = if random() { Some(cluster.status().await) } else { None };
     let leader = status.as_ref().and_then(|status| status.leader(shard));
-    leader.map_or_else(|| random_range(1..=plan.nodes), |(node, _)| node)
+    leader.map_or_else(|| random_range(cluster.plan.node_ids()), |(node, _)| node)
 }
 
-fn random_fault(plan: &Plan, kind: FaultKind, node: u64) -> Fault {
+fn random_fault(plan: &ClusterPlan, kind: FaultKind, node: u64) -> Fault {
     let others = all_but(plan, &[node]);
     let peers = if random() { vec![one_of(&others)] } else { others.clone() };
     let zone = plan.node_ids().filter(|it| plan.zone_of(*it) == plan.zone_of(node)).collect();
@@ -315,7 +310,7 @@ fn random_fault(plan: &Plan, kind: FaultKind, node: u64) -> Fault {
             packets: Packets::LargerThan(SMALL_PACKET_BYTES),
             ..Links::dropped(vec![node], peers)
         }),
-        FaultKind::Partition if rand::random_ratio(1, 3) => Fault::Unplugged { node },
+        FaultKind::Partition if rand::random_ratio(1, 3) => Fault::Unplugged { nodes: group },
         FaultKind::Partition => Fault::Links(Links::dropped(all_but(plan, &group), group)),
         FaultKind::SlowLinks => Fault::Links(Links {
             effect: one_of(&[LinkEffect::Lose(30), LinkEffect::Throttle(100_000)]),

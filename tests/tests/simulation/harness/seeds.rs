@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::json;
+use tercet_machine::ServerBug;
+
+use super::world::Report;
 
 /// How often a long run says how far it is.
 const RUNS_PER_PROGRESS_LINE: u64 = 100;
@@ -16,7 +19,7 @@ pub(crate) struct Counts {
     pub(crate) delivered: u64,
     /// Calls that ended without a known outcome.
     pub(crate) unknown: u64,
-    /// Faults injected or healed.
+    /// Faults injected.
     pub(crate) faults: u64,
 }
 
@@ -36,9 +39,36 @@ impl Totals {
     }
 }
 
-pub(crate) fn env_number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+}
+
+/// Plants the bug that `TERCET_BUG` names, to see how many seeds it takes to find it.
+pub(super) fn plant_requested_bug() {
+    let Ok(name) = std::env::var("TERCET_BUG") else { return };
+    let bug = ServerBug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
+    bug.unwrap_or_else(|| panic!("TERCET_BUG must be one of {:?}", ServerBug::ALL)).plant();
+}
+
+/// Runs seeds until one has a violation that begins with each of the `expected` texts.
+pub(crate) fn assert_reported(expected: &[&str], run: impl Fn(u64) -> Report) {
+    let mut reports = Vec::new();
+    // A single seed may not trigger a bug.
+    for report in (1..=5).map(run) {
+        if expected.iter().all(|text| report.violations.iter().any(|it| it.starts_with(text))) {
+            return;
+        }
+        reports.push(report.to_string());
+    }
+    panic!("no run reports {expected:?}:\n{}", reports.join("\n\n"));
+}
+
+/// Runs the seed `TERCET_FROM`, or the first one, twice.
+pub(crate) fn assert_repeatable(run: impl Fn(u64) -> Report) {
+    let seed = env_number("TERCET_FROM").unwrap_or(1);
+    let [first, second] = [seed, seed].map(run);
+    assert_eq!(first.fingerprint, second.fingerprint, "{first}\n\n{second}");
 }
 
 /// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS`, they begin with 1, so
@@ -47,7 +77,7 @@ pub(crate) fn env_number(name: &str) -> Option<u64> {
 pub(crate) fn check_seeds(
     subject: &str,
     time_budget: Duration,
-    run: impl Fn(u64) -> Result<Counts, String> + Sync,
+    run: impl Fn(u64) -> Report + Sync,
 ) {
     let count = env_number("TERCET_SEEDS");
     let first_seed =
@@ -62,17 +92,14 @@ pub(crate) fn check_seeds(
                 return;
             }
             let seed = first_seed.wrapping_add(offset);
-            let result = run(seed);
+            let report = run(seed);
             let mut totals = totals.lock();
             totals.runs += 1;
-            match result {
-                Ok(counts) => totals.add(counts),
-                Err(violations) => {
-                    let command =
-                        format!("tercet-bench simulate {subject} --seeds 1 --from {seed}");
-                    eprintln!("seed {seed} has failed; repeat it: {command}\n{violations}\n");
-                    totals.failed_seeds.push(seed);
-                }
+            totals.add(report.counts);
+            if !report.violations.is_empty() {
+                let command = format!("tercet-bench simulate {subject} --seeds 1 --from {seed}");
+                eprintln!("seed {seed} has failed; repeat it: {command}\n{report}\n");
+                totals.failed_seeds.push(seed);
             }
             if totals.runs.is_multiple_of(RUNS_PER_PROGRESS_LINE) {
                 let failed = totals.failed_seeds.len();

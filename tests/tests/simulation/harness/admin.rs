@@ -1,35 +1,36 @@
 //! The gRPC calls of an operator, who reaches each node directly.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{FutureExt as _, TryFutureExt as _};
 use tercet_admin::health::{HealthReport, NodeState, leader};
-use tercet_net::{Connector, Stream, peer_channel};
+use tercet_net::{Connector, server_dialer};
 use tercet_proto::admin::v1::{ShardStatus, StatusReply, StatusRequest};
 use tercet_proto::credentials::{Authorized, CallCredentials};
 use tercet_proto::rpc::{self, Rpc};
-use tercet_runtime::TcpStream;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
-use super::cluster::grpc_address;
-use super::plan::Plan;
+use super::server::{Server, node_id};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Calls a node once, on a new connection, as a command does.
-pub(crate) async fn call<R: Rpc>(node: u64, request: &R) -> Result<R::Reply, Status> {
-    let address = grpc_address(node).to_string();
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
-    let connect = move || {
-        let stream = TcpStream::connect(grpc_address(node));
-        stream.map_ok(|stream| Box::new(stream) as Box<dyn Stream>).boxed()
-    };
-    let channel = peer_channel(&endpoint, Connector::default(), connect);
-    let channel = Authorized::new(channel, CallCredentials::new(None, &address, false));
+/// Opens simulated connections.
+pub(crate) fn connector() -> Connector {
+    Connector::default().with_dialer(server_dialer())
+}
+
+pub(crate) fn channel(address: SocketAddr) -> Channel {
+    connector().channel(&Endpoint::from_shared(format!("http://{address}")).expect("an address"))
+}
+
+/// Calls a node once, on a new connection.
+pub(super) async fn call<R: Rpc>(address: SocketAddr, request: &R) -> Result<R::Reply, Status> {
+    let credentials = CallCredentials::new(None, &address.to_string(), false);
+    let channel = Authorized::new(channel(address), credentials);
     let reply = timeout(CALL_TIMEOUT, rpc::call(&channel, request)).await;
     reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time")))
 }
@@ -38,11 +39,12 @@ pub(crate) async fn call<R: Rpc>(node: u64, request: &R) -> Result<R::Reply, Sta
 pub(crate) struct ClusterStatus(Vec<(String, Result<StatusReply, String>)>);
 
 impl ClusterStatus {
-    pub(crate) async fn read(plan: &Plan) -> Self {
-        let statuses = plan.node_ids().map(async |node| {
-            let status = timeout(STATUS_TIMEOUT, call(node, &StatusRequest {})).await;
+    pub(super) async fn read(server: Server, nodes: &[u64]) -> Self {
+        let statuses = nodes.iter().map(async |&node| {
+            let address = server.grpc_address(node);
+            let status = timeout(STATUS_TIMEOUT, call(address, &StatusRequest {})).await;
             let status = status.ok().and_then(Result::ok).ok_or_else(|| "no status".to_owned());
-            (node.to_string(), status)
+            (server.name(node), status)
         });
         Self(join_all(statuses).await)
     }
@@ -55,7 +57,7 @@ impl ClusterStatus {
     pub(crate) fn replicas(&self, shard: u32) -> impl Iterator<Item = (u64, &ShardStatus)> {
         self.responding().filter_map(move |status| {
             let replica = status.shards.iter().find(|replica| replica.shard == shard)?;
-            Some((status.node.parse().ok()?, replica))
+            Some((node_id(&status.node), replica))
         })
     }
 

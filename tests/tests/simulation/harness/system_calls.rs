@@ -103,7 +103,7 @@ fn the_standard_library_and_rand_follow_the_simulation() {
     use std::time::SystemTime;
 
     let observe = |seed| {
-        crate::queue::thread::simulate(seed, async || {
+        super::thread::simulate(seed, async || {
             let began = std::time::Instant::now();
             tokio::time::sleep(Duration::from_secs(3_600)).await;
             assert_eq!(began.elapsed(), Duration::from_secs(3_600));

@@ -5,33 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_proto::admin::v1::StatusReply;
 
 use super::nemesis::Faults;
-use super::plan::Plan;
+use super::plan::ClusterPlan;
+use super::server::node_id;
 
 type Nodes = BTreeSet<u64>;
 
-pub(crate) struct Connectivity<'a> {
-    faults: &'a Faults,
+pub(crate) struct Connectivity {
+    faults: Faults,
     healthy: Vec<u64>,
+    /// The healthy nodes that all others know.
+    relays: Vec<u64>,
     /// For each shard, the sets of voters that its replicas know. They differ during a change.
     voters: BTreeMap<u32, BTreeSet<Nodes>>,
 }
 
-impl<'a> Connectivity<'a> {
+impl Connectivity {
     pub(crate) fn new<'s>(
-        plan: &Plan,
-        faults: &'a Faults,
+        plan: &ClusterPlan,
+        faults: Faults,
         statuses: impl Iterator<Item = &'s StatusReply>,
     ) -> Self {
         let mut voters: BTreeMap<u32, BTreeSet<Nodes>> = BTreeMap::new();
         for replica in statuses.flat_map(|status| &status.shards) {
             let members = replica.members.iter().filter(|member| member.is_voter);
-            let nodes: Nodes = members.filter_map(|member| member.node.parse().ok()).collect();
+            let nodes: Nodes = members.map(|member| node_id(&member.node)).collect();
             if !nodes.is_empty() {
                 voters.entry(replica.shard).or_default().insert(nodes);
             }
         }
-        let healthy = plan.node_ids().filter(|node| faults.is_healthy(*node)).collect();
-        Self { faults, healthy, voters }
+        let healthy: Vec<u64> = plan.node_ids().filter(|node| faults.is_healthy(*node)).collect();
+        let relays =
+            healthy.iter().copied().filter(|it| Some(*it) != plan.joining_node()).collect();
+        Self { faults, healthy, relays, voters }
     }
 
     fn is_linked_to_all(&self, node: u64, others: &Nodes) -> bool {
@@ -56,7 +61,8 @@ impl<'a> Connectivity<'a> {
     /// other node.
     pub(crate) fn reaches(&self, node: u64, shard: u32) -> bool {
         let majorities = self.connected_majorities(shard);
-        let mut relays = self.healthy.iter().filter(|relay| self.faults.are_linked(node, **relay));
+        let relays = self.relays.iter().chain([&node]);
+        let mut relays = relays.filter(|relay| self.faults.are_linked(node, **relay));
         self.healthy.contains(&node)
             && relays.any(|relay| majorities.iter().any(|it| self.is_linked_to_all(*relay, it)))
     }

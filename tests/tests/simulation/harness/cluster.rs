@@ -1,0 +1,211 @@
+//! The machines of one server, their service manager, and their present faults.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tercet_proto::admin::v1::StateHashRequest;
+use tercet_proto::rpc::Rpc;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::admin::{self, ClusterStatus};
+use super::http_client::check_ready;
+use super::machine::{Machine, Stop};
+use super::nemesis::{Fault, Faults};
+use super::plan::ClusterPlan;
+use super::server::CLIENT_HOST;
+use super::world::World;
+
+const RESTART_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How far [`ClusterPlan::joining_node`] has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Joining {
+    Outside,
+    /// The operator has asked the cluster to add it.
+    Requested,
+    /// It has been ready.
+    Done,
+}
+
+pub(crate) struct Cluster {
+    pub(crate) world: Rc<World>,
+    pub(crate) plan: ClusterPlan,
+    machines: Vec<Machine>,
+    faults: RefCell<Faults>,
+    pub(super) joining: Cell<Joining>,
+    may_have_time_jumps: Cell<bool>,
+}
+
+impl Cluster {
+    /// Starts all nodes.
+    pub(crate) fn start(world: &Rc<World>, plan: ClusterPlan) -> Rc<Self> {
+        let cluster = Rc::new(Self {
+            world: Rc::clone(world),
+            machines: plan.node_ids().map(|node| Machine::new(world, &plan, node)).collect(),
+            plan,
+            faults: RefCell::default(),
+            joining: Cell::new(Joining::Outside),
+            may_have_time_jumps: Cell::new(false),
+        });
+        world.clusters.borrow_mut().push(Rc::clone(&cluster));
+        world.clients.run(Rc::clone(&cluster).manage_services());
+        cluster
+    }
+
+    pub(crate) fn machines(&self) -> &[Machine] {
+        &self.machines
+    }
+
+    pub(crate) fn machine(&self, node: u64) -> &Machine {
+        self.machines.iter().find(|machine| machine.node == node).expect("the node exists")
+    }
+
+    fn nodes_after(&self, stage: Joining) -> Vec<u64> {
+        let outsider = self.plan.joining_node().filter(|_| self.joining.get() < stage);
+        self.plan.node_ids().filter(|node| Some(*node) != outsider).collect()
+    }
+
+    /// The nodes that certainly belong to the cluster.
+    pub(crate) fn members(&self) -> Vec<u64> {
+        self.nodes_after(Joining::Done)
+    }
+
+    pub(crate) fn random_member(&self) -> u64 {
+        rand::random_range(1..=self.members().len() as u64)
+    }
+
+    /// Whether a node has started while most clocks were wrong. Nothing may be lost then, but
+    /// timeouts, delays and deduplication windows may have ended early.
+    pub(crate) fn may_have_time_jumps(&self) -> bool {
+        self.may_have_time_jumps.get()
+    }
+
+    /// Calls a node once, as a command does.
+    pub(crate) async fn call<R: Rpc>(&self, node: u64, request: &R) -> Result<R::Reply, Status> {
+        admin::call(self.plan.server.grpc_address(node), request).await
+    }
+
+    pub(crate) async fn status(&self) -> ClusterStatus {
+        ClusterStatus::read(self.plan.server, &self.nodes_after(Joining::Requested)).await
+    }
+
+    /// The error says why the node is not ready.
+    pub(crate) async fn check_ready(&self, node: u64) -> Result<(), String> {
+        check_ready(self.plan.server.http_address(node)).await
+    }
+
+    pub(crate) fn faults(&self) -> Faults {
+        self.faults.borrow().clone()
+    }
+
+    /// Adds a fault, unless it must not be combined with the present ones.
+    pub(crate) fn inject(&self, fault: Fault) {
+        if !self.faults.borrow().allow(&fault) {
+            return;
+        }
+        self.world.log(format!("inject into {:?}: {fault:?}", self.plan.server));
+        self.world.fault_count.update(|count| count + 1);
+        match &fault {
+            Fault::Down { nodes, stop } => {
+                nodes.iter().for_each(|it| self.machine(*it).stop(*stop))
+            }
+            Fault::LateStart { .. } => {
+                self.machines.iter().for_each(|machine| machine.stop(Stop::PowerFailure));
+            }
+            _ => {}
+        }
+        self.faults.borrow_mut().push(fault);
+        self.apply_faults();
+    }
+
+    pub(super) fn heal_one(&self) {
+        let healed = self.faults.borrow_mut().remove_random();
+        self.world.log(format!("heal in {:?}: {healed:?}", self.plan.server));
+        self.apply_faults();
+    }
+
+    pub(crate) fn heal_all(&self) {
+        self.faults.take();
+        self.apply_faults();
+    }
+
+    fn apply_faults(&self) {
+        let clusters = self.world.clusters.borrow();
+        let machines = clusters.iter().flat_map(|cluster| &cluster.machines);
+        let hosts: Vec<_> = machines.map(Machine::address).chain([CLIENT_HOST]).collect();
+        let link_faults = clusters.iter().flat_map(|it| it.faults().link_faults(&it.plan, &hosts));
+        self.world.network.set_faults(link_faults.collect());
+        let faults = self.faults();
+        self.world.clients.host().set_clock_offset_ms(faults.common_offset_ms().unwrap_or(0));
+        self.machines.iter().for_each(|machine| machine.apply(&faults));
+    }
+
+    /// Starts the nodes that may run and do not, again and again.
+    async fn manage_services(self: Rc<Self>) {
+        loop {
+            let faults = self.faults();
+            let wrong_clocks = self.machines.iter().filter(|it| it.has_wrong_clock()).count();
+            for machine in &self.machines {
+                if !machine.is_running() && !faults.is_down(machine.node) {
+                    self.may_have_time_jumps
+                        .update(|may| may || (wrong_clocks > 1 && machine.has_wrong_clock()));
+                    machine.start(&self);
+                }
+            }
+            sleep(RESTART_INTERVAL).await;
+        }
+    }
+
+    /// Why the cluster is not ready and healthy.
+    async fn problems(&self) -> Vec<String> {
+        let mut problems = self.status().await.health().reasons;
+        let checks = self.members().into_iter().map(|node| self.check_ready(node));
+        problems.extend(join_all(checks).await.into_iter().filter_map(Result::err));
+        if self.joining.get() == Joining::Requested {
+            problems.push("the new node has not joined".to_owned());
+        }
+        // The payment server does not set its time back.
+        problems
+            .retain(|problem| !(self.may_have_time_jumps() && problem.contains("tenth slower")));
+        problems
+    }
+
+    pub(crate) async fn wait_until_healthy(&self) -> Result<(), String> {
+        let is_healthy = async || self.problems().await.is_empty().then_some(());
+        if self.world.wait_for(is_healthy).await.is_some() {
+            return Ok(());
+        }
+        let problems = self.problems().await;
+        Err(format!(
+            "the {:?} nodes do not become ready and healthy: {problems:?}",
+            self.plan.server
+        ))
+    }
+
+    /// Returns the shards whose replicas are not known to be equal.
+    async fn differing_shards(&self) -> Vec<u32> {
+        let request = StateHashRequest::default();
+        let replies = join_all(self.members().into_iter().map(|it| self.call(it, &request))).await;
+        let mut states: BTreeMap<u32, BTreeSet<_>> = BTreeMap::new();
+        for hash in replies.into_iter().flatten().flat_map(|reply| reply.hashes) {
+            states.entry(hash.shard).or_default().insert((hash.index, hash.hash));
+        }
+        self.plan.shards().filter(|it| states.get(it).is_none_or(|it| it.len() > 1)).collect()
+    }
+
+    /// Call this when the work has ended. The cluster must become healthy, with equal replicas.
+    pub(crate) async fn check_recovery(&self) {
+        if let Err(error) = self.wait_until_healthy().await {
+            self.world.report(format!("progress: {error}"));
+        }
+        let are_equal = async || self.differing_shards().await.is_empty().then_some(());
+        if self.world.wait_for(are_equal).await.is_none() {
+            let shards = self.differing_shards().await;
+            self.world.report(format!("replicas: those of the shards {shards:?} differ"));
+        }
+    }
+}

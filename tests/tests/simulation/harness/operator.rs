@@ -1,0 +1,175 @@
+//! An operator who changes a cluster while it has faults.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{random, random_range};
+use tercet_admin::placement::{DIRECTORY, MembershipChange, ReplicaMove, ShardMembers};
+use tercet_proto::admin::v1::{
+    AcceptTimeRequest, AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest,
+    TransferLeaderRequest,
+};
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::cluster::{Cluster, Joining};
+use super::plan::Change;
+use super::server::node_id;
+use super::world::{Phase, pause};
+
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Starts the changes of the cluster's plan.
+pub(crate) fn start(cluster: &Rc<Cluster>) {
+    let clients = &cluster.world.clients;
+    clients.run(change_shards(Rc::clone(cluster)));
+    clients.run(accept_time(Rc::clone(cluster)));
+    if let Some(node) = cluster.plan.joining_node() {
+        clients.run(add_node(Rc::clone(cluster), node));
+    }
+}
+
+/// The result of a call, for the report.
+pub(crate) fn outcome<T>(result: &Result<T, Status>) -> &str {
+    result.as_ref().map_or_else(Status::message, |_| "done")
+}
+
+/// Makes changes until the faults are frozen.
+async fn change_shards(cluster: Rc<Cluster>) {
+    let changes = [Change::ReplicaMoves, Change::LeaderTransfers];
+    loop {
+        pause(300..3_000).await;
+        let change =
+            changes.into_iter().filter(|it| cluster.plan.has(*it)).choose(&mut rand::rng());
+        match change.filter(|_| cluster.world.phase() == Phase::Faults) {
+            Some(Change::ReplicaMoves) => move_unit(&cluster).await,
+            Some(_) => transfer_leader(&cluster).await,
+            None => return,
+        };
+    }
+}
+
+/// Accepts the time whenever health asks for it, once the clocks are right again. Health must not ask
+/// unless a node has started with a wrong one.
+async fn accept_time(cluster: Rc<Cluster>) {
+    cluster.world.reach(Phase::Healed).await;
+    while cluster.may_have_time_jumps() {
+        let reasons = cluster.status().await.health().reasons;
+        if reasons.iter().any(|reason| reason.contains("accept-time")) {
+            let result = cluster.call(cluster.random_member(), &AcceptTimeRequest {}).await;
+            cluster.world.log(format!("accept the time: {}", outcome(&result)));
+        }
+        sleep(Duration::from_secs(3)).await;
+    }
+}
+
+/// Adds a node to the directory, as `tercet node add` does, and waits until it is ready.
+async fn add_node(cluster: Rc<Cluster>, node: u64) {
+    let name = cluster.plan.server.name(node);
+    pause(0..3_000).await;
+    cluster.world.log(format!("add node {name}"));
+    cluster.joining.set(Joining::Requested);
+    loop {
+        if let Some((leader, _)) = cluster.status().await.leader(DIRECTORY)
+            && change_members(&cluster, leader, DIRECTORY, MembershipChange::Add(&name))
+                .await
+                .is_ok()
+        {
+            break;
+        }
+        sleep(STEP_INTERVAL).await;
+    }
+    while cluster.check_ready(node).await.is_err() {
+        sleep(STEP_INTERVAL).await;
+    }
+    cluster.world.log(format!("node {name} has joined"));
+    cluster.joining.set(Joining::Done);
+}
+
+/// This and the other changes return `None` if they are not possible now.
+async fn transfer_leader(cluster: &Cluster) -> Option<()> {
+    let shard = random_range(cluster.plan.shards());
+    let (leader, _) = cluster.status().await.leader(shard)?;
+    let result = cluster.call(leader, &TransferLeaderRequest { shard, to: String::new() }).await;
+    cluster.world.log(format!("transfer shard {shard} away from {leader}: {}", outcome(&result)));
+    Some(())
+}
+
+/// Moves a replica of each shard of a unit. A slow node is the most interesting target.
+async fn move_unit(cluster: &Cluster) -> Option<()> {
+    let shards = cluster.plan.shards_of(random_range(1..=cluster.plan.units));
+    let status = cluster.status().await;
+    let (_, leader) = status.leader(*shards.start())?;
+    let voters = ShardMembers::from_status(leader).voters;
+    let voters: Vec<u64> = voters.iter().map(|name| node_id(name)).collect();
+    let mut others = cluster.members();
+    others.retain(|node| !voters.contains(node));
+    let slow = others.iter().find(|node| cluster.faults().is_slow(**node));
+    let to = *slow.filter(|_| random()).or_else(|| others.choose(&mut rand::rng()))?;
+    let from = *voters.choose(&mut rand::rng())?;
+    for shard in shards {
+        move_replica(cluster, shard, from, to).await;
+    }
+    Some(())
+}
+
+/// Moves a replica with the steps of `tercet shard move`. It rests while the faults are frozen.
+///
+/// Invariant: the old replica goes only when the new one has all that was committed at the start.
+async fn move_replica(cluster: &Cluster, shard: u32, from: u64, to: u64) {
+    let world = &cluster.world;
+    let server = cluster.plan.server;
+    let steps = ReplicaMove { shard, add: Some(server.name(to)), remove: Some(server.name(from)) };
+    world.log(format!("move shard {shard} from node {from} to node {to}"));
+    let mut committed_at_start = None;
+    loop {
+        if world.phase() == Phase::Frozen {
+            world.reach(Phase::Healed).await;
+        }
+        let status = cluster.status().await;
+        if let Some((node, leader)) = status.leader(shard) {
+            let committed = *committed_at_start.get_or_insert(leader.committed_index);
+            let Some(change) = steps.next_change(&ShardMembers::from_status(leader)) else {
+                let new = status.replicas(shard).find(|(node, _)| *node == to);
+                if let Some((_, new)) = new.filter(|(_, new)| new.last_index < committed) {
+                    world.report(format!(
+                        "promotion: shard {shard} has moved to node {to}, which has {} of \
+                         {committed} entries",
+                        new.last_index
+                    ));
+                }
+                return world.log(format!("shard {shard} has moved"));
+            };
+            // A step that fails is tried again.
+            let _ = change_members(cluster, node, shard, change).await;
+        }
+        sleep(STEP_INTERVAL).await;
+    }
+}
+
+async fn change_members(
+    cluster: &Cluster,
+    leader: u64,
+    shard: u32,
+    change: MembershipChange<'_>,
+) -> Result<(), Status> {
+    match change {
+        MembershipChange::Add(node) => {
+            let grpc = cluster.plan.server.grpc_address(node_id(node)).to_string();
+            cluster.call(leader, &AddMemberRequest { shard, node: node.to_owned(), grpc }).await?;
+        }
+        MembershipChange::Promote(node) => {
+            cluster.call(leader, &PromoteMemberRequest { shard, node: node.to_owned() }).await?;
+        }
+        MembershipChange::TransferLeader => {
+            cluster.call(leader, &TransferLeaderRequest { shard, to: String::new() }).await?;
+        }
+        MembershipChange::Remove(node) => {
+            let request =
+                RemoveMemberRequest { shard, node: node.to_owned(), keep_as_learner: false };
+            cluster.call(leader, &request).await?;
+        }
+    }
+    Ok(())
+}
