@@ -178,13 +178,15 @@ impl App {
     /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = self.replica.not_ready_reasons();
-        for status in self.replica.status() {
-            if let Some(set) = SetId::of_shard(status.shard)
-                && status.voters.contains(&self.replica.node())
-                && self.sets.local(set).is_none()
-            {
-                reasons.push(format!("shard {}: its set is not served yet", status.shard.0));
-            }
+        let statuses = self.replica.status();
+        let is_voter = |shard: ShardId| {
+            statuses.iter().any(|it| it.shard == shard && it.voters.contains(&self.replica.node()))
+        };
+        // During a move a node has half of a set. It passes the requests for that set on.
+        let own =
+            self.sets.ids().filter(|it| is_voter(it.ledger_shard()) && is_voter(it.packet_shard()));
+        for set in own.filter(|set| self.sets.local(*set).is_none()) {
+            reasons.push(format!("set {set}: its services have not started yet"));
         }
         reasons
     }
