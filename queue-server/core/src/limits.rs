@@ -309,10 +309,15 @@ pub const MAX_TICK_ITEMS: usize = 256;
 /// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
 /// 20 ms for a commit they delete 400,000 a second.
 pub const MAX_TICK_DEDUP_IDS: usize = 8_192;
-/// When the time is set back, delays of up to this length that began at the wrong time are corrected.
-pub(crate) const MAX_CORRECTED_DELAY_MS: u64 = 3_600_000;
+/// When the time is set back, the delays of a message group are corrected only up to this length. A
+/// longer one may wait for an earlier message, whose due time is right.
+pub(crate) const MAX_CORRECTED_GROUP_DELAY_MS: u64 = 3_600_000;
+/// A shard whose time is further ahead of another's has missed that the time was set back.
+pub(crate) const MAX_SHARD_TIME_DIFFERENCE_MS: u64 = 60_000;
 /// The delays that one tick corrects.
 pub(crate) const MAX_CORRECTED_DELAYS: usize = 256;
+/// The delays that are read to find those.
+pub(crate) const MAX_CHECKED_DELAYS: usize = 4_096;
 /// Items of one tick that forward messages.
 pub const MAX_TICK_FORWARDS: usize = 128;
 /// Items of one tick that redrive.

@@ -32,7 +32,10 @@ pub(crate) enum ServiceError {
     #[error("{text}")]
     Refused { number: u16, text: String },
     /// Not applied: the call reached a node that does not lead the shard of the queue.
-    #[error("another node leads the shard, or none does")]
+    #[error("{}", match leader {
+        Some(_) => "another node leads the shard",
+        None => "the shard has no leader, perhaps because a majority of its nodes is down",
+    })]
     NotLeader { leader: Option<String> },
     /// Not applied: the queue is in another shard now, or is being migrated.
     #[error("the queue is being migrated to another shard; retry")]
@@ -403,6 +406,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::MigrationToSameShard
         | Refusal::MigrationMissing
         | Refusal::TokenFenced
+        | Refusal::ShardTimesDiffer
         | Refusal::MigrationCutOver => Code::FailedPrecondition,
         _ => Code::InvalidArgument,
     }

@@ -239,7 +239,7 @@ impl Queue {
             last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
         }
         if let Some(set_back) = self.counters.misdated_delays
-            && set_back.due_times().contains(&last_due)
+            && set_back.will_correct(last_due)
         {
             last_due = set_back.correct(last_due);
         }

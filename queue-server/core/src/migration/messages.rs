@@ -77,6 +77,8 @@ pub(crate) struct NewQueueRequest {
     pub(crate) unsettled: u64,
     /// See [`crate::order::lane::NameHash`]. The rate windows have only the hashes of their tenants.
     pub(crate) hash_key: u64,
+    /// The time of the source.
+    pub(crate) sent_at: TimestampMs,
 }
 
 /// The counters with which the target continues.
@@ -96,6 +98,8 @@ pub(crate) struct MigratedMessage {
     pub(crate) state: MigratedState,
     pub(crate) row: MessageRow,
     pub(crate) body: Bytes,
+    /// The time of the source.
+    pub(crate) sent_at: TimestampMs,
 }
 
 /// The state of a message that is migrated.

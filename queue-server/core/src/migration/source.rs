@@ -83,6 +83,7 @@ impl QueueMachine {
             lanes: queue.used_lanes(),
             hash_key: queue.lanes.hash_key,
             unsettled: queue.unsettled(),
+            sent_at: context.now,
         };
         send(&migration, MigrationMessage::Create(request), rows);
         self.put_outgoing(migration, rows);
@@ -224,7 +225,7 @@ impl QueueMachine {
             let remove =
                 |queue: &mut Queue| queue.remove_for_migration(context.now, &message, rows);
             if let Some((state, row, body)) = self.change_queue(id, remove).flatten() {
-                let message = MigratedMessage { target, state, row, body };
+                let message = MigratedMessage { target, state, row, body, sent_at: context.now };
                 send(&migration, MigrationMessage::Message(Box::new(message)), rows);
                 migration.sent_messages = migration.sent_messages.saturating_add(1);
             }

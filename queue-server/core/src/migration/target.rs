@@ -27,6 +27,7 @@ use crate::queue::id_pool::range_of;
 use crate::queue::state::Queue;
 use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
+use crate::storage::rows::SetBack;
 use crate::transfer::local::outbox_stream;
 
 impl QueueMachine {
@@ -87,7 +88,7 @@ impl QueueMachine {
     }
 
     /// Refuses: `QueueExists`, `QueueMigrating`, `TooManyQueues`, `TooManyLeased`,
-    /// `TooManyLanes`.
+    /// `TooManyLanes`, `ShardTimesDiffer`.
     fn create_target(
         &mut self,
         context: &Context,
@@ -96,6 +97,8 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<QueueId, Refusal> {
         Refusal::QueueExists.unless(self.queue_id(&request.name).is_none())?;
+        Refusal::ShardTimesDiffer
+            .unless(SetBack::missed_at(request.sent_at, context.now).is_none())?;
         // An earlier queue with this name may still be migrating away from here. Opening the new
         // queue would delete the record of that migration, which is stored by name.
         let outgoing = self.outgoing.get(&request.name);
@@ -159,7 +162,20 @@ impl QueueMachine {
         message: MigratedMessage,
         rows: &mut Rows,
     ) -> Result<(), String> {
-        let MigratedMessage { target, state, row, body } = message;
+        let MigratedMessage { target, mut state, mut row, body, sent_at } = message;
+        // The time was set back during the migration.
+        if let Some(set_back) = SetBack::missed_at(sent_at, context.now) {
+            match &mut state {
+                MigratedState::Leased { deadline, .. }
+                | MigratedState::Half { next: deadline, .. } => {
+                    *deadline = set_back.correct(*deadline);
+                }
+                MigratedState::Delayed if set_back.is_misdated(&row, context.now) => {
+                    row.enqueued = set_back.correct(row.enqueued);
+                }
+                MigratedState::Delayed | MigratedState::Ready { .. } => {}
+            }
+        }
         let free_lanes = self.free_lanes();
         let (Some(migration), Some(queue)) =
             (self.incoming.get(&target).copied(), self.live_queue(target))

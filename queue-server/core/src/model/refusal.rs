@@ -82,6 +82,7 @@ tercet_machine::refusals! {
     MigrationMissing = 83, "the queue is not being migrated";
     MigrationCutOver = 84, "the migration cannot be cancelled after the cutover";
     TokenFenced = 85, "the creation took too long, and the name was freed meanwhile: try again";
+    ShardTimesDiffer = 86, "the time of the queue's shard is far ahead of the other's: see the health of the cluster";
     ArnInvalid = 90, "the ARN of a topic must have the form arn:PARTITION:sns:REGION:ACCOUNT:NAME, with its own name";
     FilterPolicyInvalid = 91, "the filter policy is invalid";
     TooManyFilterPolicies = 92, "a topic has at most 200 filter policies";

@@ -6,7 +6,7 @@ use tercet_machine::{Tagged, TimestampMs};
 use crate::limits::MAX_LANES;
 use crate::model::address::BlockedReason;
 use crate::model::attributes::Attributes;
-use crate::model::ids::QueueId;
+use crate::model::ids::{MessageId, QueueId};
 use crate::model::subscription::DeliveryFailure;
 use crate::model::totals::QueueTotals;
 use crate::order::lane::{ServiceTime, Watermarks};
@@ -102,6 +102,9 @@ pub(crate) struct SetBack {
     /// The wrong time.
     pub(crate) from: TimestampMs,
     pub(crate) by_ms: u64,
+    /// The due time and the id from which the delayed messages have yet to be checked. A corrected
+    /// one moves before it, so none is corrected twice.
+    pub(crate) unchecked: (TimestampMs, MessageId),
 }
 
 /// Counters over all lanes of a queue.

@@ -160,8 +160,12 @@ pub enum DueWork {
         queue: QueueId,
         /// As in `Delay`.
         generation: u32,
-        /// The due time and the id of each message. If there is none, all are corrected.
+        /// The due time and the id of each message.
         delayed: Vec<(TimestampMs, MessageId)>,
+        /// Where the search for them has begun.
+        from: (TimestampMs, MessageId),
+        /// Where it continues, unless it has reached the end.
+        next: Option<(TimestampMs, MessageId)>,
     },
 }
 
@@ -265,7 +269,7 @@ impl DueWork {
             Self::Delay { queue, generation, due, id } => {
                 prefetch.push(keys::delayed(*queue, *generation, *due, *id));
             }
-            Self::CorrectDelays { queue, generation, delayed } => {
+            Self::CorrectDelays { queue, generation, delayed, .. } => {
                 let key = |&(due, id)| keys::delayed(*queue, *generation, due, id);
                 prefetch.extend(delayed.iter().map(key));
             }

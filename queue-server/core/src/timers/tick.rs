@@ -124,9 +124,10 @@ impl QueueMachine {
             (DueWork::RateSlots { queue }, _) => {
                 self.change_queue(queue, |queue| queue.end_due_slots(now))
             }
-            (DueWork::CorrectDelays { queue, generation, delayed }, _) => {
-                self.change_queue(queue, |it| it.correct_delays(generation, &delayed, now, rows))
-            }
+            (DueWork::CorrectDelays { queue, generation, delayed, from, next }, _) => self
+                .change_queue(queue, |queue| {
+                    queue.correct_delays(generation, &delayed, (from, next), now, rows)
+                }),
             (DueWork::Redrive { .. }, _) | (_, None) => None,
         };
         outcome.unwrap_or(WorkOutcome::NotDue)

@@ -6,13 +6,11 @@
 //! When the time is set back, whatever waits for a time that was computed from the wrong one must
 //! not wait for the difference as well.
 
-use std::ops::RangeInclusive;
-
 use tercet_machine::{Layout as _, Rows, ServerBug, TimeEvent, TimestampMs};
 
 use crate::delivery::half_messages::HalfMessage;
 use crate::delivery::leases::Lease;
-use crate::limits::MAX_CORRECTED_DELAY_MS;
+use crate::limits::{MAX_CORRECTED_GROUP_DELAY_MS, MAX_SHARD_TIME_DIFFERENCE_MS};
 use crate::model::ids::MessageId;
 use crate::model::message::{self, MessageRow};
 use crate::model::redrive::RedriveJob;
@@ -22,6 +20,9 @@ use crate::storage::keys;
 use crate::storage::rows::SetBack;
 use crate::timers::due_work::WorkOutcome;
 use crate::timers::schedules::Schedule;
+
+/// The due time and the id of a delayed message, by which the rows are sorted.
+type DelayPosition = (TimestampMs, MessageId);
 
 /// Far later than any real time, and far from an overflow.
 const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
@@ -40,7 +41,16 @@ impl QueueMachine {
                 TimeEvent::Accepted { set_back_ms } => queue.accept_time(now, set_back_ms, rows),
             });
         }
-        if matches!(event, TimeEvent::Accepted { set_back_ms: 1.. }) {
+        if let TimeEvent::Accepted { set_back_ms: by_ms @ 1.. } = event {
+            // The last migration of a queue is the one that has started last.
+            let set_back = SetBack::new(now, by_ms);
+            for mut migration in self.outgoing.values().cloned().collect::<Vec<_>>() {
+                if migration.started > now {
+                    migration.started = set_back.correct(migration.started);
+                    migration.changed = set_back.correct(migration.changed);
+                    self.put_outgoing(migration, rows);
+                }
+            }
             for (id, job) in self.redrives.clone() {
                 let next_step_at = job.next_step_at.min(now);
                 self.put_redrive(id, RedriveJob { next_step_at, ..job }, rows);
@@ -112,15 +122,15 @@ impl Queue {
     }
 
     fn set_timers_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
-        let set_back = |time: TimestampMs| TimestampMs(time.0.saturating_sub(set_back_ms));
+        let set_back = SetBack::new(now, set_back_ms);
         // The deadline of a message in transit is the end of its retention.
         let leases = self.leases.iter().filter(|(_, lease)| !lease.is_in_transit);
         for (delivery, lease) in leases.map(|(it, lease)| (it, *lease)).collect::<Vec<_>>() {
-            self.put_lease(delivery, Lease { deadline: set_back(lease.deadline), ..lease });
+            self.put_lease(delivery, Lease { deadline: set_back.correct(lease.deadline), ..lease });
         }
         let half_messages = self.half_messages.iter_from(MessageId(0));
         for (id, half) in half_messages.map(|(id, half)| (id, *half)).collect::<Vec<_>>() {
-            let deadline = half.deadline.min(set_back(half.deadline).max(now));
+            let deadline = half.deadline.min(set_back.correct(half.deadline).max(now));
             self.put_half(id, HalfMessage { deadline, ..half }, rows);
         }
         self.set_rate_windows_back(set_back_ms);
@@ -134,48 +144,60 @@ impl Queue {
         // Their windows would last for the whole difference, and drop new messages.
         counters.dedup_ids.purged_below = counters.dedup_ids.next_number;
         counters.set_back_to = has_messages.then_some(now);
-        let set_back = SetBack { from: now.plus(set_back_ms), by_ms: set_back_ms };
         counters.misdated_delays = (self.delays.count() > 0).then_some(set_back);
     }
 
-    /// Sets short delays back that began at a wrong time. An empty list says that none is left.
+    /// Sets delays back that began at a wrong time. They were found between `from` and `next`.
     pub(crate) fn correct_delays(
         &mut self,
         generation: u32,
-        delayed: &[(TimestampMs, MessageId)],
+        delayed: &[DelayPosition],
+        (from, next): (DelayPosition, Option<DelayPosition>),
         now: TimestampMs,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let Some(set_back) = self.counters.misdated_delays else { return WorkOutcome::NotDue };
-        if delayed.is_empty() {
-            self.counters.misdated_delays = None;
-        }
+        let set_back = self.counters.misdated_delays.filter(|set_back| set_back.unchecked == from);
+        let Some(set_back) = set_back else { return WorkOutcome::NotDue };
+        self.counters.misdated_delays = next.map(|unchecked| SetBack { unchecked, ..set_back });
         let is_current = generation == self.counters.delay_generation;
         for (due, id) in delayed.iter().filter(|_| is_current) {
             let row = message::read(&keys::delayed(self.id, generation, *due, *id), rows);
-            let Some(row) = row.filter(|row| has_misdated_delay(row, now)) else { continue };
-            let sent = set_back.correct(row.sent).min(now);
+            let Some(row) = row.filter(|row| set_back.is_misdated(row, now)) else { continue };
+            // The time of the send stays, because it is a part of the `MessageId` of SQS.
             let enqueued = set_back.correct(row.enqueued);
-            self.move_delayed(&row, &MessageRow { sent, enqueued, ..row.clone() }, rows);
+            self.move_delayed(&row, &MessageRow { enqueued, ..row.clone() }, rows);
         }
         WorkOutcome::Done
     }
 }
 
 impl SetBack {
-    /// The due times that a short delay of the wrong time can have.
-    pub(crate) fn due_times(self) -> RangeInclusive<TimestampMs> {
-        TimestampMs(self.from.0.saturating_sub(MAX_CORRECTED_DELAY_MS))
-            ..=self.from.plus(MAX_CORRECTED_DELAY_MS)
+    /// A set-back that has ended at `now`.
+    const fn new(now: TimestampMs, by_ms: u64) -> Self {
+        Self { from: now.plus(by_ms), by_ms, unchecked: (now, MessageId(0)) }
+    }
+
+    /// The set-back that another shard had not made when it sent a record, if there is one.
+    pub(crate) fn missed_at(sent_at: TimestampMs, now: TimestampMs) -> Option<Self> {
+        let ahead_ms = sent_at.since(now);
+        (ahead_ms > MAX_SHARD_TIME_DIFFERENCE_MS).then(|| Self::new(now, ahead_ms))
+    }
+
+    /// Whether a delay began at the wrong time. A date that the sender has chosen stays.
+    pub(crate) fn is_misdated(self, row: &MessageRow, now: TimestampMs) -> bool {
+        now < row.sent
+            && row.sent <= self.from.min(row.enqueued)
+            && row.deliver_at != row.enqueued
+            && (row.group.is_empty()
+                || row.enqueued.since(row.sent) <= MAX_CORRECTED_GROUP_DELAY_MS)
+    }
+
+    /// Whether this due time of a message group is probably one that has yet to be corrected.
+    pub(crate) fn will_correct(self, due: TimestampMs) -> bool {
+        due >= self.unchecked.0 && due.0.abs_diff(self.from.0) <= MAX_CORRECTED_GROUP_DELAY_MS
     }
 
     pub(crate) const fn correct(self, time: TimestampMs) -> TimestampMs {
         TimestampMs(time.0.saturating_sub(self.by_ms))
     }
-}
-
-/// Whether a delayed message was sent in the future. A long delay is more likely a date that the
-/// sender has chosen, and stays.
-pub(crate) fn has_misdated_delay(row: &MessageRow, now: TimestampMs) -> bool {
-    row.sent > now && row.enqueued.since(row.sent) <= MAX_CORRECTED_DELAY_MS
 }

@@ -12,9 +12,9 @@ use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
 use crate::delivery::dedup_store::key_count;
 use crate::delivery::leases::Lease;
 use crate::limits::{
-    EVENT_RETENTION_MS, MAX_CORRECTED_DELAYS, MAX_ERASED_EVENTS, MAX_TICK_BYTES,
-    MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES, MAX_TICK_MIGRATIONS,
-    max_tick_forwards, max_tick_items,
+    EVENT_RETENTION_MS, MAX_CHECKED_DELAYS, MAX_CORRECTED_DELAYS, MAX_ERASED_EVENTS,
+    MAX_TICK_BYTES, MAX_TICK_DEDUP_IDS, MAX_TICK_ERASES, MAX_TICK_EVENT_ERASES,
+    MAX_TICK_MIGRATIONS, max_tick_forwards, max_tick_items,
 };
 use crate::model::event::NewEvent;
 use crate::model::ids::{MessageId, QueueId};
@@ -25,7 +25,6 @@ use crate::queue_machine::QueueMachine;
 use crate::storage::keys;
 use crate::storage::load::row_error;
 use crate::timers::due_work::{DedupLookup, DueWork};
-use crate::timers::time_jumps::has_misdated_delay;
 
 /// The most items that [`WorkFinder::expired_in_lane`] returns.
 const EXPIRY_ITEMS_PER_LANE: usize = 2;
@@ -252,22 +251,31 @@ impl WorkFinder<'_> {
             return Ok(());
         }
         let generation = queue.counters.delay_generation;
-        let key_at = |due| keys::delayed(queue.id, generation, due, MessageId(0));
-        let from = key_at(*set_back.due_times().start());
-        let to = key_at(set_back.due_times().end().plus(1));
-        let mut failure = None;
-        let mut delayed = Vec::new();
-        self.rows.scan(&from, &to, &mut |key, value| {
+        let from = set_back.unchecked;
+        let first_key = keys::delayed(queue.id, generation, from.0, from.1);
+        let end_key =
+            keys::delayed(queue.id, generation.saturating_add(1), TimestampMs(0), MessageId(0));
+        let (mut delayed, mut checked, mut next, mut failure) = (Vec::new(), 0_usize, None, None);
+        self.rows.scan(&first_key, &end_key, &mut |key, value| {
+            let is_full = delayed.len() == MAX_CORRECTED_DELAYS || checked == MAX_CHECKED_DELAYS;
+            checked = checked.saturating_add(1);
             match MessageRow::from_bytes(&Bytes::copy_from_slice(value)) {
-                Ok(row) if has_misdated_delay(&row, self.now) => {
+                Ok(row) if is_full => next = Some((row.enqueued, row.id)),
+                Ok(row) if set_back.is_misdated(&row, self.now) => {
                     delayed.push((row.enqueued, row.id));
                 }
                 Ok(_) => {}
                 Err(error) => failure = Some(row_error(key, error)),
             }
-            failure.is_none() && delayed.len() < MAX_CORRECTED_DELAYS
+            failure.is_none() && !is_full
         })?;
-        self.items.push(DueWork::CorrectDelays { queue: queue.id, generation, delayed });
+        self.items.push(DueWork::CorrectDelays {
+            queue: queue.id,
+            generation,
+            delayed,
+            from,
+            next,
+        });
         failure.map_or(Ok(()), Err)
     }
 

@@ -189,6 +189,42 @@ fn messages_of_every_state_migrate_and_receipts_stay_valid() {
     assert_eq!(remote.receive_bodies(target, 9, 60_000), ["later"]);
 }
 
+const WRONG_TIME_MS: u64 = 30 * 86_400_000;
+
+#[test]
+fn no_queue_leaves_a_shard_whose_time_is_far_ahead() {
+    let (mut local, _, mut remote) = two_shards(Attributes::default());
+    local.advance_ms(WRONG_TIME_MS);
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    assert_eq!(phase(&local), Some(MigrationPhase::Rejected(Refusal::ShardTimesDiffer)));
+}
+
+#[test]
+fn deadlines_are_corrected_if_the_time_is_set_back_during_a_migration() {
+    let (mut local, queue, mut remote) = two_shards(Attributes::default());
+    let set_back = SystemCommand::AcceptTime { epoch: 1, set_back_to: Some(local.now) };
+    let true_time = local.now;
+    local.advance_ms(WRONG_TIME_MS);
+    remote.now = local.now;
+    local.send(queue, &[("leased", 0), ("delayed", 5_000)]);
+    local.receive(queue, 1, 5_000);
+    start_migration(&mut local, REMOTE);
+    deliver_outbox(&mut local, &mut remote);
+    remote.now = true_time;
+    remote.run_system(set_back.clone());
+    run_until_idle(&mut local, &mut remote);
+    for (pause_ms, counts) in [(4_999, (0, 1, 1)), (1, (2, 0, 0))] {
+        remote.advance_ms(pause_ms);
+        remote.tick();
+        assert_eq!(remote.counts(orders_id(&remote)), counts);
+    }
+    local.now = true_time;
+    local.run_system(set_back);
+    let started = local.machine().outgoing_migration("orders").map(|it| it.started);
+    assert_eq!(started, Some(true_time), "a later migration must count as the last one");
+}
+
 #[test]
 fn half_messages_migrate_and_can_be_decided() {
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 3 });
@@ -653,11 +689,11 @@ fn format_of_migration_records_and_rows_is_stable() {
         "051305066f7264657273050904090481cf94febb30",
         "090425020402",
         "090e0d0c040405066f72646572730402",
-        "09291d27040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb3004011404050179",
         "092b19290402052505050503090164051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
+        "09301d2e040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb30040114040501790480cf94febb30",
         "0937213504020480ffbefffefe0204010506040208011802051f040104e0a398febb3004010c01050900e0a398febb30040104e0a398febb30",
-        "09390937040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080104c7ad95dea29ea4c3b9",
-        "09471d45040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb3004011404050178",
+        "0940093e040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080104c7ad95dea29ea4c3b90480cf94febb30",
+        "094e1d4c040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb30040114040501780480cf94febb30",
     ];
     let mut records = migration_records(&mut local, &mut remote);
     // Records that two shards send at the same time have no order.

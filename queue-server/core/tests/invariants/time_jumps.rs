@@ -1,7 +1,9 @@
 //! After a jump of the time, expiry and overdue schedules wait for an operator, who can set it back.
 
 use tercet_machine::{Machine as _, SystemCommand};
-use tercet_queue_core::{Attributes, Command, DeadLetterCount, NewMessage, QueueId, Reply};
+use tercet_queue_core::{
+    Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Reply,
+};
 
 use crate::schedules::{next_run, put, schedule};
 use crate::test_shard::{TestShard, message, with_dead_letter_queue};
@@ -74,16 +76,39 @@ fn a_hold_ends_with_its_last_message_and_spares_no_later_one() {
 }
 
 #[test]
-fn leases_and_short_delays_of_a_wrong_time_do_not_last_until_that_time() {
+fn leases_and_delays_of_a_wrong_time_do_not_last_until_that_time() {
     let (mut test, queue) = after_jump(Attributes::default());
     test.receive(queue, 2, 5_000);
     test.send(queue, &[("soon", 10_000), ("late", DAY_MS)]);
     set_back(&mut test);
-    for (pause_ms, counts) in [(4_999, (0, 2, 2)), (1, (2, 0, 2)), (5_000, (3, 0, 1))] {
+    let steps = [(4_999, (0, 2, 2)), (1, (2, 0, 2)), (5_000, (3, 0, 1)), (DAY_MS, (4, 0, 0))];
+    for (pause_ms, counts) in steps {
         test.advance_ms(pause_ms);
         test.tick();
         assert_eq!(test.counts(queue), counts);
     }
+}
+
+/// The delays are longer than the set-back, and more than one tick corrects.
+#[test]
+fn each_delay_is_set_back_once_and_keeps_the_time_of_its_send() {
+    const SET_BACK_MS: u64 = 600_000;
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let sent = test.now;
+    for _ in 0..60 {
+        test.send(queue, &[("delayed", DAY_MS); 10]);
+    }
+    let dated = NewMessage { deliver_at: sent.plus(DAY_MS), ..message("dated", 0) };
+    test.send_messages(queue, vec![dated]);
+    test.now.0 -= SET_BACK_MS;
+    test.run_system(SystemCommand::AcceptTime { epoch: 1, set_back_to: Some(test.now) });
+    test.tick();
+    for (pause_ms, counts) in [(DAY_MS - 1, (0, 0, 601)), (1, (600, 0, 1))] {
+        test.advance_ms(pause_ms);
+        test.tick();
+        assert_eq!(test.counts(queue), counts);
+    }
+    assert_eq!(test.peek(queue, PeekState::Visible)[0].message.sent, sent);
 }
 
 #[test]
