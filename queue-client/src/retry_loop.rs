@@ -12,6 +12,7 @@
 //! A shard stores its reply under the request id, and answers a retry with that reply. So the
 //! request id must not change while an earlier attempt may have been applied.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,10 +117,9 @@ struct RetryLoop<'a> {
     permit: Option<Permit>,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
-    /// The text of the error that is returned if the call gives up.
-    reason: String,
-    /// Whether `reason` comes from a failure other than a redirect to the leader.
-    has_non_redirect_reason: bool,
+    /// The last error of each node, by its address. The one node that runs knows more than those
+    /// that are down, so an error names them all.
+    failures: BTreeMap<String, String>,
     backoff: Backoff,
     /// Attempts left before the next backoff. Between two backoffs, the call makes as many attempts
     /// as there are nodes.
@@ -146,8 +146,7 @@ impl<'a> RetryLoop<'a> {
             request_id: request,
             permit: None,
             in_doubt: request.is_some(),
-            reason: "the deadline passed before the first attempt".to_owned(),
-            has_non_redirect_reason: false,
+            failures: BTreeMap::new(),
             backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_CAP),
             tries_left: state.cluster.size(),
         }
@@ -207,9 +206,8 @@ impl<'a> RetryLoop<'a> {
         if let Some(request) = self.request_id.filter(|_| self.in_doubt) {
             if request.session == 0 {
                 // Without a request id, a node would apply the repeat as a new call.
-                self.reason =
-                    "the call had no request id, so its outcome cannot be looked up".to_owned();
-                return Err(self.give_up_error());
+                let reason = "the call had no request id, so its outcome cannot be looked up";
+                return Err(Error::Unknown { request, reason: reason.to_owned() });
             }
             // Only this shard has stored the outcome, even if the queue has migrated since.
             return Ok(Some(request.shard));
@@ -290,13 +288,7 @@ impl<'a> RetryLoop<'a> {
         node: &Arc<Node>,
         status: &Status,
     ) -> Result<Hint, Error> {
-        // A redirect does not overwrite a more informative error.
-        let is_redirect =
-            matches!(outcome_of(status), Outcome::NotApplied(hint) if hint.leader.is_some());
-        if !is_redirect || !self.has_non_redirect_reason {
-            self.reason = format!("{}: {}", node.address(), status.message());
-            self.has_non_redirect_reason = !is_redirect;
-        }
+        self.failures.insert(node.address().to_owned(), status.message().to_owned());
         let mut hint = match outcome_of(status) {
             Outcome::Refused { number: QUEUE_MIGRATED } if self.target.name().is_some() => {
                 // The old shard confirms that no attempt under this id was applied. The call gets a
@@ -382,7 +374,10 @@ impl<'a> RetryLoop<'a> {
 
     /// The error of a call that is not tried again.
     fn give_up_error(&self) -> Error {
-        let reason = self.reason.clone();
+        let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
+        let reason = failures.reduce(|first, second| format!("{first}; {second}"));
+        let reason =
+            reason.unwrap_or_else(|| "the deadline passed before the first attempt".into());
         if self.in_doubt {
             Error::Unknown { request: self.request_id.unwrap_or_default(), reason }
         } else {
