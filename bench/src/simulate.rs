@@ -18,6 +18,8 @@ const PROGRAM_PREFIX: &str = "simulation-";
 
 /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.
 #[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "TERCET_LOG=info prints the plan of each seed and the logs of its nodes.
+TERCET_BUG=UsesNoRelays plants a bug in the nodes; an unknown name prints the list.")]
 pub(crate) struct Simulate {
     /// Number of seeds.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
@@ -31,7 +33,7 @@ pub(crate) struct Simulate {
     /// Simulate only the queue [default: each seed with the queue and with the app].
     #[arg(long, conflicts_with = "app")]
     queue: bool,
-    /// Simulate only the app: ledger and packets.
+    /// Simulate only the payment nodes, with a queue cluster beside them.
     #[arg(long)]
     app: bool,
 }

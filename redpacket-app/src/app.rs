@@ -31,8 +31,8 @@ use crate::limits::{
 use crate::packet::change_counters::ChangeCounters;
 use crate::pay::{RiskCheck, RiskClient};
 use crate::queues;
-use crate::sets::Sets;
 use crate::sets::hosting::is_packet_shard;
+use crate::sets::{SHARDS_PER_SET, Sets};
 use crate::tls_setup::TlsSetup;
 
 /// The services of a node.
@@ -178,13 +178,13 @@ impl App {
     /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = self.replica.not_ready_reasons();
-        let statuses = self.replica.status();
-        let is_voter = |shard: ShardId| {
-            statuses.iter().any(|it| it.shard == shard && it.voters.contains(&self.replica.node()))
-        };
+        let mut voting = self.replica.status();
+        voting.retain(|status| status.voters.contains(&self.replica.node()));
         // During a move a node has half of a set. It passes the requests for that set on.
-        let own =
-            self.sets.ids().filter(|it| is_voter(it.ledger_shard()) && is_voter(it.packet_shard()));
+        let own = self.sets.ids().filter(|set| {
+            voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(*set)).count()
+                == SHARDS_PER_SET as usize
+        });
         for set in own.filter(|set| self.sets.local(*set).is_none()) {
             reasons.push(format!("set {set}: its services have not started yet"));
         }

@@ -16,12 +16,14 @@ pub enum ServerBug {
     KeepsRevokedKeys,
     /// A broken link is not relayed.
     UsesNoRelays,
-    /// A learner counts as caught up while it lacks up to 512 entries.
+    /// A learner counts as caught up while it lacks only some hundred entries, however large.
     PromotesEarly,
     /// The cluster time follows every step of the system clock.
     FollowsClockSteps,
     /// Messages expire after a start with wrong clocks.
     HoldsNothing,
+    /// A linearizable read does not wait for the leader.
+    ReadsStale,
 }
 
 #[cfg(feature = "simulation")]
@@ -34,12 +36,13 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
         Self::FollowsClockSteps,
         Self::HoldsNothing,
+        Self::ReadsStale,
     ];
 
     /// Gives this bug to all nodes on this thread.

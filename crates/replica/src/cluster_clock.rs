@@ -27,8 +27,9 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_CLOCK_STEP_MS;
 
-/// Health reports this many signatures in a row that had another time, for so long after the last.
+/// Health reports this many signatures in a row that had another time.
 const REFUSALS_TO_REPORT: u32 = 3;
+/// It does so for this long after the last one.
 const REFUSALS_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// Returns a time in milliseconds since the Unix epoch.
@@ -95,6 +96,14 @@ impl Tagged for ClockReport {
     const IGNORES_UNKNOWN_FIELDS: bool = true;
 }
 
+/// The signatures in a row that were refused for their time.
+#[derive(Clone, Copy)]
+struct Refusals {
+    count: u32,
+    last_signed_s: u64,
+    last_at: Instant,
+}
+
 struct State {
     /// The last reading, and when it was made.
     report: ClockReport,
@@ -102,8 +111,10 @@ struct State {
     /// The part of the machine's suspended time that is counted already.
     suspended_ms: u64,
     follows_all_steps: bool,
-    /// The signatures in a row that were refused for their time, and when the last one was.
-    refusals: Option<(u32, Instant)>,
+    /// How far the time of some peer was ahead of the system clock. It counts while neither is
+    /// confirmed, because nobody knows which one is right.
+    disputed_offset_ms: i64,
+    refusals: Option<Refusals>,
 }
 
 impl State {
@@ -137,6 +148,7 @@ impl ClusterClock {
             read_at: Instant::now(),
             suspended_ms: suspended_ms(),
             follows_all_steps: ServerBug::FollowsClockSteps.is_planted(),
+            disputed_offset_ms: 0,
             refusals: None,
         };
         Self { system, suspended_ms, state: Mutex::new(state) }
@@ -164,16 +176,28 @@ impl ClusterClock {
         system_ms.wrapping_sub(time_ms).cast_signed()
     }
 
-    /// Checks the time of a client's signature. `check` gets the present time, in seconds since the
-    /// Unix epoch. After a large step a client may have either the cluster time or that of the system
-    /// clock, so one of them must pass. The error is that for the cluster time.
-    pub fn check_signature_time<E>(&self, check: impl Fn(u64) -> Result<(), E>) -> Result<(), E> {
-        let mut state = self.read();
-        let ClockReport { time_ms, system_ms, .. } = state.report;
-        let result =
-            check(time_ms / 1_000).or_else(|error| check(system_ms / 1_000).map_err(|_| error));
-        let count = state.refusals.map_or(0, |(count, _)| count);
-        state.refusals = result.is_err().then(|| (count.saturating_add(1), Instant::now()));
+    /// Checks the time of a signature that is verified already. `signed_s`, and the present time that
+    /// `check` gets, are seconds since the Unix epoch. One of the times that a client may have must
+    /// pass. The error is that for the cluster time.
+    pub fn check_signature_time<E>(
+        &self,
+        signed_s: u64,
+        check: impl Fn(u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let [time_s, others @ ..] = self.signature_times_s();
+        let result = check(time_s)
+            .or_else(|error| others.into_iter().find_map(|it| check(it).ok()).ok_or(error));
+        let refusals = &mut self.state.lock().refusals;
+        *refusals = match *refusals {
+            _ if result.is_ok() => None,
+            // Anybody can repeat an old request, or a presigned URL.
+            Some(earlier) if signed_s <= earlier.last_signed_s => Some(earlier),
+            earlier => Some(Refusals {
+                count: earlier.map_or(1, |earlier| earlier.count.saturating_add(1)),
+                last_signed_s: signed_s,
+                last_at: Instant::now(),
+            }),
+        };
         result
     }
 
@@ -181,16 +205,24 @@ impl ClusterClock {
     /// clocks, nothing else shows that.
     #[must_use]
     pub fn refuses_signatures(&self) -> bool {
-        self.state.lock().refusals.is_some_and(|(count, last)| {
-            count >= REFUSALS_TO_REPORT && last.elapsed() < REFUSALS_REPORTED_FOR
+        self.state.lock().refusals.is_some_and(|Refusals { count, last_at, .. }| {
+            count >= REFUSALS_TO_REPORT && last_at.elapsed() < REFUSALS_REPORTED_FOR
         })
     }
 
-    /// The earlier of the times that [`Self::check_signature_time`] tries.
+    /// The earliest of the times that [`Self::check_signature_time`] tries.
     #[must_use]
     pub fn earliest_signature_time_s(&self) -> u64 {
-        let ClockReport { time_ms, system_ms, .. } = self.report();
-        time_ms.min(system_ms) / 1_000
+        self.signature_times_s().into_iter().fold(u64::MAX, u64::min)
+    }
+
+    /// The cluster time, that of the system clock after a large step, and that of a peer with which
+    /// this node has yet to agree.
+    fn signature_times_s(&self) -> [u64; 3] {
+        let state = self.read();
+        let ClockReport { time_ms, system_ms, is_confirmed, .. } = state.report;
+        let offset_ms = if is_confirmed { 0 } else { state.disputed_offset_ms };
+        [time_ms, system_ms, system_ms.saturating_add_signed(offset_ms)].map(|ms| ms / 1_000)
     }
 
     pub(crate) fn report(&self) -> ClockReport {
@@ -228,6 +260,10 @@ impl ClusterClock {
     pub(crate) fn observe(&self, peer: ClockReport) {
         self.observe_epoch(peer.epoch);
         let mut state = self.read();
+        if are_far_apart(peer.time_ms, state.report.system_ms) {
+            state.disputed_offset_ms =
+                peer.time_ms.wrapping_sub(state.report.system_ms).cast_signed();
+        }
         if state.report.is_confirmed || !peer.is_confirmed || peer.epoch < state.report.epoch {
             return;
         }
@@ -332,16 +368,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_recent_refusals_in_a_row_are_reported() {
         let clock = Node::running().clock;
-        let reports_after = |results: &[Result<(), ()>]| {
-            for result in results {
-                assert_eq!(clock.check_signature_time(|_| *result), *result);
-            }
-            clock.refuses_signatures()
-        };
-        assert!(!reports_after(&[Err(()), Err(()), Ok(()), Err(()), Err(())]));
-        assert!(reports_after(&[Err(())]));
+        // The time of a signature, and whether it is then reported. Only 100 is in time.
+        let table =
+            [(1, false), (2, false), (100, false), (3, false), (4, false), (4, false), (5, true)];
+        for (signed_s, is_reported) in table {
+            let result = if signed_s == 100 { Ok(()) } else { Err(()) };
+            assert_eq!(clock.check_signature_time(signed_s, |_| result), result);
+            assert_eq!(clock.refuses_signatures(), is_reported, "after {signed_s}");
+        }
         tokio::time::sleep(REFUSALS_REPORTED_FOR).await;
-        assert!(!reports_after(&[]));
+        assert!(!clock.refuses_signatures());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,9 @@
 //! members of this one after a disaster recovery.
 //!
 //! A new cluster gets a random epoch. A recovery turns one surviving node into a cluster of its own,
-//! and gives it a new one, which begins as the old one does. Each frame between nodes carries the sender's epoch. A blank node, which
-//! has no data yet, adopts the epoch of the cluster that first writes to it.
+//! and gives it a new one, of which only the *lineage* stays the same. Each frame between nodes
+//! carries the sender's epoch. A blank node, which has no data yet, adopts the epoch of the
+//! cluster that first writes to it.
 //!
 //! ```text
 //!  members 1 2 3, never recovered     epoch 0-9c01d2e47b33
@@ -25,7 +26,7 @@ use parking_lot::Mutex;
 
 /// How many low bits of an epoch are random. The higher bits count the recoveries.
 const RANDOM_BITS: u32 = 48;
-/// A recovery draws the lower half of the random bits anew. The upper half stays with the cluster.
+/// A recovery draws the lower half of the random bits anew. The upper half is the lineage.
 const RECOVERY_MASK: u64 = (1 << (RANDOM_BITS / 2)) - 1;
 const LINEAGE_MASK: u64 = RECOVERY_MASK << (RANDOM_BITS / 2);
 /// A refused node may call many times a second, so the warning is logged only this often.

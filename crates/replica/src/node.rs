@@ -7,7 +7,7 @@
 //! A data directory is not opened while another process uses it, or after an interrupted restore or
 //! recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -181,7 +181,13 @@ impl RaftNode {
         let (started, timers) = (Instant::now(), config.timers);
         let (weak_shards, configured) = (Arc::downgrade(&shards), config.members.clone());
         links.set_peers(Box::new(move || peers_of(config.node, &weak_shards, &configured)));
-        tercet_runtime::spawn(monitor_links(Arc::downgrade(&links), Ticker::new(started, timers)));
+        let weak_shards = Arc::downgrade(&shards);
+        let configured = config.members.clone();
+        tercet_runtime::spawn(monitor_links(
+            Arc::downgrade(&links),
+            Ticker::new(started, timers),
+            move || member_addresses(&weak_shards, &configured),
+        ));
         // Opened again, because a clone of `lock` would hold the lock while a probe hangs.
         let probed = File::options().write(true).open(config.data_dir.join(LOCK))?;
         let probe = data_dir_probe(probed, Arc::downgrade(&log));
@@ -474,6 +480,12 @@ impl RaftNode {
         shard.change_member(change).await
     }
 
+    /// The cluster epoch as a number, which is 0 until this node has joined a cluster.
+    #[must_use]
+    pub fn cluster_id(&self) -> u64 {
+        self.metadata.epoch_guard.own().number()
+    }
+
     /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
     /// the cluster was never recovered.
     #[must_use]
@@ -623,6 +635,13 @@ fn peers_of(
     let mut peers = listed.unwrap_or_else(|| configured.clone());
     peers.remove(&node);
     peers
+}
+
+/// The addresses of the configuration, and of the members of all shards on this node.
+fn member_addresses(shards: &Weak<Shards>, configured: &BTreeMap<u64, String>) -> BTreeSet<String> {
+    let replicas = shards.upgrade().map(|shards| shards.all()).unwrap_or_default();
+    let members = replicas.iter().flat_map(|replica| replica.status().members);
+    members.map(|(_, address, _)| address).chain(configured.values().cloned()).collect()
 }
 
 fn open_log(

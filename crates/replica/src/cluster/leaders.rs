@@ -56,7 +56,7 @@ struct LookupState {
     /// The last lookup found no leader.
     has_failed: bool,
     ended_at: Option<Instant>,
-    /// Since when checks of readiness have found no leader that can be reached.
+    /// Since when no leader has been found that can be reached.
     unreachable_since: Option<Instant>,
     searched_at: Option<Instant>,
     members: Arc<BTreeMap<u64, String>>,
@@ -158,6 +158,10 @@ impl Shards {
         let mut state = remote.state.lock();
         (state.is_trusted, state.has_failed) = (leader.is_some(), leader.is_none());
         state.ended_at = Some(Instant::now());
+        let is_reached =
+            leader.as_ref().is_some_and(|it| !self.transport.is_link_broken(&it.address));
+        state.unreachable_since =
+            state.unreachable_since.or(state.ended_at).filter(|_| !is_reached);
         state.feature_level = state.feature_level.max(found.feature_level);
         if found.membership.log_id().is_some() {
             let members = found.membership.membership().nodes();

@@ -6,15 +6,31 @@
 //!
 //! The reasons are public, so they have no user data.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tercet_machine::ShardId;
+use tokio::time::{Instant, sleep};
 
 use crate::limits::REJOIN_CHECK_TIMEOUT;
 use crate::node::RaftNode;
 use crate::shard::{Role, ShardStatus};
 
+/// How long a check of readiness waits for lookups of leaders. A load balancer allows a second.
+const LOOKUP_WAIT: Duration = Duration::from_millis(500);
+const LOOKUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 impl RaftNode {
+    /// Call this before [`Self::not_ready_reasons`], unless that is polled. A node that votes in no
+    /// working shard must ask others for the leaders, and would otherwise fail its first check.
+    pub async fn wait_for_lookups(&self) {
+        let began = Instant::now();
+        while !self.can_serve_any_unit(&self.status()) && began.elapsed() < LOOKUP_WAIT {
+            sleep(LOOKUP_POLL_INTERVAL).await;
+        }
+    }
+
     /// Why this node should get no requests. It is ready if the list is empty.
     #[must_use]
     pub fn not_ready_reasons(&self) -> Vec<String> {
@@ -23,7 +39,7 @@ impl RaftNode {
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.start_up_reasons(&statuses));
         }
-        if reasons.is_empty() && !self.can_serve_any_shard(&statuses) {
+        if reasons.is_empty() && !self.can_serve_any_unit(&statuses) {
             reasons.push("this node reaches no shard that has a leader and a majority".to_owned());
         }
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
@@ -54,16 +70,25 @@ impl RaftNode {
         reasons
     }
 
-    /// Other nodes are asked only if no shard in which this one votes will do.
-    fn can_serve_any_shard(&self, statuses: &[ShardStatus]) -> bool {
-        let own: Vec<&ShardStatus> = statuses
+    /// A call may need all shards of a unit. Other nodes are asked only if no unit in which this one
+    /// votes will do.
+    fn can_serve_any_unit(&self, statuses: &[ShardStatus]) -> bool {
+        let own: BTreeMap<ShardId, bool> = statuses
             .iter()
-            .filter(|it| it.shard != ShardId::DIRECTORY && it.voters.contains(&self.node()))
+            .filter(|status| status.voters.contains(&self.node()))
+            .map(|status| (status.shard, status.health.can_serve))
             .collect();
-        let shards = (1..=self.shard_count()).map(ShardId);
-        let mut others = shards.filter(|shard| own.iter().all(|status| status.shard != *shard));
-        own.iter().any(|status| status.health.can_serve)
-            || others.any(|shard| self.shards.reaches_leader(shard))
+        let shards: Vec<ShardId> = (1..=self.shard_count()).map(ShardId).collect();
+        let mut units = shards.chunks(self.shards_per_unit() as usize);
+        units.clone().any(|unit| unit.iter().all(|shard| own.get(shard) == Some(&true)))
+            || units.any(|unit| {
+                // Each shard is looked up, so that the next check has all results.
+                let failing = unit.iter().filter(|shard| match own.get(shard) {
+                    Some(can_serve) => !can_serve,
+                    None => !self.shards.reaches_leader(**shard),
+                });
+                failing.count() == 0
+            })
     }
 }
 

@@ -216,6 +216,10 @@ impl Transport for GrpcTransport {
         link.is_broken.load(Ordering::Relaxed)
     }
 
+    fn is_link_unstable(&self, address: &str) -> bool {
+        self.links.to(address).is_unstable.load(Ordering::Relaxed)
+    }
+
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()> {
         let link = self.links.to(address);
         let client = self.channel(ConnectionClass::Control, &link).map(client);

@@ -37,7 +37,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The HTTP/2 flow control window of one stream.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// A connection through a relay, with TLS, takes about this many round trips.
-const ROUND_TRIPS_TO_CONNECT: u32 = 6;
+pub(super) const ROUND_TRIPS_TO_CONNECT: u32 = 6;
 
 /// Lists the ids and addresses of the cluster's nodes.
 type ListNodes = Box<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
@@ -84,6 +84,8 @@ pub(super) struct Link {
     pub route: watch::Sender<Route>,
     /// The last probe has found no route.
     pub is_broken: AtomicBool,
+    /// The probes keep finding something else, as on a link that loses many packets.
+    pub is_unstable: AtomicBool,
     /// Somebody depends on `is_broken`, although there may be no traffic.
     pub was_queried: AtomicBool,
     /// Another node has asked for a tunnel, so the route should be probed.
@@ -101,6 +103,7 @@ impl Link {
             address: address.to_owned(),
             route: watch::Sender::default(),
             is_broken: AtomicBool::default(),
+            is_unstable: AtomicBool::default(),
             was_queried: AtomicBool::default(),
             was_requested: AtomicBool::default(),
             traffic: Default::default(),
@@ -185,9 +188,9 @@ impl Links {
         self.by_address.read().values().cloned().collect()
     }
 
-    /// Closes the connections to an address, once no call uses them.
-    pub(super) fn remove(&self, address: &str) {
-        self.by_address.write().remove(address);
+    /// Removes the other links. Their connections close once no call uses them.
+    pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        self.by_address.write().retain(|address, _| is_kept(address));
     }
 
     /// The links that are relayed or broken.

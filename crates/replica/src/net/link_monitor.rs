@@ -15,7 +15,7 @@
 //! Invariant: a route is given up only for one that has just answered sooner. A peer that is slow on
 //! all routes keeps its connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -29,7 +29,7 @@ use tercet_machine::ServerBug;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
-use super::link::{FurtherRelay, Link, Links, Route, Traffic};
+use super::link::{FurtherRelay, Link, Links, ROUND_TRIPS_TO_CONNECT, Route, Traffic};
 use super::transport::ConnectionClass;
 use super::wire::Frame;
 use super::wire::replication_client::ReplicationClient;
@@ -45,6 +45,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(900);
 const MAX_RELAYS: usize = 8;
 /// A link becomes direct again after that route has answered this many probes in a row.
 const DIRECT_PROBES_TO_RETURN: u32 = 4;
+/// A link is unstable if its route or its state has changed this often within [`UNSTABLE_PERIOD`].
+const UNSTABLE_CHANGES: usize = 3;
+const UNSTABLE_PERIOD: Duration = Duration::from_secs(10);
 /// What is known about a link is forgotten when it has not been used for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
@@ -82,6 +85,8 @@ struct Watched {
     probed_at: Option<Instant>,
     /// The probes in a row that the direct route has answered while the link was relayed.
     direct_successes: u32,
+    /// When probes have last changed the link, oldest first.
+    changed_at: [Option<Instant>; UNSTABLE_CHANGES],
 }
 
 /// The result of probing one link.
@@ -108,6 +113,7 @@ impl Watched {
             is_probing: false,
             probed_at: None,
             direct_successes: 0,
+            changed_at: Default::default(),
         }
     }
 
@@ -133,6 +139,8 @@ impl Watched {
     /// Call this once in each tick. Returns how to probe the link, if a probe is due.
     fn next_probe(&mut self) -> Option<FurtherRelay> {
         self.observe_traffic();
+        let is_unstable = is_recent(self.changed_at[0], UNSTABLE_PERIOD);
+        self.link.is_unstable.store(is_unstable, Ordering::Relaxed);
         if self.is_probing || is_recent(self.probed_at, PROBE_INTERVAL) {
             return None;
         }
@@ -157,6 +165,7 @@ impl Watched {
 
     fn record(&mut self, finding: Finding) {
         self.is_probing = false;
+        let former_fault = self.link.fault();
         self.direct_successes =
             if finding.is_direct_working { self.direct_successes + 1 } else { 0 };
         let was_broken = self.link.is_broken.swap(finding.route.is_none(), Ordering::Relaxed);
@@ -168,6 +177,10 @@ impl Watched {
         }
         let route = finding.route.filter(|_| self.direct_successes < DIRECT_PROBES_TO_RETURN);
         self.set_route(route.unwrap_or_default());
+        if self.link.fault() != former_fault {
+            self.changed_at[0] = Some(Instant::now());
+            self.changed_at.rotate_left(1);
+        }
     }
 
     fn set_route(&self, route: Route) {
@@ -185,8 +198,12 @@ impl Watched {
     }
 }
 
-/// Runs until `links` is dropped.
-pub(crate) async fn monitor_links(links: Weak<Links>, ticker: Ticker) {
+/// Runs until `links` is dropped. `list_members` returns the addresses that this node may call.
+pub(crate) async fn monitor_links(
+    links: Weak<Links>,
+    ticker: Ticker,
+    list_members: impl Fn() -> BTreeSet<String>,
+) {
     let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
     let mut probes: FuturesUnordered<BoxFuture<'static, Finding>> = FuturesUnordered::new();
     let mut cleaned_at = Instant::now();
@@ -215,21 +232,20 @@ pub(crate) async fn monitor_links(links: Weak<Links>, ticker: Ticker) {
             }
         }
         if cleaned_at.elapsed() >= FORGET_AFTER {
-            remove_departed(&links, &mut watched);
+            remove_departed(&links, &mut watched, &list_members());
             cleaned_at = Instant::now();
         }
     }
 }
 
-/// Removes the idle links to addresses that have left the cluster.
-fn remove_departed(links: &Links, watched: &mut BTreeMap<String, Watched>) {
-    let peers = links.peers();
-    let has_departed = |address: &String, state: &mut Watched| {
-        !state.is_needed() && peers.values().all(|peer| peer != address)
-    };
-    for (address, _) in watched.extract_if(.., has_departed) {
-        links.remove(&address);
-    }
+/// Removes the idle links to addresses that no shard lists any more.
+fn remove_departed(
+    links: &Links,
+    watched: &mut BTreeMap<String, Watched>,
+    members: &BTreeSet<String>,
+) {
+    watched.retain(|address, state| state.is_needed() || members.contains(address));
+    links.retain(|address| watched.contains_key(address) || members.contains(address));
 }
 
 /// Probes the routes of one link.
@@ -254,7 +270,7 @@ impl Prober {
     /// If no new connection can be opened, as without DNS, an open one may still work.
     async fn find_usable_route(&self, current: Route) -> Option<Route> {
         let open = self.link.channels.lock().get(&ConnectionClass::ForwardedCall).cloned();
-        let mut fallback = pin!(maybe_done(self.probe_channel(open)));
+        let mut fallback = pin!(maybe_done(self.probe_channel(open, PROBE_TIMEOUT_FACTOR)));
         let mut search = pin!(self.find_route(current.clone()));
         let found = tokio::select! {
             biased;
@@ -313,15 +329,25 @@ impl Prober {
         None
     }
 
-    /// Whether a node of this cluster answers on a new connection.
+    /// Whether a node of this cluster answers on a new connection. A relay between continents takes
+    /// longer than a dead peer may stay unnoticed, so it gets that time once the link has a fault.
     fn probe(&self, route: Route) -> BoxFuture<'static, bool> {
-        self.probe_channel(self.links.channel_on(&self.link, route, self.further_relay).ok())
+        let is_patient = route != Route::Direct && self.link.fault().is_some();
+        let factor = if is_patient { ROUND_TRIPS_TO_CONNECT } else { PROBE_TIMEOUT_FACTOR };
+        self.probe_channel(
+            self.links.channel_on(&self.link, route, self.further_relay).ok(),
+            factor,
+        )
     }
 
-    fn probe_channel(&self, channel: Option<Channel>) -> BoxFuture<'static, bool> {
+    fn probe_channel(
+        &self,
+        channel: Option<Channel>,
+        timeout_factor: u32,
+    ) -> BoxFuture<'static, bool> {
         let cluster_epoch = self.links.epoch_guard.own().number();
         let frame = Frame { data: Bytes::from_static(&PROBE), cluster_epoch, ..Frame::default() };
-        let time_limit = self.links.timers.response_timeout() * PROBE_TIMEOUT_FACTOR;
+        let time_limit = self.links.timers.response_timeout() * timeout_factor;
         Box::pin(async move {
             let Some(channel) = channel else { return false };
             let mut client = ReplicationClient::new(channel);
@@ -339,10 +365,13 @@ mod tests {
     async fn the_link_to_a_node_that_has_left_is_removed() {
         let timers = RaftTimers::default();
         let links = Links::new(None, timers, Arc::default());
-        links.set_peers(Box::new(|| [(2, "stays:1".to_owned())].into()));
         links.register(2, "stays:1");
         links.register(3, "left:1");
-        tokio::spawn(monitor_links(Arc::downgrade(&links), Ticker::new(Instant::now(), timers)));
+        links.to("unknown:1");
+        let ticker = Ticker::new(Instant::now(), timers);
+        tokio::spawn(monitor_links(Arc::downgrade(&links), ticker, || {
+            ["stays:1".to_owned()].into()
+        }));
         tokio::time::sleep(3 * FORGET_AFTER).await;
         assert_eq!(links.all().iter().map(|link| link.node).collect::<Vec<_>>(), [Some(2)]);
     }

@@ -159,7 +159,7 @@ pub(crate) struct PeerHealth {
     pub term: u64,
     /// The leader, if the responding node is in contact with it.
     pub leader: Option<u64>,
-    /// The responding node has no route to the leader of `term`.
+    /// The responding node has no reliable route to the leader of `term`.
     pub cannot_reach_leader: bool,
 }
 

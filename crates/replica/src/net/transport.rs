@@ -106,6 +106,12 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
+    /// Whether the probes of the link to `address` keep changing their result, as with heavy loss.
+    fn is_link_unstable(&self, address: &str) -> bool {
+        let _ = address;
+        false
+    }
+
     /// Completes when the process at `address` is gone: it has announced its stop, or its
     /// connection has ended and a new one is refused. A hung or unreachable process is not gone.
     fn wait_until_gone(&self, address: &str) -> BoxFuture<'static, ()>;

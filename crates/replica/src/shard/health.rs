@@ -13,7 +13,8 @@
 //! A leader also steps aside if it cannot commit, because no route to a majority works. Its
 //! heartbeats may still reach some voters, and would keep them from electing another. So it falls
 //! silent. If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell
-//! it so. They *shun* it: they ignore its heartbeats and entries, and then elect another.
+//! it so. They *shun* it: they ignore its heartbeats and entries, and then elect another. They do the same
+//! if their links to it are unstable, and those between them are not.
 //!
 //! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
 //! the followers elect another leader.
@@ -84,10 +85,14 @@ struct Findings {
     /// This node has no working leader.
     unserved: Stall,
     has_served: bool,
+    /// The applied index when this node last had a working leader.
+    served_up_to: u64,
+    /// The present term, and since when it is known.
+    term: Stall,
     has_healthier_peer: bool,
 }
 
-/// The applied index at which entries began to wait, and when.
+/// A number that has not changed during a wait, such as the applied index, and since when.
 #[derive(Clone, Copy, Default)]
 struct Stall(Option<(u64, Instant)>);
 
@@ -248,14 +253,22 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     let (state, status) = (&shard.0.health, shard.status());
     let is_active = !status.is_non_member && status.role != Role::Stopped;
     state.commit_times.lock().record(status.committed);
-    let is_served = is_served(shard, &status);
+    let has_working_leader = has_working_leader(shard, &status);
     {
         let (applied, is_applying) = (status.applied, is_active && status.halted.is_none());
         let mut findings = state.findings.lock();
         findings.apply.observe(applied, is_applying && status.committed > applied);
         let has_proposals = status.role == Role::Leader && status.last > applied;
         findings.commit.observe(applied, is_applying && has_proposals);
-        findings.has_served |= is_served;
+        // Leaders can follow each other for ever without committing anything.
+        findings.term.observe(status.term, true);
+        let is_unproven = findings.unserved.0.is_some()
+            && applied == findings.served_up_to
+            && findings.term.duration() < state.timers.hanging_after();
+        let is_served = has_working_leader && !is_unproven;
+        if is_served {
+            (findings.has_served, findings.served_up_to) = (true, applied);
+        }
         // Before the first leader there is nothing to lose, and it should count at once.
         let is_unserved = !is_served && (findings.has_served || !status.health.is_cut_off);
         findings.unserved.observe(0, is_unserved);
@@ -271,7 +284,14 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         && (own != DiskHealth::Healthy || status.health.is_cut_off || is_leader_unreachable);
     let peers = if is_in_trouble { query_voters(shard, &status, own).await } else { Vec::new() };
     let majority = status.voters.len() / 2 + 1;
-    let agreeing = peers.iter().filter(|(_, it)| it.cannot_reach_leader && it.term == status.term);
+    let has_stable_link = |peer: u64| {
+        let mut members = status.members.iter();
+        members
+            .any(|(node, address, _)| *node == peer && !shard.0.transport.is_link_unstable(address))
+    };
+    let agreeing = peers.iter().filter(|(node, peer)| {
+        peer.cannot_reach_leader && peer.term == status.term && has_stable_link(*node)
+    });
     let shuns = is_leader_unreachable && agreeing.count() + 1 >= majority;
     if shard.0.leadership.set_shunned_term(shuns.then_some(status.term)) && shuns {
         tracing::warn!(shard = shard.0.id.0, "no majority reaches the leader; electing another");
@@ -306,18 +326,20 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
 }
 
 /// Whether calls for the shard can succeed on this node now.
-fn is_served<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
-    let has_working_leader = match shard.leader() {
+fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
+    let is_working = match shard.leader() {
         Some(leader) if leader.node == shard.0.node => !status.health.is_stalled,
         Some(leader) => !shard.0.transport.is_link_broken(&leader.address),
         None => false,
     };
-    has_working_leader && !status.health.is_cut_off && status.halted.is_none()
+    is_working && !status.health.is_cut_off && status.halted.is_none()
 }
 
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
-    shard.leader().is_some_and(|leader| {
-        leader.node != shard.0.node && shard.0.transport.is_link_broken(&leader.address)
+    let transport = &shard.0.transport;
+    shard.leader().is_some_and(|Leader { node, address }| {
+        node != shard.0.node
+            && (transport.is_link_broken(&address) || transport.is_link_unstable(&address))
     })
 }
 

@@ -29,6 +29,8 @@ use crate::raft_types::Config;
 /// A member counts as alive if it has answered the leader within this time.
 const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// See [`ServerBug::PromotesEarly`].
+const PLANTED_TOLERANCE_ENTRIES: u64 = 512;
 /// After this time the outcome of a change is unknown. A change takes up to two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -370,7 +372,8 @@ async fn wait_until_caught_up<M: Machine>(
 ) -> Result<(), MemberError> {
     let at_start = member_progress(shard)?;
     let nodes = at_start.must_be_caught_up(change);
-    let tolerance = if ServerBug::PromotesEarly.is_planted() { 512 } else { 0 };
+    let tolerance =
+        if ServerBug::PromotesEarly.is_planted() { PLANTED_TOLERANCE_ENTRIES } else { 0 };
     let index = at_start.last_index.saturating_sub(tolerance);
     let end = Instant::now() + shard.0.health.timers().catch_up_round();
     loop {

@@ -62,7 +62,6 @@ struct SimulatedNode<M: Machine> {
     timers: Mutex<RaftTimers>,
     is_log_failing: Arc<AtomicBool>,
     are_rows_failing: Arc<AtomicBool>,
-    panics_on_write: Arc<AtomicBool>,
     failed: watch::Sender<Option<String>>,
     clock_offset_ms: Arc<AtomicI64>,
     running: Mutex<Option<RaftGroup<M>>>,
@@ -99,7 +98,6 @@ impl<M: Machine> SimulatedCluster<M> {
             timers: Mutex::default(),
             is_log_failing: Arc::default(),
             are_rows_failing: Arc::default(),
-            panics_on_write: Arc::default(),
             failed: watch::Sender::new(None),
             clock_offset_ms: Arc::default(),
             running: Mutex::new(None),
@@ -138,34 +136,21 @@ impl<M: Machine> SimulatedCluster<M> {
         }
     }
 
-    /// Removes all clock skew.
-    pub fn reset_clocks(&self) {
-        for node in self.nodes.values() {
-            node.clock_offset_ms.store(0, Ordering::Relaxed);
-        }
-    }
-
     /// Kills a node's process and drops its unsynced writes. The host stays up, so peers notice the
     /// closed connections at once.
     pub async fn kill(&self, node: u64) {
-        self.crash(node, CrashScope::Process, MemoryDisk::cut_power).await;
-    }
-
-    /// Like [`Self::kill`], with a torn write: the first `written_percent` of the unsynced changes
-    /// reach the disk.
-    pub async fn kill_during_write(&self, node: u64, written_percent: usize) {
-        self.crash(node, CrashScope::Process, |disk| disk.tear_write(written_percent)).await;
+        self.crash(node, CrashScope::Process).await;
     }
 
     /// Like [`Self::kill`], but the host is down too, so peers notice it only by a timeout.
     pub async fn kill_host(&self, node: u64) {
-        self.crash(node, CrashScope::Host, MemoryDisk::cut_power).await;
+        self.crash(node, CrashScope::Host).await;
     }
 
-    async fn crash(&self, node: u64, scope: CrashScope, cut_power: impl FnOnce(&MemoryDisk)) {
+    async fn crash(&self, node: u64, scope: CrashScope) {
         let Some(state) = self.nodes.get(&node) else { return };
         let Some(shard) = state.running.lock().take() else { return };
-        cut_power(&state.disk);
+        state.disk.cut_power();
         state.disk.set_hanging(false);
         self.outbox_network.unregister(self.shard, node);
         self.network.disconnect(node, scope == CrashScope::Host);
@@ -208,13 +193,6 @@ impl<M: Machine> SimulatedCluster<M> {
         }
     }
 
-    /// Corrupts every `nth` committed entry on a node's disk. Cached entries stay intact.
-    pub fn corrupt_entries(&self, node: u64, nth: u64) {
-        if let Some(node) = self.nodes.get(&node) {
-            node.disk.corrupt_entries(nth.max(1));
-        }
-    }
-
     /// Ends a node's disk faults. A node that has already failed still needs a restart.
     pub fn repair_disk(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {
@@ -222,7 +200,6 @@ impl<M: Machine> SimulatedCluster<M> {
             node.are_rows_failing.store(false, Ordering::Relaxed);
             node.is_disk_nearly_full.store(false, Ordering::Relaxed);
             node.disk.set_hanging(false);
-            node.disk.repair();
         }
     }
 
@@ -237,27 +214,6 @@ impl<M: Machine> SimulatedCluster<M> {
     pub fn lose_synced_entries(&self, node: u64, entries: usize) {
         if let Some(node) = self.nodes.get(&node) {
             node.disk.lose_synced_entries(self.shard, entries);
-        }
-    }
-
-    /// Saves the synced contents of a node's disk for [`Self::swap_disk_with_backup`].
-    pub fn back_up_disk(&self, node: u64) {
-        if let Some(node) = self.nodes.get(&node) {
-            node.disk.back_up();
-        }
-    }
-
-    /// Rolls a stopped node's disk back to its backup. A second call undoes that.
-    pub fn swap_disk_with_backup(&self, node: u64) {
-        if let Some(node) = self.nodes.get(&node) {
-            node.disk.swap_with_backup();
-        }
-    }
-
-    /// Makes the node's next log write panic, as a bug would.
-    pub fn panic_on_next_write(&self, node: u64) {
-        if let Some(node) = self.nodes.get(&node) {
-            node.panics_on_write.store(true, Ordering::Relaxed);
         }
     }
 
@@ -295,9 +251,8 @@ impl<M: Machine> SimulatedCluster<M> {
         let wall: WallClock =
             Arc::new(move || wall_time_ms(started, clock_offset_ms.load(Ordering::Relaxed)));
         let inner = MemoryLog::open(Arc::clone(&state.disk), move || network.fsync_latency(node));
-        let (is_failing, panics_on_write) =
-            (Arc::clone(&state.is_log_failing), Arc::clone(&state.panics_on_write));
-        let engine = Arc::new(FailingLog { inner, is_failing, panics_on_write });
+        let is_failing = Arc::clone(&state.is_log_failing);
+        let engine = Arc::new(FailingLog { inner, is_failing, panics_on_write: Arc::default() });
         let log = ShardLog::open(self.shard, engine)
             .map_err(|error| StartError::damaged(self.shard, &error))?;
         let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.shard))

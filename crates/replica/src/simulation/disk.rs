@@ -106,6 +106,16 @@ impl SimulatedDisk {
         self.content.lose_synced_entries(shard, entries);
     }
 
+    /// Keeps a copy of the log and the rows, as a snapshot of the volume does.
+    pub fn back_up(&self) {
+        self.content.back_up();
+    }
+
+    /// Goes back to that copy, while the node is down. A second call undoes that.
+    pub fn swap_with_backup(&self) {
+        self.content.swap_with_backup();
+    }
+
     /// The rows of a shard as the node has applied them, while its replica is open.
     #[must_use]
     pub fn rows(&self, shard: ShardId) -> Option<Arc<dyn RowSource>> {

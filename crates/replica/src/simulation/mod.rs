@@ -1,9 +1,11 @@
-//! Deterministic simulation: whole clusters in one thread, with seeded time, network and disks.
+//! Simulated storage. [`SimulatedDisk`] is that of a whole node, for `tests/tests/simulation`.
+//!
+//! [`SimulatedCluster`] is the fixture of this crate's tests. It has one Raft group, and no servers:
 //!
 //! ```text
 //!  SimulatedCluster ─┬─ node 1: RaftGroup<M>, a log and a row store in memory, a wall clock
 //!                    ├─ node 2 …
-//!                    ├─ SimulatedNetwork: delay, loss, one-way partitions
+//!                    ├─ SimulatedNetwork: delay, one-way partitions
 //!                    └─ OutboxNetwork: outbox records to and from other clusters
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! The simulated network, with delay, loss, partitions and paused nodes. It also chooses the random
+//! The simulated network, with delay, partitions and paused nodes. It also chooses the random
 //! fsync latencies, so that one seeded generator decides the timing of both.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,7 @@ use crate::net::{
     ConnectionClass, ResponseStream, ShardRouter, Transport, TransportError, VectoredMessage,
 };
 
+const MAX_DELAY_US: u64 = 2_000;
 /// Time until the sender of a lost message considers its connection broken.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -43,8 +44,6 @@ struct NetworkState {
     clogged: BTreeSet<(u64, u64)>,
     /// All messages from and to these nodes are held back.
     paused: BTreeSet<u64>,
-    max_delay_us: u64,
-    loss_per_mille: u32,
     fsync_us: Range<u64>,
     /// Extra fsync latency by node.
     slow_disks: BTreeMap<u64, Duration>,
@@ -66,8 +65,6 @@ impl SimulatedNetwork {
             blocked: BTreeSet::new(),
             clogged: BTreeSet::new(),
             paused: BTreeSet::new(),
-            max_delay_us: 2_000,
-            loss_per_mille: 0,
             fsync_us: 100..3_000,
             slow_disks: BTreeMap::new(),
         };
@@ -84,13 +81,6 @@ impl SimulatedNetwork {
     async fn wait_until(&self, condition: impl Fn() -> bool) {
         let mut changes = self.changes.subscribe();
         while !condition() && changes.changed().await.is_ok() {}
-    }
-
-    /// Sets the longest message delay, and how many of 1,000 messages break their connection.
-    pub fn set_delay_and_loss(&self, max_delay_us: u64, loss_per_mille: u32) {
-        let mut state = self.state.lock();
-        state.max_delay_us = max_delay_us;
-        state.loss_per_mille = loss_per_mille;
     }
 
     /// Sets the fsync latency of all disks, in microseconds.
@@ -182,13 +172,10 @@ impl SimulatedNetwork {
         if !state.nodes.contains_key(&to) || !state.nodes.contains_key(&from) {
             return MessageOutcome::NodeDown;
         }
-        let loss_per_mille = state.loss_per_mille;
-        if state.blocked.contains(&(from, to)) || state.rng.random_range(0..1_000) < loss_per_mille
-        {
+        if state.blocked.contains(&(from, to)) {
             return MessageOutcome::Lost;
         }
-        let max_delay_us = state.max_delay_us.max(1);
-        MessageOutcome::Delayed(Duration::from_micros(state.rng.random_range(0..max_delay_us)))
+        MessageOutcome::Delayed(Duration::from_micros(state.rng.random_range(0..MAX_DELAY_US)))
     }
 
     /// Whether `from` can notice that `to` was killed. That needs an open link and a live host.

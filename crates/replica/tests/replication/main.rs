@@ -22,6 +22,5 @@ mod rejoin_check;
 mod replacement;
 mod scrub;
 mod sick_disks;
-mod simulation;
 mod three_nodes;
 mod upgrades;

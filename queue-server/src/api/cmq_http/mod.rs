@@ -141,7 +141,7 @@ impl CmqHttp {
         let caller = caller.map_err(authentication_error)?;
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
-        self.clock().check_signature_time(|now_s| check_time(timestamp, now_s))?;
+        self.clock().check_signature_time(timestamp, |now_s| check_time(timestamp, now_s))?;
         Ok((caller, RequestKey::new(id, &signature.unwrap_or_default(), timestamp)))
     }
 

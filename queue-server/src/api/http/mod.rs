@@ -37,6 +37,7 @@ async fn readyz(State(service): State<QueueService>) -> (StatusCode, String) {
     if node.shutdown().is_announced() {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n".to_owned());
     }
+    node.replica().wait_for_lookups().await;
     let reasons = node.not_ready_reasons();
     if reasons.is_empty() {
         let lines = std::iter::once("ready".to_owned()).chain(node.halted_shards());

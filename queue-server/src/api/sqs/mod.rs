@@ -57,7 +57,7 @@ use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MAX_MESSAGE_BYTES;
 use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_tree};
 use self::response::{EncodedResponse, SqsProtocol};
-use self::signature::{ALGORITHM, BodyHash, SigV4, forwarded, header};
+use self::signature::{ALGORITHM, BodyHash, SigV4, check_time, forwarded, header};
 use self::signers::Signers;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use super::http::{BodyBuffers, HttpConnection, head_bytes};
@@ -365,7 +365,7 @@ impl Sqs {
         }
     }
 
-    /// Checks what the signature claims (key id and time) before the body is read. Returns `None`
+    /// Checks what the signature claims (key id and scope) before the body is read. Returns `None`
     /// if the server accepts any key.
     fn check_claims<'a>(
         &self,
@@ -377,9 +377,7 @@ impl Sqs {
         }
         let signature = claimed?;
         self.keys.check_id(signature.key_id).map_err(|_| self.unknown_key())?;
-        let signed_s = signature.check_claims(parts)?;
-        let clock = self.service.node().replica().clock();
-        clock.check_signature_time(|now_s| signature.check_time(signed_s, now_s))?;
+        signature.check_claims(parts)?;
         Ok(Some(signature))
     }
 
@@ -394,8 +392,8 @@ impl Sqs {
         SqsErrorKind::ServiceUnavailable.because("The node is not ready. Try again.")
     }
 
-    /// Verifies the signature, which covers the host name. A proxy that rewrites `Host` puts the
-    /// original value into `X-Forwarded-Host`, so both headers are tried.
+    /// Verifies the signature, and then its time. It covers the host name. A proxy that rewrites `Host`
+    /// puts the original value into `X-Forwarded-Host`, so both headers are tried.
     fn authenticate(
         &self,
         &Exchange { parts, query, origin, .. }: &Exchange<'_>,
@@ -407,7 +405,13 @@ impl Sqs {
             let text = signature.string_to_sign((parts, query), host, body_hash);
             match self.signers.authenticate(&self.keys, origin, signature, &text) {
                 Err(KeyError::WrongSecret) => {}
-                caller => return Ok(caller.map_err(ServiceError::from)?),
+                caller => {
+                    let caller = caller.map_err(ServiceError::from)?;
+                    let clock = self.service.node().replica().clock();
+                    let signed_s = signature.signed_s()?;
+                    clock.check_signature_time(signed_s, |now_s| check_time(signed_s, now_s))?;
+                    return Ok(caller);
+                }
             }
         }
         Err(SqsErrorKind::SignatureDoesNotMatch.because(

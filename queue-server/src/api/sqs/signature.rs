@@ -12,7 +12,7 @@ use sha2::digest::Output;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
-use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
+use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::request::FormPairs;
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -132,12 +132,9 @@ impl<'a> SigV4<'a> {
         })
     }
 
-    /// Checks the signed headers and the scope, which needs neither the secret nor the body. Returns
-    /// the time of the signature, for [`Self::check_time`].
-    pub(super) fn check_claims(&self, parts: &Parts) -> SqsResult<u64> {
-        let signed_s = parse_timestamp(self.timestamp).ok_or_else(|| {
-            incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
-        })?;
+    /// Checks the signed headers and the scope, which needs neither the secret nor the body.
+    pub(super) fn check_claims(&self, parts: &Parts) -> SqsResult<()> {
+        self.signed_s()?;
         // If `x-amz-target` were not signed, an attacker could replace the action of a request.
         let required_headers = [
             ("host", true),
@@ -162,26 +159,14 @@ impl<'a> SigV4<'a> {
         if self.scope.split('/').next() != self.timestamp.get(..8) {
             return Err(mismatch("Date in Credential scope does not match X-Amz-Date."));
         }
-        Ok(signed_s)
+        Ok(())
     }
 
-    /// Both times are seconds since the Unix epoch.
-    pub(super) fn check_time(&self, signed_s: u64, now_s: u64) -> SqsResult<()> {
-        let (timestamp, now) = (echo(self.timestamp), || format_timestamp(now_s));
-        if signed_s + MAX_CLOCK_SKEW_S < now_s {
-            let (limit, now) = (format_timestamp(now_s - MAX_CLOCK_SKEW_S), now());
-            return Err(mismatch(format!(
-                "Signature expired: {timestamp} is now earlier than {limit} ({now} - 15 min.)"
-            )));
-        }
-        if signed_s > now_s + MAX_CLOCK_SKEW_S {
-            let (limit, now) = (format_timestamp(now_s + MAX_CLOCK_SKEW_S), now());
-            return Err(mismatch(format!(
-                "Signature not yet current: {timestamp} is still later than {limit} ({now} + 15 \
-                 min.)"
-            )));
-        }
-        Ok(())
+    /// The time of the signature, in seconds since the Unix epoch.
+    pub(super) fn signed_s(&self) -> SqsResult<u64> {
+        parse_timestamp(self.timestamp).ok_or_else(|| {
+            incomplete("X-Amz-Date must be present and have the form yyyymmddThhmmssZ.")
+        })
     }
 
     /// What the client has signed, if it addressed `host`.
@@ -230,6 +215,26 @@ impl<'a> SigV4<'a> {
     pub(super) fn is_signed_with(&self, string_to_sign: &str, key: &SigningKey) -> bool {
         signature_of(string_to_sign, key).as_bytes().ct_eq(self.signature.as_bytes()).into()
     }
+}
+
+/// Both times are seconds since the Unix epoch.
+pub(super) fn check_time(signed_s: u64, now_s: u64) -> SqsResult<()> {
+    if signed_s + MAX_CLOCK_SKEW_S < now_s {
+        let [timestamp, limit, now] =
+            [signed_s, now_s - MAX_CLOCK_SKEW_S, now_s].map(format_timestamp);
+        return Err(mismatch(format!(
+            "Signature expired: {timestamp} is now earlier than {limit} ({now} - 15 min.)"
+        )));
+    }
+    if signed_s > now_s + MAX_CLOCK_SKEW_S {
+        let [timestamp, limit, now] =
+            [signed_s, now_s + MAX_CLOCK_SKEW_S, now_s].map(format_timestamp);
+        return Err(mismatch(format!(
+            "Signature not yet current: {timestamp} is still later than {limit} ({now} + 15 \
+             min.)"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn signature_of(string_to_sign: &str, key: &SigningKey) -> String {
@@ -308,7 +313,7 @@ mod tests {
         for (parts, body, expected) in table {
             let query = parse_form(parts.uri.query().unwrap_or("").as_bytes()).expect("a query");
             let signature = SigV4::parse(&parts, &query).expect("the signature is well-formed");
-            assert_eq!(signature.check_claims(&parts), Ok(SIGNED_S));
+            assert_eq!(signature.check_claims(&parts), Ok(()));
             let text =
                 signature.string_to_sign((&parts, &query), "127.0.0.1:8080", &Sha256::digest(body));
             assert!(text.ends_with(expected), "{text}");
@@ -318,12 +323,13 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_checked_before_the_body() {
+    fn claims_and_the_time_are_checked() {
         use SqsErrorKind::{IncompleteSignature, SignatureDoesNotMatch};
         let check = |authorization: &str, now_s| {
             let (parts, query) = (post(authorization), Vec::new());
             let signature = SigV4::parse(&parts, &query)?;
-            signature.check_time(signature.check_claims(&parts)?, now_s)
+            signature.check_claims(&parts)?;
+            check_time(signature.signed_s()?, now_s)
         };
         for (from, to, expected) in [
             ("us-east-1", "anywhere", None),

@@ -104,7 +104,10 @@ async fn ready(
     let reasons = match app_cell.get() {
         _ if shutdown.is_announced() => vec!["the node is stopping".to_owned()],
         None => vec!["the node is starting".to_owned()],
-        Some(app) => app.not_ready_reasons(),
+        Some(app) => {
+            app.replica.wait_for_lookups().await;
+            app.not_ready_reasons()
+        }
     };
     if reasons.is_empty() {
         return (StatusCode::OK, "ready\n".to_owned());

@@ -27,7 +27,7 @@ pub(crate) fn users_of(set: SetId) -> impl Iterator<Item = UserId> {
     (1..=USERS).map(move |number| UserId(set.id(number)))
 }
 
-/// The user with whom a set is probed. The history has none of its calls.
+/// The user with whom a set is probed.
 pub(crate) fn probing_user(set: SetId) -> UserId {
     UserId(set.id(ACCOUNTS + 1))
 }

@@ -63,8 +63,8 @@ impl<'a> Leaders<'a> {
         shard: ShardId,
         read: impl FnOnce(&dyn RowSource) -> Result<T, LoadError>,
     ) -> Result<T, String> {
-        let leader = self.status.leader(shard.0).map(|(node, _)| self.run.app.machine(node));
-        let rows = leader.and_then(|machine| machine.disk.rows(shard));
+        let leader = self.status.leader(shard.0).map(|(node, _)| self.run.app.node(node));
+        let rows = leader.and_then(|node| node.disk.rows(shard));
         let rows = rows.ok_or_else(|| format!("progress: shard {} has no leader", shard.0))?;
         read(&*rows).map_err(|error| format!("rows: shard {}: {error}", shard.0))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use redpacket_client::phone::Claim;
 use redpacket_ledger::{AccountKey, IdempotencyKey, JournalNumber};
-use redpacket_packets::{PacketId, UserId};
+use redpacket_packets::{PacketId, SetId, UserId};
 use tercet_machine::ShardId;
 
 /// A movement of money from the `debit` to the `credit` account, in fen (1/100 yuan).
@@ -49,6 +49,8 @@ pub(crate) struct AppHistory {
     pub(crate) requests: BTreeMap<PostingKey, PostingRequest>,
     /// The keys of each chain of linked transfers. A chain is booked completely or not at all.
     pub(crate) chains: Vec<Vec<PostingKey>>,
+    /// How many top-ups of each set's probing user were confirmed.
+    pub(crate) top_ups: BTreeMap<SetId, usize>,
     pub(crate) purchases: BTreeMap<PacketId, PacketPurchase>,
     /// The packets of `purchases`, oldest first.
     pub(crate) purchased: Vec<PacketId>,

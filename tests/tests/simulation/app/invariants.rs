@@ -28,6 +28,7 @@ pub(crate) fn check(history: &AppHistory, final_state: &FinalState) -> Vec<Strin
     violations.extend(final_state.audit_findings.iter().map(|finding| format!("audit: {finding}")));
     for invariant in [
         no_lost_postings,
+        no_lost_top_ups,
         no_duplicate_postings,
         retries_get_the_first_result,
         no_unrequested_postings,
@@ -80,6 +81,26 @@ fn no_lost_postings(history: &AppHistory, final_state: &FinalState) -> Vec<Strin
     violations
 }
 
+/// Whether a probe has caused the posting. Its phone does not know the key.
+fn is_top_up(shard: ShardId, entry: &JournalEntry) -> bool {
+    let user = probing_user(SetId::of_shard(shard).expect("a ledger belongs to a set"));
+    let debit = AccountKey::Issue(Currency::CNY);
+    posting(entry) == Posting { debit, credit: AccountKey::Customer(user.account()), fen: 1 }
+}
+
+fn no_lost_top_ups(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (set, confirmed) in &history.top_ups {
+        let shard = set.ledger_shard();
+        let journal = final_state.shards[&shard].journal.values();
+        let booked = journal.filter(|entry| is_top_up(shard, entry)).count();
+        if booked < *confirmed {
+            violations.push(format!("lost: set {set} has {booked} of {confirmed} top-ups"));
+        }
+    }
+    violations
+}
+
 fn retries_get_the_first_result(history: &AppHistory, _: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for ((_, key), request) in &history.requests {
@@ -103,9 +124,8 @@ fn no_duplicate_postings(_: &AppHistory, final_state: &FinalState) -> Vec<String
 fn no_unrequested_postings(history: &AppHistory, final_state: &FinalState) -> Vec<String> {
     let mut violations = Vec::new();
     for (shard, entry) in journal_entries(final_state) {
-        let set = SetId::of_shard(shard).expect("a ledger belongs to a set");
         let is_requested = match entry.key {
-            _ if entry.credit == AccountKey::Customer(probing_user(set).account()) => true,
+            _ if is_top_up(shard, entry) => true,
             // The servers request these, and the invariants of packets check them.
             IdempotencyKey::Credit(_) | IdempotencyKey::Refund(_) => true,
             // `cross_shard_payments_arrive_once` checks these.

@@ -17,8 +17,8 @@ use redpacket_ledger::{
 use redpacket_packets::SetId;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{
-    AccountKind, BatchRequest, BatchTransfer, FundRequest, HoldRequest, OpenAccountRequest,
-    PostRequest, TransferReply, TransferRequest, VoidRequest, WithdrawRequest,
+    AccountKind, BatchRequest, BatchTransfer, FundRequest, GetAccountRequest, HoldRequest,
+    OpenAccountRequest, PostRequest, TransferReply, TransferRequest, VoidRequest, WithdrawRequest,
 };
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -32,6 +32,8 @@ use crate::harness::server::Server;
 use crate::harness::world::pause;
 
 const PAYERS: usize = 2;
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 /// An account that is never opened. Payments to it are reversed.
 const MISSING_ACCOUNT: u128 = 99;
 /// The counter-account of deposits and withdrawals.
@@ -46,7 +48,7 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
 
 /// How long a client tries a call. Some give up soon, as if they crashed.
 pub(crate) fn random_timeout() -> Duration {
-    Duration::from_millis(if random_ratio(1, 5) { 500 } else { 10_000 })
+    if random_ratio(1, 5) { SHORT_TIMEOUT } else { LONG_TIMEOUT }
 }
 
 fn bytes(id: u128) -> Bytes {
@@ -86,6 +88,17 @@ fn key_of(account: AccountId, id: u128) -> PostingKey {
     (shard_of(account), IdempotencyKey::Client(TransferId(id)))
 }
 
+/// Defines a function that makes one attempt of a call, for [`Endpoints::call`].
+macro_rules! attempt {
+    ($method:ident, $request:expr) => {
+        |channel| {
+            let request = $request.clone();
+            async move { LedgerClient::new(channel).$method(request).await }
+        }
+    };
+}
+
+/// A program with connections of its own.
 pub(crate) struct Payer {
     run: Rc<Run>,
     endpoints: Endpoints,
@@ -93,7 +106,11 @@ pub(crate) struct Payer {
 
 impl Payer {
     pub(crate) fn new(run: &Rc<Run>) -> Self {
-        let addresses = run.app.members().into_iter().map(|node| Server::App.grpc_address(node));
+        Self::of_nodes(run, run.app.members())
+    }
+
+    pub(crate) fn of_nodes(run: &Rc<Run>, nodes: impl IntoIterator<Item = u64>) -> Self {
+        let addresses = nodes.into_iter().map(|node| Server::App.grpc_address(node));
         let channels = addresses.map(|address| (address.to_string(), channel(address))).collect();
         let endpoints = Endpoints::new(channels, random::<u8>().into()).expect("there are nodes");
         Self { run: Rc::clone(run), endpoints }
@@ -101,24 +118,44 @@ impl Payer {
 
     /// Opens and funds the accounts of a set.
     pub(crate) async fn open_accounts(&self, set: SetId) -> Result<(), String> {
-        const TIMEOUT: Duration = Duration::from_secs(10);
         for account in (1..=ACCOUNTS).map(|number| account(set, number)) {
             let kind = AccountKind::User.into();
             let request = OpenAccountRequest { account: bytes(account.0), kind, currency: 0 };
-            let open =
-                async |channel| LedgerClient::new(channel).open_account(request.clone()).await;
-            self.endpoints.call(TIMEOUT, |it| open(it)).await.map_err(|error| error.to_string())?;
-            self.book(&self.funding(account, INITIAL_BALANCE_FEN), TIMEOUT).await;
+            let opened = self.endpoints.call(LONG_TIMEOUT, attempt!(open_account, request)).await;
+            opened.map_err(|error| error.to_string())?;
+            let outcome =
+                self.book(&self.funding(account, INITIAL_BALANCE_FEN), LONG_TIMEOUT).await;
+            if !matches!(outcome, Outcome::Booked(_)) {
+                return Err(format!("the funding of {account:?} is {outcome:?}"));
+            }
         }
         Ok(())
     }
 
+    pub(crate) async fn send_one_fen(&self, payer: AccountId, payee: AccountId) -> Outcome {
+        self.book(&self.transfer(payer, payee, 1).into(), LONG_TIMEOUT).await
+    }
+
+    /// Invariant: a read that begins after a posting was confirmed includes it.
+    async fn check_read(&self, set: SetId, confirmed: JournalNumber) {
+        let request = GetAccountRequest { account: bytes(account(set, 1).0), max_stale_ms: 0 };
+        let reply = self.endpoints.call(SHORT_TIMEOUT, attempt!(get_account, request)).await;
+        if let Some(reply) = reply.ok().filter(|reply| reply.journal < confirmed.0) {
+            let seen = reply.journal;
+            self.run
+                .world
+                .report(format!("stale read: set {set} shows {seen} after {confirmed:?}"));
+        }
+    }
+
     async fn pay(self) {
+        // It mostly calls another node.
+        let reader = Self::new(&self.run);
         let mut booked = Vec::new();
         while !self.run.is_healed() {
             let set = self.run.random_set();
             let payment = match random_range(0..13) {
-                0..=5 => Some(self.transfer(set, self.random_payee(set)).into()),
+                0..=5 => Some(self.random_transfer(set, self.random_payee(set)).into()),
                 6 => self.hold(set).await,
                 7 => {
                     self.chain(set).await;
@@ -130,8 +167,10 @@ impl Payer {
                 _ => booked.choose(&mut rand::rng()).cloned(),
             };
             if let Some(payment) = payment
-                && matches!(self.book(&payment, random_timeout()).await, Outcome::Booked(_))
+                && let Outcome::Booked(Some(number)) = self.book(&payment, random_timeout()).await
             {
+                let (shard, _) = payment.key;
+                reader.check_read(SetId::of_shard(shard).expect("it is a ledger"), number).await;
                 booked.push(payment);
             }
             pause(1..400).await;
@@ -161,11 +200,14 @@ impl Payer {
         }
     }
 
-    fn transfer(&self, set: SetId, payee: AccountId) -> Payment<TransferRequest> {
-        let id = self.next_id();
-        let payer = random_account(set);
+    fn random_transfer(&self, set: SetId, payee: AccountId) -> Payment<TransferRequest> {
         // Some amounts exceed every balance.
         let fen = if random_ratio(1, 6) { 1_000_000 } else { random_range(1..400) };
+        self.transfer(random_account(set), payee, fen)
+    }
+
+    fn transfer(&self, payer: AccountId, payee: AccountId, fen: i64) -> Payment<TransferRequest> {
+        let id = self.next_id();
         // A clearing account holds money on its way to another shard.
         let credit = if shard_of(payee) == shard_of(payer) {
             AccountKey::Customer(payee)
@@ -206,13 +248,12 @@ impl Payer {
 
     /// Places a hold. Then leaves it to expire, voids it, or returns the call that posts a part of it.
     async fn hold(&self, set: SetId) -> Option<Payment> {
-        let held = self.transfer(set, random_account(self.run.random_set()));
+        let held = self.random_transfer(set, random_account(self.run.random_set()));
         let TransferRequest { id: hold, debit, amount_fen, .. } = held.request.clone();
         let request =
             HoldRequest { transfer: Some(held.request), timeout_ms: random_range(300..4_000) };
-        let place = async |channel| LedgerClient::new(channel).hold(request.clone()).await;
         if let Err(CallError::Refused { .. }) =
-            self.endpoints.call(random_timeout(), |it| place(it)).await
+            self.endpoints.call(random_timeout(), attempt!(hold, request)).await
         {
             return None;
         }
@@ -222,9 +263,8 @@ impl Payer {
             0 => None,
             1 => {
                 let request = VoidRequest { id: bytes(id), hold, debit };
-                let void = async |channel| LedgerClient::new(channel).void(request.clone()).await;
                 // Otherwise the hold expires.
-                let _ = self.endpoints.call(random_timeout(), |it| void(it)).await;
+                let _ = self.endpoints.call(random_timeout(), attempt!(void, request)).await;
                 None
             }
             _ => {
@@ -247,14 +287,13 @@ impl Payer {
     async fn chain(&self, set: SetId) {
         let count = random_range(2..=3);
         let payments: Vec<_> =
-            (0..count).map(|_| self.transfer(set, random_account(set))).collect();
+            (0..count).map(|_| self.random_transfer(set, random_account(set))).collect();
         let transfers = (1..).zip(&payments).map(|(number, payment)| BatchTransfer {
             transfer: Some(payment.request.clone()),
             linked: number < count,
         });
         let request = BatchRequest { transfers: transfers.collect(), ..BatchRequest::default() };
-        let send = async |channel| LedgerClient::new(channel).batch(request.clone()).await;
-        let reply = self.endpoints.call(random_timeout(), |it| send(it)).await;
+        let reply = self.endpoints.call(random_timeout(), attempt!(batch, request)).await;
         let mut history = self.run.history.borrow_mut();
         history.chains.push(payments.iter().map(|payment| payment.key).collect());
         for (position, payment) in payments.iter().enumerate() {
@@ -283,7 +322,7 @@ fn random_account(set: SetId) -> AccountId {
 async fn audit_replicas(run: Rc<Run>) {
     while !run.is_healed() {
         let shard = run.random_set().ledger_shard();
-        if let Some(rows) = run.app.machine(run.app.random_member()).disk.rows(shard) {
+        if let Some(rows) = run.app.node(run.app.random_member()).disk.rows(shard) {
             let findings = LedgerView::over(&*rows).audit().map(|audit| audit.discrepancies);
             if !findings.as_ref().is_ok_and(Vec::is_empty) {
                 run.world.report(format!("audit: shard {} during the run: {findings:?}", shard.0));

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range, random_ratio};
 use redpacket_client::Id;
-use redpacket_client::phone::{NewPacket, PacketKind, PhoneClient, Session};
+use redpacket_client::phone::{NewPacket, PacketKind, PhoneClient, PhoneError, Session};
 use redpacket_ledger::{AccountKey, IdempotencyKey};
 use redpacket_packets::{OrderId, PacketId, UserId};
 use tokio::task::JoinHandle;
@@ -133,11 +133,17 @@ impl Phones {
             pause(10..400).await;
             let Some(packet) = self.recent_packet() else { continue };
             let user = self.random_user();
-            // It is refused if the packet does not exist yet, is empty or has expired.
-            if let Ok(claim) =
-                self.client().open(&self.sessions[&user], packet.bits().to_be_bytes(), "").await
-            {
-                self.run.history.borrow_mut().opened.entry((packet, user)).or_default().push(claim);
+            let id = packet.bits().to_be_bytes();
+            match self.client().open(&self.sessions[&user], id, "").await {
+                Ok(claim) => {
+                    let opened = &mut self.run.history.borrow_mut().opened;
+                    opened.entry((packet, user)).or_default().push(claim);
+                }
+                Err(PhoneError::Refused { status: 400 | 401, text, .. }) => {
+                    self.run.world.report(format!("unexpected: an open is refused: {text}"));
+                }
+                // The packet may not exist yet, be empty, have expired, or be for others.
+                Err(_) => {}
             }
         }
     }

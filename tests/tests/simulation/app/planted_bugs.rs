@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
-use crate::harness::machine::Stop;
 use crate::harness::nemesis::{Fault, Links, inject_faults};
+use crate::harness::node::Stop;
 use crate::harness::seeds::assert_reported;
 
 /// A bug that affects only some commands hits every nth log entry.
@@ -228,7 +228,7 @@ detects! {
     forgotten_idempotency_keys: LedgerBug::ForgetsIds, ["duplicated", "retry"];
     created_money: LedgerBug::CreatesMoney, ["sum", "balance", "audit"];
     wrong_amounts: LedgerBug::BooksWrongAmounts, ["unrequested"];
-    dropped_incoming_payments: LedgerBug::DropsIncomingPayments, ["cross-shard", "sum"];
+    dropped_incoming_payments: LedgerBug::DropsIncomingPayments, ["cross-shard", "sum", "no flow"];
     overdrafts: LedgerBug::Overdraws, ["overdraft"];
     partial_chains: LedgerBug::BooksPartialChains, ["refused", "chain"];
     dropped_credits: LedgerBug::DropsCredits, ["credit", "refund"];
@@ -250,12 +250,24 @@ fn a_broken_link_that_is_not_relayed() {
 }
 
 #[test]
+fn a_read_that_does_not_ask_the_leader() {
+    let cut_off = async |cluster: &Cluster| {
+        cluster.inject(Fault::Links(Links::cut(vec![3], vec![1, 2])));
+        sleep(Duration::from_secs(3)).await;
+        cluster.heal_all();
+    };
+    assert_reported(&["stale read"], |seed| {
+        run_plan(Plan::quiet(seed), || ServerBug::ReadsStale.plant(), cut_off)
+    });
+}
+
+#[test]
 fn synced_writes_that_all_disks_lose() {
     let lose_entries = async |cluster: &Cluster| {
         sleep(Duration::from_secs(3)).await;
         cluster.inject(Fault::Down { nodes: vec![1, 2, 3], stop: Stop::PowerFailure });
         let shard = SetId(0).ledger_shard();
-        cluster.machines().iter().for_each(|machine| machine.disk.lose_synced_entries(shard, 5));
+        cluster.nodes().iter().for_each(|node| node.disk.lose_synced_entries(shard, 5));
         cluster.heal_all();
     };
     assert_reported(&["lost"], |seed| run_plan(Plan::quiet(seed), || (), lose_entries));

@@ -14,7 +14,6 @@ use super::plan::Plan;
 use super::probes::Probes;
 use super::{final_state, invariants};
 use crate::harness::cluster::Cluster;
-use crate::harness::liveness::check_progress;
 use crate::harness::nemesis::inject_faults;
 use crate::harness::operator;
 use crate::harness::seeds::Counts;
@@ -54,12 +53,11 @@ impl Run {
         self.world.begin(Phase::Faults);
         let mut clients = ledger_workload::start(self);
         clients.extend(packet_workload::start(phones));
-        operator::start(&self.app);
-        operator::start(&self.queue);
+        clients.extend([&self.app, &self.queue].into_iter().flat_map(operator::start));
         join(nemesis(&self.app), inject_faults(&self.queue)).await;
 
         self.world.begin(Phase::Frozen);
-        check_progress(&self.app, &probes).await;
+        probes.check().await;
 
         self.world.heal(clients).await;
         let is_idle = async || final_state::check_idle(self).await.ok();

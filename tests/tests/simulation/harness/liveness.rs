@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::connectivity::Connectivity;
+use super::server::Server;
 
 pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 2;
@@ -67,7 +68,7 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
     let faults = cluster.faults();
     let mut nodes = cluster.members();
     nodes.retain(|node| faults.is_answering(*node));
-    if cluster.world.fault_count.get() > 0 {
+    if cluster.world.fault_count.get() > 0 || !cluster.plan.changes.is_empty() {
         // An election takes several round trips, which count between continents.
         let recovery_time = RECOVERY_TIME + cluster.plan.zone_latency * 50;
         let _ = timeout(recovery_time, keep_writing(cluster, probe, &nodes)).await;
@@ -75,8 +76,11 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
     let before = cluster.status().await;
     let results = join_all(nodes.iter().map(|node| probe_node(cluster, probe, *node))).await;
     let after = cluster.status().await;
-    // Clients cannot sign their calls for a cluster that has started with a wrong time.
-    let can_sign = !cluster.may_have_time_jumps() || !faults.has_other_time_than_clients();
+    // SDKs cannot sign their calls for a cluster that has started with a wrong time. Its nodes stay
+    // ready, because their refusal tells the client why, and a load balancer's would not.
+    let can_sign = cluster.plan.server == Server::App
+        || !cluster.may_have_time_jumps()
+        || !faults.has_other_time_than_clients();
     let statuses = before.responding().chain(after.responding());
     let connectivity = Connectivity::new(&cluster.plan, faults, statuses);
     let reasons = [before.health().reasons, after.health().reasons].concat();
@@ -104,7 +108,7 @@ async fn keep_writing(cluster: &Cluster, probe: &impl Probe, nodes: &[u64]) {
 }
 
 async fn probe_node(cluster: &Cluster, probe: &impl Probe, node: u64) -> NodeResult {
-    let may_distrust_disk = cluster.machine(node).may_distrust_disk();
+    let may_distrust_disk = cluster.node(node).may_distrust_disk();
     let mut readiness = vec![cluster.check_ready(node).await];
     let probes = (1..=cluster.plan.units).map(async |unit| {
         let mut failures = Vec::new();
@@ -166,10 +170,14 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
         }
     }
     let must_be_ready = failures.keys().any(|unit| must_serve(cluster, connectivity, *node, *unit));
-    let serves_nothing = failures.values().all(|failures| failures.len() == ROUNDS);
+    // A shard without room for sends still serves its consumers.
+    let lacks_space =
+        |it: &Failure| matches!(it, Failure::Failed(_, error) if error.contains("nearly full"));
+    let serves_nothing =
+        failures.values().all(|it| it.len() == ROUNDS && !it.iter().any(lacks_space));
     match readiness.iter().find_map(|result| result.as_ref().err()) {
         Some(reason) if must_be_ready => {
-            world.report(format!("unready: node {node} says: {reason}"))
+            world.report(format!("unready: node {node} says: {reason}"));
         }
         None if readiness.len() == 2 && serves_nothing => {
             world.report(format!("false readiness: node {node} is ready, and serves nothing"));

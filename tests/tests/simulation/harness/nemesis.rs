@@ -9,7 +9,7 @@ use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::{LinkEffect, LinkFault, Packets};
 
 use super::cluster::Cluster;
-use super::machine::Stop;
+use super::node::Stop;
 use super::plan::ClusterPlan;
 use super::server::GRPC_PORT;
 use super::system_calls::now;
@@ -111,6 +111,11 @@ impl Links {
 
     pub(crate) fn throttled(from: Vec<u64>, to: Vec<u64>) -> Self {
         Self { effect: LinkEffect::Throttle(100_000), ..Self::cut(from, to) }
+    }
+
+    /// Four in ten packets are lost on their way.
+    pub(crate) fn lossy(from: Vec<u64>, to: Vec<u64>) -> Self {
+        Self { from, to, is_mutual: false, packets: Packets::All, effect: LinkEffect::Lose(400) }
     }
 
     fn affects(&self, from: u64, to: u64) -> bool {

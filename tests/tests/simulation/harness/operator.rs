@@ -10,6 +10,7 @@ use tercet_proto::admin::v1::{
     AcceptTimeRequest, AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest,
     TransferLeaderRequest,
 };
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -20,14 +21,13 @@ use super::world::{Phase, pause};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts the changes of the cluster's plan.
-pub(crate) fn start(cluster: &Rc<Cluster>) {
+/// Starts the changes of the cluster's plan. Returns the tasks that end when they are made.
+pub(crate) fn start(cluster: &Rc<Cluster>) -> Vec<JoinHandle<()>> {
     let clients = &cluster.world.clients;
-    clients.run(change_shards(Rc::clone(cluster)));
     clients.run(accept_time(Rc::clone(cluster)));
-    if let Some(node) = cluster.plan.joining_node() {
-        clients.run(add_node(Rc::clone(cluster), node));
-    }
+    let addition =
+        cluster.plan.joining_node().map(|it| clients.run(add_node(Rc::clone(cluster), it)));
+    addition.into_iter().chain([clients.run(change_shards(Rc::clone(cluster)))]).collect()
 }
 
 /// The result of a call, for the report.
@@ -130,7 +130,12 @@ async fn move_replica(cluster: &Cluster, shard: u32, from: u64, to: u64) {
         let status = cluster.status().await;
         if let Some((node, leader)) = status.leader(shard) {
             let committed = *committed_at_start.get_or_insert(leader.committed_index);
-            let Some(change) = steps.next_change(&ShardMembers::from_status(leader)) else {
+            let members = ShardMembers::from_status(leader);
+            let has_both = [from, to].iter().all(|it| members.voters.contains(&server.name(*it)));
+            if has_both && members.voters.len() as u64 <= cluster.plan.replicas {
+                return world.log(format!("a replacement has overtaken the move of shard {shard}"));
+            }
+            let Some(change) = steps.next_change(&members) else {
                 let new = status.replicas(shard).find(|(node, _)| *node == to);
                 if let Some((_, new)) = new.filter(|(_, new)| new.last_index < committed) {
                     world.report(format!(

@@ -97,7 +97,10 @@ pub(crate) fn check_seeds(
             totals.runs += 1;
             totals.add(report.counts);
             if !report.violations.is_empty() {
-                let command = format!("tercet-bench simulate {subject} --seeds 1 --from {seed}");
+                let bug = std::env::var("TERCET_BUG").map(|name| format!("TERCET_BUG={name} "));
+                let bug = bug.unwrap_or_default();
+                let command =
+                    format!("{bug}tercet-bench simulate {subject} --seeds 1 --from {seed}");
                 eprintln!("seed {seed} has failed; repeat it: {command}\n{report}\n");
                 totals.failed_seeds.push(seed);
             }

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
-use super::machine::Stop;
+use super::node::Stop;
 use super::seeds::{Counts, plant_requested_bug};
 use super::server::CLIENT_HOST;
 use super::system_calls::now;
@@ -91,7 +91,9 @@ impl World {
         self.begin(Phase::Healed);
         self.clusters.borrow().iter().for_each(|cluster| cluster.heal_all());
         if timeout(2 * PATIENCE, join_all(clients)).await.is_err() {
-            self.report("progress: a client's call does not succeed after the faults".to_owned());
+            self.report(
+                "progress: a call or a change does not succeed after the faults".to_owned(),
+            );
         }
     }
 
@@ -130,7 +132,7 @@ impl World {
     fn end(&self) {
         self.clients.kill();
         for cluster in self.clusters.take() {
-            cluster.machines().iter().for_each(|machine| machine.stop(Stop::Kill));
+            cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
         }
     }
 }
@@ -184,6 +186,7 @@ pub(crate) fn run_world(
     let folder = folder.expect("a temporary folder can be made");
     let path = folder.path().to_owned();
     simulate(seed, async move || {
+        tracing::info!("{plan}");
         plant_requested_bug();
         let world = Rc::new(World::new(seed, path));
         // A panic is among the violations.

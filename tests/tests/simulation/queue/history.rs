@@ -31,6 +31,8 @@ pub(crate) struct Sent {
     pub(crate) number: u64,
     pub(crate) group: Option<&'static str>,
     pub(crate) delay: Duration,
+    /// The `MessageId` that a send to a standard queue has returned.
+    pub(crate) message_id: Option<String>,
     pub(crate) call: Call,
 }
 

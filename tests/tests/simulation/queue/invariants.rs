@@ -17,8 +17,8 @@ type Invariant = fn(&Index<'_>) -> Vec<String>;
 
 pub(crate) fn check(history: &History) -> Vec<String> {
     let index = Index::new(history);
-    let timeless: [Invariant; 4] =
-        [nothing_is_lost, only_sent_messages_arrive, receipts_rise, pauses_hold];
+    let timeless: [Invariant; 5] =
+        [nothing_is_lost, only_sent_messages_arrive, message_ids_stay, receipts_rise, pauses_hold];
     let timed: [Invariant; 9] = [
         nothing_is_stored_twice,
         deleted_messages_stay_deleted,
@@ -96,6 +96,18 @@ impl<'a> Index<'a> {
 fn violation(label: &str, delivery: &Delivery, detail: &str) -> String {
     let Delivery { queue, number, call, .. } = delivery;
     format!("{label}: {} delivered message {number} at {:?}, {detail}", queue.name(), call.ended)
+}
+
+fn message_ids_stay(index: &Index<'_>) -> Vec<String> {
+    let check = |sent: &Sent| {
+        let id = sent.message_id.as_ref()?;
+        let deliveries = index.deliveries_of(sent.queue, sent.number);
+        // A jump of the time may have let a retry store a second copy.
+        let has_changed = deliveries.iter().all(|delivery| delivery.message_id != *id);
+        let first = deliveries.first().filter(|_| has_changed)?;
+        Some(violation("message id", first, &format!("as {} instead of {id}", first.message_id)))
+    };
+    index.history.sent.iter().filter_map(check).collect()
 }
 
 fn nothing_is_lost(index: &Index<'_>) -> Vec<String> {

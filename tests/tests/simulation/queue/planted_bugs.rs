@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
-use crate::harness::machine::Stop;
 use crate::harness::nemesis::{DAY_MS, Fault, Links, inject_faults};
+use crate::harness::node::Stop;
 use crate::harness::plan::Change;
 use crate::harness::seeds::assert_reported;
 use crate::harness::server::Server;
@@ -56,6 +56,8 @@ enum Bug {
     DeniesSends,
     /// Copies a message to the dead-letter queue, and keeps it.
     KeepsDeadLetters,
+    /// Answers a send with the ids in another order.
+    SwapsMessageIds,
 }
 
 fn change_attributes(bug: Bug, attributes: &mut Attributes) {
@@ -157,6 +159,7 @@ impl MachineBug<QueueMachine> for Bug {
             (Self::DeniesSends, Reply::Sent { .. }) if is_triggered => {
                 reply = Reply::Refused(Refusal::QueueMissing);
             }
+            (Self::SwapsMessageIds, Reply::Sent { ids, .. }) => ids.reverse(),
             (Self::Diverges, _) => {
                 let value = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
                 rows.put(Bytes::from_static(&[0xee]), value);
@@ -221,6 +224,7 @@ detects! {
     skipped_due_times: SkipsDueTimes, Schedules, "lost: scheduled";
     a_refused_send_that_is_stored: DeniesSends, Hoarding, "refused";
     a_dead_letter_that_stays: KeepsDeadLetters, DeadLetters, "dead letter";
+    changed_message_ids: SwapsMessageIds, DeadLetters, "message id: jobs";
 }
 
 #[test]
@@ -292,7 +296,7 @@ fn a_replica_that_is_promoted_early() {
 fn a_call_that_hangs() {
     let pause_in_secret = async |cluster: &Cluster| {
         cluster.inject(Fault::Links(Links::cut(vec![3], vec![1, 2])));
-        cluster.machine(3).set_paused(true);
+        cluster.node(3).set_paused(true);
     };
     assert_reported(&["slow failure"], |seed| {
         run_plan(Plan::quiet(seed, Feature::Migrations), || (), pause_in_secret)
@@ -334,7 +338,7 @@ fn nothing_is_lost_while_replicas_are_halted() {
             inject_faults(cluster).await;
             PANICKING_NODES.set(&[]);
             cluster.heal_all();
-            cluster.machines().iter().for_each(|machine| machine.stop(Stop::Kill));
+            cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
         };
         let report = run_plan(plan, || plant_in_machine(Panics), nemesis);
         assert!(report.violations.is_empty(), "{report}");
@@ -346,7 +350,7 @@ fn synced_writes_that_all_disks_lose() {
     let lose_entries = async |cluster: &Cluster| {
         sleep(Duration::from_secs(6)).await;
         cluster.inject(Fault::Down { nodes: vec![1, 2, 3], stop: Stop::PowerFailure });
-        cluster.machines().iter().for_each(|it| it.disk.lose_synced_entries(ShardId(1), 8));
+        cluster.nodes().iter().for_each(|it| it.disk.lose_synced_entries(ShardId(1), 8));
         cluster.heal_all();
     };
     assert_reported(&["lost"], |seed| {
@@ -356,7 +360,7 @@ fn synced_writes_that_all_disks_lose() {
 
 #[test]
 fn a_panic_of_a_node() {
-    let cause_panic = async |cluster: &Cluster| cluster.machine(1).disk.panic_on_next_write();
+    let cause_panic = async |cluster: &Cluster| cluster.node(1).disk.panic_on_next_write();
     assert_reported(&["panic"], |seed| {
         run_plan(Plan::quiet(seed, Feature::Fifo), || (), cause_panic)
     });

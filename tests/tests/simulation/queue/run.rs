@@ -97,14 +97,14 @@ impl Run {
             Err(error) => return self.world.report(format!("set-up: {error}")),
         };
         self.world.begin(Phase::Faults);
-        let sources = workload::start(self);
-        operator::start(&self.cluster);
+        let mut tasks = workload::start(self);
+        tasks.extend(operator::start(&self.cluster));
         nemesis(&self.cluster).await;
 
         self.world.begin(Phase::Frozen);
         probes.check(self).await;
 
-        self.world.heal(sources).await;
+        self.world.heal(tasks).await;
         self.drain().await;
         self.cluster.check_recovery().await;
     }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use tercet_runtime::simulation::LinkEffect;
+use tokio::time::sleep;
 
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links, inject_faults};
+use crate::harness::node::Stop;
 use crate::harness::seeds::{assert_repeatable, check_seeds};
 use crate::harness::world::Report;
 
@@ -38,4 +40,66 @@ fn a_leader_that_reaches_its_followers_and_is_not_reached_is_replaced() {
         let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), block_port);
         assert!(report.violations.is_empty(), "{report}");
     }
+}
+
+#[test]
+fn a_leader_that_loses_many_packets_is_replaced() {
+    let lose_packets = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        let followers = cluster.plan.node_ids().filter(|node| *node != leader).collect();
+        cluster.inject(Fault::Links(Links::lossy(followers, vec![leader])));
+        // Loss shows only over several probes.
+        sleep(Duration::from_secs(10)).await;
+    };
+    for seed in 1..=2 {
+        let report = run_plan(Plan::quiet(seed, Feature::Fifo), || (), lose_packets);
+        // The lossy node itself is ready whenever a probe has come through.
+        assert!(report.violations.iter().all(|it| it.starts_with("false readiness")), "{report}");
+    }
+}
+
+/// The simulation has no TLS, so the distance makes up for the round trips of its handshakes.
+#[test]
+fn a_relay_is_found_between_continents() {
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    (plan.cluster.zones, plan.cluster.zone_latency) = (3, Duration::from_millis(150));
+    let cut_link = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        cluster.inject(Fault::Links(Links::cut(vec![leader], vec![leader % 3 + 1])));
+    };
+    let report = run_plan(plan, || (), cut_link);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn two_nodes_that_start_with_different_times_both_serve() {
+    for offset_ms in [-1_200_000, 1_200_000] {
+        let start_two = async move |cluster: &Cluster| {
+            cluster.inject(Fault::Down { nodes: vec![1, 2, 3], stop: Stop::Kill });
+            cluster.heal_all();
+            cluster.inject(Fault::Down { nodes: vec![3], stop: Stop::Kill });
+            cluster.inject(Fault::Clocks { nodes: vec![1], offset_ms });
+        };
+        let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), start_two);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn a_follower_whose_disk_is_rolled_back_does_not_start() {
+    let roll_back = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        let follower = cluster.node(leader % 3 + 1);
+        follower.disk.back_up();
+        sleep(Duration::from_secs(3)).await;
+        cluster.inject(Fault::Down { nodes: vec![follower.id], stop: Stop::Kill });
+        follower.disk.swap_with_backup();
+        cluster.heal_all();
+        sleep(Duration::from_secs(3)).await;
+        follower.stop(Stop::Kill);
+        follower.disk.swap_with_backup();
+    };
+    let report = run_plan(Plan::quiet(1, Feature::Fifo), || (), roll_back);
+    let is_refusal = |it: &String| it.starts_with("exit") && it.contains("acknowledged");
+    assert!(!report.violations.is_empty() && report.violations.iter().all(is_refusal), "{report}");
 }

@@ -135,7 +135,14 @@ impl NewMessage {
     }
 
     fn sent(&self, queue: Queue, call: Call) -> Sent {
-        Sent { queue, number: self.number, group: self.group, delay: self.delay, call }
+        Sent {
+            queue,
+            number: self.number,
+            group: self.group,
+            delay: self.delay,
+            message_id: None,
+            call,
+        }
     }
 }
 
@@ -181,12 +188,17 @@ async fn produce(run: Rc<Run>, queue: Queue) {
     let mut count = 10;
     while run.world.phase() < Phase::Healed {
         let messages: Vec<_> = (0..count).map(|_| NewMessage::for_queue(&run, queue)).collect();
-        let call = if queue.is_fifo() {
-            repeat(async || send(&run, queue, &messages).await).await
+        let (call, reply) = if queue.is_fifo() {
+            (repeat(async || send(&run, queue, &messages).await).await, Value::Null)
         } else {
-            send(&run, queue, &messages).await.call
+            let reply = send(&run, queue, &messages).await;
+            (reply.call, reply.json())
         };
-        run.history.borrow_mut().sent.extend(messages.iter().map(|it| it.sent(queue, call)));
+        for (position, message) in messages.iter().enumerate() {
+            let entry = reply["Successful"].get(position).unwrap_or(&reply);
+            let message_id = entry["MessageId"].as_str().map(str::to_owned);
+            run.history.borrow_mut().sent.push(Sent { message_id, ..message.sent(queue, call) });
+        }
         pause(200..2_000).await;
         count = random_range(1..=3);
     }
@@ -406,8 +418,14 @@ async fn keep_schedule(run: Rc<Run>) {
         let outcome = if is_certain { Outcome::Applied } else { Outcome::Unknown };
         let due = Duration::from_secs(number);
         let call = Call { began: due, ended: due, outcome };
-        let sent =
-            Sent { queue: Queue::Scheduled, number, group: None, delay: Duration::ZERO, call };
+        let sent = Sent {
+            queue: Queue::Scheduled,
+            number,
+            group: None,
+            delay: Duration::ZERO,
+            message_id: None,
+            call,
+        };
         run.history.borrow_mut().sent.push(sent);
     }
 }

@@ -1,4 +1,4 @@
-//! The simulated machine of one node: its process, its disk and its clock.
+//! One node with its simulated machine: its process, its disk and its clock.
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -30,8 +30,8 @@ pub(crate) enum Stop {
     PowerFailure,
 }
 
-pub(crate) struct Machine {
-    pub(crate) node: u64,
+pub(crate) struct Node {
+    pub(crate) id: u64,
     pub(crate) disk: SimulatedDisk,
     host: Host,
     data_dir: PathBuf,
@@ -43,7 +43,7 @@ pub(crate) struct Machine {
     may_fail: Cell<bool>,
 }
 
-impl Machine {
+impl Node {
     pub(super) fn new(world: &World, plan: &ClusterPlan, node: u64) -> Self {
         let address = plan.server.host(node);
         for peer in plan.node_ids().filter(|peer| plan.zone_of(*peer) != plan.zone_of(node)) {
@@ -51,7 +51,7 @@ impl Machine {
         }
         let data_dir = world.folder.join(plan.server.name(node));
         Self {
-            node,
+            id: node,
             disk: SimulatedDisk::mount(&data_dir),
             host: Host::new(&world.network, address),
             data_dir,
@@ -83,9 +83,9 @@ impl Machine {
 
     /// Makes the process, the disk and the clock as `faults` say.
     pub(super) fn apply(&self, faults: &Faults) {
-        self.set_paused(faults.is_paused(self.node));
-        self.host.set_clock_offset_ms(faults.clock_offset_ms(self.node));
-        let fault = faults.disk_fault(self.node);
+        self.set_paused(faults.is_paused(self.id));
+        self.host.set_clock_offset_ms(faults.clock_offset_ms(self.id));
+        let fault = faults.disk_fault(self.id);
         self.disk.set_fault(fault);
         if matches!(self.disk_fault.replace(fault), Some(DiskFault::Slow(_) | DiskFault::Hanging)) {
             self.disk_was_slow_at.set(Some(now()));
@@ -106,28 +106,28 @@ impl Machine {
     }
 
     pub(super) fn start(&self, cluster: &Rc<Cluster>) {
-        let node = self.node;
+        let id = self.id;
         let process = self.host.start_process();
         let (terminate, terminated) = oneshot::channel();
         let terminated = terminated.map(drop).boxed_local();
-        let server = start_node(&cluster.plan, node, &self.data_dir, terminated);
+        let server = start_node(&cluster.plan, id, &self.data_dir, terminated);
         self.terminate.set(Some(terminate));
         self.may_fail.set(self.has_fatal_disk_fault());
         self.process.replace(Some(process.clone()));
         let cluster = Rc::clone(cluster);
         process.run(async move {
             let result = server.await;
-            let machine = cluster.machine(node);
-            let name = cluster.plan.server.name(node);
+            let node = cluster.node(id);
+            let name = cluster.plan.server.name(id);
             let world = &cluster.world;
             match result {
                 Ok(()) => world.log(format!("node {name} has stopped")),
-                Err(_) if machine.may_fail.get() => world.log(format!("node {name} has failed")),
+                Err(_) if node.may_fail.get() => world.log(format!("node {name} has failed")),
                 Err(reason) => {
-                    world.report(format!("exit: node {name} has no disk fault: {reason}"))
+                    world.report(format!("exit: node {name} has no disk fault: {reason}"));
                 }
             }
-            machine.stop(Stop::Kill);
+            node.stop(Stop::Kill);
         });
     }
 
