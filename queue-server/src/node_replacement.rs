@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove};
+use tercet_admin::placement::{MembershipChange, Placement, ReplicaMove, ShardMembers};
 use tercet_machine::ShardId;
 use tercet_replica::MemberChange;
 use tokio::time::{Duration, Instant, sleep};
@@ -64,7 +64,11 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
                 downtimes.insert(*id, now.duration_since(*last_response_at));
             }
         }
-        node.set_replacement_status(describe_downtimes(&downtimes, replace_after));
+        let has_successor = |node: &u64| {
+            plan_replacement(*node, &responses).0.iter().any(|next| next.add.is_some())
+        };
+        let replaceable = downtimes.iter().filter(|(node, _)| has_successor(node));
+        node.set_replacement_status(describe_downtimes(replaceable, replace_after));
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
             // One node at a time, because two plans could choose the same standby.
             if advance_replacement(&service, failed, &nodes, &responses).await {
@@ -89,12 +93,17 @@ fn nodes_to_replace(
 
 /// The status text for operators, which is empty if all nodes are up. `tercet` splits it at "; "
 /// and finds the node at the start of each part.
-fn describe_downtimes(downtimes: &BTreeMap<u64, Duration>, replace_after: Duration) -> String {
+fn describe_downtimes<'a>(
+    downtimes: impl Iterator<Item = (&'a u64, &'a Duration)>,
+    replace_after: Duration,
+) -> String {
     let describe_node = |(node, downtime): (&u64, &Duration)| {
         let (downtime, limit) = (downtime.as_secs(), replace_after.as_secs());
-        format!("node {node} has been down for {downtime} s and is replaced after {limit} s")
+        format!(
+            "node {node} has been down for at least {downtime} s and is replaced after {limit} s"
+        )
     };
-    downtimes.iter().map(describe_node).collect::<Vec<_>>().join("; ")
+    downtimes.map(describe_node).collect::<Vec<_>>().join("; ")
 }
 
 /// Plans how to move the failed node's replicas to nodes that are up.
@@ -104,13 +113,11 @@ fn plan_moves(placement: &Placement, failed: &str, live: &BTreeSet<String>) -> V
     moves
 }
 
-/// Makes the next change in each shard of the failed node. Returns false if none is possible.
-async fn advance_replacement(
-    service: &QueueService,
+/// The moves that replace a node, and the present members of the shards.
+fn plan_replacement(
     failed: u64,
-    nodes: &Addresses,
     responses: &ClusterPlacement,
-) -> bool {
+) -> (Vec<ReplicaMove>, BTreeMap<u32, ShardMembers>) {
     let failed_name = failed.to_string();
     let live_nodes = responses.responding.iter().map(u64::to_string).collect();
     let mut directory = responses.directory.clone();
@@ -121,8 +128,18 @@ async fn advance_replacement(
         .iter()
         .flat_map(|placement| plan_moves(placement, &failed_name, &live_nodes))
         .collect();
-    let shards: BTreeMap<_, _> =
-        placements.into_iter().flat_map(|placement| placement.shards).collect();
+    (moves, placements.into_iter().flat_map(|placement| placement.shards).collect())
+}
+
+/// Makes the next change in each shard of the failed node. Returns false if none is possible.
+async fn advance_replacement(
+    service: &QueueService,
+    failed: u64,
+    nodes: &Addresses,
+    responses: &ClusterPlacement,
+) -> bool {
+    let failed_name = failed.to_string();
+    let (moves, shards) = plan_replacement(failed, responses);
     let mut is_in_progress = false;
     for replica_move in moves {
         let shard = replica_move.shard;

@@ -15,6 +15,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +46,9 @@ pub(crate) const DEAD_WEBHOOKS: &str = "webhooks-dead";
 /// The queue's refusal of a subscription whose name is taken.
 const SUBSCRIPTION_EXISTS: u16 = 56;
 const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How often [`Queues::watch`] asks the queue, and how long it waits. An election takes less.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A client of the queue cluster. `key_file` holds its key pair. Fails if an address or that file
 /// is invalid.
@@ -68,13 +72,37 @@ pub(crate) struct Queues {
     set: SetId,
     /// Batches the credits of concurrent opens.
     credits: Producer,
+    is_unanswered: Arc<AtomicBool>,
 }
 
 impl Queues {
     /// Must be called within a runtime.
     pub(crate) fn new(client: Client, set: SetId) -> Self {
         let (producer, queue) = (client.with_timeout(QUEUE_SEND_TIMEOUT), name_in(set, CREDITS));
-        Self { credits: Producer::new(&producer, &queue, ProducerConfig::default()), client, set }
+        let credits = Producer::new(&producer, &queue, ProducerConfig::default());
+        Self { client, set, credits, is_unanswered: Arc::default() }
+    }
+
+    /// Keeps [`Self::is_unanswered`] up to date, until `stop`.
+    pub(crate) async fn watch(self, mut stop: watch::Receiver<bool>) {
+        let client = self.client.with_timeout(WATCH_TIMEOUT);
+        let ask = async {
+            loop {
+                let reply = client.get_queue(&self.name(CREDITS)).await;
+                let is_answer = matches!(reply, Ok(_) | Err(Error::Refused { .. }));
+                self.is_unanswered.store(!is_answer, Ordering::Relaxed);
+                tokio::time::sleep(if is_answer { WATCH_INTERVAL } else { RETRY_FIRST }).await;
+            }
+        };
+        tokio::select! {
+            () = ask => {}
+            _ = stop.wait_for(|stopped| *stopped) => {}
+        }
+    }
+
+    /// Whether the queue of the credits has not answered this node for seconds.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.is_unanswered.load(Ordering::Relaxed)
     }
 
     /// The name of this set's queue or topic for a purpose, such as [`CREDITS`].

@@ -65,20 +65,21 @@ pub(crate) fn start(
     workers.spawn(retention::run(packets(), config.packet_retention_ms, checkpoints, stop.clone()));
 
     let ledger_writer = set.ledger_writer.for_workers();
+    let credit_worker = Arc::new(CreditWorker {
+        pending: PendingCredits::new(Arc::clone(&set.shards), ledger_writer.clone()),
+        ledger_writer: ledger_writer.clone(),
+        credit_status: credit_status.clone(),
+    });
     let sweep = ClaimSweep {
         shard: packets(),
         queues: queues.clone(),
         credit_status: credit_status.clone(),
-        refunds: PacketRefunds { ledger_writer: ledger_writer.clone() },
+        credit_worker: Arc::clone(&credit_worker),
+        refunds: PacketRefunds { ledger_writer },
         resend_after_ms: config.resend_after_ms,
     };
     workers.spawn(sweep.run(stop.clone()));
 
-    let credit_worker = Arc::new(CreditWorker {
-        pending: PendingCredits::new(Arc::clone(&set.shards), ledger_writer.clone()),
-        ledger_writer,
-        credit_status: credit_status.clone(),
-    });
     workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
         Arc::clone(&credit_worker).handle(delivery)
     }));
@@ -86,6 +87,7 @@ pub(crate) fn start(
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
+    workers.spawn(queues.clone().watch(stop.clone()));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers
         .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });

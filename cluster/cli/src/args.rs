@@ -157,6 +157,9 @@ pub(crate) enum ClusterCommand {
         /// Accept the time of the app's nodes instead. They can never set it back.
         #[arg(long)]
         app: bool,
+        /// Accept the time although this machine has another one.
+        #[arg(long)]
+        force: bool,
     },
     /// Watch nodes and queues.
     #[command(after_help = "Examples:
@@ -183,8 +186,8 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Cluster(ClusterCommand::Health { wait }) => {
             status::health(options, wait).await
         }
-        TercetCommand::Cluster(ClusterCommand::AcceptTime { app }) => {
-            time::accept_time(options, app).await
+        TercetCommand::Cluster(ClusterCommand::AcceptTime { app, force }) => {
+            time::accept_time(options, app, force).await
         }
         TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,

@@ -9,7 +9,8 @@ use crate::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use crate::error::Error;
 use crate::key;
 use crate::local::{self, LocalClusterOptions, NodeSelector};
-use crate::output::Record;
+use crate::output::{self, Record};
+use crate::status::ClusterView;
 use crate::target::CommonOptions;
 
 /// Commands for a local cluster of several processes.
@@ -72,6 +73,12 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
             }
             let cluster = local::up(&directory, &layout).await?;
             output.list(&node_records(&directory, &cluster));
+            if ClusterView::fetch(&cluster).await.asks_to_accept_time(false) {
+                output::note(
+                    "after this long stop, old messages do not expire and overdue schedules are \
+                     stopped; to end that, run: tercet cluster accept-time",
+                );
+            }
         }
         DevCommand::Kill { target, signal } => {
             let node = local::kill(&ClusterDir::open(&path)?, &target, signal).await?;

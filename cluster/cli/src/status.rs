@@ -2,7 +2,7 @@
 //! `health` and `top`, `node list` and `shard list` print parts of it.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
@@ -20,8 +20,9 @@ use crate::interrupt::interrupts;
 use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
+use crate::time::{own_clock_warning, own_time_ms};
 use crate::units::SECONDS_PER_DAY;
-use crate::warnings::{own_clock_warning, warnings};
+use crate::warnings::warnings;
 
 const BYTES_PER_GB: u64 = 1_000_000_000;
 /// Pause between two checks of `cluster health --wait`.
@@ -48,8 +49,7 @@ impl ClusterView {
         .await;
         let queues = fetch_queues(cluster.of(NodeKind::Queue), &queue).await;
         let mut view = Self::new(queue, app, queues);
-        let own_ms = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() * 1_000);
-        view.health.warnings.extend(own_clock_warning(&view.nodes, own_ms));
+        view.health.warnings.extend(own_clock_warning(&view.nodes, own_time_ms()));
         view
     }
 
@@ -72,6 +72,12 @@ impl ClusterView {
 
     pub(crate) const fn is_healthy(&self) -> bool {
         self.health.is_healthy()
+    }
+
+    /// Whether health asks for `tercet cluster accept-time`, for the app's nodes or for the others.
+    pub(crate) fn asks_to_accept_time(&self, is_app: bool) -> bool {
+        let command = if is_app { "accept-time --app" } else { "accept-time" };
+        self.health.reasons.iter().any(|reason| reason.ends_with(command))
     }
 
     /// The health in one word, its reasons, and warnings.
@@ -510,7 +516,7 @@ pub(crate) mod tests {
         assert_eq!(json["health"], "degraded");
         assert_eq!(
             json["reasons"][0],
-            "node 3 is down: cannot be reached; start it, or replace it"
+            "node 3 is down: cannot be reached; start it again, check its network, or replace it"
         );
         let shard = &json["nodes"][1]["shards"][0];
         let fields = ["shard", "role", "term", "committed", "applied", "behind", "halted"];

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_proto::admin::v1::StatusReply;
 
 use crate::admin::{self, NodeView};
+use crate::time::own_time_ms;
 use crate::units::SECONDS_PER_DAY;
 
 /// Maximum difference between a node's clock and the median of all clocks. Signed requests,
@@ -51,7 +52,8 @@ fn pending_replacements(status: &str, responding: &[(&str, &StatusReply)]) -> Ve
     status.split_terminator("; ").filter(|part| !is_stale(part)).map(str::to_owned).collect()
 }
 
-/// A warning for each node with a clock that is far from the median.
+/// A warning for each node with a clock that is far from the median. Of two medians, this machine's
+/// clock chooses one.
 fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
     let mut clocks: Vec<(u64, &str)> = responding
         .iter()
@@ -59,7 +61,11 @@ fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
         .filter(|(wall_ms, _)| *wall_ms > 0)
         .collect();
     clocks.sort_unstable();
-    let Some((median, _)) = clocks.get(clocks.len() / 2).copied() else { return Vec::new() };
+    let medians = [clocks.len().saturating_sub(1) / 2, clocks.len() / 2];
+    let medians = medians.into_iter().filter_map(|position| Some(clocks.get(position)?.0));
+    let Some(median) = medians.min_by_key(|ms| ms.abs_diff(own_time_ms())) else {
+        return Vec::new();
+    };
     let skewed = clocks.iter().filter(|(wall_ms, _)| wall_ms.abs_diff(median) > MAX_CLOCK_SKEW_MS);
     skewed
         .map(|(wall_ms, node)| {
@@ -68,19 +74,6 @@ fn clock_warnings(responding: &[(&str, &StatusReply)]) -> Vec<String> {
             format!("node {node}: the clock is {seconds} s {direction}; check its time service")
         })
         .collect()
-}
-
-/// A warning if no node has the time `own_ms` of this machine. Nodes that have all started with the
-/// same wrong time cannot notice it, and refuse the signatures of their clients.
-pub(crate) fn own_clock_warning(nodes: &[NodeView], own_ms: u64) -> Option<String> {
-    let differences = admin::responding(nodes).map(|(_, status)| status.wall_ms.abs_diff(own_ms));
-    let minutes = differences.min()? / 60_000;
-    (minutes >= 2).then(|| {
-        format!(
-            "the clocks of all nodes differ from this machine's by {minutes} min, so they may refuse \
-             signed requests; check the time services"
-        )
-    })
 }
 
 /// A warning if the nodes run different versions.
@@ -129,12 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_are_all_wrong_are_compared_with_this_machine() {
-        let reply = Ok(StatusReply { wall_ms: NOW_MS, ..StatusReply::default() });
-        let nodes = [NodeView { node: "1".to_owned(), reply }];
-        assert_eq!(own_clock_warning(&nodes, NOW_MS + 5_000), None);
-        let warning = own_clock_warning(&nodes, NOW_MS + 1_200_000);
-        assert!(warning.is_some_and(|text| text.contains("by 20 min")));
+    fn of_two_clocks_the_one_that_differs_from_this_machine_is_blamed() {
+        let clock = |node, ahead_ms: u64| view(node, |it| it.wall_ms = own_time_ms() + ahead_ms);
+        let lines = warnings(&[clock("1", 1_200_000), clock("2", 0)]);
+        assert!(matches!(&lines[..], [line] if line.starts_with("node 1")), "{lines:?}");
     }
 
     #[test]

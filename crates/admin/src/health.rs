@@ -62,8 +62,7 @@ impl HealthReport {
     pub fn add_nodes(&mut self, kind: &str, nodes: &[NodeState]) {
         let first_reason = self.reasons.len();
         self.add_problems(kind, nodes);
-        let mut statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-        if statuses.any(|status| status.shards.iter().any(is_of_app)) {
+        if is_app(nodes.iter().filter_map(|(_, status)| status.as_ref().ok())) {
             let reasons = self.reasons[first_reason..].iter_mut();
             reasons.filter(|it| it.ends_with("accept-time")).for_each(|it| it.push_str(" --app"));
         }
@@ -71,9 +70,13 @@ impl HealthReport {
 
     fn add_problems(&mut self, kind: &str, nodes: &[NodeState]) {
         let mut responding: Vec<(&str, &StatusReply)> = Vec::new();
+        let cluster_id = most_common_cluster_id(nodes);
         for (node, status) in nodes {
             match status {
                 Err(reason) => self.add(&format!("node {node} "), Problem::Down { reason }),
+                Ok(status) if ![0, cluster_id].contains(&status.cluster_id) => {
+                    self.add(&format!("node {node} "), Problem::OtherCluster);
+                }
                 Ok(status) => match other_format_version(status) {
                     // It cannot talk to the others, so its view of the shards would mislead.
                     Some(version) => {
@@ -177,11 +180,9 @@ impl HealthReport {
         if leader.is_some_and(|leader| leader.held) {
             self.add(&subject, Problem::ExpiryHeld);
         }
-        if let Some(leader) = leader.filter(|leader| leader.time_ahead) {
-            self.add(
-                &subject,
-                if is_of_app(leader) { Problem::TimeSlowed } else { Problem::TimeAhead },
-            );
+        if leader.is_some_and(|leader| leader.time_ahead) {
+            let is_app = is_app(responding.iter().map(|(_, status)| *status));
+            self.add(&subject, if is_app { Problem::TimeSlowed } else { Problem::TimeAhead });
         }
         // These two are among the problems of the leader's replica.
         self.is_unavailable |=
@@ -222,11 +223,23 @@ fn problem_of_disk(status: &StatusReply) -> Option<Problem<'static>> {
     }
 }
 
-fn is_of_app(replica: &ShardStatus) -> bool {
-    matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets)
+/// Whether these are payment nodes.
+fn is_app<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> bool {
+    let mut replicas = statuses.flat_map(|status| &status.shards);
+    replicas.any(|replica| matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets))
 }
 
-fn cluster_time_ms(status: &StatusReply) -> u64 {
+/// Of equally common ones, the highest has had the most recoveries.
+fn most_common_cluster_id(nodes: &[NodeState]) -> u64 {
+    let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let ids = statuses.map(|status| status.cluster_id).filter(|id| *id != 0);
+    let count = |id: u64| ids.clone().filter(|other| *other == id).count();
+    ids.clone().max_by_key(|id| (count(*id), *id)).unwrap_or(0)
+}
+
+/// The time by which a node works, in milliseconds since the Unix epoch.
+#[must_use]
+pub const fn cluster_time_ms(status: &StatusReply) -> u64 {
     status.wall_ms.saturating_add_signed(status.clock_offset_ms.saturating_neg())
 }
 
@@ -251,6 +264,9 @@ fn node_problems<'a>(
     }
     if status.refuses_signatures {
         problems.push(Problem::SignaturesRefused);
+    }
+    if status.lacks_queue {
+        problems.push(Problem::QueueUnreachable);
     }
     let is_stale_directory = |replica: &ShardStatus| {
         replica.shard == ShardId::DIRECTORY.0
@@ -396,7 +412,24 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 20] = [
+        let table: [(Change, &str, &str); 23] = [
+            (|[node, ..]| node.lacks_queue = true, "degraded", "no answer from the queue cluster"),
+            (
+                |[first, second, stranger]| {
+                    (first.cluster_id, second.cluster_id, stranger.cluster_id) = (7, 7, 8);
+                    stranger.shards[0].set_role(Role::Leader);
+                },
+                "degraded",
+                "node 3 belongs to another cluster",
+            ),
+            (
+                |[leader, other, _]| {
+                    leader.shards[0].time_ahead = true;
+                    other.shards[0].set_kind(ShardKind::Ledger);
+                },
+                "degraded",
+                "runs a tenth slower",
+            ),
             (
                 |[_, node, _]| node.set_disk_health(DiskHealth::Hanging),
                 "degraded",
@@ -410,7 +443,7 @@ mod tests {
             ),
             (|[_, node, _]| node.shards[0].cut_off = true, "degraded", "does not follow"),
             (|[_, node, _]| node.shards[0].stalled = true, "degraded", "applies no entries"),
-            (|[node, ..]| node.shards[0].members[2].is_behind = true, "degraded", "3 is seconds"),
+            (|[node, ..]| node.shards[0].members[2].is_behind = true, "degraded", "3 has fallen"),
             (|[node, ..]| node.shards[0].held = true, "degraded", "do not expire"),
             (|[node, ..]| node.shards[0].time_ahead = true, "degraded", "time is far ahead"),
             (|[node, ..]| node.clock_offset_ms = -70_000, "degraded", "is far behind"),

@@ -20,10 +20,15 @@ pub(crate) enum Problem<'a> {
     TimesDiffer,
 
     // Of a node.
-    #[error("is down: {reason}; start it, or replace it")]
+    #[error("is down: {reason}; start it again, check its network, or replace it")]
     Down { reason: &'a str },
     #[error("has format version {0}, not {FORMAT_VERSION}; run the same build on all nodes")]
     OtherFormat(u32),
+    #[error(
+        "belongs to another cluster, or to this one before a recovery; stop that process, or \
+         correct the address"
+    )]
+    OtherCluster,
     #[error("the disk is slow; repair it, or raise --timer-scale on all nodes")]
     DiskSlow,
     #[error("the disk is nearly full; free or add space")]
@@ -45,13 +50,20 @@ pub(crate) enum Problem<'a> {
     )]
     SignaturesRefused,
     #[error(
-        "reaches no leader of the directory, so it serves the queues and keys that it knows, and \
-         learns of no revoked key; start a majority of shard 0, or check the network"
+        "reaches no leader of the directory, so it learns of no new queue and no revoked key; start \
+         a majority of shard 0, which is the directory, or check the network"
     )]
     DirectoryStale,
+    #[error(
+        "gets no answer from the queue cluster, so credits and webhooks can wait; check the queue \
+         nodes, and the network to them"
+    )]
+    QueueUnreachable,
 
     // Of a shard.
-    #[error("no leader; start or undrain a majority of its voters")]
+    #[error(
+        "no leader; unless one is elected within seconds, start or undrain a majority of its voters"
+    )]
     NoLeader,
     #[error("two leaders in term {term}: nodes {nodes}; stop one of them")]
     TwoLeaders { term: u64, nodes: &'a str },
@@ -64,8 +76,9 @@ pub(crate) enum Problem<'a> {
     #[error("sends are refused because disks are nearly full; free or add space")]
     NoSpace,
     #[error(
-        "the time has jumped ahead while no node was running, so old messages do not expire and \
-         overdue schedules wait; check the system clocks, and run: tercet cluster accept-time"
+        "no node has run for more than an hour, or the clocks are wrong, so old messages do not \
+         expire and overdue schedules are stopped; if the clocks are right, and these messages may \
+         expire, run: tercet cluster accept-time"
     )]
     ExpiryHeld,
     #[error(
@@ -94,7 +107,7 @@ pub(crate) enum Problem<'a> {
     NotFollowing,
     #[error("applies no entries; check its disk")]
     NotApplying,
-    #[error("is seconds behind the leader; if it stays behind, check its disk and its network")]
+    #[error("has fallen behind the leader; if it stays behind, check its disk and its network")]
     Behind,
 }
 

@@ -53,6 +53,7 @@ pub fn node_status(
         disk_health: disk_health.into(),
         uptime_ms: u64::try_from(replica.uptime().as_millis()).unwrap_or(u64::MAX),
         max_feature_level: replica.max_feature_level().0,
+        cluster_id: replica.cluster_id(),
         cluster_epoch: replica.cluster_epoch().unwrap_or_default(),
         wall_ms: tercet_replica::system_wall_nanos() / 1_000_000,
         clock_offset_ms: replica.clock().system_offset_ms(),

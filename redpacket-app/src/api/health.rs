@@ -10,6 +10,7 @@ use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
 use tercet_replica::{Leader, RaftNode};
 
 use crate::sets::PeerCall;
+use crate::sets::Sets;
 use crate::sets::hosting::is_packet_shard;
 
 /// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
@@ -17,14 +18,24 @@ pub(crate) fn node_name(node: u64) -> String {
     format!("a{node}")
 }
 
-/// The status of this node.
-pub(crate) fn status(replica: &RaftNode, identity: &TlsIdentity) -> StatusReply {
+/// The status of this node. It has no `sets` while it starts.
+pub(crate) fn status(
+    replica: &RaftNode,
+    identity: &TlsIdentity,
+    sets: Option<&Sets>,
+) -> StatusReply {
     let kind = |shard: ShardId| match shard {
         ShardId::DIRECTORY => ShardKind::Directory,
         _ if is_packet_shard(shard) => ShardKind::Packets,
         _ => ShardKind::Ledger,
     };
-    tercet_monitoring::node_status(replica, identity, node_name, kind)
+    let lacks_queue = sets.is_some_and(|sets| {
+        sets.ids().filter_map(|set| sets.local(set)).any(|set| set.queues.is_unanswered())
+    });
+    StatusReply {
+        lacks_queue,
+        ..tercet_monitoring::node_status(replica, identity, node_name, kind)
+    }
 }
 
 /// The health of the cluster, as this node sees it.

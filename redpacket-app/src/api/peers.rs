@@ -46,7 +46,8 @@ impl PeerService {
         let (call, body) = PeerCall::decode(message)?;
         match call {
             PeerCall::Status => {
-                Some(health::status(&self.replica, &self.identity).encode_to_vec().into())
+                let sets = self.app_cell.get().map(|app| &*app.sets);
+                Some(health::status(&self.replica, &self.identity, sets).encode_to_vec().into())
             }
             PeerCall::Set => Some(self.app_cell.get()?.sets.answer(body).await),
             PeerCall::Request => self.requests.run(&self.app_cell.get()?.sets, body).await,

@@ -10,7 +10,7 @@
 //! The claim is the durable record that a credit is due; a message only triggers the booking. A
 //! claim is queued after `--resend-after-ms`, and queued again only after ten times that delay. The
 //! second delay is long because messages wait in the queue while the ledger is down, and every
-//! resend adds a duplicate.
+//! resend adds a duplicate. If the queue does not take a late claim, the sweep books it itself.
 
 use std::sync::Arc;
 
@@ -27,6 +27,7 @@ use crate::limits::{RESEND_AGAIN_FACTOR, SWEEP_BATCH, SWEEP_EVERY};
 use crate::queues::Queues;
 use crate::sets::PacketShard;
 use crate::tenpay::credit_status::CreditStatusUpdater;
+use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::packet_refunds::PacketRefunds;
 
 /// The sweep of one packet shard.
@@ -34,6 +35,7 @@ pub(crate) struct ClaimSweep {
     pub(crate) shard: Arc<PacketShard>,
     pub(crate) queues: Queues,
     pub(crate) credit_status: CreditStatusUpdater,
+    pub(crate) credit_worker: Arc<CreditWorker>,
     pub(crate) refunds: PacketRefunds,
     /// Age at which the sweep queues a claim that is neither credited nor queued yet.
     pub(crate) resend_after_ms: u64,
@@ -119,8 +121,11 @@ impl ClaimSweep {
 
     /// Queues credits, then marks them as queued.
     async fn enqueue(&self, credits: &[Credit]) -> Result<(), Failure> {
-        let sent = self.queues.send_credits(credits).await;
-        sent.map_err(|error| Failure::NotApplied(error.to_string()))?;
+        if let Err(error) = self.queues.send_credits(credits).await {
+            // The next sweep finds those that fail again.
+            join_all(credits.iter().map(|credit| self.credit_worker.book(credit))).await;
+            return Err(Failure::NotApplied(error.to_string()));
+        }
         let updates = credits.iter().map(|credit| self.credit_status.mark_queued(credit));
         join_all(updates).await.into_iter().collect()
     }

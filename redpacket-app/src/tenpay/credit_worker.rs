@@ -23,6 +23,7 @@
 use std::sync::Arc;
 
 use redpacket_ledger::ShareId;
+use redpacket_packets::Credit;
 use tercet_client::Delivery;
 use tercet_machine::Layout as _;
 
@@ -51,18 +52,20 @@ impl CreditWorker {
             tracing::warn!(packet, share, "dropped a credit without a claim");
             return Ok(());
         };
-        if state.is_credited() {
-            return Ok(());
-        }
+        if state.is_credited() { Ok(()) } else { self.book(&credit).await }
+    }
+
+    /// Books the credit of a claim, and marks the claim. An error means that it should be retried.
+    pub(crate) async fn book(&self, credit: &Credit) -> Result<(), Failure> {
         let (packet, share) = (credit.packet.bits(), credit.share);
-        match self.ledger_writer.credit(&credit, WORKER_CREDIT_TIMEOUT).await {
+        match self.ledger_writer.credit(credit, WORKER_CREDIT_TIMEOUT).await {
             Ok(Booking::Sent { index })
-                if !self.ledger_writer.wait_delivered(&credit, index).await =>
+                if !self.ledger_writer.wait_delivered(credit, index).await =>
             {
                 Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
             }
             Ok(Booking::Settled | Booking::Sent { .. }) => {
-                self.credit_status.mark_credited(&credit).await
+                self.credit_status.mark_credited(credit).await
             }
             Ok(Booking::Suspended) => {
                 tracing::error!(packet, share, "credit suspended: its account cannot take it");
@@ -72,7 +75,7 @@ impl CreditWorker {
                 if matches!(failure, Failure::Refused(_)) {
                     tracing::error!(packet, share, %failure, "the ledger refuses a credit");
                 }
-                self.pending.add_to_index(&credit).await;
+                self.pending.add_to_index(credit).await;
                 Err(failure)
             }
         }

@@ -82,6 +82,22 @@ async fn open_pending_shares(phone: &PhoneClient, users: &[u128]) -> Vec<i64> {
     spendable
 }
 
+/// This node has no queue.
+#[tokio::test]
+async fn a_late_credit_that_the_queue_does_not_take_is_booked_without_it() {
+    let (node, channel) = start(&["--open-registration", "--resend-after-ms=500"]).await;
+    let (phone, user) = (node.phone(), 2);
+    fixture(&phone, &[user]).await;
+    degrade(channel, "credits=queued").await.expect("the setting is changed");
+    send_and_open(&phone, 0x90_0000, user).await;
+    let arrival = async {
+        while !is_last_share_arrived(&phone, user).await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, arrival).await.expect("the share arrives");
+}
+
 #[tokio::test]
 async fn pending_credits_are_booked_before_a_payment_is_refused() {
     let (node, channel) = start(&["--open-registration"]).await;

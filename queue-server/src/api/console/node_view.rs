@@ -122,7 +122,7 @@ mod tests {
         check(
             &[leader_view(), follower_view(2), view(3, Ok(behind))],
             "degraded",
-            &["shard 1: node 3 is seconds behind the leader"],
+            &["shard 1: node 3 has fallen behind the leader"],
         );
         check(
             &[leader_view(), view(2, Ok(replica(Role::Candidate, 4, "", 1000)))],

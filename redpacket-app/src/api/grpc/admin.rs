@@ -28,7 +28,7 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 impl Admin for ApiService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let app = self.app()?;
-        Ok(Response::new(health::status(&app.replica, &app.tls.identity)))
+        Ok(Response::new(health::status(&app.replica, &app.tls.identity, Some(&app.sets))))
     }
 
     async fn transfer_leader(

@@ -19,6 +19,7 @@ use crate::queues;
 use crate::sets::{SetShards, Sets};
 use crate::shard::{AppMachine, Shard};
 use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::tenpay::pending_credits::PendingCredits;
 
 const SET: SetId = SetId(0);
 /// If each of these refunds waited for its timeout, they would take four minutes.
@@ -85,10 +86,17 @@ async fn refunds_that_hang_do_not_delay_credits() {
     let queue_address = queue.local_addr().expect("a bound address").to_string();
     let client = queues::connect(&[queue_address], None, None).expect("a valid address");
     let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
+    let credit_status = CreditStatusUpdater::start(Arc::clone(shard));
+    let credit_worker = Arc::new(CreditWorker {
+        ledger_writer: ledger_writer.clone(),
+        credit_status: credit_status.clone(),
+        pending: PendingCredits::new(Arc::clone(&shards), ledger_writer.clone()),
+    });
     let sweep = ClaimSweep {
         shard: Arc::clone(shard),
         queues: Queues::new(client, SET),
-        credit_status: CreditStatusUpdater::start(Arc::clone(shard)),
+        credit_status,
+        credit_worker,
         refunds: PacketRefunds { ledger_writer },
         resend_after_ms: 1,
     };
