@@ -55,6 +55,8 @@ struct LookupState {
     is_trusted: bool,
     /// The last lookup found no leader.
     has_failed: bool,
+    /// It found one, but the members cannot serve calls.
+    is_failing: bool,
     ended_at: Option<Instant>,
     /// Since when no leader has been found that can be reached.
     unreachable_since: Option<Instant>,
@@ -102,7 +104,8 @@ impl Shards {
             });
         }
         let Some(leader) = remote.leader.borrow().clone() else { return false };
-        if state.is_trusted && !self.transport.is_link_broken(&leader.address) {
+        if state.is_trusted && !state.is_failing && !self.transport.is_link_broken(&leader.address)
+        {
             state.unreachable_since = None;
             return true;
         }
@@ -158,8 +161,9 @@ impl Shards {
         let mut state = remote.state.lock();
         (state.is_trusted, state.has_failed) = (leader.is_some(), leader.is_none());
         state.ended_at = Some(Instant::now());
-        let is_reached =
-            leader.as_ref().is_some_and(|it| !self.transport.is_link_broken(&it.address));
+        state.is_failing = found.is_failing;
+        let is_reached = !found.is_failing
+            && leader.as_ref().is_some_and(|it| !self.transport.is_link_broken(&it.address));
         state.unreachable_since =
             state.unreachable_since.or(state.ended_at).filter(|_| !is_reached);
         state.feature_level = state.feature_level.max(found.feature_level);

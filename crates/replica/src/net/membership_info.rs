@@ -1,7 +1,7 @@
 //! The membership and the leader of a shard, as a member reports them to any node.
 //!
 //! ```text
-//!  membership with its log id | term u64 | leader u64, 0 = unknown | feature level u32
+//!  membership with its log id | term u64 | leader u64, 0 = unknown | feature level u32 | is failing u8
 //! ```
 //! The reported membership must be a committed one, because a node that is not in it deletes its
 //! replica.
@@ -20,6 +20,8 @@ pub(crate) struct MembershipInfo {
     pub leader: Option<u64>,
     /// The shard's feature level: the format version that all members support.
     pub feature_level: u32,
+    /// The member knows this leader, and cannot serve calls all the same.
+    pub is_failing: bool,
 }
 
 impl MembershipInfo {
@@ -40,6 +42,8 @@ impl MembershipInfo {
             self.membership = other.membership;
         }
         if other.leader.is_some() && other.term >= self.term {
+            let is_known = (self.term, self.leader) == (other.term, other.leader);
+            self.is_failing = other.is_failing && (self.is_failing || !is_known);
             (self.term, self.leader) = (other.term, other.leader);
         }
         // The level never decreases.
@@ -53,12 +57,19 @@ impl Layout for MembershipInfo {
         out.u64(self.term);
         out.u64(self.leader.unwrap_or(0));
         out.u32(self.feature_level);
+        out.bool(self.is_failing);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let membership = codec::read_stored_membership(input)?;
         let (term, leader) = (input.u64()?, Some(input.u64()?).filter(|leader| *leader > 0));
-        Ok(Self { membership, term, leader, feature_level: input.u32()? })
+        Ok(Self {
+            membership,
+            term,
+            leader,
+            feature_level: input.u32()?,
+            is_failing: input.bool()?,
+        })
     }
 }
 
@@ -84,6 +95,7 @@ mod tests {
             term,
             leader,
             feature_level: 2,
+            is_failing: false,
         }
     }
 
@@ -94,7 +106,7 @@ mod tests {
         let golden = concat!(
             "01000000000000000100000000000000010000000000000009",
             "00000001000000010000000000000002000000010000000000000002000000046e323a31",
-            "0000000000000003000000000000000200000002"
+            "000000000000000300000000000000020000000200"
         );
         assert_eq!(hex, golden);
         assert_eq!(MembershipInfo::from_bytes(&report.to_bytes()), Ok(report));

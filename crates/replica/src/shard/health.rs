@@ -123,6 +123,11 @@ impl HealthState {
         self.timers
     }
 
+    /// Whether this replica has had no working leader for longer than an election takes.
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.findings.lock().unserved.duration() >= self.timers.unavailable_after()
+    }
+
     /// Whether a replica with the entries up to `index` lacks one that was committed seconds ago.
     pub(super) fn is_behind(&self, index: u64) -> bool {
         self.commit_times.lock().lag_at(index) >= self.timers.hanging_after()
@@ -202,8 +207,7 @@ impl<M: Machine> RaftGroup<M> {
             has_caught_up: state.has_caught_up.fetch_or(is_current, Ordering::Relaxed)
                 || is_current,
             is_cut_off,
-            can_serve: (findings.has_served || is_led)
-                && findings.unserved.duration() < state.timers.unavailable_after(),
+            can_serve: (findings.has_served || is_led) && !state.is_unavailable(),
             is_behind: state.is_behind(status.applied),
             is_stalled: stall >= state.timers.hanging_after(),
             has_healthier_peer: findings.has_healthier_peer,
@@ -328,11 +332,22 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
 /// Whether calls for the shard can succeed on this node now.
 fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) -> bool {
     let is_working = match shard.leader() {
-        Some(leader) if leader.node == shard.0.node => !status.health.is_stalled,
+        Some(leader) if leader.node == shard.0.node => {
+            !status.health.is_stalled
+                && shard.0.clock.is_running()
+                && shard.0.leadership.has_lease(&shard.0.raft)
+        }
         Some(leader) => !shard.0.transport.is_link_broken(&leader.address),
         None => false,
     };
-    is_working && !status.health.is_cut_off && status.halted.is_none()
+    // Heartbeats need no disk.
+    let is_hanging = |node: &&u64| {
+        let state = &shard.0.health;
+        DiskHealth::Hanging
+            == if **node == shard.0.node { state.own() } else { state.of_peer(**node) }
+    };
+    let can_write = 2 * status.voters.iter().filter(is_hanging).count() < status.voters.len();
+    is_working && can_write && !status.health.is_cut_off && status.halted.is_none()
 }
 
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {

@@ -22,6 +22,7 @@ use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply
 use tercet_replica::{
     Applied, ErrorClass, Leader, LeaderMessage, LeaderRequest, NoResponse, RaftGroup, Retries,
 };
+use tokio::time::sleep;
 
 use super::forwarded_calls::{decode_answer, encode_call, find_handler, unanswered};
 use super::leader_call::{AnyCall, AnyReply, LeaderCall, LeaderContext};
@@ -33,6 +34,8 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 pub(in crate::service) const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The timeout of a forwarded call, in addition to its own wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a call that takes longer at this node checks whether the shard still writes.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The same after [`LEADER_TIMEOUT`] is used up. So a call fails within five seconds.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a forwarded call still waits for a deposed leader. One that is alive answers by then.
@@ -174,8 +177,19 @@ impl LeaderRequest for ShardRequest<'_> {
     type Error = ServiceError;
 
     async fn run_here(&self, _: Duration) -> Option<ServiceResult<AnyReply>> {
-        let leader = LeaderContext { service: self.service, shard: self.shard.led()? };
-        Some(self.call.run_here(leader).await)
+        let shard = self.shard.led()?;
+        // As a forwarded call, this one does not wait for disks that hang.
+        let stalled = async {
+            sleep(RESPONSE_TIMEOUT + self.call.wait()).await;
+            while !shard.status().health.is_stalled {
+                sleep(STALL_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = self.call.run_here(LeaderContext { service: self.service, shard }) => Some(reply),
+            () = stalled => Some(Err(ServiceError::unknown("the writes of the shard do not complete"))),
+        }
     }
 
     fn message(&self, time_left: Duration) -> LeaderMessage {

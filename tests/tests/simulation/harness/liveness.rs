@@ -68,13 +68,25 @@ pub(crate) async fn check_progress(cluster: &Cluster, probe: &impl Probe) -> Pro
     let faults = cluster.faults();
     let mut nodes = cluster.members();
     nodes.retain(|node| faults.is_answering(*node));
-    if cluster.world.fault_count.get() > 0 || !cluster.plan.changes.is_empty() {
-        // An election takes several round trips, which count between continents.
-        let recovery_time = RECOVERY_TIME + cluster.plan.zone_latency * 50;
-        let _ = timeout(recovery_time, keep_writing(cluster, probe, &nodes)).await;
+    let recover_and_probe = async || {
+        if cluster.world.fault_count.get() > 0 || !cluster.plan.changes.is_empty() {
+            // An election takes several round trips, which count between continents.
+            let recovery_time = RECOVERY_TIME + cluster.plan.zone_latency * 50;
+            let _ = timeout(recovery_time, keep_writing(cluster, probe, &nodes)).await;
+        }
+        let status = cluster.status().await;
+        (status, join_all(nodes.iter().map(|node| probe_node(cluster, probe, *node))).await)
+    };
+    let (mut before, mut results) = recover_and_probe().await;
+    // A payment is small. So the first large packet, with which that fault begins, may be a batch of
+    // the probes.
+    let has_failed = |result: &NodeResult| result.failures.values().any(|it| !it.is_empty());
+    if cluster.plan.server == Server::App
+        && faults.drop_large_packets()
+        && results.iter().any(has_failed)
+    {
+        (before, results) = recover_and_probe().await;
     }
-    let before = cluster.status().await;
-    let results = join_all(nodes.iter().map(|node| probe_node(cluster, probe, *node))).await;
     let after = cluster.status().await;
     // SDKs cannot sign their calls for a cluster that has started with a wrong time. Its nodes stay
     // ready, because their refusal tells the client why, and a load balancer's would not.
@@ -179,7 +191,7 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
         Some(reason) if must_be_ready => {
             world.report(format!("unready: node {node} says: {reason}"));
         }
-        None if readiness.len() == 2 && serves_nothing => {
+        None if readiness.len() == 2 && serves_nothing && !cluster.faults().has_gray_failure() => {
             world.report(format!("false readiness: node {node} is ready, and serves nothing"));
         }
         _ => {}

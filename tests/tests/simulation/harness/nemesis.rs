@@ -203,6 +203,23 @@ impl Faults {
         })
     }
 
+    /// Whether a disk or a link works badly, so that calls and checks succeed by chance.
+    pub(crate) fn has_gray_failure(&self) -> bool {
+        self.0.iter().any(|fault| match fault {
+            Fault::Links(links) => {
+                matches!(links.effect, LinkEffect::Lose(_) | LinkEffect::Throttle(_))
+            }
+            Fault::Disk { fault, .. } => matches!(fault, DiskFault::Slow(_)),
+            _ => false,
+        })
+    }
+
+    pub(crate) fn drop_large_packets(&self) -> bool {
+        self.0.iter().any(|fault| {
+            matches!(fault, Fault::Links(Links { packets: Packets::LargerThan(_), .. }))
+        })
+    }
+
     /// `hosts` are all machines of the run.
     pub(super) fn link_faults(&self, plan: &ClusterPlan, hosts: &[IpAddr]) -> Vec<LinkFault> {
         let mut faults = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::LinkEffect;
 use tokio::time::sleep;
 
@@ -53,9 +54,22 @@ fn a_leader_that_loses_many_packets_is_replaced() {
     };
     for seed in 1..=2 {
         let report = run_plan(Plan::quiet(seed, Feature::Fifo), || (), lose_packets);
-        // The lossy node itself is ready whenever a probe has come through.
-        assert!(report.violations.iter().all(|it| it.starts_with("false readiness")), "{report}");
+        assert!(report.violations.is_empty(), "{report}");
     }
+}
+
+#[test]
+fn calls_fail_quickly_and_no_node_is_ready_while_the_disks_of_a_majority_hang() {
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    plan.cluster.nodes = 4;
+    let hang = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        for node in [leader, leader % 3 + 1] {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::Hanging });
+        }
+    };
+    let report = run_plan(plan, || (), hang);
+    assert!(report.violations.is_empty(), "{report}");
 }
 
 /// The simulation has no TLS, so the distance makes up for the round trips of its handshakes.
