@@ -59,7 +59,7 @@ fn valid_messages() -> Vec<Bytes> {
         Request::Entry { index: 7 },
         Request::FetchSnapshot { node: 2 },
         Request::ClaimLeadership { node: 2 },
-        Request::Health { node: 2, disk: crate::DiskHealth::Slow },
+        Request::Health { node: 2, disk: crate::DiskHealth::Slow, is_failing_leader: false },
         Request::Clock(crate::cluster_clock::ClockReport { time_ms: 9, ..Default::default() }),
     ];
     let mut messages: Vec<Bytes> =

@@ -116,6 +116,8 @@ pub(crate) enum Request {
     Health {
         node: u64,
         disk: DiskHealth,
+        /// The sender leads, and cannot serve calls. Its heartbeats do not show that.
+        is_failing_leader: bool,
     },
     /// Reports the sender's clock. The response is the [`ClockReport`] of the receiver.
     Clock(ClockReport),
@@ -271,10 +273,11 @@ impl Request {
                 out.u8(kind::CLAIM_LEADERSHIP);
                 out.u64(*node);
             }
-            Self::Health { node, disk } => {
+            Self::Health { node, disk, is_failing_leader } => {
                 out.u8(kind::HEALTH);
                 out.u64(*node);
                 disk.encode(out);
+                out.bool(*is_failing_leader);
             }
             Self::Clock(report) => {
                 out.u8(kind::CLOCK);
@@ -355,9 +358,11 @@ impl Request {
             kind::FETCH_SNAPSHOT => Self::FetchSnapshot { node: input.u64()? },
             kind::CLAIM_LEADERSHIP => Self::ClaimLeadership { node: input.u64()? },
             kind::CLOCK => Self::Clock(ClockReport::from_bytes(&input.bytes()?)?),
-            kind::HEALTH => {
-                Self::Health { node: input.u64()?, disk: DiskHealth::decode(&mut input)? }
-            }
+            kind::HEALTH => Self::Health {
+                node: input.u64()?,
+                disk: DiskHealth::decode(&mut input)?,
+                is_failing_leader: input.bool()?,
+            },
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
         input.end()?;
@@ -629,8 +634,8 @@ mod tests {
             request_row(&Request::FetchSnapshot { node: 8 }, &format!("0f {EIGHT}")),
             request_row(&Request::ClaimLeadership { node: 8 }, &format!("10 {EIGHT}")),
             request_row(
-                &Request::Health { node: 8, disk: DiskHealth::Hanging },
-                &format!("11 {EIGHT} 03"),
+                &Request::Health { node: 8, disk: DiskHealth::Hanging, is_failing_leader: true },
+                &format!("11 {EIGHT} 03 01"),
             ),
             request_row(
                 &Request::Clock(ClockReport { time_ms: 8, epoch: 9, ..ClockReport::default() }),

@@ -89,6 +89,8 @@ struct Findings {
     served_up_to: u64,
     /// The present term, and since when it is known.
     term: Stall,
+    /// The last leader that has reported that it cannot serve calls, and when.
+    failing_leader: Option<(u64, Instant)>,
     has_healthier_peer: bool,
 }
 
@@ -126,6 +128,13 @@ impl HealthState {
     /// Whether this replica has had no working leader for longer than an election takes.
     pub(super) fn is_unavailable(&self) -> bool {
         self.findings.lock().unserved.duration() >= self.timers.unavailable_after()
+    }
+
+    /// A leader that cannot serve calls repeats its report at each tick.
+    fn is_failing(&self, leader: u64) -> bool {
+        let report = self.findings.lock().failing_leader;
+        report
+            .is_some_and(|(node, at)| node == leader && at.elapsed() < 2 * self.timers.slow_after())
     }
 
     /// Whether a replica with the entries up to `index` lacks one that was committed seconds ago.
@@ -216,8 +225,16 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Records the health of the member `node`, and returns that of this replica.
-    pub(super) fn exchange_health(&self, node: u64, disk: DiskHealth) -> PeerHealth {
+    pub(super) fn exchange_health(
+        &self,
+        node: u64,
+        disk: DiskHealth,
+        is_failing_leader: bool,
+    ) -> PeerHealth {
         let status = self.status();
+        if is_failing_leader {
+            self.0.health.findings.lock().failing_leader = Some((node, Instant::now()));
+        }
         if disk == DiskHealth::Healthy {
             self.0.health.sick_peers.lock().remove(&node);
         } else if status.members.iter().any(|(member, _, _)| *member == node) {
@@ -284,9 +301,17 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     state.sick_peers.lock().retain(|_, (_, at)| at.elapsed() < state.timers.hanging_after());
     let own = state.own();
     let is_leader_unreachable = status.voters.contains(&shard.0.node) && cannot_reach_leader(shard);
+    let is_failing_leader = status.role == Role::Leader && !has_working_leader;
     let is_in_trouble = is_active
-        && (own != DiskHealth::Healthy || status.health.is_cut_off || is_leader_unreachable);
-    let peers = if is_in_trouble { query_voters(shard, &status, own).await } else { Vec::new() };
+        && (own != DiskHealth::Healthy
+            || status.health.is_cut_off
+            || is_leader_unreachable
+            || is_failing_leader);
+    let peers = if is_in_trouble {
+        query_voters(shard, &status, own, is_failing_leader).await
+    } else {
+        Vec::new()
+    };
     let majority = status.voters.len() / 2 + 1;
     let has_stable_link = |peer: u64| {
         let mut members = status.members.iter();
@@ -337,17 +362,13 @@ fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) ->
                 && shard.0.clock.is_running()
                 && shard.0.leadership.has_lease(&shard.0.raft)
         }
-        Some(leader) => !shard.0.transport.is_link_broken(&leader.address),
+        Some(leader) => {
+            !shard.0.transport.is_link_broken(&leader.address)
+                && !shard.0.health.is_failing(leader.node)
+        }
         None => false,
     };
-    // Heartbeats need no disk.
-    let is_hanging = |node: &&u64| {
-        let state = &shard.0.health;
-        DiskHealth::Hanging
-            == if **node == shard.0.node { state.own() } else { state.of_peer(**node) }
-    };
-    let can_write = 2 * status.voters.iter().filter(is_hanging).count() < status.voters.len();
-    is_working && can_write && !status.health.is_cut_off && status.halted.is_none()
+    is_working && !status.health.is_cut_off && status.halted.is_none()
 }
 
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
@@ -399,13 +420,14 @@ async fn query_voters<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
     disk: DiskHealth,
+    is_failing_leader: bool,
 ) -> Vec<(u64, PeerHealth)> {
     let (node, time_limit) = (shard.0.node, shard.0.health.timers.response_timeout());
     let others = status.members.iter().filter(|(id, _, _)| *id != node);
     let queries =
         others.filter(|(id, _, _)| status.voters.contains(id)).map(|(id, address, _)| async move {
             shard.0.transport.register_peer(*id, address);
-            let request = Request::Health { node, disk };
+            let request = Request::Health { node, disk, is_failing_leader };
             let body = shard.call_peer(ConnectionClass::Control, address, request, time_limit);
             Some((*id, PeerHealth::from_bytes(&body.await.ok()?).ok()?))
         });

@@ -99,7 +99,9 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(propose_response(&self.shard, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
-            Request::Health { node, disk } => Ok(self.shard.exchange_health(node, disk).to_bytes()),
+            Request::Health { node, disk, is_failing_leader } => {
+                Ok(self.shard.exchange_health(node, disk, is_failing_leader).to_bytes())
+            }
             Request::Clock(report) => {
                 let clock = self.shard.0.clock.cluster_clock();
                 clock.observe(report);

@@ -167,9 +167,12 @@ fn must_serve(cluster: &Cluster, connectivity: &Connectivity, node: u64, unit: u
 fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResult) {
     let NodeResult { node, failures, readiness } = result;
     let world = &cluster.world;
+    let is_gray = cluster.faults().has_gray_failure();
     for (unit, failures) in failures {
+        // A lossy link can change its route at any time, which ends the calls in flight.
+        let is_chance = is_gray && failures.len() < ROUNDS;
         match failures.first() {
-            Some(failure) if must_serve(cluster, connectivity, *node, *unit) => {
+            Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
             }
             Some(Failure::TooSlow(call)) => {
@@ -191,7 +194,7 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
         Some(reason) if must_be_ready => {
             world.report(format!("unready: node {node} says: {reason}"));
         }
-        None if readiness.len() == 2 && serves_nothing && !cluster.faults().has_gray_failure() => {
+        None if readiness.len() == 2 && serves_nothing && !is_gray => {
             world.report(format!("false readiness: node {node} is ready, and serves nothing"));
         }
         _ => {}
