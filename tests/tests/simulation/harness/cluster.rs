@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::admin::{self, ClusterStatus};
 use super::http_client::check_ready;
-use super::nemesis::{Fault, Faults};
+use super::nemesis::{Fault, Faults, Links};
 use super::node::{Node, Stop};
 use super::plan::ClusterPlan;
 use super::server::{CLIENT_HOST, Server};
@@ -123,6 +123,17 @@ impl Cluster {
     pub(super) fn heal_one(&self) {
         let healed = self.faults.borrow_mut().remove_random();
         self.world.log(format!("heal in {:?}: {healed:?}", self.plan.server));
+        self.apply_faults();
+    }
+
+    /// Slows the links to a node for some time. The data of a run is so small that copying it would
+    /// otherwise take no time.
+    pub(super) async fn throttle(&self, node: u64, duration: Duration) {
+        let others = self.plan.node_ids().filter(|other| *other != node).collect();
+        self.inject(Fault::Links(Links::throttled(others, vec![node])));
+        sleep(duration).await;
+        self.world.log(format!("end the throttling of node {node}"));
+        self.faults.borrow_mut().remove_throttles_of(node);
         self.apply_faults();
     }
 

@@ -143,6 +143,10 @@ fn check_honesty(cluster: &Cluster, result: &NodeResult, reasons: &[String]) {
     {
         let mut subjects = vec![format!("node {node} "), format!("node {node}:")];
         subjects.extend(cluster.plan.shards_of(*unit).map(|shard| format!("shard {shard}:")));
+        // A shard that commits now and then has no problem of its own, and the cause is another node.
+        if cluster.faults().has_gray_failure() {
+            subjects.push("node ".to_owned());
+        }
         if !reasons.iter().any(|reason| subjects.iter().any(|it| reason.contains(it))) {
             cluster.world.report(format!(
                 "false health: node {node} does not serve unit {unit}: {:?}; health says {reasons:?}",

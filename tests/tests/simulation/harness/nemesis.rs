@@ -194,15 +194,6 @@ impl Faults {
         self.links(first, second).chain(self.links(second, first)).next().is_none()
     }
 
-    /// Whether data takes long to reach the node's disk.
-    pub(super) fn is_slow(&self, node: u64) -> bool {
-        self.0.iter().any(|fault| match fault {
-            Fault::Links(Links { to, effect: LinkEffect::Throttle(_), .. }) => to.contains(&node),
-            Fault::Disk { node: it, fault: DiskFault::Slow(_) } => *it == node,
-            _ => false,
-        })
-    }
-
     /// Whether a disk or a link works badly, so that calls and checks succeed by chance.
     pub(crate) fn has_gray_failure(&self) -> bool {
         self.0.iter().any(|fault| match fault {
@@ -251,6 +242,12 @@ impl Faults {
 
     pub(super) fn push(&mut self, fault: Fault) {
         self.0.push(fault);
+    }
+
+    pub(super) fn remove_throttles_of(&mut self, node: u64) {
+        self.0.retain(|fault| {
+            !matches!(fault, Fault::Links(Links { to, effect: LinkEffect::Throttle(_), .. }) if *to == [node])
+        });
     }
 
     pub(super) fn remove_random(&mut self) -> Fault {

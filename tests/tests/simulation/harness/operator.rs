@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::join;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
 use tercet_admin::placement::{DIRECTORY, MembershipChange, ReplicaMove, ShardMembers};
@@ -20,6 +21,7 @@ use super::server::node_id;
 use super::world::{Phase, pause};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
+const SLOW_COPY_TIME: Duration = Duration::from_secs(2);
 
 /// Starts the changes of the cluster's plan. Returns the tasks that end when they are made.
 pub(crate) fn start(cluster: &Rc<Cluster>) -> Vec<JoinHandle<()>> {
@@ -96,7 +98,7 @@ async fn transfer_leader(cluster: &Cluster) -> Option<()> {
     Some(())
 }
 
-/// Moves a replica of each shard of a unit. A slow node is the most interesting target.
+/// Moves a replica of each shard of a unit. A slow target is the most interesting one.
 async fn move_unit(cluster: &Cluster) -> Option<()> {
     let shards = cluster.plan.shards_of(random_range(1..=cluster.plan.units));
     let status = cluster.status().await;
@@ -105,11 +107,17 @@ async fn move_unit(cluster: &Cluster) -> Option<()> {
     let voters: Vec<u64> = voters.iter().map(|name| node_id(name)).collect();
     let mut others = cluster.members();
     others.retain(|node| !voters.contains(node));
-    let slow = others.iter().find(|node| cluster.faults().is_slow(**node));
-    let to = *slow.filter(|_| random()).or_else(|| others.choose(&mut rand::rng()))?;
+    let to = *others.choose(&mut rand::rng())?;
     let from = *voters.choose(&mut rand::rng())?;
-    for shard in shards {
-        move_replica(cluster, shard, from, to).await;
+    let moves = async {
+        for shard in shards {
+            move_replica(cluster, shard, from, to).await;
+        }
+    };
+    if random() && cluster.world.phase() == Phase::Faults {
+        join(cluster.throttle(to, SLOW_COPY_TIME), moves).await;
+    } else {
+        moves.await;
     }
     Some(())
 }

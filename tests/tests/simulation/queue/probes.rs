@@ -76,7 +76,8 @@ async fn call(
     queue: &str,
     parameters: Value,
 ) -> Result<Value, Failure> {
-    let reply = timeout(CALL_TIMEOUT, sdk.sqs(action, queue, parameters)).await;
+    let wait = Duration::from_secs(parameters["WaitTimeSeconds"].as_u64().unwrap_or(0));
+    let reply = timeout(CALL_TIMEOUT + wait, sdk.sqs(action, queue, parameters)).await;
     let reply = reply.map_err(|_| Failure::TooSlow(action))?;
     let json = reply.json();
     reply.result.map(|_| json).map_err(|error| Failure::Failed(action, error))
