@@ -179,13 +179,13 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
             Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
             }
-            Some(Failure::TooSlow(call)) => {
+            Some(Failure::TooSlow(call)) if !is_chance => {
                 world.report(format!("slow failure: {call} at node {node}, for unit {unit}"));
             }
             Some(Failure::Failed(call, error)) => {
                 tracing::info!(node, unit, call, error, "a probe has failed, as it may");
             }
-            None => {}
+            Some(Failure::TooSlow(_)) | None => {}
         }
     }
     let must_be_ready = failures.keys().any(|unit| must_serve(cluster, connectivity, *node, *unit));

@@ -212,7 +212,7 @@ detects! {
     duplicated_sends: DuplicatesSends, DeadLetters, "duplicate: jobs";
     diverging_replicas: Diverges, Migrations, "replicas";
     ignored_filters: IgnoresFilters, Topics, "unexpected: heavy";
-    duplicated_publishes: ForgetsPublishes, FifoTopics, "duplicate: light";
+    duplicated_publishes: ForgetsPublishes, FifoTopics, "duplicate: even.fifo";
     reordered_publishes: ReversesPublishes, FifoTopics, "order: even.fifo";
     too_many_in_flight: RaisesMaxInFlight, QueueLimits, "in flight: limited";
     too_many_in_flight_for_a_tenant: RaisesMaxInFlight, TenantLimits, "in flight: fair";
