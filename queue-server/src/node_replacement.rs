@@ -64,10 +64,7 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
                 downtimes.insert(*id, now.duration_since(*last_response_at));
             }
         }
-        let has_successor = |node: &u64| {
-            plan_replacement(*node, &responses).0.iter().any(|next| next.add.is_some())
-        };
-        let replaceable = downtimes.iter().filter(|(node, _)| has_successor(node));
+        let replaceable = downtimes.iter().filter(|(node, _)| is_replaceable(**node, &responses));
         node.set_replacement_status(describe_downtimes(replaceable, replace_after));
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
             // One node at a time, because two plans could choose the same standby.
@@ -111,6 +108,11 @@ fn plan_moves(placement: &Placement, failed: &str, live: &BTreeSet<String>) -> V
     let mut moves = placement.evacuate(failed, live);
     moves.retain(|next| next.add.is_none() || !placement.breaks_zones(next));
     moves
+}
+
+/// Whether another node can take a replica of this one.
+fn is_replaceable(failed: u64, responses: &ClusterPlacement) -> bool {
+    plan_replacement(failed, responses).0.iter().any(|next| next.add.is_some())
 }
 
 /// The moves that replace a node, and the present members of the shards.
@@ -194,6 +196,17 @@ mod tests {
 
     /// The downtimes of nodes in seconds, the number of nodes, and the nodes to replace.
     type Row = (&'static [(u64, u64)], usize, &'static [u64]);
+
+    #[test]
+    fn no_replacement_is_announced_without_a_further_node() {
+        let voters = ["1", "2", "3"].map(str::to_owned).into();
+        let members = ShardMembers { leader: "1".to_owned(), voters, learners: BTreeSet::new() };
+        let mut responses = ClusterPlacement { responding: [1, 2].into(), ..Default::default() };
+        responses.queues.shards.insert(1, members);
+        assert!(!is_replaceable(3, &responses));
+        responses.responding.insert(4);
+        assert!(is_replaceable(3, &responses));
+    }
 
     #[test]
     fn a_node_is_replaced_after_the_limit_if_a_majority_is_up() {

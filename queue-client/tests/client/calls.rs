@@ -119,6 +119,23 @@ async fn a_refused_connection_means_not_applied() {
 }
 
 #[tokio::test]
+async fn an_error_names_what_each_node_has_answered() {
+    let (node, mut dead) = (Node::start(), Node::start());
+    dead.kill();
+    for _ in 0..10_000 {
+        node.script(
+            "PurgeQueue",
+            Scripted::Fail(outcome::not_applied("no leader", Hint::default())),
+        );
+    }
+    let client = client(&[&node, &dead]).with_timeout(SHORT_TIMEOUT * 5);
+    let error = with_test_timeout(client.purge_queue("q")).await.expect_err("no node leads");
+    for address in [node.address_text(), dead.address_text()] {
+        assert!(error.to_string().contains(&address), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_leader_that_refuses_connections_means_not_applied() {
     let (node, mut dead) = (Node::start(), Node::start());
     dead.kill();
