@@ -179,7 +179,8 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
             Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
             }
-            Some(Failure::TooSlow(call)) if !is_chance => {
+            // A node retries a receive for 10 s. It is probed only after a send has succeeded.
+            Some(Failure::TooSlow(call)) if !is_gray => {
                 world.report(format!("slow failure: {call} at node {node}, for unit {unit}"));
             }
             Some(Failure::Failed(call, error)) => {
