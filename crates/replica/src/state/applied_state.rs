@@ -399,7 +399,8 @@ impl ApplyProgress {
     /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
     /// damaged, and also if the live bodies are not counted yet or are too many to copy at once.
     pub(crate) fn damaged_purge_index(&self, log: &ShardLog) -> Option<u64> {
-        let damaged = log.damaged()?;
+        // A purge index of 0 means none, so entry 0 goes together with entry 1.
+        let damaged = log.damaged()?.max(1);
         let space = self.metadata.volume.space();
         let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());
         self.rows.live_log_bytes().is_some_and(|live| live <= max_bytes).then_some(damaged)
