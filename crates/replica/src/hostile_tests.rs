@@ -59,7 +59,11 @@ fn valid_messages() -> Vec<Bytes> {
         Request::Entry { index: 7 },
         Request::FetchSnapshot { node: 2 },
         Request::ClaimLeadership { node: 2 },
-        Request::Health { node: 2, disk: crate::DiskHealth::Slow, is_failing_leader: false },
+        Request::Health {
+            node: 2,
+            disk: crate::DiskHealth::Slow,
+            leader: crate::net::LeaderHealth::Working,
+        },
         Request::Clock(crate::cluster_clock::ClockReport { time_ms: 9, ..Default::default() }),
     ];
     let mut messages: Vec<Bytes> =
@@ -68,7 +72,7 @@ fn valid_messages() -> Vec<Bytes> {
         zone: "a".to_owned(),
         is_initialized: true,
         is_voter: true,
-        is_drained: false,
+        declines_leadership: false,
         acknowledged: Some(7),
         max_feature_level: FeatureLevel::LATEST,
         applied: 7,

@@ -116,8 +116,7 @@ pub(crate) enum Request {
     Health {
         node: u64,
         disk: DiskHealth,
-        /// The sender leads, and cannot serve calls. Its heartbeats do not show that.
-        is_failing_leader: bool,
+        leader: LeaderHealth,
     },
     /// Reports the sender's clock. The response is the [`ClockReport`] of the receiver.
     Clock(ClockReport),
@@ -134,8 +133,8 @@ pub(crate) struct Hello {
     pub is_initialized: bool,
     /// The sender of the request is a voter.
     pub is_voter: bool,
-    /// An operator has drained the responding node, so it refuses to become the leader.
-    pub is_drained: bool,
+    /// The responding node must not be made the leader, for example because it is drained.
+    pub declines_leadership: bool,
     /// The highest index that the sender of the request has acknowledged. Only a leader sets it.
     pub acknowledged: Option<u64>,
     /// The highest supported feature level.
@@ -152,11 +151,28 @@ impl Tagged for Hello {
     const IGNORES_UNKNOWN_FIELDS: bool = true;
 }
 
+/// What a leader reports about itself, because its heartbeats do not show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderHealth {
+    /// It serves calls, or the sender does not lead.
+    Working,
+    /// It cannot serve calls at the moment.
+    Failing,
+    /// No majority has answered it in time, for longer than an election takes.
+    CutOff,
+}
+
+tercet_machine::layout!(enum LeaderHealth {
+    0 => Working,
+    1 => Failing,
+    2 => CutOff,
+});
+
 /// The response to [`Request::Health`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct PeerHealth {
     pub disk: DiskHealth,
-    pub is_drained: bool,
+    pub declines_leadership: bool,
     pub is_halted: bool,
     pub term: u64,
     /// The leader, if the responding node is in contact with it.
@@ -273,11 +289,11 @@ impl Request {
                 out.u8(kind::CLAIM_LEADERSHIP);
                 out.u64(*node);
             }
-            Self::Health { node, disk, is_failing_leader } => {
+            Self::Health { node, disk, leader } => {
                 out.u8(kind::HEALTH);
                 out.u64(*node);
                 disk.encode(out);
-                out.bool(*is_failing_leader);
+                leader.encode(out);
             }
             Self::Clock(report) => {
                 out.u8(kind::CLOCK);
@@ -361,7 +377,7 @@ impl Request {
             kind::HEALTH => Self::Health {
                 node: input.u64()?,
                 disk: DiskHealth::decode(&mut input)?,
-                is_failing_leader: input.bool()?,
+                leader: LeaderHealth::decode(&mut input)?,
             },
             tag => return Err(DecodeError::Unknown { what: "protocol message", tag }),
         };
@@ -634,7 +650,11 @@ mod tests {
             request_row(&Request::FetchSnapshot { node: 8 }, &format!("0f {EIGHT}")),
             request_row(&Request::ClaimLeadership { node: 8 }, &format!("10 {EIGHT}")),
             request_row(
-                &Request::Health { node: 8, disk: DiskHealth::Hanging, is_failing_leader: true },
+                &Request::Health {
+                    node: 8,
+                    disk: DiskHealth::Hanging,
+                    leader: LeaderHealth::Failing,
+                },
                 &format!("11 {EIGHT} 03 01"),
             ),
             request_row(
@@ -684,7 +704,7 @@ mod tests {
         let hello = Hello {
             is_initialized: true,
             is_voter: false,
-            is_drained: false,
+            declines_leadership: false,
             acknowledged: None,
             max_feature_level: FeatureLevel(2),
             applied: 9,
@@ -699,7 +719,7 @@ mod tests {
         };
         let health = PeerHealth {
             disk: DiskHealth::NearlyFull,
-            is_drained: true,
+            declines_leadership: true,
             is_halted: false,
             term: 8,
             leader: Some(9),

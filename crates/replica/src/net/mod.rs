@@ -35,8 +35,8 @@ pub(crate) use link::Links;
 pub(crate) use link_monitor::monitor_links;
 pub(crate) use membership_info::MembershipInfo;
 pub(crate) use message::{
-    AppendResult, Hello, PeerHealth, ProposeResponse, Request, read_response, write_append_result,
-    write_install_response, write_vote_response,
+    AppendResult, Hello, LeaderHealth, PeerHealth, ProposeResponse, Request, read_response,
+    write_append_result, write_install_response, write_vote_response,
 };
 pub(crate) use peer::Peers;
 pub(crate) use peer_identity::PeerIdentity;

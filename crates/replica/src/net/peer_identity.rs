@@ -93,7 +93,11 @@ mod tests {
             Request::Append(append),
             Request::SnapshotInstall { id: 1, vote, meta: SnapshotMeta::default() },
             Request::Hello { node: 2 },
-            Request::Health { node: 2, disk: crate::DiskHealth::Slow, is_failing_leader: false },
+            Request::Health {
+                node: 2,
+                disk: crate::DiskHealth::Slow,
+                leader: crate::net::LeaderHealth::Working,
+            },
             Request::FetchSnapshot { node: 2 },
             Request::ClaimLeadership { node: 2 },
         ];

@@ -71,7 +71,8 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Whether this node knows a leader on another node. If it knows none, its own replica says why
     /// a request cannot run.
-    fn is_led_elsewhere(&self) -> bool {
+    #[must_use]
+    pub fn is_led_elsewhere(&self) -> bool {
         self.leader().is_some_and(|leader| leader.node != self.0.node)
     }
 

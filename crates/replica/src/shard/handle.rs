@@ -461,6 +461,12 @@ impl<M: Machine> RaftGroup<M> {
         self.0.leadership.is_read_only()
     }
 
+    /// While `declines`, no leader chooses this replica as its successor. The replica still
+    /// campaigns, because it may be the only one that can win.
+    pub fn decline_leadership(&self, declines: bool) {
+        self.0.leadership.set_unusable(declines);
+    }
+
     /// Watches the last applied index. A receiver does not see every value.
     #[must_use]
     pub fn applied_index(&self) -> watch::Receiver<u64> {

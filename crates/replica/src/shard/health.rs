@@ -14,7 +14,8 @@
 //! heartbeats may still reach some voters, and would keep them from electing another. So it falls
 //! silent. If instead a majority cannot reach the leader, as behind a firewall, they cannot even tell
 //! it so. They *shun* it: they ignore its heartbeats and entries, and then elect another. They do the same
-//! if their links to it are unstable, and those between them are not.
+//! if their links to it are unstable, and those between them are not, or if it reports that their
+//! answers do not reach it in time.
 //!
 //! Invariant: nothing here waits for the disk. Raft itself may: it then sends no heartbeats, and
 //! the followers elect another leader.
@@ -37,7 +38,7 @@ use super::membership::check_caught_up;
 use super::status::{Role, ShardStatus};
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::DiskMonitor;
-use crate::net::{ConnectionClass, PeerHealth, Request};
+use crate::net::{ConnectionClass, LeaderHealth, PeerHealth, Request};
 use crate::timers::RaftTimers;
 
 /// A sick replica campaigns after all if the shard has had no leader for this multiple of the time
@@ -89,9 +90,16 @@ struct Findings {
     served_up_to: u64,
     /// The present term, and since when it is known.
     term: Stall,
-    /// The last leader that has reported that it cannot serve calls, and when.
-    failing_leader: Option<(u64, Instant)>,
+    /// The last report of a leader that cannot serve calls.
+    leader_report: Option<LeaderReport>,
     has_healthier_peer: bool,
+}
+
+#[derive(Clone, Copy)]
+struct LeaderReport {
+    node: u64,
+    health: LeaderHealth,
+    received_at: Instant,
 }
 
 /// A number that has not changed during a wait, such as the applied index, and since when.
@@ -130,11 +138,12 @@ impl HealthState {
         self.findings.lock().unserved.duration() >= self.timers.unavailable_after()
     }
 
-    /// A leader that cannot serve calls repeats its report at each tick.
-    fn is_failing(&self, leader: u64) -> bool {
-        let report = self.findings.lock().failing_leader;
-        report
-            .is_some_and(|(node, at)| node == leader && at.elapsed() < 2 * self.timers.slow_after())
+    /// What a leader has reported. If it cannot serve calls, it repeats that at each tick.
+    fn of_leader(&self, node: u64) -> LeaderHealth {
+        let report = self.findings.lock().leader_report;
+        let max_age = 2 * self.timers.slow_after();
+        let current = report.filter(|it| it.node == node && it.received_at.elapsed() < max_age);
+        current.map_or(LeaderHealth::Working, |report| report.health)
     }
 
     /// Whether a replica with the entries up to `index` lacks one that was committed seconds ago.
@@ -164,6 +173,12 @@ impl HealthState {
 }
 
 impl<M: Machine> RaftGroup<M> {
+    /// How long calls for the shard have been unable to succeed on this node. Zero while they can.
+    #[must_use]
+    pub fn unavailable_for(&self) -> Duration {
+        self.0.health.findings.lock().unserved.duration()
+    }
+
     /// Fails if the shard must take no new data, because a full disk would stop a node that the
     /// shard needs: the disk of the leader is nearly full, or no majority of the voters has room.
     /// Commands that free space should still be proposed.
@@ -229,11 +244,12 @@ impl<M: Machine> RaftGroup<M> {
         &self,
         node: u64,
         disk: DiskHealth,
-        is_failing_leader: bool,
+        leader: LeaderHealth,
     ) -> PeerHealth {
         let status = self.status();
-        if is_failing_leader {
-            self.0.health.findings.lock().failing_leader = Some((node, Instant::now()));
+        if leader != LeaderHealth::Working {
+            let report = LeaderReport { node, health: leader, received_at: Instant::now() };
+            self.0.health.findings.lock().leader_report = Some(report);
         }
         if disk == DiskHealth::Healthy {
             self.0.health.sick_peers.lock().remove(&node);
@@ -245,7 +261,7 @@ impl<M: Machine> RaftGroup<M> {
                 Role::Stopped => DiskHealth::Hanging,
                 _ => self.0.health.pessimistic(),
             },
-            is_drained: self.0.leadership.is_drained(),
+            declines_leadership: self.0.leadership.declines_leadership(),
             is_halted: status.halted.is_some(),
             term: status.term,
             leader: status.leader.filter(|_| !status.health.is_cut_off),
@@ -301,14 +317,20 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     state.sick_peers.lock().retain(|_, (_, at)| at.elapsed() < state.timers.hanging_after());
     let own = state.own();
     let is_leader_unreachable = status.voters.contains(&shard.0.node) && cannot_reach_leader(shard);
-    let is_failing_leader = status.role == Role::Leader && !has_working_leader;
+    let leader_health = if status.role != Role::Leader || has_working_leader {
+        LeaderHealth::Working
+    } else if status.health.is_cut_off && state.is_unavailable() {
+        LeaderHealth::CutOff
+    } else {
+        LeaderHealth::Failing
+    };
     let is_in_trouble = is_active
         && (own != DiskHealth::Healthy
             || status.health.is_cut_off
             || is_leader_unreachable
-            || is_failing_leader);
+            || leader_health != LeaderHealth::Working);
     let peers = if is_in_trouble {
-        query_voters(shard, &status, own, is_failing_leader).await
+        query_voters(shard, &status, own, leader_health).await
     } else {
         Vec::new()
     };
@@ -341,7 +363,9 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
     let newer_leader = newer_leader(shard.0.node, &status, &peers);
     shard.0.leadership.set_reported_leader(newer_leader.filter(|_| own != DiskHealth::Healthy));
 
-    healthier.retain(|(_, peer)| !peer.is_drained && (!peer.is_halted || status.halted.is_some()));
+    healthier.retain(|(_, peer)| {
+        !peer.declines_leadership && (!peer.is_halted || status.halted.is_some())
+    });
     let steps_aside = is_majority_healthier && !healthier.is_empty() && !is_needed;
     if shard.0.leadership.set_stepped_aside(steps_aside) {
         shard.0.leadership.update_elections(&shard.0.raft);
@@ -364,19 +388,25 @@ fn has_working_leader<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus) ->
         }
         Some(leader) => {
             !shard.0.transport.is_link_broken(&leader.address)
-                && !shard.0.health.is_failing(leader.node)
+                && shard.0.health.of_leader(leader.node) == LeaderHealth::Working
         }
         None => false,
     };
     is_working && !status.health.is_cut_off && status.halted.is_none()
 }
 
+/// Whether the answers of this follower do not reach the leader in time, for another reason than its
+/// own disk.
 fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
-    let transport = &shard.0.transport;
-    shard.leader().is_some_and(|Leader { node, address }| {
-        node != shard.0.node
-            && (transport.is_link_broken(&address) || transport.is_link_unstable(&address))
-    })
+    let Some(Leader { node, address }) = shard.leader().filter(|it| it.node != shard.0.node) else {
+        return false;
+    };
+    let state = &shard.0.health;
+    let is_too_far =
+        state.of_leader(node) == LeaderHealth::CutOff && state.pessimistic() == DiskHealth::Healthy;
+    is_too_far
+        || shard.0.transport.is_link_broken(&address)
+        || shard.0.transport.is_link_unstable(&address)
 }
 
 /// Whether this node leads, makes no progress, and has no route to a majority.
@@ -420,14 +450,14 @@ async fn query_voters<M: Machine>(
     shard: &RaftGroup<M>,
     status: &ShardStatus,
     disk: DiskHealth,
-    is_failing_leader: bool,
+    leader: LeaderHealth,
 ) -> Vec<(u64, PeerHealth)> {
     let (node, time_limit) = (shard.0.node, shard.0.health.timers.response_timeout());
     let others = status.members.iter().filter(|(id, _, _)| *id != node);
     let queries =
         others.filter(|(id, _, _)| status.voters.contains(id)).map(|(id, address, _)| async move {
             shard.0.transport.register_peer(*id, address);
-            let request = Request::Health { node, disk, is_failing_leader };
+            let request = Request::Health { node, disk, leader };
             let body = shard.call_peer(ConnectionClass::Control, address, request, time_limit);
             Some((*id, PeerHealth::from_bytes(&body.await.ok()?).ok()?))
         });

@@ -54,6 +54,8 @@ pub(super) struct Leadership {
     refresh: Notify,
     /// An operator has drained this node, so it must not become the leader.
     is_drained: AtomicBool,
+    /// The server cannot use this replica as a leader, and would give the leadership away.
+    is_unusable: AtomicBool,
     /// This replica is sick, and leaves the leadership to healthier ones (see `health`).
     has_stepped_aside: AtomicBool,
     /// The leader that peers report while this replica's Raft cannot store the new term.
@@ -87,6 +89,7 @@ impl Leadership {
             reported_membership: parking_lot::RwLock::default(),
             refresh: Notify::new(),
             is_drained: AtomicBool::new(false),
+            is_unusable: AtomicBool::new(false),
             has_stepped_aside: AtomicBool::new(false),
             reported_leader: watch::Sender::new(None),
             is_read_only: AtomicBool::new(false),
@@ -167,6 +170,15 @@ impl Leadership {
 
     pub(super) fn set_drained(&self, is_drained: bool) {
         self.is_drained.store(is_drained, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_unusable(&self, is_unusable: bool) {
+        self.is_unusable.store(is_unusable, Ordering::Relaxed);
+    }
+
+    /// Whether a leader that looks for a successor should pass this replica over.
+    pub(super) fn declines_leadership(&self) -> bool {
+        self.is_drained() || self.is_unusable.load(Ordering::Relaxed)
     }
 
     /// Returns whether the value has changed.

@@ -409,7 +409,7 @@ pub(super) fn is_sending_snapshot<M: Machine>(shard: &RaftGroup<M>, purged: u64)
     member_progress(shard).is_ok_and(|progress| progress.has_member_behind(purged))
 }
 
-/// The default target of a leader transfer: the first successor that answers and is not drained.
+/// The default target of a leader transfer: the first successor that answers and does not decline.
 /// Sick ones come last. Returns `None` if there is none, or if this node does not lead.
 pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u64> {
     let progress = member_progress(shard).ok()?;
@@ -417,7 +417,7 @@ pub(super) async fn best_successor<M: Machine>(shard: &RaftGroup<M>) -> Option<u
     successors.sort_by_cached_key(|node| shard.0.health.of_peer(*node));
     for node in successors {
         let address = progress.addresses.get(&node)?;
-        if hello_at(shard, address).await.is_some_and(|hello| !hello.is_drained) {
+        if hello_at(shard, address).await.is_some_and(|hello| !hello.declines_leadership) {
             return Some(node);
         }
     }

@@ -99,8 +99,8 @@ impl<M: Machine> RpcHandler<M> {
                 Ok(propose_response(&self.shard, answer).to_bytes())
             }
             Request::Hello { node } => Ok(self.hello(node).to_bytes()),
-            Request::Health { node, disk, is_failing_leader } => {
-                Ok(self.shard.exchange_health(node, disk, is_failing_leader).to_bytes())
+            Request::Health { node, disk, leader } => {
+                Ok(self.shard.exchange_health(node, disk, leader).to_bytes())
             }
             Request::Clock(report) => {
                 let clock = self.shard.0.clock.cluster_clock();
@@ -266,7 +266,7 @@ impl<M: Machine> RpcHandler<M> {
                 || self.shard.is_non_member()
                 || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
-            is_drained: self.shard.0.leadership.is_drained(),
+            declines_leadership: self.shard.0.leadership.declines_leadership(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.feature_level,
             cluster_epoch: self.shard.0.state.metadata.epoch_guard.own(),
