@@ -35,8 +35,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::{Failure, after_commit};
 use crate::limits::{
-    ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, STALLED_AFTER,
-    TIME_REFRESH_EVERY, TIME_REFRESH_TIMEOUT,
+    ATTEMPT_TIMEOUT, COMMAND_RETRY_DELAY, OUTBOX_POLL, READ_TIMEOUT, SET_LEADER_TIMEOUT,
+    STALLED_AFTER, TIME_REFRESH_EVERY, TIME_REFRESH_TIMEOUT,
 };
 use crate::retry_budget::RetryBudget;
 
@@ -149,8 +149,8 @@ impl<M: AppMachine> Shard<M> {
         }
     }
 
-    /// Proposes a command to the leader, and retries it until there is a reply or `timeout` has
-    /// passed. A refusal by the state machine is part of the reply, not an error. An oversized
+    /// Proposes a command to the leader, and retries it until there is a reply, `timeout` has
+    /// passed, or the shard has been down for longer than an election takes. A refusal by the state machine is part of the reply, not an error. An oversized
     /// command is refused with an error, and never reaches the log.
     pub(crate) async fn propose(
         &self,
@@ -196,7 +196,8 @@ impl<M: AppMachine> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            if time_left <= COMMAND_RETRY_DELAY {
+            if time_left <= COMMAND_RETRY_DELAY || self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
+            {
                 return Err(if may_have_happened { after_commit(failure) } else { failure });
             }
             sleep(COMMAND_RETRY_DELAY).await;

@@ -294,7 +294,7 @@ impl ForwardedRequests {
     pub(super) async fn run(&self, sets: &Sets, message: Bytes) -> Option<Bytes> {
         let forwarded = ForwardedRequest::decode(message).ok()?;
         let _in_flight = self.shutdown.track();
-        sets.local(forwarded.set)?;
+        sets.led_here(forwarded.set)?;
         let request = Request::builder().method(forwarded.method.as_str()).uri(forwarded.uri);
         let mut request = request.body(Body::from(forwarded.body)).ok()?;
         *request.headers_mut() = decode_headers(forwarded.headers);

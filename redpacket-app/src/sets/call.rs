@@ -140,7 +140,7 @@ impl Sets {
     pub(crate) async fn answer(&self, body: Bytes) -> Bytes {
         let result = match CallEnvelope::decode(body) {
             Ok(CallEnvelope { set, number, body, traceparent }) => {
-                let Some(set) = self.local(set) else { return Bytes::new() };
+                let Some(set) = self.led_here(set) else { return Bytes::new() };
                 let span = tercet_proto::remote_span!(traceparent.as_deref(), "set.call");
                 call_table::run(&set, number, body).instrument(span).await
             }

@@ -64,7 +64,9 @@ impl Host {
                 if served.contains(&set) {
                     continue;
                 }
-                if let Some(shards) = self.voting_shards(&app, set) {
+                let shards = self.voting_shards(&app, set);
+                self.decline_leadership(set, shards.is_none());
+                if let Some(shards) = shards {
                     served.insert(set);
                     tasks.push(serve(&app, shards, encode, stop.clone()));
                 } else {
@@ -98,6 +100,16 @@ impl Host {
             packets: Arc::new(Shard::new(packets, app.replica.recent_fsyncs())),
             sets: Arc::clone(&app.sets),
         })
+    }
+
+    /// A leader that hands over to a node with half a set may get the leadership back at once.
+    fn decline_leadership(&self, set: SetId, declines: bool) {
+        if let Some(ledger) = self.ledgers.borrow().get(&set.ledger_shard()) {
+            ledger.decline_leadership(declines);
+        }
+        if let Some(packets) = self.packets.borrow().get(&set.packet_shard()) {
+            packets.decline_leadership(declines);
+        }
     }
 
     /// Requests and workers follow the leaders, so a node with half a set must not lead. A move that

@@ -112,6 +112,12 @@ impl Sets {
         self.local.read().get(&set).cloned()
     }
 
+    /// The set for a message that another node has sent to its leader. A former leader refuses such
+    /// a message, because the sender would otherwise never look for the new one.
+    pub(crate) fn led_here(&self, set: SetId) -> Option<Arc<Set>> {
+        self.local(set).filter(|set| !set.shards.packets.raft.is_led_elsewhere())
+    }
+
     /// The set that serves a request. Call this before the request changes anything. Refuses:
     /// `SetUnknown`. Errors: `Elsewhere`, after which the request starts anew on another node.
     pub(crate) async fn home(&self, set: SetId) -> Result<Arc<Set>, Failure> {
@@ -136,7 +142,7 @@ impl Sets {
     }
 
     /// Sends a message to a node that serves `set`, and waits through a change of leader. A node
-    /// that does not serve the set replies with no bytes.
+    /// that does not lead the set replies with no bytes.
     pub(crate) async fn forward(
         &self,
         set: SetId,
@@ -175,7 +181,7 @@ impl LeaderRequest for SetRequest<'_> {
 
     fn decode_response(&self, leader: &Leader, reply: Bytes) -> Result<Forwarded, Failure> {
         if reply.is_empty() {
-            return Err(Failure::NotApplied(format!("set {} is moving to other nodes", self.set)));
+            return Err(Failure::NotApplied(format!("set {} is changing its leader", self.set)));
         }
         Ok(Forwarded { node: leader.clone(), reply, is_repeat: false })
     }
@@ -185,7 +191,7 @@ impl LeaderRequest for SetRequest<'_> {
         if reason.is_lost() { Failure::Unknown(text) } else { Failure::NotApplied(text) }
     }
 
-    /// The only error in a response says that the node does not serve the set.
+    /// The only error in a response says that the node does not lead the set.
     fn classify(_: &Failure) -> ErrorClass {
         ErrorClass::NotLeader
     }
