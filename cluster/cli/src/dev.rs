@@ -73,12 +73,7 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
             }
             let cluster = local::up(&directory, &layout).await?;
             output.list(&node_records(&directory, &cluster));
-            if ClusterView::fetch(&cluster).await.asks_to_accept_time(false) {
-                output::note(
-                    "after this long stop, old messages do not expire and overdue schedules are \
-                     stopped; to end that, run: tercet cluster accept-time",
-                );
-            }
+            ClusterView::fetch(&cluster).await.problems_of_time(false).for_each(output::note);
         }
         DevCommand::Kill { target, signal } => {
             let node = local::kill(&ClusterDir::open(&path)?, &target, signal).await?;

@@ -74,10 +74,11 @@ impl ClusterView {
         self.health.is_healthy()
     }
 
-    /// Whether health asks for `tercet cluster accept-time`, for the app's nodes or for the others.
-    pub(crate) fn asks_to_accept_time(&self, is_app: bool) -> bool {
+    /// The problems that `tercet cluster accept-time` ends, on the app's nodes or on the others.
+    pub(crate) fn problems_of_time(&self, is_app: bool) -> impl Iterator<Item = &str> {
         let command = if is_app { "accept-time --app" } else { "accept-time" };
-        self.health.reasons.iter().any(|reason| reason.ends_with(command))
+        let reasons = self.health.reasons.iter().map(String::as_str);
+        reasons.filter(move |reason| reason.ends_with(command))
     }
 
     /// The health in one word, its reasons, and warnings.

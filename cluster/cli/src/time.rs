@@ -43,7 +43,7 @@ pub(crate) async fn accept_time(
     let AcceptTimeReply { former_ms, time_ms } =
         reply.map_err(|status| Error::call::<&str>("accept the time")(status.message()))?;
     let began = Instant::now();
-    while ClusterView::fetch(&cluster).await.asks_to_accept_time(is_app) {
+    while ClusterView::fetch(&cluster).await.problems_of_time(is_app).next().is_some() {
         if began.elapsed() > FOLLOW_TIMEOUT {
             output::note("some node or shard has another time still; see: tercet cluster health");
             break;
