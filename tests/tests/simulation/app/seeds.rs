@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
+use tercet_admin::placement::MembershipChange;
+use tercet_proto::admin::v1::TransferLeaderRequest;
+use tercet_replica::simulation::DiskFault;
+use tokio::time::sleep;
+
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, inject_faults};
+use crate::harness::operator::change_members;
 use crate::harness::seeds::{assert_repeatable, check_seeds};
 use crate::harness::server::node_id;
 use crate::harness::world::Report;
@@ -38,4 +44,50 @@ fn the_other_sets_are_ready_and_serve_when_the_machines_of_one_fall_silent() {
     plan.app.nodes = 7;
     let report = run_plan(plan, || (), unplug_set);
     assert!(report.violations.is_empty(), "{report}");
+}
+
+/// The node that has no replica of a shard, in a cluster of four.
+async fn outsider(cluster: &Cluster, shard: u32) -> u64 {
+    let status = cluster.status().await;
+    let members: Vec<u64> = status.replicas(shard).map(|(node, _)| node).collect();
+    cluster.plan.node_ids().find(|node| !members.contains(node)).expect("a fourth node")
+}
+
+fn plan_with_four_nodes(seed: u64) -> Plan {
+    let mut plan = Plan::quiet(seed);
+    plan.app.nodes = 4;
+    plan
+}
+
+#[test]
+fn a_node_with_half_a_set_is_not_made_its_leader() {
+    let move_half_a_set = async |cluster: &Cluster| {
+        let name = cluster.plan.server.name(outsider(cluster, 1).await);
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        for change in [MembershipChange::Add(&name), MembershipChange::Promote(&name)] {
+            change_members(cluster, leader, 1, change).await.expect("a change without faults");
+        }
+        for _ in 0..5 {
+            sleep(Duration::from_millis(500)).await;
+            let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+            let request = TransferLeaderRequest { shard: 1, to: String::new() };
+            let reply = cluster.call(leader, &request).await.expect("a transfer without faults");
+            assert_ne!(reply.leader, name);
+        }
+    };
+    let report = run_plan(plan_with_four_nodes(1), || (), move_half_a_set);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn calls_fail_quickly_while_a_majority_restarts_again_and_again() {
+    let fail_two_logs = async |cluster: &Cluster| {
+        for node in [1, 3] {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::FailingLog });
+        }
+    };
+    for seed in 1..=3 {
+        let report = run_plan(plan_with_four_nodes(seed), || (), fail_two_logs);
+        assert!(report.violations.is_empty(), "{report}");
+    }
 }

@@ -57,9 +57,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A node that serves a unit.
+    /// A healthy node that serves a unit.
     pub(crate) fn serving(&self, unit: u32) -> Option<u64> {
-        self.results.iter().find(|it| it.failures[&unit].is_empty()).map(|it| it.node)
+        let mut healthy = self.results.iter().filter(|it| self.connectivity.is_healthy(it.node));
+        healthy.find(|it| it.failures[&unit].is_empty()).map(|it| it.node)
     }
 }
 

@@ -161,7 +161,7 @@ async fn move_replica(cluster: &Cluster, shard: u32, from: u64, to: u64) {
     }
 }
 
-async fn change_members(
+pub(crate) async fn change_members(
     cluster: &Cluster,
     leader: u64,
     shard: u32,

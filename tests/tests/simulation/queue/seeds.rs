@@ -11,6 +11,7 @@ use super::run::run_plan;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links, inject_faults};
 use crate::harness::node::Stop;
+use crate::harness::plan::Change;
 use crate::harness::seeds::{assert_repeatable, check_seeds};
 use crate::harness::world::Report;
 
@@ -82,6 +83,40 @@ fn a_relay_is_found_between_continents() {
         cluster.inject(Fault::Links(Links::cut(vec![leader], vec![leader % 3 + 1])));
     };
     let report = run_plan(plan, || (), cut_link);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn a_leader_whose_relay_is_too_far_for_a_lease_is_replaced() {
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    (plan.cluster.nodes, plan.cluster.replicas) = (5, 5);
+    (plan.cluster.zones, plan.cluster.zone_latency) = (5, Duration::from_millis(100));
+    let leave_one_link = async |cluster: &Cluster| {
+        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
+        let followers: Vec<u64> = cluster.plan.node_ids().filter(|node| *node != leader).collect();
+        cluster.inject(Fault::Down { nodes: vec![followers[1]], stop: Stop::Kill });
+        cluster.inject(Fault::Links(Links::cut(vec![leader], followers[2..].to_vec())));
+    };
+    let report = run_plan(plan, || (), leave_one_link);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn a_damaged_first_entry_is_purged() {
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    plan.cluster.nodes = 4;
+    plan.cluster.changes = vec![Change::NodeAddition];
+    // After a restart the leader reads its log from the disk, for the new node.
+    let damage_entry_0 = async |cluster: &Cluster| {
+        cluster.inject(Fault::Down { nodes: vec![1, 2, 3], stop: Stop::Kill });
+        cluster.heal_all();
+        sleep(Duration::from_millis(300)).await;
+        for node in [1, 2] {
+            cluster.inject(Fault::Disk { node, fault: DiskFault::Corrupt(u64::MAX) });
+        }
+        sleep(Duration::from_secs(5)).await;
+    };
+    let report = run_plan(plan, || (), damage_entry_0);
     assert!(report.violations.is_empty(), "{report}");
 }
 
