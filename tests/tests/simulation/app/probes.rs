@@ -59,11 +59,12 @@ impl Probes {
 
     /// Reports what does not hold under the frozen faults.
     pub(crate) async fn check(&self) {
-        let progress = check_progress(&self.run.app, self).await;
+        let app = &self.run.app;
+        let progress = check_progress(app, self).await;
         let units = self.run.plan.app.units;
         let flows = (1..=units).filter_map(|from| {
             let to = from % units + 1;
-            let nodes = [progress.serving(from)?, progress.serving(to)?];
+            let nodes = [progress.serving(app, from)?, progress.serving(app, to)?];
             let [source, target] = [from, to].map(|unit| set_of(unit).ledger_shard().0);
             progress
                 .connectivity

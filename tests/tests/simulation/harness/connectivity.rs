@@ -39,10 +39,6 @@ impl Connectivity {
         Self { faults, healthy, relays, voters }
     }
 
-    pub(super) fn is_healthy(&self, node: u64) -> bool {
-        self.healthy.contains(&node)
-    }
-
     fn is_linked_to_all(&self, node: u64, others: &Nodes) -> bool {
         others.iter().all(|other| *other == node || self.faults.are_linked(node, *other))
     }
@@ -67,7 +63,7 @@ impl Connectivity {
         let majorities = self.connected_majorities(shard);
         let relays = self.relays.iter().chain([&node]);
         let mut relays = relays.filter(|relay| self.faults.are_linked(node, **relay));
-        self.is_healthy(node)
+        self.healthy.contains(&node)
             && relays.any(|relay| majorities.iter().any(|it| self.is_linked_to_all(*relay, it)))
     }
 

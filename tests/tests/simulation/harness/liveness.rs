@@ -57,10 +57,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A healthy node that serves a unit.
-    pub(crate) fn serving(&self, unit: u32) -> Option<u64> {
-        let mut healthy = self.results.iter().filter(|it| self.connectivity.is_healthy(it.node));
-        healthy.find(|it| it.failures[&unit].is_empty()).map(|it| it.node)
+    /// A node that has to serve a unit, and does. Another one may serve only by chance.
+    pub(crate) fn serving(&self, cluster: &Cluster, unit: u32) -> Option<u64> {
+        let serves = |result: &&NodeResult| {
+            result.failures[&unit].is_empty()
+                && must_serve(cluster, &self.connectivity, result.node, unit)
+        };
+        self.results.iter().find(serves).map(|result| result.node)
     }
 }
 

@@ -150,34 +150,45 @@ impl Probes {
         }
     }
 
+    /// Copies and dead letters must flow between the shards that serve.
     async fn check_flows(&self, run: &Run, progress: &Progress) {
-        if let Some(node) = progress.serving(self.topic_shard) {
+        let mut missing = self.missing_flows(run, progress).await;
+        // A lossy link can change its route at any time, which ends the calls in flight.
+        if !missing.is_empty() && run.cluster.faults().has_gray_failure() {
+            missing = self.missing_flows(run, progress).await;
+        }
+        missing.into_iter().for_each(|violation| run.world.report(violation));
+    }
+
+    async fn missing_flows(&self, run: &Run, progress: &Progress) -> Vec<String> {
+        let cluster = &run.cluster;
+        if let Some(node) = progress.serving(cluster, self.topic_shard) {
             let parameters = [parameter("TopicArn", topic_arn(TOPIC)), parameter("Message", "x")];
             // If this fails, the copies are missed below.
             let _ = timeout(CALL_TIMEOUT, Sdk::of_node(node).sns("Publish", &parameters)).await;
         }
         let nodes_of = |from, to| {
-            let nodes = (progress.serving(from)?, progress.serving(to)?);
+            let nodes = (progress.serving(cluster, from)?, progress.serving(cluster, to)?);
             progress.connectivity.are_joined(from, to).then_some(nodes)
         };
         let checks = self.queues.iter().map(async |(&shard, queues)| {
+            let mut missing = Vec::new();
             let from = self.topic_shard;
             if let Some((_, node)) = nodes_of(from, shard)
                 && let Err(failure) = expect_message(node, &queues.copies).await
             {
-                run.world
-                    .report(format!("no flow: copies from shard {from} to {shard}: {failure:?}"));
+                missing.push(format!("no flow: copies from shard {from} to {shard}: {failure:?}"));
             }
             let to = shard % run.plan.cluster.units + 1;
             if let Some(nodes) = nodes_of(shard, to)
                 && let Err(failure) = self.pass_dead_letter(queues, to, nodes).await
             {
-                run.world.report(format!(
-                    "no flow: dead letters from shard {shard} to {to}: {failure:?}"
-                ));
+                missing
+                    .push(format!("no flow: dead letters from shard {shard} to {to}: {failure:?}"));
             }
+            missing
         });
-        join_all(checks).await;
+        join_all(checks).await.concat()
     }
 
     async fn pass_dead_letter(
