@@ -120,10 +120,12 @@ impl Cluster {
         self.apply_faults();
     }
 
-    pub(super) fn heal_one(&self) {
+    /// Heals a random fault, and returns it.
+    pub(super) fn heal_one(&self) -> Fault {
         let healed = self.faults.borrow_mut().remove_random();
         self.world.log(format!("heal in {:?}: {healed:?}", self.plan.server));
         self.apply_faults();
+        healed
     }
 
     /// Slows the links to a node for some time. The data of a run is so small that copying it would

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
+use tercet_replica::limits::REJOIN_CHECK_TIMEOUT;
 use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::{LinkEffect, LinkFault, Packets};
+use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::node::Stop;
@@ -259,15 +261,21 @@ impl Faults {
 pub(crate) async fn inject_faults(cluster: &Cluster) {
     let plan = &cluster.plan;
     let end = now() + plan.fault_phase;
+    let mut rejoined_at = Duration::ZERO;
     while now() < end {
         pause(if rand::random_ratio(1, 4) { 2_000..6_000 } else { 50..1_000 }).await;
         let count = cluster.faults().len();
         if random_range(0..=plan.max_faults) < count {
-            cluster.heal_one();
+            if matches!(cluster.heal_one(), Fault::Down { .. }) {
+                rejoined_at = now() + REJOIN_CHECK_TIMEOUT;
+            }
         } else if count < plan.max_faults {
             inject_random_fault(cluster).await;
         }
     }
+    // A starting node that cannot ask a leader whether it has lost entries waits before it votes.
+    // Until then it is no part of a majority.
+    sleep(rejoined_at.saturating_sub(now())).await;
     // A run that freezes no fault would demand no progress during one.
     if cluster.faults().len() == 0 {
         inject_random_fault(cluster).await;
