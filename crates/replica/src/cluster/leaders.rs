@@ -112,6 +112,11 @@ impl Shards {
         state.unreachable_since.get_or_insert_with(Instant::now).elapsed() < READINESS_GRACE
     }
 
+    /// Whether the result of [`Self::reaches_leader`] is that of a recent lookup.
+    pub(super) fn has_recent_lookup(&self, id: ShardId) -> bool {
+        self.remote(id).state.lock().ended_at.is_some_and(|at| at.elapsed() < READINESS_GRACE)
+    }
+
     /// With `since`, a leader that was looked up before that time is looked up again.
     async fn find_leader(&self, id: ShardId, since: Option<Instant>) -> Option<Leader> {
         if let Some(leader) = self.local_leader(id) {
@@ -158,6 +163,7 @@ impl Shards {
         let leader = found
             .leader_address()
             .map(|(node, address)| Leader { node, address: address.to_owned() });
+        tracing::debug!(shard = id.0, found.leader, found.is_failing, "looked up the leader");
         let mut state = remote.state.lock();
         (state.is_trusted, state.has_failed) = (leader.is_some(), leader.is_none());
         state.ended_at = Some(Instant::now());

@@ -21,12 +21,22 @@ use crate::shard::{Role, ShardStatus};
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 const LOOKUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Which lookups of leaders count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lookups {
+    Any,
+    Recent,
+}
+
 impl RaftNode {
     /// Call this before [`Self::not_ready_reasons`], unless that is polled. A node that votes in no
-    /// working shard must ask others for the leaders, and would otherwise fail its first check.
+    /// working shard must ask others for the leaders. It would otherwise fail its first check, and
+    /// pass later ones on what it has learnt long ago.
     pub async fn wait_for_lookups(&self) {
         let began = Instant::now();
-        while !self.can_serve_any_unit(&self.status()) && began.elapsed() < LOOKUP_WAIT {
+        while !self.can_serve_any_unit(&self.status(), Lookups::Recent)
+            && began.elapsed() < LOOKUP_WAIT
+        {
             sleep(LOOKUP_POLL_INTERVAL).await;
         }
     }
@@ -39,7 +49,7 @@ impl RaftNode {
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.start_up_reasons(&statuses));
         }
-        if reasons.is_empty() && !self.can_serve_any_unit(&statuses) {
+        if reasons.is_empty() && !self.can_serve_any_unit(&statuses, Lookups::Any) {
             reasons.push("this node reaches no shard that has a leader and a majority".to_owned());
         }
         self.was_ready.fetch_or(reasons.is_empty(), Ordering::Relaxed);
@@ -72,7 +82,7 @@ impl RaftNode {
 
     /// A call may need all shards of a unit. Other nodes are asked only if no unit in which this one
     /// votes will do.
-    fn can_serve_any_unit(&self, statuses: &[ShardStatus]) -> bool {
+    fn can_serve_any_unit(&self, statuses: &[ShardStatus], lookups: Lookups) -> bool {
         let own: BTreeMap<ShardId, bool> = statuses
             .iter()
             .filter(|status| status.voters.contains(&self.node()))
@@ -85,7 +95,11 @@ impl RaftNode {
                 // Each shard is looked up, so that the next check has all results.
                 let failing = unit.iter().filter(|shard| match own.get(shard) {
                     Some(can_serve) => !can_serve,
-                    None => !self.shards.reaches_leader(**shard),
+                    None => {
+                        !self.shards.reaches_leader(**shard)
+                            || (lookups == Lookups::Recent
+                                && !self.shards.has_recent_lookup(**shard))
+                    }
                 });
                 failing.count() == 0
             })
