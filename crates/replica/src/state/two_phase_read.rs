@@ -82,14 +82,20 @@ impl<'a> RowsInMemory<'a> {
         Ok(())
     }
 
+    /// Also fails if the cache has not kept what was loaded, as while write buffers fill it. Further
+    /// attempts would then be in vain, and take seconds.
     fn load_misses(&mut self) -> Result<(), StoreFailure> {
         let (mut bodies, mut has_scans) = (Vec::new(), false);
         for miss in self.misses.take() {
             match miss {
-                Miss::Rows(keys) => drop(self.engine.get_many(&keys)?),
+                Miss::Rows(keys) => {
+                    self.engine.get_many(&keys)?;
+                    memory_only::run(|| self.engine.get_many(&keys[..keys.len().min(1)]))?;
+                }
                 Miss::Scan { range: (from, to), is_descending } => {
                     let range = ScanRange { from: &from, to: &to, is_descending };
                     self.engine.prefetch(range, self.prefetch_rows)?;
+                    memory_only::run(|| self.engine.prefetch(range, 1))?;
                     has_scans = true;
                 }
                 Miss::Bodies(missed) => bodies.extend(missed),
