@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::serve::{Listeners, RunError, io, serve};
-use crate::service::{Caller, LOCAL_KEY, Origin, QueueService};
+use crate::service::{self, Caller, LOCAL_KEY, Origin, QueueService};
 
 /// A file system in memory that every Linux has.
 const MEMORY_DIR: &str = "/dev/shm";
@@ -241,7 +241,7 @@ async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), R
         sleep(READY_POLL_INTERVAL).await;
     }
     for name in names {
-        if service.check_queue_exists(name).await.is_ok() {
+        if service::check_queue_exists(service, name).await.is_ok() {
             continue;
         }
         service.create_default_queue(&Caller::keyless("dev", Origin::LOCAL), name).await.map_err(

@@ -3,8 +3,8 @@
 //! Shard 0 is the directory, which maps names to shards. The other shards hold queues and topics. A
 //! node has a replica of the directory, and of some of the others.
 
+use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use parking_lot::RwLock;
 use tercet_machine::ShardId;
@@ -12,18 +12,15 @@ use tercet_net::Shutdown;
 use tercet_queue_core::{EncryptedSecret, QueueMachine};
 use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartError};
-use tokio::time::sleep;
+use tercet_runtime::FairPool;
 
 use crate::config::{Config, Protection};
 use crate::service::metrics::consumers::Consumers;
 use crate::service::metrics::request_counters::RequestCounters;
 use crate::service::metrics::samples::QueueSamples;
-use crate::service::{ClusterKeys, Quotas};
+use crate::service::{ClusterKeys, Quotas, take_teams_in_turn};
 use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
-
-/// How often the request counters of deleted queues and topics are removed.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One node of the queue.
 pub(crate) struct Node {
@@ -34,7 +31,9 @@ pub(crate) struct Node {
     pub(crate) cluster_keys: ClusterKeys,
     pub(crate) notifier: Arc<Notifier>,
     cluster_id: OnceLock<u64>,
-    pub(crate) quotas: Quotas,
+    pub(crate) quotas: Arc<Quotas>,
+    /// Runs the computations that clients cause.
+    pub(crate) pool: Arc<FairPool>,
     request_counters: Arc<RequestCounters>,
     pub(crate) consumers: Consumers,
     pub(crate) samples: QueueSamples,
@@ -53,14 +52,21 @@ impl Node {
         tls_listeners: Arc<TlsListeners>,
         cluster_keys: ClusterKeys,
     ) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let pool = Arc::new(FairPool::new(cores));
         Self {
             name: config.name(),
             replica,
             ignored_protections: config.ignore.clone(),
-            notifier: Arc::new(Notifier::new(config, cluster_keys.signing_seeds())),
+            notifier: Arc::new(Notifier::new(
+                config,
+                cluster_keys.signing_seeds(),
+                Arc::clone(&pool),
+            )),
             cluster_id: OnceLock::new(),
             cluster_keys,
-            quotas: Quotas::default(),
+            quotas: Arc::default(),
+            pool,
             request_counters: Arc::default(),
             consumers: Consumers::default(),
             samples: QueueSamples::default(),
@@ -77,7 +83,9 @@ impl Node {
         // This is called once, so neither value is set yet.
         let _ =
             self.directory.set(self.replica.open_directory(config.shards, config.replicas).await?);
-        let _ = self.queue_shards.set(self.replica.host_shards(|_| true).await?);
+        let replicas = self.replica.host_shards(|_| true).await?;
+        tercet_runtime::spawn(take_teams_in_turn(replicas.clone(), Arc::clone(&self.quotas)));
+        let _ = self.queue_shards.set(replicas);
         self.replica.start_serving();
         self.replica.reclaim_leadership();
         Ok(())
@@ -88,19 +96,14 @@ impl Node {
         self.queue_shards.get()
     }
 
-    /// Periodically removes the request counters of deleted queues and topics, and consumers that
-    /// have gone.
-    pub(crate) async fn prune_request_counters(self: Arc<Self>) {
-        loop {
-            sleep(PRUNE_INTERVAL).await;
-            self.consumers.prune(|shard| self.shard(shard));
-            self.request_counters.retain(|shard, id| {
-                let exists = |shard: RaftGroup<QueueMachine>| {
-                    shard.with_machine(|machine| machine.has_id(id)).ok()
-                };
-                self.shard(shard).and_then(exists).unwrap_or(false)
-            });
-        }
+    /// Removes the request counters of deleted queues and topics, and consumers that have gone.
+    pub(crate) fn prune(&self) {
+        self.quotas.prune();
+        self.consumers.prune(|shard| self.shard(shard));
+        self.request_counters.retain(|shard, id| {
+            let replica = self.shard(shard);
+            replica.is_some_and(|it| it.with_machine(|machine| machine.has_id(id)) == Ok(true))
+        });
     }
 
     pub(crate) fn replica(&self) -> &RaftNode {

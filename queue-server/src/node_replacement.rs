@@ -21,7 +21,7 @@ use tercet_machine::ShardId;
 use tercet_replica::MemberChange;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::service::{ClusterPlacement, QueueService};
+use crate::service::{self, ClusterPlacement, QueueService};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval is shortened so that a node misses this many polls before it is replaced.
@@ -51,7 +51,7 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
         // The responses are needed only if a node does not answer the directory's heartbeats.
         let responses = match nodes.keys().all(|id| alive.contains(id)) {
             true => ClusterPlacement::default(),
-            false => service.cluster_placement(POLL_TIMEOUT).await,
+            false => service::cluster_placement(&service, POLL_TIMEOUT).await,
         };
         let now = Instant::now();
         last_response.retain(|id, _| nodes.contains_key(id));
@@ -158,7 +158,7 @@ async fn advance_replacement(
             continue;
         };
         is_in_progress = true;
-        match service.change_member(ShardId(shard), change.clone()).await {
+        match service::change_member(service, ShardId(shard), change.clone()).await {
             Ok(()) => tracing::warn!(failed, shard, ?change, "replacing a node that is down"),
             // For example, a learner that has not caught up yet is promoted at a later poll.
             Err(error) => {

@@ -27,7 +27,8 @@ use crate::push;
 use crate::restore::restore;
 use crate::service::metrics::samples::sample_queues;
 use crate::service::{
-    ClusterKeys, ForwardedCalls, KeyFileError, KeyRing, QueueService, read_operator_key,
+    ClusterKeys, ForwardedCalls, KeyFileError, KeyRing, QueueService, QuotaMonitor,
+    read_operator_key, run_schedules,
 };
 use crate::tls_listeners::TlsListeners;
 
@@ -178,7 +179,7 @@ pub(crate) async fn serve(
     let keys = Arc::new(keys.with_any_key(config.is_dev && config.keyless));
     tercet_runtime::spawn(Arc::clone(&keys).record_uses());
     let service = QueueService::new(Arc::clone(&node));
-    tercet_runtime::spawn(service.clone().monitor_quotas());
+    tercet_runtime::spawn(QuotaMonitor::new(Arc::clone(&node)).run());
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless);
     let grpc = (grpc, limiter.clone());
@@ -204,9 +205,9 @@ pub(crate) async fn serve(
 
     let serve = async {
         node.open_shards(&config).await?;
-        tercet_runtime::spawn(Arc::clone(&node).prune_request_counters());
+        tercet_runtime::spawn(service.clone().prune());
         tercet_runtime::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
-        tercet_runtime::spawn(service.clone().run_schedules());
+        tercet_runtime::spawn(run_schedules(service.clone()));
         warn_of_foreign_secrets(&node);
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());

@@ -35,7 +35,8 @@ impl RawClient {
     ) -> Self {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("valid address");
         let channel = connector.connected(&endpoint.timeout(CALL_TIMEOUT)).await.expect("connect");
-        Self { grpc: Grpc::new(channel), authorization: credentials.map(Credentials::header) }
+        let grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+        Self { grpc, authorization: credentials.map(Credentials::header) }
     }
 
     /// Calls a method, such as `/tercet.queue.v1.Queue/Send`, with one message. Returns the first

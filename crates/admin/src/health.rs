@@ -11,7 +11,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{FORMAT_VERSION, ShardId};
-use tercet_proto::admin::v1::{DiskHealth, Role, ShardKind, ShardStatus, StatusReply};
+use tercet_proto::admin::v1::{
+    DiskHealth, ReachedLimit, Role, ShardKind, ShardStatus, StatusReply,
+};
 use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 
 use crate::placement::Placement;
@@ -96,6 +98,12 @@ impl HealthReport {
             for problem in node_problems(status, &responding) {
                 self.add(&format!("node {node} "), problem);
             }
+        }
+        for ReachedLimit { shard, text, names } in
+            responding.iter().flat_map(|(_, status)| &status.reached_limits)
+        {
+            self.add(&format!("{kind}shard {shard} "), Problem::LimitReached { text });
+            self.warnings.extend(names.iter().map(|name| format!("{name}: {text}")));
         }
         let times = responding.iter().map(|(_, status)| cluster_time_ms(status));
         if times.clone().max() > times.min().map(|min| min + MAX_TIME_DIFFERENCE_MS) {
@@ -412,7 +420,7 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 23] = [
+        let table: [(Change, &str, &str); 24] = [
             (|[node, ..]| node.lacks_queue = true, "degraded", "no answer from the queue cluster"),
             (
                 |[first, second, stranger]| {
@@ -457,6 +465,14 @@ mod tests {
                 },
                 "degraded",
                 "node 1 cannot reach node 2",
+            ),
+            (
+                |[node, ..]| {
+                    node.reached_limits
+                        .push(ReachedLimit { text: "a; b".into(), ..Default::default() });
+                },
+                "degraded",
+                "shard 0 has reached a limit",
             ),
             (|[node, ..]| node.directory_full = true, "degraded", "all names are in use"),
             (|[node, ..]| node.shards[0].cut_off = true, "unavailable", "no majority answers"),

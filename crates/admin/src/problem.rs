@@ -91,6 +91,8 @@ pub(crate) enum Problem<'a> {
          check the clocks"
     )]
     TimeSlowed,
+    #[error("has reached a limit: {text}")]
+    LimitReached { text: &'a str },
 
     // Of a replica.
     #[error("has no replica; read its log")]

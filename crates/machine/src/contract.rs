@@ -146,6 +146,13 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Applies a command. Always ends with a reply, for any input.
     fn apply(&mut self, context: &Context, command: Self::Command, rows: &mut Rows) -> Self::Reply;
 
+    /// Whether a reply only tells the leader to prepare the command again. Nothing has changed then,
+    /// and the request id stays unused.
+    fn is_provisional(reply: &Self::Reply) -> bool {
+        let _ = reply;
+        false
+    }
+
     /// Writes state that is in memory and not in the rows yet. Called once for each batch.
     fn save(&mut self, rows: &mut Rows);
 

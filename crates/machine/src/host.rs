@@ -348,6 +348,9 @@ impl<M: Machine> Host<M> {
                     None => self.machine.apply(context, command, rows),
                     Some(bug) => bug.apply(&mut self.machine, context, command, rows),
                 };
+                if M::is_provisional(&reply) {
+                    return Answer::Reply(reply.to_bytes());
+                }
                 Answer::Reply(reply.to_bytes())
             }
         };

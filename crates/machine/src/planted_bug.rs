@@ -24,6 +24,12 @@ pub enum ServerBug {
     HoldsNothing,
     /// A linearizable read does not wait for the leader.
     ReadsStale,
+    /// A tick gives its whole budget to the queue whose work is oldest.
+    TicksServeOneQueue,
+    /// A shard runs the schedules of one queue at a time.
+    SchedulesBlockEachOther,
+    /// Health says nothing of a limit that is reached.
+    HidesLimits,
 }
 
 #[cfg(feature = "simulation")]
@@ -36,13 +42,16 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
         Self::FollowsClockSteps,
         Self::HoldsNothing,
         Self::ReadsStale,
+        Self::TicksServeOneQueue,
+        Self::SchedulesBlockEachOther,
+        Self::HidesLimits,
     ];
 
     /// Gives this bug to all nodes on this thread.

@@ -2,7 +2,7 @@
 //! node's id, and the cluster epoch (see [`crate::cluster_epoch`]).
 //!
 //! ```text
-//!  format-version 3           see `FORMAT_VERSION`; version 1 has no such line
+//!  format-version 4           see `FORMAT_VERSION`; version 1 has no such line
 //!  feature-level 1
 //!  node 3
 //!  epoch 1-00000000beef       once the node has joined a cluster

@@ -64,7 +64,8 @@ pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
     Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,
     MemberChange, MemberError, NoResponse, OutboxStreamStatus, PendingReply, ProposeError,
-    RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus, Urgency, View,
+    RaftGroup, ReadError, ReplicaHealth, Retries, Role, ShardError, ShardStatus, TimerSource,
+    Urgency, View,
 };
 pub use state::{ChangeListener, RowStoreMemory};
 pub use timers::RaftTimers;

@@ -5,7 +5,8 @@ use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
 /// Runs `work` on a thread for blocking work. Fails if it panics, or if the runtime stops.
 ///
-/// `work` must not wait for an async task.
+/// `work` must not wait for an async task. These threads are for storage; work that a client can
+/// cause belongs on a [`crate::FairPool`].
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

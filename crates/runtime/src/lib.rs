@@ -4,6 +4,7 @@
 //! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
 
 mod blocking;
+mod fair_pool;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod tcp;
@@ -11,6 +12,7 @@ mod tcp;
 use tokio::task::JoinHandle;
 
 pub use blocking::{run_blocking, run_in_place, run_on_thread};
+pub use fair_pool::FairPool;
 pub use tcp::{TcpListener, TcpStream};
 
 /// As [`tokio::spawn`]. In a simulation the task pauses and ends with its process.

@@ -6,17 +6,20 @@
 //!
 //! The glossary in `ARCHITECTURE.md` defines the terms.
 //!
-//! ```text
-//!  Command ──> QueueMachine ──> Queue ──> lanes: ready positions, message ids
-//!                  │              ├─────> leases, delivery attempts, delays
-//!                  │              ├─────> transactions, deduplication ids
-//!                  │              ├─────> retained messages (for a rewind)
-//!                  │              └─────> event log
-//!                  └──> Reply, changed rows (see `keys`), outbox records
-//! ```
+//! A module imports only from those below it:
 //!
-//! `model` and `collections` are the bottom layer. Each other folder is a subject, and adds its
-//! methods to `Queue` and [`QueueMachine`]. `commands::apply` is the entry point.
+//! | module | contents |
+//! |---|---|
+//! | `apply`, `load` | the entry points |
+//! | `timers` | ticks: the leader finds the work that is due, and each replica applies it |
+//! | `history`, `topic`, `migration` | the commands and queries of these subjects |
+//! | `transfer` | messages that move to another queue |
+//! | `shard` | [`QueueMachine`]: all queues, their names and the limits that they share |
+//! | `queue` | one queue, whose operations combine its parts |
+//! | `commands` | the input, as data |
+//! | `parts` | what is ready, in flight or waiting, limits, deduplication; each with its own rows |
+//! | `storage` | the keys of the rows |
+//! | `model`, `collections`, `limits` | data types |
 #![deny(
     clippy::arithmetic_side_effects,
     clippy::float_arithmetic,
@@ -24,41 +27,43 @@
     clippy::iter_over_hash_type
 )]
 
+mod apply;
 mod collections;
 mod commands;
-mod delivery;
 mod history;
 pub mod limits;
+mod load;
 mod migration;
 mod model;
-mod naming;
-mod order;
+mod parts;
 mod queue;
-mod queue_machine;
+mod shard;
 mod storage;
 mod timers;
 mod topic;
 mod transfer;
 
-pub use commands::command::{Command, NewMessage, SettleAction, Settlement};
-pub use commands::reply::{LeasedMessage, Reply, TransactionCheck};
-pub use commands::topic_command::{Publication, PublishOptions, TopicCommand};
-pub use delivery::throttle::ReachedLimit;
-pub use history::change_message::{MessageAction, MessageChange, PreparedChange};
+pub use commands::command::{Command, NewMessage, ScheduleRun, SettleAction, Settlement};
+pub use commands::directory_records::{FromDirectory, NameKind, QueueLocation, ToDirectory};
+pub use commands::due_work::{DedupLookup, DueWork, RedriveBatch, RedriveCandidate};
+pub use commands::message_change::{MessageAction, MessageChange};
+pub use commands::migration::{MigratingMessage, MigrationBatch};
+pub use commands::topic_command::{Matches, Publication, PublishOptions, Recipients, TopicCommand};
+pub use history::change_message::PreparedChange;
 pub use history::find_message::{LocatedMessage, MessageLookup};
+pub use history::measure::Measurement;
 pub use history::message_trace::{EventPage, MessageTrace};
 pub use history::peek::{MessageView, PeekState};
 pub use history::rewind::RewindRound;
 pub use history::search::{SearchCandidates, SearchCursor, SearchFilter, SearchPage};
 pub use history::waits::{BlockedGroup, QueueInspection, TenantLoad, Wait};
-pub use migration::batch::{MigratingMessage, MigrationBatch};
-pub use migration::state::{IncomingMigration, MigrationPhase, OutgoingMigration};
 pub use model::address::{BlockedReason, QueueAddress};
 pub use model::attempts::DeliveryAttempts;
 pub use model::attributes::{
     AttributeChanges, Attributes, DeadLetterCount, DeadLetterPolicy, TransactionPolicy,
 };
 pub use model::controls::{Backoff, Rate, TenantLimits};
+pub use model::delay::DelayKey;
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
@@ -70,7 +75,9 @@ pub use model::names::{is_fifo, is_queue_name, is_topic_name, matches_search};
 pub use model::pattern::{is_pattern, matches_pattern, owner_of, pattern_prefix};
 pub use model::redrive::{RedriveFilter, RedriveJob, RedriveOptions, RedriveState};
 pub use model::refusal::Refusal;
+pub use model::reply::{LeasedMessage, Reply, TransactionCheck};
 pub use model::retry::RetryStrategy;
+pub use model::schedule::Schedule;
 pub use model::secret::EncryptedSecret;
 pub use model::subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,
@@ -78,12 +85,13 @@ pub use model::subscription::{
 };
 pub use model::topic::{SignatureVersion, TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
-pub use naming::records::{FromDirectory, NameKind, QueueLocation, ToDirectory};
-pub use queue::blocked::BlockedMessages;
-pub use queue::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
-pub use queue::usage::{Measurement, MessageVolume, StoredMessages};
-pub use queue_machine::QueueMachine;
+pub use parts::throttle::ReachedLimit;
+pub use shard::blocked::BlockedMessages;
+pub use shard::migrations::{IncomingMigration, MigrationPhase, OutgoingMigration};
+pub use shard::read::{BlockedDeadLetters, MemoryUsage, MessageCounts, QueueStatus};
+pub use shard::state::QueueMachine;
+pub use shard::usage::{MessageVolume, StoredMessages};
 pub use storage::keys::queue_of_key;
-pub use timers::due_work::{DedupLookup, DueWork, RedriveBatch, RedriveCandidate};
-pub use timers::schedules::{Schedule, ScheduleRun};
+pub use timers::turns::TeamTurns;
+pub use topic::matcher::{TopicFilters, TopicMatcher};
 pub use topic::read::{EndpointQueue, PushBacklog, SubscriptionStatus, TopicStatus};

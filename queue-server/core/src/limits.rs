@@ -3,7 +3,7 @@
 //!
 //! A comment that names only a thing, such as "Headers of one message", gives the maximum number of
 //! that thing. Parentheses give the limit of Amazon SQS or Tencent CMQ for comparison. The crate
-//! documentation defines the terms lane, position, tick, unsettled and half message.
+//! documentation defines the terms lane, position, tick and half message.
 
 use tercet_machine::shrinkable;
 
@@ -55,7 +55,8 @@ pub const LANE_BITS: u32 = 25;
 pub const LANE_NUMBER_BITS: u32 = 39;
 /// Lanes of all queues of a shard together, besides their default lanes: 40 to 70 bytes
 /// of memory each. Each combination of priority, tenant and message group that has messages needs
-/// one, and a unique key counts as one. A queue leaves as many lanes free as it has, so a single one gets half of them.
+/// one. A unique key counts as one, and so does a tenant with a delivery in the current period of its
+/// rate. A queue leaves as many lanes free as it has, so a single one gets half of them.
 pub const MAX_LANES: u64 = 32_000_000;
 /// Lanes that one step changes, of work that concerns all lanes of a queue: erasing after a purge,
 /// and resuming after a migration.
@@ -240,6 +241,9 @@ pub const REDRIVE_RETRY_MS: u64 = 5_000;
 pub const MAX_MIGRATIONS: usize = 10_000;
 /// Messages that one step of a migration sends.
 pub const MAX_MIGRATION_MESSAGES: usize = 128;
+/// A migration sends the messages that were received before, and the windows of rates, while the
+/// queue is closed. If there are more than this, they follow after it has opened.
+pub const MAX_MIGRATED_BEFORE_OPENING: u64 = 10_000;
 /// Deduplication ids that one step of a migration sends.
 pub const MAX_MIGRATION_DEDUP_IDS: usize = 1_024;
 /// Deduplication ids in one outbox record.
@@ -264,15 +268,14 @@ pub const MAX_DELAY_MS: u64 = 400 * 86_400_000;
 /// Longest lease. `Settle` cannot extend a lease beyond this time after the receive.
 pub const MAX_LEASE_MS: u64 = MAX_VISIBILITY_TIMEOUT_S as u64 * 1_000;
 
-/// Messages of one queue that were received and are not acked: leased, or ready again. Each tenant
-/// with a delivery in the current period of its rate counts as one more.
-pub const MAX_UNSETTLED_PER_QUEUE: u64 = 200_000;
-/// Unsettled messages of all queues of a shard together: about 150 bytes of memory
-/// each.
-pub const MAX_UNSETTLED: u64 = 2_000_000;
-/// Half messages of one queue. They also count towards `MAX_UNSETTLED`, which limits their number
-/// over all queues.
+/// Messages of one queue that consumers hold (SQS: 120,000).
+pub const MAX_IN_FLIGHT_PER_QUEUE: u64 = 200_000;
+/// Those of all queues of a shard together: about 150 bytes of memory each.
+pub const MAX_IN_FLIGHT: u64 = 2_000_000;
+/// Half messages of one queue.
 pub const MAX_HALF_MESSAGES_PER_QUEUE: u64 = 10_000;
+/// Those of all queues of a shard together: about 150 bytes of memory each.
+pub const MAX_HALF_MESSAGES: u64 = 500_000;
 /// Longest time between two checks of a half message.
 pub const MAX_CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// Commits and rollbacks that a queue remembers, so that repeating one succeeds.
@@ -304,8 +307,15 @@ pub const MAX_SMALL_COMMAND_BYTES: usize = 16 * 1024;
 /// Bytes of an encrypted secret.
 pub const MAX_SECRET_BYTES: usize = 128;
 
-/// Work items of one tick.
-pub const MAX_TICK_ITEMS: usize = 256;
+/// The messages and steps that the queues share in one tick.
+pub const TICK_BUDGET: usize = 512;
+/// The least part of a tick for a team or a queue whose turn it is.
+pub const MIN_TICK_SHARE: usize = 16;
+/// Work items of one tick. The last queue may exceed the budget, because each kind of its work gets
+/// a part.
+pub const MAX_TICK_ITEMS: usize = TICK_BUDGET + 64;
+/// Lanes of a queue that get a part of one tick, for one kind of work.
+pub const MAX_LANES_PER_TURN: usize = 256;
 /// Deduplication ids and idempotency keys that one tick deletes. Ticks follow each other, so at
 /// 20 ms for a commit they delete 400,000 a second.
 pub const MAX_TICK_DEDUP_IDS: usize = 8_192;
@@ -318,21 +328,25 @@ pub(crate) const MAX_SHARD_TIME_DIFFERENCE_MS: u64 = 60_000;
 pub(crate) const MAX_CORRECTED_DELAYS: usize = 256;
 /// The delays that are read to find those.
 pub(crate) const MAX_CHECKED_DELAYS: usize = 4_096;
-/// Items of one tick that forward messages.
-pub const MAX_TICK_FORWARDS: usize = 128;
+/// Copies of one message group that travel to another shard together. At 125 ms for the way there
+/// and back, that is 2,000 a second.
+pub const MAX_FORWARD_BATCH: usize = 256;
+/// Bytes of such a batch, unless it has only one copy.
+pub const MAX_FORWARD_BATCH_BYTES: usize = 1024 * 1024;
 /// Items of one tick that redrive.
 pub const MAX_TICK_REDRIVES: usize = 8;
 /// Items of one tick that migrate queues.
 pub const MAX_TICK_MIGRATIONS: usize = 4;
 /// Items of one tick that erase events.
 pub const MAX_TICK_EVENT_ERASES: usize = 4;
+/// Items of one tick that end or update the windows of rates, or resume lanes.
+pub const MAX_TICK_LANE_STEPS: usize = 4;
 /// Items of one tick that erase messages.
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
 pub const MAX_ERASED_MESSAGES: usize = 4_096;
 /// Bytes of the bodies that one tick sends to other shards. The last body may exceed
-/// the limit. Forwarded and redriven messages, and dead letters by age, are added only while less
-/// than half of the limit is used.
+/// the limit.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
 /// Messages of one queue on their way to other shards. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
@@ -345,8 +359,6 @@ pub const MIN_LAST_LEASE_MS: u64 = 250;
 pub const DEAD_LETTER_RETRY_MS: u64 = 30_000;
 /// Shortest such delay.
 pub const MIN_DEAD_LETTER_RETRY_MS: u64 = 500;
-/// Shortest such delay for each lease of the queue, which limits the rate of retries.
-pub const DEAD_LETTER_RETRY_MS_PER_LEASE: u64 = 5;
 
 /// Positions in one page of the message index. A page is stored as a unit.
 pub const PAGE: u64 = 4_096;
@@ -355,8 +367,6 @@ pub const PAGE: u64 = 4_096;
 pub const MAX_PAGE_PIECES: usize = 4_096;
 /// Consecutive messages, or deliveries, that may share a row.
 pub const PACK_SIZE: u64 = 32;
-/// Delayed messages are counted in memory in time buckets of `1 << DELAY_SPAN_BITS` milliseconds.
-pub const DELAY_SPAN_BITS: u32 = 10;
 
 /// Bytes of a message in a command besides its body and headers, with room for the rest of the
 /// command.
@@ -367,12 +377,12 @@ const ROWS_PER_MESSAGE: usize = 2;
 const ROWS_PER_DEDUP_ID: usize = 6;
 /// Rows that one tick reads, without migrations.
 const MAX_TICK_ROWS: u64 = (ROWS_PER_MESSAGE * MAX_TICK_ITEMS + MAX_TICK_DEDUP_IDS) as u64
-    + (ROWS_PER_DEDUP_ID * MAX_TICK_FORWARDS) as u64
+    + (ROWS_PER_DEDUP_ID * MAX_TICK_ITEMS) as u64
     + MAX_TICK_EVENT_ERASES as u64 * MAX_ERASED_EVENTS;
 
-/// [`MAX_UNSETTLED_PER_QUEUE`], which a simulation may shrink.
-pub(crate) fn max_unsettled_per_queue() -> u64 {
-    shrinkable("MAX_UNSETTLED_PER_QUEUE", MAX_UNSETTLED_PER_QUEUE, 20)
+/// [`MAX_IN_FLIGHT_PER_QUEUE`], which a simulation may shrink.
+pub(crate) fn max_in_flight_per_queue() -> u64 {
+    shrinkable("MAX_IN_FLIGHT_PER_QUEUE", MAX_IN_FLIGHT_PER_QUEUE, 20)
 }
 
 /// [`MAX_IN_TRANSIT`], which a simulation may shrink.
@@ -380,14 +390,14 @@ pub(crate) fn max_in_transit() -> usize {
     shrinkable("MAX_IN_TRANSIT", MAX_IN_TRANSIT, 3)
 }
 
-/// [`MAX_TICK_ITEMS`], which a simulation may shrink.
-pub(crate) fn max_tick_items() -> usize {
-    shrinkable("MAX_TICK_ITEMS", MAX_TICK_ITEMS, 4)
+/// [`TICK_BUDGET`], which a simulation may shrink.
+pub(crate) fn tick_budget() -> usize {
+    shrinkable("TICK_BUDGET", TICK_BUDGET, 4)
 }
 
-/// [`MAX_TICK_FORWARDS`], which a simulation may shrink.
-pub(crate) fn max_tick_forwards() -> usize {
-    shrinkable("MAX_TICK_FORWARDS", MAX_TICK_FORWARDS, 2)
+/// [`MAX_MIGRATED_BEFORE_OPENING`], which a simulation may shrink.
+pub(crate) fn max_migrated_before_opening() -> u64 {
+    shrinkable("MAX_MIGRATED_BEFORE_OPENING", MAX_MIGRATED_BEFORE_OPENING, 2)
 }
 
 /// [`MAX_MIGRATION_MESSAGES`], which a simulation may shrink.
@@ -420,8 +430,8 @@ const _: () = assert!(PAGE.is_multiple_of(PACK_SIZE) && PACK_SIZE <= u8::MAX as 
 
 // Attributes.
 const _: () = assert!(PRIORITY_DEFAULT <= MAX_PRIORITY);
-const _: () = assert!(MAX_HALF_MESSAGES_PER_QUEUE < MAX_UNSETTLED_PER_QUEUE);
-const _: () = assert!(MAX_UNSETTLED_PER_QUEUE <= MAX_UNSETTLED);
+const _: () = assert!(MAX_HALF_MESSAGES_PER_QUEUE < MAX_HALF_MESSAGES);
+const _: () = assert!(MAX_IN_FLIGHT_PER_QUEUE <= MAX_IN_FLIGHT);
 const _: () = assert!(MAX_FIRST_CHECK_S as u64 * 1_000 <= MAX_CHECK_INTERVAL_MS);
 const _: () = assert!(
     MIN_DEAD_LETTER_AGE_S <= MAX_DEAD_LETTER_AGE_S && MAX_DEAD_LETTER_AGE_S < MAX_RETENTION_S
@@ -449,7 +459,7 @@ const _: () = assert!(
         <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
 );
 const _: () = assert!(MAX_TICK_ERASES <= MAX_TICK_ITEMS);
-const _: () = assert!(MAX_TICK_FORWARDS < MAX_TICK_ITEMS && MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
+const _: () = assert!(MAX_TICK_REDRIVES < MAX_TICK_ITEMS);
 const _: () = assert!(
     ROWS_PER_MESSAGE * (MAX_TICK_ITEMS + MAX_TICK_REDRIVES * MAX_REDRIVE_CANDIDATES)
         <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
@@ -461,12 +471,14 @@ const _: () = assert!(
             as u64
         <= tercet_machine::limits::MAX_ROWS_PER_COMMAND as u64
 );
-// The bodies in a tick exceed `MAX_TICK_BYTES` by at most one body. The limit applies twice: once
-// to redrives and migrations, and once to all other items.
+// The bodies in a tick exceed `MAX_TICK_BYTES` by at most one body.
 const _: () = assert!(
-    2 * (MAX_TICK_BYTES + MAX_MESSAGE_BYTES_UPPER_BOUND as usize)
-        + MAX_TICK_ITEMS * MESSAGE_FRAME_BYTES
+    MAX_TICK_BYTES + MAX_MESSAGE_BYTES_UPPER_BOUND as usize + MAX_TICK_ITEMS * MESSAGE_FRAME_BYTES
         < tercet_machine::limits::MAX_COMMAND_BYTES
+);
+const _: () = assert!(
+    MAX_FORWARD_BATCH_BYTES + MAX_FORWARD_BATCH * MESSAGE_FRAME_BYTES / 4
+        <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES
 );
 
 // Bytes of one outbox record: a batch of deduplication ids, or a message with all its headers.

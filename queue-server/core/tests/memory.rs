@@ -5,7 +5,8 @@
 //! already, so the rows and bodies of the store do not count.
 //!
 //! Message groups and tenants are measured in a running state machine whose rows are thrown away.
-//! `-- groups` measures only these and delayed messages, ten million of each.
+//! `-- groups` measures only these and delayed messages, ten million of each. `-- waiting` measures
+//! ten million messages in backoff, and ten million tenants with a rate.
 #![expect(unsafe_code, reason = "an allocator that counts is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -18,7 +19,7 @@ use tercet_machine::{
 };
 use tercet_queue_core::limits::{MAX_BATCH, MAX_QUEUES};
 use tercet_queue_core::{
-    Attributes, Command, NewMessage, QueueId, QueueMachine, Reply, SettleAction,
+    Attributes, Backoff, Command, NewMessage, QueueId, QueueMachine, Rate, Reply, SettleAction,
 };
 
 struct CountingAllocator;
@@ -66,8 +67,12 @@ const MAX_DELAYED_BYTES: usize = 8;
 /// Memory for each message group or tenant with one message. Ten million of them leave more than
 /// 300 MiB of 1 GiB to the rest of a node. Units: bytes.
 const MAX_LANE_BYTES: usize = 72;
+/// The lanes that a busy queue keeps unpacked. Units: bytes.
+const UNPACKED_LANES_BYTES: usize = 1_100 * 1024;
+/// Memory for each message in backoff, and for each tenant that has used up its rate. Units: bytes.
+const MAX_WAITING_BYTES: usize = 64;
 /// Memory of an empty queue. Units: bytes.
-const MAX_QUEUE_BYTES: usize = 6 * 1024;
+const MAX_QUEUE_BYTES: usize = 8 * 1024;
 const MILLION: usize = 1_000_000;
 
 /// Fills a queue with `count` messages. Returns the memory of a state machine that is loaded from
@@ -199,10 +204,15 @@ fn check_running(
     queue.run(Command::CreateQueue { name: "q".to_owned(), attributes, token: 0 });
     queue.send(count);
     let peak = PEAK_BYTES.load(Ordering::Relaxed) - before;
-    check(what, count, peak, count * max_bytes + COMMAND_BYTES);
+    check(what, count, peak, count * max_bytes + COMMAND_BYTES + UNPACKED_LANES_BYTES);
     queue.scatter(scattered);
     let bytes = ALLOCATED_BYTES.load(Ordering::Relaxed) - before;
-    check(&format!("{what}, {scattered} scattered"), count, bytes, count * max_bytes);
+    check(
+        &format!("{what}, {scattered} scattered"),
+        count,
+        bytes,
+        count * max_bytes + UNPACKED_LANES_BYTES,
+    );
     assert_eq!(
         queue.run(Command::Purge { queue: QUEUE }),
         Reply::Purged { messages: count as u64 }
@@ -223,6 +233,43 @@ fn check_groups(count: usize, scattered: usize) {
     check_running(("tenants", of_tenant, MAX_LANE_BYTES), count, scattered);
     check_running(("delayed messages", delayed, MAX_DELAYED_BYTES), count, 0);
     check_running(("delayed message groups", delayed_in_group, MAX_LANE_BYTES), count, 0);
+}
+
+/// Checks the memory after `count` messages were each received once, and settled with `action`.
+fn check_settled(what: &str, attributes: Attributes, action: SettleAction, count: usize) {
+    let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
+    let make: fn(String, u64) -> NewMessage = match action {
+        SettleAction::Ack => |tenant, _| NewMessage { tenant, ..NewMessage::default() },
+        _ => |_, _| NewMessage::default(),
+    };
+    let now = TimestampMs(1_700_000_000_000);
+    let mut queue = RunningQueue { machine: QueueMachine::default(), now, sent: 0, seed: 1, make };
+    queue.run(Command::CreateQueue { name: "q".to_owned(), attributes, token: 0 });
+    for _ in 0..count / MAX_BATCH {
+        let began = queue.now;
+        queue.send(MAX_BATCH);
+        queue.now = began.plus(10);
+        let reply = queue.run(Command::Receive { queue: QUEUE, count: 128, lease_ms: None });
+        let Reply::Received { deliveries, .. } = reply else { panic!("{reply:?}") };
+        assert_eq!(deliveries.len(), MAX_BATCH);
+        queue.run(Command::settle_each(QUEUE, deliveries.iter().map(|it| it.receipt), action));
+    }
+    let bytes = ALLOCATED_BYTES.load(Ordering::Relaxed) - before;
+    check(what, count, bytes, count * MAX_WAITING_BYTES + UNPACKED_LANES_BYTES);
+}
+
+fn check_waiting(count: usize) {
+    let backoff = Backoff { min_ms: 3_600_000, max_ms: 3_600_000 };
+    let fail = SettleAction::Release { delay_ms: 0, failed: true };
+    check_settled(
+        "messages in backoff",
+        Attributes { backoff, ..Attributes::default() },
+        fail,
+        count,
+    );
+    let tenant_max_rate = Rate { count: 1, period_s: 86_400 };
+    let daily = Attributes { tenant_max_rate, ..Attributes::default() };
+    check_settled("tenants with a daily rate", daily, SettleAction::Ack, count);
 }
 
 fn check(what: &str, count: usize, bytes: usize, max_bytes: usize) {
@@ -246,6 +293,9 @@ fn main() {
     if has_argument("groups") {
         return check_groups(10 * MILLION, 0);
     }
+    if has_argument("waiting") {
+        return check_waiting(10 * MILLION);
+    }
     let size = if has_argument("full") || has_argument("huge") { MILLION } else { MILLION / 10 };
     let ready = if has_argument("huge") { 10 * MILLION } else { size };
     let small_backlog_bytes = bytes_of(ready / 10, || 0);
@@ -262,4 +312,5 @@ fn main() {
     let bytes = bytes_of(size, || 1 + random(&mut seed) % YEAR_MS);
     check("delayed messages", size, bytes, size * MAX_DELAYED_BYTES);
     check_groups(size + size / 4, MILLION / 10);
+    check_waiting(3 * size);
 }

@@ -34,6 +34,9 @@ impl Teams {
     /// The team that a queue or topic belongs to.
     #[must_use]
     pub fn of(&self, name: &str) -> Option<&str> {
+        if self.is_empty() {
+            return None;
+        }
         let end = format!("{}*", owner_of(name));
         let candidate = self.0.range(..=end).next_back()?;
         matches_pattern(candidate, name).then_some(candidate)

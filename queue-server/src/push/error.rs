@@ -3,7 +3,7 @@
 //! Errors never contain the subscriber's response, apart from its status code.
 
 /// Why a notification was not delivered.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum PostError {
     /// The endpoint is not an `http://` or `https://` URL with a host.
     #[error("the endpoint is not an http or https URL")]

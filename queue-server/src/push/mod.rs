@@ -19,9 +19,11 @@
 //! Invariant: only addresses that the operator allows are contacted.
 
 mod address_filter;
+mod connector;
 mod error;
 mod notification;
 mod post;
+mod resolver;
 mod signature;
 mod tls_client;
 mod worker;

@@ -1,103 +1,88 @@
-//! Sends one POST to a subscriber. It resolves the host, connects to an address that the filter
-//! allows, verifies the certificate for `https`, and reads only the status of the response.
+//! Sends POSTs to subscribers, over pooled connections. Only the status of a response counts.
 //!
-//! Redirects are not followed, because they would bypass the address filter.
+//! Redirects are not followed.
 
-use std::net::SocketAddr;
+use std::error::Error as _;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, HOST};
-use http::{Request, Uri};
-use http_body_util::Full;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::header::{AUTHORIZATION, CONNECTION, HOST};
+use http::{HeaderValue, Request, Uri};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::TokioTimer;
 use percent_encoding::percent_decode_str;
-use tercet_runtime::TcpStream;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use super::address_filter::AddressFilter;
+use super::connector::Connector;
 use super::error::PostError;
 use super::notification::Post;
+use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 
 /// The timeout of a push from name resolution to the response. CMQ uses about 15 s.
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit for the head of a response. A longer body is not read, and its connection is closed.
+const MAX_RESPONSE_BYTES: usize = 16 * 1024;
+/// How long a push waits for the body of its response, in order to keep the connection.
+const BODY_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long an unused connection stays open. It is less than the 2 s of Gunicorn and the 5 s of Node.js
+/// and Apache, so that no push meets a connection that the subscriber is just closing.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// While more connections are open, each is closed after its push.
+const MAX_KEPT_CONNECTIONS: usize = 512;
 
-/// Succeeds if the subscriber responds with 2xx.
-pub(super) async fn post(
-    endpoint: &str,
-    content: Post,
-    filter: &AddressFilter,
-    tls: &TlsClient,
-) -> Result<(), PostError> {
-    let posting = connect_and_send(endpoint, content, filter, tls);
-    tokio::time::timeout(POST_TIMEOUT, posting).await.unwrap_or(Err(PostError::TimedOut))
+/// The HTTP client of a node. Clones share its connections.
+#[derive(Clone)]
+pub(super) struct PushClient {
+    client: Client<Connector, Full<Bytes>>,
+    connector: Connector,
 }
 
-async fn connect_and_send(
-    endpoint: &str,
-    content: Post,
-    filter: &AddressFilter,
-    tls: &TlsClient,
-) -> Result<(), PostError> {
-    let uri: Uri = endpoint.parse().map_err(|_| PostError::InvalidUrl)?;
-    let request = build_request(&uri, content)?;
-    let host =
-        uri.host().ok_or(PostError::InvalidUrl)?.trim_start_matches('[').trim_end_matches(']');
-    let is_secure = match uri.scheme_str() {
-        Some("http") => false,
-        Some("https") => true,
-        _ => return Err(PostError::InvalidUrl),
-    };
-    let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-    let stream = connect(host, port, filter).await?;
-    if is_secure {
-        send(tls.handshake(host, stream).await?, request).await
-    } else {
-        send(stream, request).await
+/// Runs the tasks of the client's connections.
+#[derive(Clone, Copy)]
+struct Executor;
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, future: F) {
+        tercet_runtime::spawn(future);
     }
 }
 
-/// Sends a request over a connection. Succeeds if the status of the response is 2xx.
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Full<Bytes>>,
-) -> Result<(), PostError> {
-    let unreachable = |error: hyper::Error| PostError::Unreachable(error.to_string());
-    let (mut sender, connection) =
-        http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await.map_err(unreachable)?;
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(unreachable)?;
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(PostError::Status(status.as_u16())),
+impl PushClient {
+    pub(super) fn new(filter: AddressFilter, tls: TlsClient, resolver: Resolver) -> Self {
+        let connector = Connector::new(filter, tls, resolver);
+        let client = Client::builder(Executor)
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .http1_max_buf_size(MAX_RESPONSE_BYTES)
+            .build(connector.clone());
+        Self { client, connector }
+    }
+
+    /// Succeeds if the subscriber responds with 2xx.
+    pub(super) async fn post(&self, endpoint: &str, content: Post) -> Result<(), PostError> {
+        let uri: Uri = endpoint.parse().map_err(|_| PostError::InvalidUrl)?;
+        let mut request = build_request(&uri, content)?;
+        if self.connector.open_connections() > MAX_KEPT_CONNECTIONS {
+            request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-    };
-    let mut answer = std::pin::pin!(answer);
-    tokio::select! {
-        answer = &mut answer => answer,
-        // The connection has closed. The response is complete, or fails now.
-        _ = connection => answer.await,
+        let response = timeout(POST_TIMEOUT, self.client.request(request)).await;
+        let response = response.map_err(|_| PostError::TimedOut)?.map_err(|it| post_error(&it))?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
+        let _ = timeout(BODY_TIMEOUT, body.collect()).await;
+        if status.is_success() { Ok(()) } else { Err(PostError::Status(status.as_u16())) }
     }
 }
 
-/// Connects to the first of the endpoint's addresses that is allowed and reachable.
-async fn connect(host: &str, port: u16, filter: &AddressFilter) -> Result<TcpStream, PostError> {
-    let unreachable = |error: std::io::Error| PostError::Unreachable(error.to_string());
-    let addresses: Vec<SocketAddr> =
-        lookup_host((host, port)).await.map_err(unreachable)?.collect();
-    let mut last_error = PostError::AddressNotAllowed;
-    for address in addresses.into_iter().filter(|address| filter.allows(*address)) {
-        match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last_error = unreachable(error),
-        }
-    }
-    Err(last_error)
+fn post_error(error: &legacy::Error) -> PostError {
+    let cause = error.source().unwrap_or(error);
+    let of_connector = cause.downcast_ref::<PostError>().cloned();
+    of_connector.unwrap_or_else(|| PostError::Unreachable(cause.to_string()))
 }
 
 fn build_request(
@@ -108,7 +93,8 @@ fn build_request(
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     // Unlike `as_str`, `to_string` adds the slash that a URL such as `http://host?query` lacks.
     let path = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-    let mut request = Request::post(path).header(HOST, host);
+    let scheme = uri.scheme_str().ok_or(PostError::InvalidUrl)?;
+    let mut request = Request::post(format!("{scheme}://{host}{path}")).header(HOST, host);
     if !user.is_empty() {
         let credentials: Vec<u8> =
             percent_decode_str(user).chain((!user.contains(':')).then_some(b':')).collect();
@@ -122,7 +108,90 @@ fn build_request(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::future::join_all;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, UdpSocket};
+
     use super::*;
+    use crate::config::PushAllow;
+
+    fn client(resolver: Resolver) -> PushClient {
+        let tls = TlsClient::new(&[]).expect("there is no file to read");
+        PushClient::new(AddressFilter::new(&[PushAllow::Loopback]), tls, resolver)
+    }
+
+    /// Starts a subscriber with one answer to all requests. Returns its URL and its connections.
+    async fn start_subscriber(answer: String) -> (String, Arc<AtomicUsize>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}/", listener.local_addr().expect("it has an address"));
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&connections);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                counter.fetch_add(1, Ordering::Relaxed);
+                let answer = answer.clone();
+                tokio::spawn(async move {
+                    while stream.read(&mut [0; 4096]).await.is_ok_and(|bytes| bytes > 0) {
+                        let _ = stream.write_all(answer.as_bytes()).await;
+                    }
+                });
+            }
+        });
+        (url, connections)
+    }
+
+    #[tokio::test]
+    async fn pushes_share_their_connections() {
+        let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".to_owned();
+        let (url, connections) = start_subscriber(answer).await;
+        let client = client(Resolver::default());
+        for _ in 0..50 {
+            client.post(&url, Post::default()).await.expect("the subscriber accepts it");
+        }
+        // A connection returns to the pool a moment after its response.
+        assert!(connections.load(Ordering::Relaxed) <= 5, "{connections:?}");
+    }
+
+    #[tokio::test]
+    async fn a_response_is_read_only_up_to_a_limit() {
+        let padding = "x".repeat(4 * MAX_RESPONSE_BYTES);
+        for (answer, is_delivered) in [
+            (format!("HTTP/1.1 200 OK\r\nx-long: {padding}\r\ncontent-length: 0\r\n\r\n"), false),
+            (format!("HTTP/1.1 200 OK\r\ncontent-length: 999999999\r\n\r\n{padding}"), true),
+            ("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nnever".to_owned(), true),
+        ] {
+            let (url, _) = start_subscriber(answer).await;
+            let posted = client(Resolver::default()).post(&url, Post::default()).await;
+            assert_eq!(posted.is_ok(), is_delivered, "{posted:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_server_that_is_down_takes_no_thread_and_delays_no_other_subscriber() {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.max_blocking_threads(1).enable_all().build().expect("it starts");
+        runtime.block_on(async {
+            let silent = UdpSocket::bind("127.0.0.1:0").await.expect("a port is free");
+            let client = client(Resolver::with_name_server(silent.local_addr().expect("bound")));
+            let (url, _) = start_subscriber("HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
+            let hanging =
+                (0..600).map(|_| client.post("http://hook.example.com/", Post::default()));
+            let others = async {
+                silent.recv(&mut [0; 512]).await.expect("the name is looked up");
+                tercet_runtime::run_blocking(|| ()).await.expect("storage has its thread");
+                client.post(&url, Post::default()).await.expect("the subscriber accepts it");
+            };
+            tokio::select! {
+                _ = join_all(hanging) => panic!("the others have waited for the name server"),
+                () = others => {}
+            }
+            let queries = std::iter::from_fn(|| silent.try_recv(&mut [0; 512]).ok()).count();
+            assert!(queries < 30, "{queries} queries for one name");
+        });
+    }
 
     #[test]
     fn a_url_becomes_the_target_the_host_and_the_credentials() {
@@ -134,7 +203,7 @@ mod tests {
             let uri: Uri = url.parse().expect("the URL is valid");
             let request = build_request(&uri, Post::default()).expect("the request is valid");
             let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-            assert_eq!(request.uri().to_string(), target, "{url}");
+            assert_eq!(request.uri().to_string(), format!("http://h{target}"), "{url}");
             assert_eq!((header(HOST), header(AUTHORIZATION)), (Some("h"), authorization), "{url}");
         }
     }

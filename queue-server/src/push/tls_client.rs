@@ -83,7 +83,13 @@ mod tests {
     use crate::config::PushAllow;
     use crate::push::address_filter::AddressFilter;
     use crate::push::notification::Post;
-    use crate::push::post::post;
+    use crate::push::post::PushClient;
+    use crate::push::resolver::Resolver;
+
+    async fn post(url: &str, filter: &AddressFilter, tls: &TlsClient) -> Result<(), PostError> {
+        let client = PushClient::new(filter.clone(), tls.clone(), Resolver::default());
+        client.post(url, Post::default()).await
+    }
 
     fn file(name: &str) -> PathBuf {
         // Read at run time, because the binary may have been built in another checkout.
@@ -131,8 +137,7 @@ mod tests {
             ("127.0.0.1", &trusting, &AddressFilter::default(), "address is not allowed"),
         ];
         for (host, tls, filter, expected) in table {
-            let posted =
-                post(&format!("https://{host}:{port}/p"), Post::default(), filter, tls).await;
+            let posted = post(&format!("https://{host}:{port}/p"), filter, tls).await;
             let outcome =
                 posted.map_or_else(|error| error.to_string(), |()| "delivered".to_owned());
             assert!(outcome.contains(expected), "{host}: {outcome}");
@@ -141,8 +146,7 @@ mod tests {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("the subscriber listens");
         let secured = trusting.handshake("example.com", stream).await;
         assert!(matches!(secured, Err(PostError::Untrusted(_))), "{:?}", secured.err());
-        let not_http =
-            post(&format!("ftp://127.0.0.1:{port}/"), Post::default(), &loopback, &trusting).await;
+        let not_http = post(&format!("ftp://127.0.0.1:{port}/"), &loopback, &trusting).await;
         assert!(matches!(not_http, Err(PostError::InvalidUrl)), "{not_http:?}");
     }
 

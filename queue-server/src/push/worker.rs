@@ -39,7 +39,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::address_filter::AddressFilter;
 use super::error::PostError;
 use super::notification::{Notification, Post, sns_headers};
-use super::post::{POST_TIMEOUT, post};
+use super::post::{POST_TIMEOUT, PushClient};
+use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 use crate::node::Node;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -84,10 +85,11 @@ pub(crate) async fn run(
     let budget = Arc::new(SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2));
     let replicas = node.replicas().cloned();
     let pusher = {
-        let (node, filter) = (Arc::clone(&node), filter.clone());
+        let node = Arc::clone(&node);
+        let client = PushClient::new(filter.clone(), tls, Resolver::default());
         move |shard| {
             let (node, budget) = (Arc::clone(&node), Arc::clone(&budget));
-            Pusher { node, shard, filter: filter.clone(), tls: tls.clone(), budget }
+            Pusher { node, shard, client: client.clone(), budget }
         }
     };
     let dispatchers = tercet_runtime::spawn(async move {
@@ -152,8 +154,7 @@ async fn update_addresses(addresses: &mut NodeAddresses, names: BTreeSet<String>
 #[derive(Clone)]
 struct Pusher {
     shard: RaftGroup<QueueMachine>,
-    filter: AddressFilter,
-    tls: TlsClient,
+    client: PushClient,
     budget: Arc<SharedBudget>,
     node: Arc<Node>,
 }
@@ -361,8 +362,7 @@ impl Pusher {
 
     /// Leases and reads up to `count` messages.
     async fn receive(&self, subscriber: &Arc<Subscriber>, count: usize) -> Vec<Push> {
-        let team = self.node.quotas.team_of(&subscriber.topic);
-        let share = self.budget.of(team.as_ref().unwrap_or(&subscriber.topic));
+        let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
         let acquire = || share.hold(subscriber.bytes_per_push as usize);
         let permits: Vec<_> = std::iter::from_fn(acquire).take(count).collect();
         let count = u32::try_from(permits.len()).unwrap_or(0);
@@ -396,7 +396,7 @@ impl Pusher {
         deliveries.into_iter().zip(stored).zip(permits).filter_map(push).collect()
     }
 
-    /// Returns `None` while the process ends.
+    /// Returns `None` if signing panics.
     async fn to_post(&self, Push { subscriber, row, body, .. }: &Push) -> Option<Post> {
         let ((body, attributes), published) =
             (row.split_body(body.clone()), row.published.as_ref()?);
@@ -447,7 +447,7 @@ impl Pusher {
         let body = if is_raw {
             notification.body
         } else {
-            self.node.notifier.write(notification).await?.into()
+            self.node.notifier.write(&self.node.quotas.party_of(topic), notification).await?.into()
         };
         Some(Post { headers, body })
     }
@@ -471,7 +471,7 @@ impl Pusher {
         let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
         self.node.request_counters().count(shard, topic, CountedRequest::Push);
         let Some(content) = self.to_post(&push).await else { return false };
-        let posted = post(url, content, &self.filter, &self.tls).await;
+        let posted = self.client.post(url, content).await;
         if posted.is_ok() {
             self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);
         }

@@ -169,6 +169,11 @@ impl ServiceError {
         matches!(self, Self::Refused { number, .. } if *number == refusal.number())
     }
 
+    /// Whether this is a refusal of the state machine, whatever its text.
+    pub(crate) fn is_refusal(&self, refusal: Refusal) -> bool {
+        matches!(self, Self::Refused { number, .. } if *number == refusal.number())
+    }
+
     /// Whether the directory or a state machine has reported a missing queue or topic.
     pub(crate) fn is_missing(&self) -> bool {
         let missing = [Refusal::QueueMissing, Refusal::TopicMissing].map(Refusal::number);

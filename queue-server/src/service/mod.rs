@@ -11,9 +11,21 @@
 //! for a queue or a topic runs at the leader of the shard that holds it. The leader's reply or
 //! refusal reaches the caller unchanged.
 //!
-//! A method with the suffix `_in` runs *in* one shard, on that shard's leader: any node routes a
-//! send to that leader, and `send_in` then proposes it. The table in `calls/table` maps each
-//! request to its `_in` method.
+//! An operation is a function. One that takes a `ShardLeader` runs *in* a shard, on its leader, and
+//! has the suffix `_in`: any node routes a send to that leader, and `send_in` then proposes it. The
+//! table in `calls/table` maps each request to its functions.
+//!
+//! A module imports only from those below it:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `calls` | the entry points, and the table of all calls |
+//! | `messages`, `topics`, `cluster` | the operations on these subjects |
+//! | `queues` | the operations on queues, which the others use to look up a target |
+//! | `leader` | the way of a call to the leader of its shard, and proposals there |
+//! | `state` | [`QueueService`], which holds the parts |
+//! | `parts` | routes, waiting receives, quotas, turns, matchers, shedding; each with private state |
+//! | `metrics`, `convert`, `access`, `error` | counters, data types, callers and errors |
 //!
 //! To add a protocol, add a folder in `api/`. The protocol gets a [`Caller`] from
 //! [`KeyRing::authenticate`], counts the call against the caller's rate limit,
@@ -31,17 +43,17 @@ mod calls;
 pub(crate) mod cluster;
 pub(crate) mod convert;
 mod error;
+mod leader;
 mod messages;
 pub(crate) mod metrics;
+mod parts;
 mod queues;
-mod quotas;
+mod state;
 #[cfg(test)]
 pub(crate) mod test_node;
 #[cfg(test)]
 mod tests;
 mod topics;
-
-use std::sync::Arc;
 
 pub(crate) use self::access::audit_log::AuditEntry;
 pub(crate) use self::access::caller::{Caller, DEV_CALLER, Origin};
@@ -52,67 +64,27 @@ pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
 pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
-pub(crate) use self::access::load_shedding::{CallClass, LoadShedder, OVERLOADED};
 pub(crate) use self::access::permissions::RequiredPermission;
 pub(crate) use self::calls::forwarded_calls::ForwardedCalls;
-pub(crate) use self::calls::leader_call::LeaderCall;
 pub(crate) use self::calls::operations::ServiceOperation;
-use self::calls::router::Router;
 pub(crate) use self::cluster::nodes::ClusterPlacement;
+pub(crate) use self::cluster::nodes::{change_member, cluster_placement, overview, statuses};
+pub(crate) use self::cluster::quotas::quota_statuses;
 pub(crate) use self::convert::MessageControls;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
+pub(crate) use self::leader::leader_call::LeaderCall;
 pub(crate) use self::messages::receive::Undelivered;
-use self::messages::waiters::Waiters;
-use self::metrics::request_durations::RequestDurations;
-pub(crate) use self::queues::name_matching::choose_spelling;
-pub(crate) use self::quotas::Quotas;
-pub(crate) use self::topics::SubscriberRequest;
-use crate::node::Node;
-
-/// The service of this node.
-#[derive(Clone)]
-pub(crate) struct QueueService(Arc<ServiceState>);
-
-struct ServiceState {
-    router: Router,
-    waiters: Arc<Waiters>,
-    request_durations: RequestDurations,
-    load_shedder: LoadShedder,
-}
-
-impl QueueService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self(Arc::new(ServiceState {
-            router: Router::new(node),
-            waiters: Arc::default(),
-            request_durations: RequestDurations::default(),
-            load_shedder: LoadShedder::default(),
-        }))
-    }
-
-    pub(crate) fn node(&self) -> &Arc<Node> {
-        self.0.router.node()
-    }
-
-    pub(crate) fn request_durations(&self) -> &RequestDurations {
-        &self.0.request_durations
-    }
-
-    pub(crate) fn load_shedder(&self) -> &LoadShedder {
-        &self.0.load_shedder
-    }
-
-    /// Fails as not applied if the node is ending its waits and connections.
-    pub(crate) fn check_not_closing(&self) -> ServiceResult<()> {
-        let is_closing = self.node().shutdown().is_closing();
-        if is_closing { Err(ServiceError::not_applied("the node is stopping")) } else { Ok(()) }
-    }
-
-    fn router(&self) -> &Router {
-        &self.0.router
-    }
-
-    fn waiters(&self) -> &Arc<Waiters> {
-        &self.0.waiters
-    }
-}
+pub(crate) use self::messages::schedules::run_schedules;
+pub(crate) use self::parts::load_shedding::{CallClass, CountedCall, OVERLOADED};
+pub(crate) use self::parts::quotas::Quotas;
+pub(crate) use self::parts::quotas::monitor::QuotaMonitor;
+pub(crate) use self::parts::tick_turns::take_teams_in_turn;
+pub(crate) use self::queues::admin::{
+    check_local_leader, check_queue_exists, local_default_wait_s, queue_attributes,
+};
+pub(crate) use self::queues::lists::dead_letter_sources;
+pub(crate) use self::queues::name_matching::{check_topic_exists, choose_spelling, match_name};
+pub(crate) use self::state::QueueService;
+pub(crate) use self::topics::admin::topic_size_limit;
+pub(crate) use self::topics::subscriptions::SubscriberRequest;
+pub(crate) use self::topics::subscriptions::answer_subscriber;

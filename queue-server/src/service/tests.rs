@@ -11,7 +11,10 @@ use tokio::time::{sleep, timeout};
 
 use super::test_node::TestNode;
 use super::{Caller, ServiceOperation, ServiceRefusal};
+use crate::service;
 use crate::service::Origin;
+use crate::service::cluster::nodes::status;
+use crate::service::leader::forwarding::in_shard;
 
 impl TestNode {
     async fn run<O: ServiceOperation>(&self, operation: O) -> O::Reply {
@@ -132,7 +135,7 @@ async fn a_fifo_name_switches_on_deduplication_and_group_batches() {
         [("a", None, (0, false)), ("a.fifo", None, (300, true)), ("b.fifo", Some(60), (60, true))]
     {
         node.create(name, QueueAttributes { dedup_window_s, ..Default::default() }).await;
-        let attributes = node.service.queue_attributes(name).await;
+        let attributes = service::queue_attributes(&node.service, name).await;
         assert_eq!(
             attributes.map(|attributes| (attributes.dedup_window_s(), attributes.group_batches())),
             Ok(expected),
@@ -159,7 +162,8 @@ async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() 
     node.run(set.clone()).await;
     let repeat = node.service.call(&Caller::keyless("test", Origin::LOCAL), set).await;
     assert_eq!(repeat, Err(Refusal::MetadataChanged.into()));
-    let metadata = node.service.queue_attributes("q").await.map(|attributes| attributes.metadata);
+    let metadata =
+        service::queue_attributes(&node.service, "q").await.map(|attributes| attributes.metadata);
     assert_eq!(metadata, Ok(with_metadata("new").metadata));
 
     for id in ["first", "second"] {
@@ -192,7 +196,7 @@ async fn a_name_matches_the_exact_queue_or_the_only_one_in_another_case() {
         ("MAILS", Ok("Mails")),
         ("Missing", Ok("Missing")),
     ] {
-        let matched = node.service.match_name(NameKind::Queue, name).await;
+        let matched = service::match_name(&node.service, NameKind::Queue, name).await;
         assert_eq!(matched, expected.map(str::to_owned), "{name}");
     }
     let listed = node.run(ListQueuesRequest { prefix: "o".to_owned(), ..Default::default() }).await;
@@ -451,8 +455,8 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
     let send = SendRequest { queue: queue(), ..Default::default() };
     let publish = PublishRequest { topic: topic(), ..Default::default() };
     let errors = [
-        node.service.in_shard(not_of_queue.id(), &send).await.err(),
-        node.service.in_shard(not_of_topic.id(), &publish).await.err(),
+        in_shard(&node.service, not_of_queue.id(), &send).await.err(),
+        in_shard(&node.service, not_of_topic.id(), &publish).await.err(),
     ];
     let moved = |shard| Some(super::ServiceError::Migrated { shard: Some(shard) });
     assert_eq!(errors, shards.map(moved));
@@ -461,7 +465,7 @@ async fn a_stale_route_does_not_report_a_live_queue_or_topic_as_missing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_no_status_until_its_shards_are_open() {
     let (node, config) = TestNode::starting();
-    assert!(node.service.status().is_err());
+    assert!(status(&node.service).is_err());
     node.service.node().open_shards(&config).await.expect("the shards open");
-    assert_eq!(node.service.status().expect("a status").shards[0].shard, 0);
+    assert_eq!(status(&node.service).expect("a status").shards[0].shard, 0);
 }

@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
-use tercet_runtime::run_blocking;
+use tercet_runtime::FairPool;
 
 use super::signer::Signer;
 use crate::config::Config;
@@ -67,16 +67,22 @@ pub(crate) struct Notifier {
     certificate_url: Option<String>,
     /// The first signs. Without a cluster key there is none, and notifications are not signed.
     signers: Vec<Signer>,
+    pool: Arc<FairPool>,
 }
 
 impl Notifier {
-    pub(crate) fn new(config: &Config, seeds: impl Iterator<Item = [u8; 32]>) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        seeds: impl Iterator<Item = [u8; 32]>,
+        pool: Arc<FairPool>,
+    ) -> Self {
         let scheme = if config.tls.is_some() && !config.plain { "https" } else { "http" };
         Self {
             public_url: config.public_url.clone(),
             own_url: format!("{scheme}://{}", config.http),
             certificate_url: config.certificate_url.clone(),
             signers: seeds.map(Signer::new).collect(),
+            pool,
         }
     }
 
@@ -84,16 +90,22 @@ impl Notifier {
     pub(crate) async fn certificate(self: &Arc<Self>, file: &str) -> Option<String> {
         let (notifier, index) =
             (Arc::clone(self), self.signers.iter().position(|signer| signer.file == file)?);
-        run_blocking(move || notifier.signers[index].certificate().to_owned()).await.ok()
+        // Anybody may ask for it, so no team pays.
+        self.pool.run("", move || notifier.signers[index].certificate().to_owned()).await
     }
 
-    /// The JSON of a notification. Returns `None` while the process ends.
-    pub(crate) async fn write(self: &Arc<Self>, notification: SnsNotification) -> Option<String> {
+    /// The JSON of a notification. `party` pays for the time of its signature. Returns `None` if signing
+    /// panics.
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        party: &str,
+        notification: SnsNotification,
+    ) -> Option<String> {
         if self.signer_of(&notification).is_none() {
             return Some(self.to_json(&notification));
         }
         let notifier = Arc::clone(self);
-        run_blocking(move || notifier.to_json(&notification)).await.ok()
+        self.pool.run(party, move || notifier.to_json(&notification)).await
     }
 
     fn signer_of(&self, notification: &SnsNotification) -> Option<&Signer> {

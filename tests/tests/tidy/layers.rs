@@ -1,5 +1,5 @@
 //! Checks which files may use openraft and RocksDB (the "engines"), protobuf types and the wall
-//! clock.
+//! clock, and that modules import only downwards.
 //!
 //! Cargo cannot enforce this, because a crate may need a dependency that most of its files must not
 //! use. The rules apply only to code. Comments and strings may mention anything.
@@ -14,8 +14,37 @@ const SERVERS: [&str; 2] = ["queue-server/src", "redpacket-app/src"];
 const API_MODULES: [&str; 2] = ["api", "service"];
 /// Modules of the crate `proto` that all files may use, because they are not generated.
 const SHARED_PROTO_MODULES: [&str; 4] = ["ids", "child_span", "remote_span", "traces"];
-/// The lowest layer of the queue's state machine.
-const BOTTOM_MODULES: [&str; 3] = ["model", "collections", "limits"];
+/// The modules of the queue's state machine, from the bottom to the top.
+const CORE_LAYERS: Layers = Layers {
+    folder: "queue-server/core/src/",
+    path: &["crate", "::"],
+    modules: &[
+        &["model", "collections", "limits"],
+        &["storage"],
+        &["parts"],
+        &["commands"],
+        &["queue"],
+        &["shard"],
+        &["transfer"],
+        &["history", "topic", "migration"],
+        &["timers"],
+        &["apply", "load"],
+    ],
+};
+/// The same for the queue's service.
+const SERVICE_LAYERS: Layers = Layers {
+    folder: "queue-server/src/service/",
+    path: &["crate", "::", "service", "::"],
+    modules: &[
+        &["error", "access", "convert", "metrics"],
+        &["parts"],
+        &["state"],
+        &["leader"],
+        &["queues"],
+        &["messages", "topics", "cluster"],
+        &["calls"],
+    ],
+};
 /// The only file of the servers that reads the wall clock.
 const CLOCK_FILE: &str = "crates/replica/src/cluster_clock.rs";
 /// Directories with code that the simulation of whole nodes runs.
@@ -24,6 +53,14 @@ const SIMULATED_DIRECTORIES: [&str; 4] =
 /// Directories with code that does not run in a server.
 const CLIENT_DIRECTORIES: [&str; 6] =
     ["bench", "redpacket-app/client", "redpacket-app/cli", "cluster", "queue-client", "tests"];
+
+/// A folder whose modules import only from their own layer and those below.
+struct Layers {
+    folder: &'static str,
+    /// The tokens before the name of one of its modules.
+    path: &'static [&'static str],
+    modules: &'static [&'static [&'static str]],
+}
 
 /// Reports `problem` once for each line that has a matching token. `is_match` gets the token's
 /// index. Lexing is slow, so a file is skipped unless its text contains one of the `keywords`.
@@ -65,16 +102,30 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
     })
 }
 
-/// The data types of the queue's state machine stand below its commands.
-fn check_model(file: &SourceFile) -> Vec<String> {
-    let is_bottom = |folder| file.is_under(&format!("queue-server/core/src/{folder}"));
-    if !BOTTOM_MODULES.iter().any(is_bottom) {
+fn check_imports(file: &SourceFile) -> Vec<String> {
+    [CORE_LAYERS, SERVICE_LAYERS].iter().flat_map(|layers| upward_imports(file, layers)).collect()
+}
+
+fn upward_imports(file: &SourceFile, layers: &Layers) -> Vec<String> {
+    let Some(rest) = file.path.strip_prefix(layers.folder) else { return Vec::new() };
+    let module = rest.split(['/', '.']).next().unwrap_or_default();
+    if ["lib", "mod", "tests", "test_node"].contains(&module) || file.is_test() {
         return Vec::new();
     }
-    find_tokens(file, &["crate"], "data types may use only other data types", |source, index| {
-        source.matches(index, &["crate", "::"])
-            && !BOTTOM_MODULES.iter().any(|module| source.matches(index + 2, &[module]))
-    })
+    let Some(own) = layers.modules.iter().position(|layer| layer.contains(&module)) else {
+        return vec![file.violation(1, "add this module to a layer")];
+    };
+    let above = layers.modules[own + 1..].concat();
+    find_tokens(
+        file,
+        &["crate"],
+        "a module may import only from those below it",
+        |source, index| {
+            source.matches(index, layers.path)
+                && above.iter().any(|module| source.matches(index + layers.path.len(), &[module]))
+                && !(0..index).any(|earlier| source.matches(earlier, &["mod", "tests", "{"]))
+        },
+    )
 }
 
 fn check_wall_clock(file: &SourceFile) -> Vec<String> {
@@ -118,7 +169,7 @@ fn files_use_only_what_their_layer_allows() {
     let rules = [
         check_engines,
         check_protobuf,
-        check_model,
+        check_imports,
         check_wall_clock,
         check_tasks,
         check_build_path,
@@ -191,14 +242,30 @@ fn detects_a_task_that_the_simulation_cannot_end() {
 }
 
 #[test]
-fn detects_a_data_type_that_uses_a_command() {
+fn detects_an_import_from_above() {
     let text = "use crate::model::ids::QueueId;\npub(crate) use crate::commands::Command;";
     assert_lines(
-        check_model,
+        check_imports,
         &[
             ("queue-server/core/src/model/a.rs", text, &[2]),
-            ("queue-server/core/src/a.rs", text, &[]),
+            ("queue-server/core/src/parts/a.rs", text, &[2]),
+            ("queue-server/core/src/apply.rs", text, &[]),
+            ("queue-server/core/src/unknown.rs", text, &[1]),
+            ("queue-server/src/service/parts/a.rs", "use crate::service::state::A;", &[1]),
         ],
+    );
+}
+
+/// A node cannot run a forwarded call that is not in the list.
+#[test]
+fn each_leader_call_is_listed() {
+    let files = files();
+    let table = files.iter().filter(|file| file.is_under("queue-server/src/service/calls/table"));
+    let text: String = table.map(|file| file.text.as_str()).collect();
+    let calls = text.split("impl LeaderCall for ").skip(1).filter_map(|it| it.split(' ').next());
+    let missing = calls.filter(|call| !text.contains(&format!("handler::<{call}>()")));
+    assert_no_violations(
+        &missing.map(|call| format!("LEADER_CALLS lacks {call}")).collect::<Vec<_>>(),
     );
 }
 

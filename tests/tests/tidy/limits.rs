@@ -43,7 +43,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("tenant", MAX_DEDUP_ID_BYTES),
         row!("metadata", MAX_METADATA_KEYS, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES),
         row!("delay", MAX_DELAY_MS / 1_000, MAX_DELAY_S),
-        row!("visibility timeout", MAX_LEASE_MS / 1_000, MAX_UNSETTLED_PER_QUEUE, MAX_UNSETTLED),
+        row!("visibility timeout", MAX_LEASE_MS / 1_000, MAX_IN_FLIGHT_PER_QUEUE, MAX_IN_FLIGHT),
         row!("wait", MAX_POLLING_WAIT_S),
         row!("wait", MAX_WAIT_MS / 1_000),
         row!("messages per queue", MAX_MESSAGES_DEFAULT, MAX_MESSAGES_UPPER_BOUND),

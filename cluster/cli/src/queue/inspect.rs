@@ -29,6 +29,7 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
         let json = |records: &[Record]| Value::from_iter(records.iter().map(Record::json));
         let record = summary
             .with("waits", Value::from_iter(reply.waits.iter().map(wait_json)))
+            .with("reached_limits", Value::from_iter(reply.reached_limits.clone()))
             .with("blocked_groups", json(&groups))
             .with("consumers", json(&consumers))
             .with("tenants", json(&tenants))
@@ -37,6 +38,9 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
         return Ok(());
     }
     output.details(&summary);
+    for limit in &reply.reached_limits {
+        out(&format!("\nA limit is reached: {}", printable(limit)));
+    }
     let waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
     let of_sample = if reply.tenants_sampled { " of a sample" } else { "" };
     for (title, text) in [

@@ -5,7 +5,7 @@
 //! `Host` wraps the state machine, and adds client sessions and the outbox, which carries records
 //! to other shards. Other files of this module add further methods to `RaftGroup`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -105,6 +105,22 @@ pub(super) struct ShardInner<M: Machine> {
     /// Has one permit, which is held while a snapshot is sent to a halted member.
     pub snapshot_send_permit: Arc<Semaphore>,
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// See [`RaftGroup::set_timer_source`].
+    pub timer_source: OnceLock<Box<dyn TimerSource<M>>>,
+}
+
+/// Chooses a leader's commands for expired timers, with knowledge that the state machine lacks.
+pub trait TimerSource<M: Machine>: Send + Sync {
+    /// As [`Machine::due`]. It is called again if its rows were not in memory.
+    fn next_command(
+        &self,
+        machine: &M,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Option<M::Command>, StoreFailure>;
+
+    /// The result of the last call of [`Self::next_command`] is used.
+    fn confirm(&self);
 }
 
 /// A Raft group in this process. Cheap to clone.
@@ -123,6 +139,19 @@ impl<M: Machine> RaftGroup<M> {
         self.0.id
     }
 
+    /// Completes when this node does not lead, or has not heard from a majority for a while.
+    pub async fn wait_until_cut_off(&self) {
+        const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+        while self.is_leader() && !self.0.leadership.is_cut_off() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Replaces [`Machine::due`] as the source of commands. Only the first call has an effect.
+    pub fn set_timer_source(&self, source: Box<dyn TimerSource<M>>) {
+        let _ = self.0.timer_source.set(source);
+    }
+
     /// Proposes a command on this node, which must lead.
     pub async fn propose(
         &self,
@@ -133,8 +162,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// The first half of [`Self::propose`]: queues a command for the log, behind all earlier ones.
-    /// An error means that the command was not queued. `permit` is held until the command leaves that
-    /// queue, so that a caller can limit its own part of it.
+    /// An error means that the command was not queued. `permit` is held until the command is applied
+    /// or has failed, so that a caller can limit the work that others find before them.
     pub fn start_proposal(
         &self,
         request: RequestId,

@@ -165,7 +165,14 @@ fn expires_soon<M: Machine>(shard: &RaftGroup<M>) -> bool {
 async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
     for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
         let now = shard.0.clock.now();
-        match shard.with_host(|host, rows| host.machine().due(rows, now)) {
+        let due = shard.with_host(|host, rows| match shard.0.timer_source.get() {
+            Some(source) => source.next_command(host.machine(), rows, now),
+            None => host.machine().due(rows, now),
+        });
+        if let Some(source) = shard.0.timer_source.get() {
+            source.confirm();
+        }
+        match due {
             Ok(Some(command)) => {
                 if !while_leader(shard, shard.propose(RequestId::NONE, &command)).await {
                     return;

@@ -38,7 +38,7 @@ pub use errors::{Leader, ProposeError, ReadError, ShardError};
 pub(crate) use export::hash_rows;
 pub use export::{ExportPart, ExportStream};
 pub(crate) use forward::{EncodedProposal, ProposalTarget, propose_at_leader};
-pub use handle::{Applied, Commit, PendingReply, RaftGroup, View};
+pub use handle::{Applied, Commit, PendingReply, RaftGroup, TimerSource, View};
 pub(crate) use handle::{check_feature_level, decode_reply};
 pub use health::ReplicaHealth;
 pub(crate) use leader_balance::nth_voter;

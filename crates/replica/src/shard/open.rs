@@ -136,6 +136,7 @@ impl ShardSetup {
             outbox_backoffs: OutboxBackoffs::default(),
             snapshot_send_permit: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
+            timer_source: std::sync::OnceLock::new(),
         }));
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
         let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];

@@ -102,6 +102,7 @@ impl Proposer {
             // make one entry for each command.
             yield_now().await;
             let (mut entry, mut replies, mut bytes) = (EntryWriter::default(), Vec::new(), 0);
+            let mut caller_permits = Vec::new();
             let (now, announcement) = self.clock.stamp();
             if let Some(command) = announcement {
                 entry.push(RequestId::NONE, &Command::System(command));
@@ -123,7 +124,8 @@ impl Proposer {
                 bytes += command_bytes;
                 entry.push(proposal.request, &proposal.command);
                 replies.push(proposal.reply);
-                drop((proposal.waiting_bytes, proposal.caller_permit));
+                caller_permits.extend(proposal.caller_permit);
+                drop(proposal.waiting_bytes);
             }
             if replies.is_empty() {
                 continue;
@@ -135,7 +137,7 @@ impl Proposer {
             };
             let payload = Payload::new(entry.finish(now, rng::random_u64()));
             let on_complete = WriteCallback::new(move |result| {
-                drop((slot, bytes_permit));
+                drop((slot, bytes_permit, caller_permits));
                 send_replies(result, replies);
             });
             if let Err(fatal) = self.raft.client_write_ff(payload, Some(on_complete)).await {

@@ -4,3 +4,5 @@ pub(crate) mod packed_block;
 pub(crate) mod packed_map;
 pub(crate) mod range_set;
 pub(crate) mod run_map;
+pub(crate) mod shares;
+pub(crate) mod timer_index;

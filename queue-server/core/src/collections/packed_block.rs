@@ -75,6 +75,7 @@ impl Column {
 
     /// Reads the number of the entry with which `bytes` start.
     #[expect(clippy::cast_possible_truncation, reason = "the mask has at most 64 bits")]
+    #[inline]
     fn read(self, bytes: &[u8]) -> u64 {
         if self.bits == 0 {
             return self.base;
@@ -131,17 +132,29 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
         (0..V).for_each(|at| self.values[at].write(bytes, value[at]));
     }
 
-    fn compare(&self, index: usize, key: &[u64; K]) -> Ordering {
+    /// Compares the key of an entry with `key`, from the column `first` on.
+    #[inline]
+    fn compare(&self, index: usize, key: &[u64; K], first: usize) -> Ordering {
         let bytes = &self.bytes[index * self.entry_bytes..];
-        let mut orders = (0..K).map(|at| self.keys[at].read(bytes).cmp(&key[at]));
+        let mut orders = (first..K).map(|at| self.keys[at].read(bytes).cmp(&key[at]));
         orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
     }
 
     fn search(&self, key: &[u64; K]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len);
+        // Leading columns in which all entries equal the key decide nothing.
+        let is_equal = |at: &usize| self.keys[*at].bits == 0 && self.keys[*at].base == key[*at];
+        let first = (0..K).take_while(is_equal).count();
+        let Some(last) = self.len.checked_sub(1) else { return Err(0) };
+        // Most maps grow at their end.
+        let mut high = match self.compare(last, key, first) {
+            Ordering::Less => return Err(self.len),
+            Ordering::Equal => return Ok(last),
+            Ordering::Greater => last,
+        };
+        let mut low = 0;
         while low < high {
             let middle = low.midpoint(high);
-            match self.compare(middle, key) {
+            match self.compare(middle, key, first) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -152,9 +165,12 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
 
     fn insert(&mut self, index: usize, entry: &Entry<K, V>) {
         let (start, end) = (index * self.entry_bytes, self.len * self.entry_bytes);
-        // A vector that doubles would leave a quarter of the memory unused.
-        self.bytes.reserve_exact(self.entry_bytes);
-        self.bytes.resize(self.bytes.len() + self.entry_bytes, 0);
+        // A vector that doubles would leave a quarter of the memory unused. This one grows by the
+        // steps of the allocator, which has four sizes between two powers of two.
+        let size = self.bytes.len() + self.entry_bytes;
+        let capacity = size.next_multiple_of(size.next_power_of_two() / 8);
+        self.bytes.reserve_exact(capacity - self.bytes.len());
+        self.bytes.resize(size, 0);
         self.bytes.copy_within(start..end, start + self.entry_bytes);
         self.len += 1;
         self.write(index, entry);
@@ -163,7 +179,7 @@ impl<const K: usize, const V: usize> PackedEntries<K, V> {
     fn remove(&mut self, index: usize) {
         self.bytes.drain(index * self.entry_bytes..(index + 1) * self.entry_bytes);
         self.len -= 1;
-        if self.bytes.capacity() - self.bytes.len() > self.bytes.len() / 8 {
+        if self.bytes.capacity() - self.bytes.len() > self.bytes.len() / 4 {
             self.bytes.shrink_to_fit();
         }
     }

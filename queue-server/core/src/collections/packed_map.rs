@@ -158,13 +158,28 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
 
     /// The block to which `key` belongs.
     fn block_of(&self, key: &[u64; K]) -> (BlockId<K>, &Block<K, V>) {
-        let later = self.rest.range::<[u64; K], _>(..=key).next_back();
+        // Most keys are at one of the two ends.
+        if self.is_in_first_block(key) {
+            return (None, &self.first);
+        }
+        let last = self.rest.last_key_value().filter(|(id, _)| *id <= key);
+        let later = last.or_else(|| self.rest.range::<[u64; K], _>(..=key).next_back());
         later.map_or((None, &self.first), |(id, block)| (Some(*id), block))
     }
 
     fn block_of_mut(&mut self, key: &[u64; K]) -> &mut Block<K, V> {
-        let later = self.rest.range_mut::<[u64; K], _>(..=key).next_back();
-        later.map_or(&mut self.first, |(_, block)| block)
+        let later = if self.is_in_first_block(key) {
+            None
+        } else if self.rest.last_key_value().is_some_and(|(id, _)| id <= key) {
+            self.rest.values_mut().next_back()
+        } else {
+            self.rest.range_mut::<[u64; K], _>(..=key).next_back().map(|(_, block)| block)
+        };
+        later.unwrap_or(&mut self.first)
+    }
+
+    fn is_in_first_block(&self, key: &[u64; K]) -> bool {
+        self.rest.first_key_value().is_none_or(|(id, _)| key < id)
     }
 
     fn block_before(&self, id: BlockId<K>) -> Option<(BlockId<K>, &Block<K, V>)> {
@@ -173,7 +188,31 @@ impl<const K: usize, const V: usize> PackedMap<K, V> {
     }
 }
 
+/// The highest key below `key`.
+fn predecessor<const K: usize>(mut key: [u64; K]) -> Option<[u64; K]> {
+    for number in key.iter_mut().rev() {
+        let is_borrowing = *number == 0;
+        *number = number.wrapping_sub(1);
+        if !is_borrowing {
+            return Some(key);
+        }
+    }
+    None
+}
+
 impl<const K: usize> PackedSet<K> {
+    /// Up to `count` keys that are not above `last`, highest first. If there are more, those in the
+    /// middle are left out.
+    pub(crate) fn both_ends_up_to(&self, last: [u64; K], count: usize) -> Vec<[u64; K]> {
+        let keys = self.iter().map(|(key, [])| key).take_while(|key| *key <= last);
+        let lowest: Vec<[u64; K]> = keys.take(count.div_ceil(2)).collect();
+        let highest = std::iter::successors(self.last_up_to(last), |(key, [])| {
+            self.last_up_to(predecessor(*key)?)
+        });
+        let highest = highest.map(|(key, [])| key).take_while(|key| Some(key) > lowest.last());
+        highest.take(count / 2).chain(lowest.iter().rev().copied()).collect()
+    }
+
     /// Replaces the key `before` by the key `after`. `None` is no key.
     pub(crate) fn replace(&mut self, before: Option<[u64; K]>, after: Option<[u64; K]>) {
         if before != after {

@@ -5,7 +5,7 @@
 use tercet_machine::Count as _;
 
 use crate::collections::packed_map::PackedMap;
-use crate::model::ids::{join_position, split_position};
+use crate::model::position::{join_position, split_position};
 
 /// A set of `u64`. `ranges` maps the start of each range to its length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

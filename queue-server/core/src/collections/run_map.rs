@@ -9,8 +9,8 @@
 
 use crate::collections::packed_map::PackedMap;
 use crate::model::ids::MessageId;
-use crate::model::ids::join_position;
-use crate::model::ids::split_position;
+use crate::model::position::join_position;
+use crate::model::position::split_position;
 
 /// Consecutive positions with consecutive ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,14 +8,14 @@
 use bytes::Bytes;
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
+use crate::commands::due_work::DueWork;
+use crate::commands::message_change::MessageChange;
 use crate::commands::topic_command::TopicCommand;
-use crate::history::change_message::MessageChange;
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::Header;
-use crate::timers::due_work::DueWork;
-use crate::timers::schedules::{Schedule, ScheduleRun};
+use crate::model::schedule::Schedule;
 
 /// A command. Each variant documents its reply, and its refusals in order of precedence. Those
 /// of [`Command::check_sizes`] come first.
@@ -42,7 +42,7 @@ pub enum Command {
     /// `DeadLetterQueueMissing` (if the policy is changed), `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `ShardOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
-    /// `QueueMigrating`.
+    /// `QueueMigrating`, `TooManyLeased` (if `group_batches` is changed while too many are parked).
     #[bilrost(tag(2), message)]
     SetQueueAttributes {
         /// The queue's name.
@@ -213,19 +213,6 @@ pub enum Command {
     /// A command for topics or redrives.
     #[bilrost(20)]
     Topic(TopicCommand),
-    /// As `ReceiveWithKey`, but takes only messages that were received before, so that the shard
-    /// needs no further memory. An empty key is none.
-    #[bilrost(tag(21), message)]
-    Redeliver {
-        /// The queue.
-        queue: QueueId,
-        /// The idempotency key, at most 128 bytes.
-        key: String,
-        /// Maximum number of messages to return.
-        count: u32,
-        /// As for `Receive`.
-        lease_ms: Option<u64>,
-    },
     /// Deletes, retries or moves a message by its id. Reply: `Done`, or `InTransit` if it moves to
     /// another shard.
     ///
@@ -398,4 +385,17 @@ impl Default for NewMessage {
             unique_key: String::new(),
         }
     }
+}
+
+/// The message of a schedule for its next due time.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct ScheduleRun {
+    /// The schedule's name.
+    pub name: String,
+    /// The [`Schedule::revision`] that the leader has read.
+    pub revision: u64,
+    /// The due time after this one, if there is one.
+    pub next: Option<TimestampMs>,
+    /// The message.
+    pub message: NewMessage,
 }

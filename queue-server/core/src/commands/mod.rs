@@ -1,8 +1,11 @@
-//! The input and the output of the state machine, and which function handles a command.
+//! The input of the state machine: commands, the items of ticks, and the records of other shards.
+//! These are data; `apply` names the function that handles each.
 
-pub(crate) mod apply;
 pub(crate) mod command;
+pub(crate) mod directory_records;
+pub(crate) mod due_work;
+pub(crate) mod message_change;
+pub(crate) mod migration;
 pub(crate) mod outbox_record;
-pub(crate) mod reply;
 mod sizes;
 pub(crate) mod topic_command;

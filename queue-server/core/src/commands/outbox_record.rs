@@ -1,23 +1,25 @@
 //! The records that shards send each other through the outbox. Each is delivered
-//! exactly once. A *transfer* moves one message to a queue of another shard, which answers with
+//! exactly once. A *transfer* moves a message to a queue of another shard, which answers with
 //! `Accepted` or `Rejected` (see `transfer::remote`).
 
 use bytes::Bytes;
-use tercet_machine::Tagged;
+use tercet_machine::{Key, ShardId, Tagged, TimestampMs};
 
-use crate::migration::messages::MigrationMessage;
-use crate::model::address::BlockedReason;
-use crate::model::ids::QueueId;
+use crate::commands::directory_records::FromDirectory;
+use crate::commands::migration::MigrationMessage;
+use crate::model::address::{BlockedReason, TransferTarget};
+use crate::model::attributes::DeadLetterCount;
+use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
-use crate::naming::records::FromDirectory;
-use crate::transfer::remote::TransferSource;
+use crate::storage::keys;
 
 /// A record from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum OutboxRecord {
-    /// A message for a queue of the other shard.
+    /// Messages for one queue of the other shard. It rejects all that follow a rejected one, so
+    /// they keep their order.
     #[bilrost(1)]
-    Transfer(Box<TransferRecord>),
+    Transfer(Vec<TransferRecord>),
     /// These transfers were accepted.
     #[bilrost(10)]
     Accepted(Vec<TransferSource>),
@@ -32,7 +34,7 @@ pub(crate) enum OutboxRecord {
     Directory(FromDirectory),
 }
 
-tercet_machine::tagged_enum!(OutboxRecord::Transfer(transfer_record));
+tercet_machine::tagged_enum!(OutboxRecord::Transfer(records));
 impl Tagged for OutboxRecord {}
 
 /// A message on its way to another shard.
@@ -44,4 +46,46 @@ pub(crate) struct TransferRecord {
     pub(crate) name: String,
     pub(crate) row: MessageRow,
     pub(crate) body: Bytes,
+}
+
+impl TransferRecord {
+    /// The queue in the shard that has got the record.
+    pub(crate) fn target(&self) -> TransferTarget<'_> {
+        TransferTarget { shard: None, id: self.id, name: &self.name }
+    }
+}
+
+/// Why a message moves to another queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum TransferCause {
+    #[bilrost(1)]
+    DeadLetter(DeadLetterCount),
+    #[bilrost(tag(2), message)]
+    Forward,
+    #[bilrost(tag(3), message)]
+    Redrive,
+    /// By its id, see `change_message`. `due` is the end of its delay, or 0 if it has none.
+    #[bilrost(tag(4), message)]
+    Move { seq: u64, due: TimestampMs },
+}
+
+tercet_machine::tagged_enum!(TransferCause::Forward);
+
+/// The source queue and lease of a message in transit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct TransferSource {
+    pub(crate) shard: ShardId,
+    pub(crate) queue: QueueId,
+    /// The lease that holds the message in the source queue.
+    pub(crate) delivery: DeliveryNumber,
+    pub(crate) cause: TransferCause,
+}
+
+impl TransferSource {
+    /// Adds the keys of the rows that a rejection may read.
+    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
+        if let TransferCause::Move { seq, .. } = self.cause {
+            keys::prefetch_message(self.queue, seq, prefetch);
+        }
+    }
 }

@@ -10,9 +10,9 @@ use crate::commands::topic_command::{Publication, TopicCommand};
 use crate::limits::{
     MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_FILTER_POLICY_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND,
     MAX_MESSAGE_GROUP_BYTES, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES_PER_SUBSCRIPTION,
-    MAX_METADATA_KEYS, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_REWIND_POSITIONS, MAX_SEND_BYTES,
-    MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES,
-    MAX_TICK_ITEMS,
+    MAX_METADATA_KEYS, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_PUBLISH_COPIES,
+    MAX_REWIND_POSITIONS, MAX_SEND_BYTES, MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC,
+    MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES, MAX_TICK_ITEMS,
 };
 use crate::model::attributes::AttributeChanges;
 use crate::model::filter::keys::{check_tags, is_routing_key};
@@ -41,14 +41,13 @@ impl Command {
                 Refusal::CommandTooLarge.unless(
                     copies <= MAX_PREFETCHED_COPIES
                         && options.missing.len() <= MAX_SUBSCRIPTIONS_PER_TOPIC,
-                )
+                )?;
+                Refusal::PublishTooLarge.unless(options.matches.copies() <= MAX_PUBLISH_COPIES)
             }
             Self::Receive { count, .. } | Self::TakeTransactionChecks { count, .. } => {
                 check_count(*count)
             }
-            Self::ReceiveWithKey { key, count, .. } | Self::Redeliver { key, count, .. } => {
-                check_count(*count).and(check_id(key))
-            }
+            Self::ReceiveWithKey { key, count, .. } => check_count(*count).and(check_id(key)),
             Self::Settle { settlements, .. } => check_count(settlements.len()),
             Self::Confirm { ids, .. } => check_count(ids.len()),
             Self::Rewind { positions, .. } => {

@@ -10,8 +10,9 @@ use tercet_machine::TimestampMs;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{Header, size};
 use crate::model::redrive::RedriveOptions;
+use crate::model::refusal::Refusal;
 use crate::model::subscription::{SubscriptionAttributes, SubscriptionChanges};
-use crate::model::topic::{TopicAttributes, TopicChanges};
+use crate::model::topic::{Topic, TopicAttributes, TopicChanges};
 
 /// A command for topics or redrives. Each variant documents its reply, and its refusals in order of
 /// precedence. Those of [`crate::Command::check_sizes`] come first.
@@ -56,7 +57,7 @@ pub enum TopicCommand {
     /// Refuses: `NameInvalid`, `DeadLetterQueueMissing`, `ShardOutOfRange`,
     /// `TopicMissing`, `SubscriptionExists`, `TagsOutOfRange` or `BindingKeysOutOfRange`,
     /// `EndpointInvalid`, `EndpointNotFifo`, `NotConfirmable`, `MetadataOutOfRange`,
-    /// `FilterPolicyInvalid`, `EndpointQueueMissing`, `TooManySubscriptions`,
+    /// `EndpointQueueMissing`, `TooManySubscriptions`,
     /// `TooManyFilterPolicies`, `TooMuchMetadata`.
     #[bilrost(tag(23), message)]
     Subscribe {
@@ -100,7 +101,8 @@ pub enum TopicCommand {
     /// `Published`.
     ///
     /// Refuses: `TopicMissing`, `IdempotencyKeyReused`, `BodyTooLarge`, `TopicNotFifo` or
-    /// `MessageGroupMissing` or `DedupIdMissing`, `FiltersTooCostly`, `QueueFull`, `TooManyLanes`,
+    /// `MessageGroupMissing` or `DedupIdMissing`, `TopicChanged`, `FiltersTooCostly`,
+    /// `QueueFull`, `TooManyLanes`,
     /// `PublishTooLarge`, `NumbersExhausted`, `NoSubscription`, `NothingMatches`.
     #[bilrost(tag(26), message)]
     Publish {
@@ -183,6 +185,45 @@ pub struct PublishOptions {
     /// The FIFO queues of this shard whose deduplication ids are prefetched. Copies for others are
     /// forwarded by a tick.
     pub deduplicating: Vec<QueueId>,
+    /// The subscriptions that get the messages.
+    pub matches: Matches,
+}
+
+/// What the filters of a topic say about the messages of a publish; see [`crate::TopicMatcher`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Matches {
+    /// The revision of the topic whose filters were used.
+    pub revision: u64,
+    /// One for each message, unless the matching was too costly.
+    pub recipients: Vec<Recipients>,
+    /// Whether the matching was given up, because it takes too many steps.
+    pub is_too_costly: bool,
+}
+
+/// The subscriptions that one message matches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Recipients {
+    /// Their queues.
+    #[bilrost(encoding(packed))]
+    pub queues: Vec<QueueId>,
+}
+
+impl Matches {
+    /// The copies of all messages together.
+    pub(crate) fn copies(&self) -> usize {
+        self.recipients.iter().map(|it| it.queues.len()).sum()
+    }
+
+    /// The queues for each of `count` messages. Refuses: `TopicChanged`, `FiltersTooCostly`.
+    pub(crate) fn checked(
+        &self,
+        topic: &Topic,
+        count: usize,
+    ) -> Result<Vec<Vec<QueueId>>, Refusal> {
+        Refusal::TopicChanged.unless(self.revision == topic.definition.revision)?;
+        Refusal::FiltersTooCostly.unless(!self.is_too_costly && self.recipients.len() == count)?;
+        Ok(self.recipients.iter().map(|it| it.queues.clone()).collect())
+    }
 }
 
 impl Publication {

@@ -3,63 +3,25 @@
 //! The leader looks the message up, and puts its place into the command, so that its row can be
 //! prefetched. If the message has left that place by then, the command is refused.
 
-use bytes::Bytes;
-use tercet_machine::{Context, Key, RowSource, Rows, ShardId, StoreFailure, TimestampMs};
+use tercet_machine::{Context, RowSource, Rows, ShardId, StoreFailure, TimestampMs};
 
-use crate::commands::reply::Reply;
-use crate::delivery::leases::Lease;
+use crate::commands::message_change::{MessageAction, MessageChange, MessagePlace};
+use crate::commands::outbox_record::TransferCause;
 use crate::history::peek::PeekState;
-use crate::model::address::{BlockedReason, QueueAddress, TransferTarget};
+use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
+use crate::model::delay::DelayKey;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{self, MessageRow};
 use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::in_flight::Lease;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::timers::due_work::WorkOutcome;
 use crate::transfer::local::{LeavingMessage, TransferRoute};
-use crate::transfer::remote::TransferCause;
-
-/// What is done with a message.
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
-pub enum MessageAction {
-    /// Deletes it.
-    #[bilrost(tag(1), message)]
-    Delete,
-    /// Makes it visible now. A dead letter returns to the queue that it came from.
-    #[bilrost(tag(2), message)]
-    Retry,
-    /// Moves it to this queue.
-    #[bilrost(3)]
-    Move(QueueAddress),
-}
-
-tercet_machine::tagged_enum!(MessageAction::Delete);
-
-/// Where the row of a message is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
-enum MessagePlace {
-    #[bilrost(1)]
-    Position(u64),
-    #[bilrost(tag(2), message)]
-    Delayed { generation: u32, due: TimestampMs },
-    #[bilrost(tag(3), message)]
-    Half,
-}
-
-tercet_machine::tagged_enum!(MessagePlace::Half);
-
-/// A change of one message, from [`QueueMachine::prepare_change`].
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
-pub struct MessageChange {
-    id: MessageId,
-    place: MessagePlace,
-    action: MessageAction,
-    /// The body, if the message goes to another shard.
-    body: Option<Bytes>,
-}
 
 /// A change, and what its caller has to check.
 #[derive(Clone, Debug)]
@@ -76,48 +38,10 @@ pub struct PreparedChange {
 #[derive(Clone, Copy)]
 enum Found {
     Visible(u64),
+    Parked(u64),
     Leased(DeliveryNumber, Lease),
-    Delayed,
+    Delayed(DelayKey),
     Half,
-}
-
-impl MessageAction {
-    /// The queue to which a message of the shard `home` moves, if it does.
-    fn target<'a>(&'a self, home: ShardId, row: &'a MessageRow) -> Option<TransferTarget<'a>> {
-        let target = match self {
-            Self::Delete => return None,
-            Self::Move(address) => address.target(),
-            Self::Retry => {
-                let origin = row.origin.as_ref().filter(|_| row.is_dead_letter())?;
-                TransferTarget { shard: Some(origin.shard), id: origin.queue, name: &origin.name }
-            }
-        };
-        Some(TransferTarget { shard: target.shard.filter(|shard| *shard != home), ..target })
-    }
-}
-
-impl MessageChange {
-    /// Adds the keys to prefetch.
-    pub(crate) fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
-        match self.place {
-            MessagePlace::Position(seq) => keys::prefetch_message(queue, seq, prefetch),
-            MessagePlace::Delayed { generation, due } => {
-                prefetch.push(keys::delayed(queue, generation, due, self.id));
-            }
-            MessagePlace::Half => prefetch.push(keys::half(queue, self.id)),
-        }
-    }
-
-    pub(crate) fn body_bytes(&self) -> usize {
-        self.body.as_ref().map_or(0, Bytes::len)
-    }
-
-    /// Refuses: `ShardOutOfRange`, `RedriveTargetMissing`.
-    pub(crate) fn check(&self) -> Result<(), Refusal> {
-        let MessageAction::Move(address) = &self.action else { return Ok(()) };
-        crate::model::address::check_shard(address.shard)?;
-        Refusal::RedriveTargetMissing.unless(address.is_valid())
-    }
 }
 
 impl QueueMachine {
@@ -135,11 +59,14 @@ impl QueueMachine {
         let Some(found) = found.filter(|found| found.state != PeekState::Rewindable) else {
             return Ok(None);
         };
-        let (row, generation) = (&found.message.message, queue.counters.delay_generation);
+        let row = &found.message.message;
         let place = match (found.message.position, found.state) {
             (Some(seq), _) => MessagePlace::Position(seq),
             (None, PeekState::Half) => MessagePlace::Half,
-            (None, _) => MessagePlace::Delayed { generation, due: row.enqueued },
+            (None, _) => match queue.waiting.delays.find(rows, id)? {
+                Some(key) => MessagePlace::Delayed(key),
+                None => return Ok(None),
+            },
         };
         let target = action.target(home, row);
         let is_remote = target.is_some_and(|target| self.is_remote(target));
@@ -163,7 +90,7 @@ impl QueueMachine {
         let Some(queue) = self.live_queue(queue) else { return Ok(None) };
         let found = self.find_in_queue(rows, queue, id)?;
         let found = found.filter(|found| found.state != PeekState::Rewindable);
-        Ok(found.map(|it| it.message.position.is_some_and(|seq| queue.in_transit.contains(&seq))))
+        Ok(found.map(|it| it.message.position.is_some_and(|seq| queue.leases.is_in_transit(seq))))
     }
 
     /// For the refusals, see [`crate::Command::ChangeMessage`].
@@ -180,7 +107,7 @@ impl QueueMachine {
         match found {
             Found::Leased(_, lease) => Refusal::MessageInTransit.unless(!lease.is_in_transit)?,
             Found::Half => Refusal::MessageUncommitted.unless(is_delete)?,
-            Found::Visible(_) | Found::Delayed => {}
+            Found::Visible(_) | Found::Parked(_) | Found::Delayed(_) => {}
         }
         if let Some(target) = change.action.target(context.shard, &row) {
             return self.move_message(context, id, (found, &row), (target, change), rows);
@@ -206,15 +133,16 @@ impl QueueMachine {
             Refusal::TooManyLeased.unless(!queue.is_transit_full())?;
         }
         let attempts = match found {
-            Found::Visible(seq) => queue.attempts(seq),
+            Found::Visible(seq) | Found::Parked(seq) => queue.attempts.get(seq),
             Found::Leased(_, lease) => lease.attempts,
-            Found::Delayed | Found::Half => DeliveryAttempts::default(),
+            Found::Delayed(_) | Found::Half => DeliveryAttempts::default(),
         };
         let origin = match row.origin.clone().filter(|_| row.is_dead_letter()) {
             Some(origin) => origin.redriven_again(),
             None => queue.origin(context.shard, row, attempts, None),
         };
-        let keeps_time = matches!(found, Found::Delayed) && change.action != MessageAction::Retry;
+        let keeps_time =
+            matches!(found, Found::Delayed(_)) && change.action != MessageAction::Retry;
         let deliver_at = if keeps_time { row.enqueued } else { row.deliver_at };
         let moved = MessageRow { origin: Some(origin), deliver_at, ..row.clone() };
         let route = match self.route(&target, &moved, change.body.as_ref(), rows) {
@@ -226,14 +154,16 @@ impl QueueMachine {
             Err(BlockedReason::QueueFull) => return Err(Refusal::TargetFull),
         };
         let (seq, lease) = match found {
-            Found::Visible(seq) => (seq, None),
-            Found::Leased(delivery, lease) => (lease.seq, Some((delivery, attempts))),
-            Found::Delayed | Found::Half => {
-                let seq = self.change_queue(id, |queue| queue.make_due(row, context.now, rows));
-                (seq.ok_or(Refusal::QueueMissing)?, None)
+            Found::Visible(seq) | Found::Parked(seq) => (seq, None),
+            Found::Leased(delivery, lease) => (lease.seq, Some(delivery)),
+            Found::Delayed(key) => {
+                let make_due =
+                    |queue: &mut Queue| queue.make_due(key, row.clone(), context.now, rows);
+                (self.change_queue(id, make_due).ok_or(Refusal::QueueMissing)?, None)
             }
+            Found::Half => return Err(Refusal::MessageUncommitted),
         };
-        let due = if matches!(found, Found::Delayed) { row.enqueued } else { TimestampMs(0) };
+        let due = if matches!(found, Found::Delayed(_)) { row.enqueued } else { TimestampMs(0) };
         let cause = TransferCause::Move { seq, due };
         let message = LeavingMessage { queue: id, seq, lease, row: moved, cause };
         match self.transfer(context, message, route, rows) {
@@ -245,29 +175,19 @@ impl QueueMachine {
 }
 
 impl Queue {
-    /// The lease of the message at `seq`. Without group batches this scans every lease.
-    pub(crate) fn lease_at(&self, seq: u64) -> Option<(DeliveryNumber, Lease)> {
-        if self.is_in_batch_lane(seq) {
-            let delivery = *self.batch_leases.get(&seq)?;
-            return Some((delivery, *self.leases.get(delivery)?));
-        }
-        let mut leases = self.leases.iter();
-        leases.find(|(_, lease)| lease.seq == seq).map(|(delivery, lease)| (delivery, *lease))
-    }
-
     fn find_changed(&self, change: &MessageChange, rows: &Rows) -> Option<(Found, MessageRow)> {
         let (found, row) = match change.place {
             MessagePlace::Position(seq) if self.is_visible(seq) => {
                 (Found::Visible(seq), self.message(seq, rows)?)
             }
+            MessagePlace::Position(seq) if self.waiting.parked.get(seq).is_some() => {
+                (Found::Parked(seq), self.message(seq, rows)?)
+            }
             MessagePlace::Position(seq) => {
-                let (delivery, lease) = self.lease_at(seq)?;
+                let (delivery, lease) = self.leases.at_position(seq)?;
                 (Found::Leased(delivery, lease), self.message(seq, rows)?)
             }
-            MessagePlace::Delayed { generation, due } => {
-                let row = message::read(&keys::delayed(self.id, generation, due, change.id), rows);
-                (Found::Delayed, row.filter(|_| generation == self.counters.delay_generation)?)
-            }
+            MessagePlace::Delayed(key) => (Found::Delayed(key), self.delayed_message(key, rows)?),
             MessagePlace::Half => {
                 (Found::Half, message::read(&keys::half(self.id, change.id), rows)?)
             }
@@ -277,15 +197,12 @@ impl Queue {
 
     fn delete_found(&mut self, now: TimestampMs, found: Found, row: &MessageRow, rows: &mut Rows) {
         match found {
-            Found::Visible(seq) => {
-                self.withdraw(seq, rows);
+            Found::Visible(seq) | Found::Parked(seq) => {
+                self.take_unleased(seq, rows);
                 self.erase(seq, rows);
             }
-            Found::Leased(delivery, lease) => {
-                self.end_lease(delivery);
-                self.erase(lease.seq, rows);
-            }
-            Found::Delayed => self.erase_delayed(row, rows),
+            Found::Leased(delivery, _) => self.erase_leased(delivery, rows),
+            Found::Delayed(key) => self.erase_delayed(key, rows),
             Found::Half => {
                 self.remove_half(row.id, rows);
                 self.discard(row.id, rows);
@@ -299,24 +216,34 @@ impl Queue {
     fn retry_found(&mut self, now: TimestampMs, found: Found, row: &MessageRow, rows: &mut Rows) {
         self.record_event(NewEvent::new(now, row.id, EventKind::Retried, 0), rows);
         match found {
-            Found::Visible(seq) if self.has_exhausted_attempts(&self.attempts(seq)) => {
+            Found::Visible(seq) if self.has_exhausted_attempts(&self.attempts.get(seq)) => {
                 self.take_attempts(seq, rows);
             }
             Found::Visible(_) | Found::Half => {}
-            Found::Leased(delivery, lease) => {
-                let attempts = Some(lease.attempts).filter(|it| !self.has_exhausted_attempts(it));
-                self.end_lease(delivery);
-                self.make_visible(
-                    lease.seq,
-                    attempts.unwrap_or_default(),
-                    Some(row.enqueued),
-                    now,
-                    rows,
-                );
+            Found::Parked(seq) => {
+                let attempts = self.take_unleased(seq, rows);
+                self.retry_at(seq, attempts, row, now, rows);
             }
-            Found::Delayed => {
-                self.make_due(&MessageRow { deliver_at: TimestampMs(0), ..row.clone() }, now, rows);
+            Found::Leased(delivery, lease) => {
+                self.end_lease(delivery);
+                self.retry_at(lease.seq, lease.attempts, row, now, rows);
+            }
+            Found::Delayed(key) => {
+                let row = MessageRow { deliver_at: TimestampMs(0), ..row.clone() };
+                self.make_due(key, row, now, rows);
             }
         }
+    }
+
+    fn retry_at(
+        &mut self,
+        seq: u64,
+        attempts: DeliveryAttempts,
+        row: &MessageRow,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) {
+        let attempts = Some(attempts).filter(|it| !self.has_exhausted_attempts(it));
+        self.make_visible(seq, attempts.unwrap_or_default(), Some(row.enqueued), now, rows);
     }
 }

@@ -4,18 +4,15 @@
 //! `run_map`), starting with the queue that assigned the id. For a leased message it looks at every
 //! lease of its queue. Delayed messages have an index on disk.
 
-use tercet_machine::{Layout as _, RowSource, ShardId, StoreFailure};
+use tercet_machine::{RowSource, ShardId, StoreFailure};
 
-use crate::history::peek::{MessageView, PeekState, read_delayed_from};
+use crate::history::peek::{MessageView, PeekState};
 use crate::history::search::MessageState;
 use crate::model::address::BlockedReason;
 use crate::model::event::QueueEvent;
 use crate::model::ids::{MessageId, QueueId};
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
-use crate::storage::load::row_error;
-use crate::timers::delays::DelayedIdRow;
+use crate::shard::state::QueueMachine;
 
 /// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,17 +100,9 @@ impl QueueMachine {
                 return Ok(Some(locate(queue, state, message)));
             }
         }
-        let key = keys::delayed_by_id(queue.id, id.0);
-        let row = if queue.delays.count() > 0 { rows.get(&key)? } else { None };
-        let Some(row) = row else { return Ok(None) };
-        let DelayedIdRow { generation, due } =
-            DelayedIdRow::from_bytes(&row).map_err(|error| row_error(&key, error))?;
-        if generation < queue.counters.delay_generation {
-            return Ok(None);
-        }
-        let message =
-            read_delayed_from(rows, queue, &keys::delayed(queue.id, generation, due, id), 1)?;
-        Ok(message.into_iter().next().map(|message| locate(queue, PeekState::Delayed, message)))
+        let Some(key) = queue.waiting.delays.find(rows, id)? else { return Ok(None) };
+        let row = queue.waiting.delays.read_from(rows, key, 1)?.pop();
+        Ok(row.map(|(_, row)| locate(queue, PeekState::Delayed, MessageView::of_delayed(row))))
     }
 }
 
@@ -130,7 +119,10 @@ fn state_at(queue: &Queue, seq: u64) -> Option<(PeekState, MessageState)> {
     if queue.retained.contains(seq) {
         return Some((PeekState::Rewindable, MessageState::without_lease(queue, seq)));
     }
-    let (_, lease) = queue.lease_at(seq)?;
-    let state = if lease.is_parked { PeekState::Delayed } else { PeekState::Leased };
+    if let Some(parking) = queue.waiting.parked.get(seq) {
+        return Some((PeekState::Delayed, MessageState::of_parked(queue, seq, parking)));
+    }
+    let (_, lease) = queue.leases.at_position(seq)?;
+    let state = if lease.is_in_transit { PeekState::Delayed } else { PeekState::Leased };
     Some((state, MessageState::of_lease(&lease)))
 }

@@ -13,11 +13,11 @@ use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs, prefix_end};
 use crate::limits::{MAX_LIST_ITEMS, MAX_TRACE_EVENTS};
 use crate::model::event::{EventKind, NewEvent, QueueEvent};
 use crate::model::ids::{MessageId, QueueId};
-use crate::order::lanes::lane_of;
+use crate::model::position::lane_of;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::storage::load::row_error;
+use crate::storage::scan::row_error;
 
 /// The recorded events of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl QueueMachine {
         })?;
         failure.map_or(Ok(()), Err)?;
         event_keys.retain(|(queue, number): &(QueueId, u64)| {
-            self.live_queue(*queue).is_some_and(|queue| *number >= queue.events.floor)
+            self.live_queue(*queue).is_some_and(|queue| *number >= queue.events.kept().start)
         });
         Ok((read_events(rows, &event_keys)?, is_complete))
     }
@@ -119,17 +119,18 @@ impl QueueMachine {
     ) -> Result<EventPage, StoreFailure> {
         let Some(queue) = self.live_queue(queue) else { return Ok(EventPage::default()) };
         let first_number = match cursor {
-            Some(cursor) => cursor.max(queue.events.floor),
+            Some(cursor) => cursor.max(queue.events.kept().start),
             None => first_event_since(rows, queue, from)?,
         };
         let end = first_number
             .saturating_add(u64::try_from(limit.min(MAX_LIST_ITEMS)).unwrap_or(0))
-            .min(queue.events.next);
+            .min(queue.events.kept().end);
         let numbers: Vec<_> = (first_number..end).map(|number| (queue.id, number)).collect();
         let mut events = read_events(rows, &numbers)?;
         let count = events.len();
         events.retain(|event| event.time < before);
-        let has_more = events.len() == count && end < queue.events.next && first_number <= end;
+        let has_more =
+            events.len() == count && end < queue.events.kept().end && first_number <= end;
         Ok(EventPage { events, next: has_more.then_some(end) })
     }
 }
@@ -140,7 +141,7 @@ fn first_event_since(
     queue: &Queue,
     time: TimestampMs,
 ) -> Result<u64, StoreFailure> {
-    let (mut low, mut high) = (queue.events.floor, queue.events.next);
+    let (mut low, mut high) = (queue.events.kept().start, queue.events.kept().end);
     while low < high {
         let middle = low.midpoint(high);
         let event = read_events(rows, &[(queue.id, middle)])?.pop();

@@ -1,17 +1,15 @@
 //! Types and helpers for reading messages without receiving them, so that no lease is taken and no
 //! attempt is counted. `search` and `find_message` build on them.
 
-use bytes::Bytes;
 use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs};
 
-use crate::commands::reply::TransactionCheck;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::MessageRow;
-use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::model::reply::TransactionCheck;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::storage::load::row_error;
+use crate::storage::scan::row_error;
 
 /// The state of the messages to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +19,7 @@ pub enum PeekState {
     /// Leased messages, in the order of their deliveries.
     Leased,
     /// Messages that wait for a time: first those that were received before, then those that were
-    /// sent with a delay.
+    /// sent with a delay. Each are grouped as the visible ones, and then sorted by time.
     Delayed,
     /// Undecided half messages, in the order of their ids.
     Half,
@@ -42,6 +40,13 @@ pub struct MessageView {
     /// Its position in the queue. Messages that were sent with a delay or in a transaction have
     /// none until they become visible.
     pub position: Option<u64>,
+}
+
+impl MessageView {
+    pub(crate) fn of_delayed(message: MessageRow) -> Self {
+        let until = Some(message.enqueued);
+        Self { message, attempts: DeliveryAttempts::default(), until, position: None }
+    }
 }
 
 impl QueueMachine {
@@ -73,30 +78,4 @@ impl QueueMachine {
         }
         Ok(views)
     }
-}
-
-/// The first `count` delayed messages from the key `from` on.
-pub(crate) fn read_delayed_from(
-    rows: &dyn RowSource,
-    queue: &Queue,
-    from: &[u8],
-    count: usize,
-) -> Result<Vec<MessageView>, StoreFailure> {
-    let to = keys::delayed_generation(queue.id, queue.counters.delay_generation.saturating_add(1));
-    let (mut delayed, mut failure) = (Vec::new(), None);
-    rows.scan(from, &to, &mut |key, value| {
-        if delayed.len() >= count {
-            return false;
-        }
-        match MessageRow::from_bytes(&Bytes::copy_from_slice(value)) {
-            Ok(message) => {
-                let until = Some(message.enqueued);
-                let attempts = DeliveryAttempts::default();
-                delayed.push(MessageView { message, attempts, until, position: None });
-            }
-            Err(error) => failure = Some(row_error(key, error)),
-        }
-        failure.is_none()
-    })?;
-    failure.map_or(Ok(delayed), Err)
 }

@@ -13,20 +13,20 @@
 use bytes::Bytes;
 use tercet_machine::{Layout, RowSource, Rows, StoreFailure, TimestampMs};
 
-use crate::commands::reply::Reply;
 use crate::limits::MAX_REWIND_POSITIONS;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
+use crate::model::position::{lane_of, lane_start};
 use crate::model::refusal::Refusal;
-use crate::order::lane::OldestMessage;
-use crate::order::lanes::{lane_of, lane_start};
+use crate::model::reply::Reply;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::ready::lane::OldestMessage;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys::{self, pack_of, pack_start};
-use crate::storage::load::row_error;
 use crate::storage::packed_messages::MessagePack;
-use crate::timers::due_work::WorkOutcome;
+use crate::storage::scan::row_error;
 
 /// The part of a rewind that fits into one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

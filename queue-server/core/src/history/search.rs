@@ -11,18 +11,19 @@
 use bytes::Bytes;
 use tercet_machine::{RowSource, StoreFailure, Tagged, TimestampMs};
 
-use crate::delivery::leases::Lease;
-use crate::history::peek::{MessageView, PeekState, read_delayed_from};
+use crate::history::peek::{MessageView, PeekState};
 use crate::limits::{
     MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS, MAX_SEARCH_TEXT_BYTES,
 };
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
+use crate::model::delay::DelayKey;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::Header;
+use crate::parts::in_flight::Lease;
+use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
+use crate::shard::state::QueueMachine;
 
 /// The conditions of a search. A message matches if it meets all that are given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,16 +64,19 @@ pub enum SearchCursor {
     #[bilrost(2)]
     Delivery(DeliveryNumber),
     /// A message that was sent with a delay.
-    #[bilrost(tag(3), message)]
-    Delayed {
-        /// When the delay ends.
-        due: TimestampMs,
-        /// The message.
-        id: MessageId,
-    },
+    #[bilrost(3)]
+    Delayed(DelayKey),
     /// A half message.
     #[bilrost(4)]
     Half(MessageId),
+    /// A message in backoff, or a dead letter that waits.
+    #[bilrost(tag(5), message)]
+    Parked {
+        /// Its position.
+        seq: u64,
+        /// What it waits for.
+        parking: Parking,
+    },
 }
 
 tercet_machine::tagged_enum!(SearchCursor::Position(number));
@@ -109,7 +113,13 @@ pub(crate) struct MessageState {
 impl MessageState {
     /// The state of the visible or retained message at the position `seq`.
     pub(crate) fn without_lease(queue: &Queue, seq: u64) -> Self {
-        Self { seq, attempts: queue.attempts(seq), until: None }
+        Self { seq, attempts: queue.attempts.get(seq), until: None }
+    }
+
+    pub(crate) fn of_parked(queue: &Queue, seq: u64, parking: Parking) -> Self {
+        let retry_at = queue.counters.dead_letter_retry_at;
+        let until = if parking.is_dead_letter { parking.time.max(retry_at) } else { parking.time };
+        Self { until: Some(until), ..Self::without_lease(queue, seq) }
     }
 
     pub(crate) const fn of_lease(lease: &Lease) -> Self {
@@ -224,7 +234,7 @@ impl QueueMachine {
             PeekState::Leased => self.read_views(
                 rows,
                 queue.id,
-                list_leases(queue, after, |lease| !lease.is_parked, max_rows),
+                list_leases(queue, after, |lease| !lease.is_in_transit, max_rows),
             ),
             PeekState::Half => {
                 let first = match after {
@@ -244,8 +254,8 @@ impl QueueMachine {
         }
     }
 
-    /// Delayed messages: first those that were received before, which have a lease without a
-    /// consumer (a *parked* lease), then those that were sent with a delay.
+    /// Waiting messages: first those in transit, then the parked ones, then those that were sent with
+    /// a delay.
     fn read_delayed_after(
         &self,
         rows: &dyn RowSource,
@@ -253,21 +263,26 @@ impl QueueMachine {
         after: Option<SearchCursor>,
         max_rows: usize,
     ) -> Result<Vec<(SearchCursor, Option<MessageView>)>, StoreFailure> {
-        let generation = queue.counters.delay_generation;
-        let (parked, from) = match after {
-            Some(SearchCursor::Delayed { due, id }) => {
-                (Vec::new(), keys::delayed(queue.id, generation, due, id.plus(1)))
+        let mut states = Vec::new();
+        let mut first_delayed = DelayKey::default();
+        match after {
+            Some(SearchCursor::Delayed(key)) => {
+                first_delayed = DelayKey { id: key.id.plus(1), ..key }
             }
-            _ => (
-                list_leases(queue, after, |lease| lease.is_parked, max_rows),
-                keys::delayed_generation(queue.id, generation),
-            ),
-        };
-        let mut messages = self.read_views(rows, queue.id, parked)?;
+            Some(SearchCursor::Parked { seq, parking }) => {
+                states.extend(list_parked(queue, Some((seq, parking))).take(max_rows));
+            }
+            _ => {
+                if queue.leases.in_transit() > 0 {
+                    states = list_leases(queue, after, |lease| lease.is_in_transit, max_rows);
+                }
+                states.extend(list_parked(queue, None).take(max_rows.saturating_sub(states.len())));
+            }
+        }
+        let mut messages = self.read_views(rows, queue.id, states)?;
         let remaining = max_rows.saturating_sub(messages.len());
-        for view in read_delayed_from(rows, queue, &from, remaining)? {
-            let (due, id) = (view.message.enqueued, view.message.id);
-            messages.push((SearchCursor::Delayed { due, id }, Some(view)));
+        for (key, row) in queue.waiting.delays.read_from(rows, first_delayed, remaining)? {
+            messages.push((SearchCursor::Delayed(key), Some(MessageView::of_delayed(row))));
         }
         Ok(messages)
     }
@@ -296,6 +311,15 @@ impl QueueMachine {
         };
         Ok(states.into_iter().zip(messages).map(view).collect())
     }
+}
+
+fn list_parked(
+    queue: &Queue,
+    after: Option<(u64, Parking)>,
+) -> impl Iterator<Item = (SearchCursor, MessageState)> {
+    queue.waiting.parked.after(after).map(|(seq, parking)| {
+        (SearchCursor::Parked { seq, parking }, MessageState::of_parked(queue, seq, parking))
+    })
 }
 
 /// The leases that match, after the cursor `after`, in the order of their deliveries.

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use tercet_machine::{RowSource, StoreFailure, TimestampMs};
 
-use crate::delivery::throttle::{ReachedLimit, WHOLE_QUEUE};
 use crate::history::peek::{MessageView, PeekState};
 use crate::limits::{BLOCKING_RECEIVES, MAX_INSPECTED_LANES, MAX_INSPECTION_ITEMS};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
-use crate::order::lane::NameHash;
-use crate::order::lanes::lane_of;
+use crate::model::name_hash::NameHash;
+use crate::model::position::lane_of;
+use crate::parts::throttle::{ReachedLimit, WHOLE_QUEUE};
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 
 /// Why a message is not being delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,12 +86,16 @@ struct TenantSums {
 }
 
 impl Queue {
-    /// The first leased position in each of `lanes`, by one scan of the leases.
+    /// The first leased or parked position in each of `lanes`, by one scan of the leases.
     fn first_leased(&self, lanes: impl Iterator<Item = u32>) -> BTreeMap<u32, u64> {
         let is_blocked = |lane: &u32| {
             self.lanes.get(*lane).is_some_and(|lane| lane.name.has_group() && lane.leased > 0)
         };
         let mut first: BTreeMap<_, _> = lanes.filter(is_blocked).map(|it| (it, u64::MAX)).collect();
+        for (lane, seq) in &mut first {
+            let from = if self.lanes.has_batches() { self.lanes.floor(*lane) } else { 0 };
+            *seq = self.parked_in(*lane, (from, u64::MAX)).next().unwrap_or(u64::MAX);
+        }
         if !first.is_empty() {
             // With group batches, a message that was purged or has expired blocks no other.
             let blocks = |seq: u64| !(self.lanes.has_batches() && self.is_dropped(seq));
@@ -102,9 +106,11 @@ impl Queue {
         first
     }
 
-    /// Why a message with a parked lease waits.
+    /// Why a message waits that is parked or in transit.
     fn parked_wait(&self, seq: u64, attempts: &DeliveryAttempts, until: TimestampMs) -> Wait {
-        if self.in_transit.contains(&seq) || self.has_exhausted_attempts(attempts) {
+        let is_dead_letter = self.waiting.parked.get(seq).is_some_and(|it| it.is_dead_letter);
+        if is_dead_letter || self.leases.is_in_transit(seq) || self.has_exhausted_attempts(attempts)
+        {
             Wait::Moving
         } else if attempts.failed > 0 && self.definition.attributes.backoff.min_ms > 0 {
             Wait::Backoff(until)
@@ -121,17 +127,18 @@ impl Queue {
             return leased.or_else(|| (first < seq).then_some(first));
         }
         // Between two deliveries, a message that keeps failing is visible.
-        let is_failing = first < seq && self.attempts(first).received >= BLOCKING_RECEIVES;
+        let is_failing = first < seq && self.attempts.get(first).received >= BLOCKING_RECEIVES;
         is_failing.then_some(first).or_else(|| leased.filter(|leased| *leased < seq))
     }
 
     /// The position of the first message of each blocked group, its receives, and the messages
-    /// behind it. This scans every unsettled message.
+    /// behind it. This looks at every lease, and at a limited number of other messages.
     fn blocked_groups(&self) -> Vec<(u64, u32, u64)> {
-        let leased = self.leases.iter().map(|(_, it)| (it.seq, it.attempts, it.is_parked));
-        let visible = self.attempts.iter().map(|(seq, attempts)| (*seq, *attempts, false));
+        let leased = self.leases.iter().map(|(_, it)| (it.seq, it.attempts, it.is_in_transit));
+        let others = self.attempts.iter().take(MAX_INSPECTED_LANES);
+        let others = others.map(|(seq, it)| (seq, it, self.waiting.parked.get(seq).is_some()));
         let mut first: BTreeMap<u32, (u64, u32)> = BTreeMap::new();
-        for (seq, DeliveryAttempts { received, failed, .. }, is_parked) in leased.chain(visible) {
+        for (seq, DeliveryAttempts { received, failed, .. }, is_parked) in leased.chain(others) {
             let is_failing = received >= BLOCKING_RECEIVES || (is_parked && failed > 0);
             if is_failing && !self.is_dropped(seq) {
                 let first = first.entry(lane_of(seq)).or_insert((seq, received));
@@ -156,7 +163,7 @@ impl Queue {
             sum.visible = sum.visible.saturating_add(state.visible);
             sum.seq = self.first_visible(lane, 0).unwrap_or(sum.seq);
         }
-        let mut held = self.leases.iter().filter(|(_, lease)| !lease.is_parked);
+        let mut held = self.leases.iter().filter(|(_, lease)| !lease.is_in_transit);
         for (_, lease) in held.by_ref().take(MAX_INSPECTED_LANES) {
             let Some(state) = self.lanes.get(lane_of(lease.seq)) else { continue };
             let sum = sums.entry(state.name.tenant_or_group()).or_default();
@@ -195,6 +202,13 @@ impl QueueMachine {
         messages.iter().map(wait).collect()
     }
 
+    /// The limit of the whole queue that allows no further delivery: its own, or that of the server.
+    fn reached_queue_limit(&self, queue: &Queue) -> Option<ReachedLimit> {
+        let in_flight = u32::try_from(queue.leases.held_by_consumers()).unwrap_or(u32::MAX);
+        let of_server = self.is_at_in_flight_limit(queue.id).then_some(in_flight);
+        queue.throttle.reached_limit(WHOLE_QUEUE).or_else(|| of_server.map(ReachedLimit::InFlight))
+    }
+
     fn visible_wait(
         &self,
         rows: &dyn RowSource,
@@ -203,8 +217,9 @@ impl QueueMachine {
         first_leased: &BTreeMap<u32, u64>,
     ) -> Result<Wait, StoreFailure> {
         let lane = lane_of(seq);
-        let of_queue = queue.reached_limit(WHOLE_QUEUE).map(Wait::QueueLimit);
-        let of_tenant = queue.limited_tenant(lane).and_then(|tenant| queue.reached_limit(tenant));
+        let of_queue = self.reached_queue_limit(queue).map(Wait::QueueLimit);
+        let of_tenant =
+            queue.limited_tenant(lane).and_then(|tenant| queue.throttle.reached_limit(tenant));
         let blocker =
             queue.blocker_of(seq, first_leased).map(|it| self.message(rows, queue.id, it));
         let behind =
@@ -234,7 +249,7 @@ impl QueueMachine {
     #[must_use]
     pub fn is_in_flight(&self, queue: QueueId, receipt: DeliveryNumber) -> bool {
         let lease = self.live_queue(queue).and_then(|queue| queue.leases.get(receipt));
-        lease.is_some_and(|lease| !lease.is_parked)
+        lease.is_some_and(|lease| !lease.is_in_transit)
     }
 
     /// Errors: the store failed, or a row is damaged.
@@ -254,7 +269,8 @@ impl QueueMachine {
         }
         let (sums, is_complete) = queue.tenant_sums();
         let waiting = sums.iter().filter(|(_, sums)| sums.visible > 0);
-        let of_tenant = waiting.filter_map(|(tenant, _)| queue.reached_limit(*tenant)).next();
+        let of_tenant =
+            waiting.filter_map(|(tenant, _)| queue.throttle.reached_limit(*tenant)).next();
         let mut sums: Vec<_> = sums.into_iter().collect();
         sums.sort_by_key(|(_, sums)| Reverse(sums.visible.saturating_add(sums.in_flight)));
         let mut tenants = Vec::new();
@@ -267,10 +283,10 @@ impl QueueMachine {
                 name,
                 visible,
                 in_flight,
-                limit: queue.reached_limit(tenant),
+                limit: queue.throttle.reached_limit(tenant),
             });
         }
-        let of_queue = queue.reached_limit(WHOLE_QUEUE);
+        let of_queue = self.reached_queue_limit(queue);
         let of_queue =
             of_queue.filter(|it| *it == ReachedLimit::Paused || queue.lanes.visible() > 0);
         let behind = match blocked_groups.first() {
@@ -281,17 +297,20 @@ impl QueueMachine {
             of_queue.map(Wait::QueueLimit),
             behind,
             of_tenant.map(Wait::TenantLimit),
-            (queue.ready() > 0).then_some(Wait::InLine),
-            queue.delays.next_due().map(Wait::Delayed),
+            self.has_ready(id).then_some(Wait::InLine),
+            queue.waiting.delays.next_due().map(Wait::Delayed),
             (queue.half_messages.len() > 0).then_some(Wait::Uncommitted),
         ]
         .into_iter()
         .flatten()
         .collect();
-        for (_, lease) in
-            queue.leases.by_deadline().filter(|(_, it)| it.is_parked).take(MAX_INSPECTED_LANES)
-        {
-            let wait = queue.parked_wait(lease.seq, &lease.attempts, lease.deadline);
+        waits.extend((queue.leases.in_transit() > 0).then_some(Wait::Moving));
+        let parked = &queue.waiting.parked;
+        let first_due = parked.list_due(TimestampMs(u64::MAX), 1).into_iter();
+        let others = parked.after(None).take(MAX_INSPECTED_LANES).map(|(seq, _)| seq);
+        for seq in first_due.chain(others) {
+            let until = parked.get(seq).map(|it| it.time).unwrap_or_default();
+            let wait = queue.parked_wait(seq, &queue.attempts.get(seq), until);
             if waits.iter().all(|it| std::mem::discriminant(it) != std::mem::discriminant(&wait)) {
                 waits.push(wait);
             }
@@ -308,7 +327,9 @@ impl QueueMachine {
         let blocks = |seq: &u64| {
             queue.lanes.get(lane_of(*seq)).is_some_and(|it| it.name.has_group() && it.visible > 0)
         };
-        let seq = queue.leases.iter().take(MAX_INSPECTED_LANES).map(|(_, it)| it.seq).find(blocks);
+        let leased = queue.leases.iter().take(MAX_INSPECTED_LANES).map(|(_, it)| it.seq);
+        let parked = queue.waiting.parked.after(None).take(MAX_INSPECTED_LANES).map(|(seq, _)| seq);
+        let seq = leased.chain(parked).find(blocks);
         let row = seq.map(|seq| self.message(rows, queue.id, seq)).transpose()?.flatten();
         Ok(row.map(|row| Wait::BehindInGroup(row.id, row.sent)))
     }

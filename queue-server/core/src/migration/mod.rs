@@ -1,7 +1,5 @@
-//! Queues that move to another shard.
+//! Queues that move to another shard. `shard::migrations` has the phases.
 
 pub(crate) mod batch;
-pub(crate) mod messages;
-pub(crate) mod source;
-pub(crate) mod state;
-pub(crate) mod target;
+mod source;
+mod target;

@@ -9,28 +9,27 @@
 use bytes::Bytes;
 use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
+use crate::commands::migration::{
+    MigratedMessage, MigratedState, MigratingMessage, MigrationBatch, MigrationMessage,
+    NewQueueRequest, OpenQueueRequest,
+};
 use crate::commands::outbox_record::OutboxRecord;
-use crate::commands::reply::Reply;
-use crate::delivery::dedup::DedupCopyTarget;
-use crate::delivery::dedup_store::{DedupPack, entries};
 use crate::limits::{
-    MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS, max_lanes_per_step,
+    MAX_MIGRATION_SCHEDULES, MAX_MIGRATIONS, MAX_RECORD_DEDUP_IDS, max_migrated_before_opening,
 };
-use crate::migration::batch::{MigratingMessage, MigrationBatch};
-use crate::migration::messages::{
-    MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
-};
-use crate::migration::state::{MigrationPhase, OutgoingMigration};
 use crate::model::address::check_shard;
-use crate::model::ids::QueueId;
-use crate::model::ids::delivery_count_after_migration;
+use crate::model::ids::{QueueId, delivery_count_after_migration};
 use crate::model::message::{self, MessageRow};
 use crate::model::redrive::RedriveState;
 use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::dedup::store::entries;
+use crate::queue::duplicates::DedupCopyTarget;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
-use crate::timers::due_work::WorkOutcome;
+use crate::shard::migrations::{MigrationPhase, OutgoingMigration};
+use crate::shard::state::QueueMachine;
+use crate::storage::keys::{self, DedupPack};
 use crate::transfer::local::outbox_stream;
 
 impl QueueMachine {
@@ -81,8 +80,9 @@ impl QueueMachine {
             created: queue.definition.created,
             revision: migration.revision,
             lanes: queue.used_lanes(),
-            hash_key: queue.lanes.hash_key,
-            unsettled: queue.unsettled(),
+            hash_key: queue.lanes.hash_key(),
+            in_flight: queue.usage().in_flight,
+            half_messages: queue.usage().half_messages,
             sent_at: context.now,
         };
         send(&migration, MigrationMessage::Create(request), rows);
@@ -230,10 +230,10 @@ impl QueueMachine {
                 migration.sent_messages = migration.sent_messages.saturating_add(1);
             }
         }
-        if migration.phase == MigrationPhase::Leases {
+        if migration.phase.is_cut_over() {
             self.change_queue(id, |queue| {
-                let windows = queue.take_windows(max_lanes_per_step());
-                let schedules = queue.take_schedules(MAX_MIGRATION_SCHEDULES, rows);
+                let windows = queue.take_windows();
+                let schedules = queue.schedules.take(MAX_MIGRATION_SCHEDULES, rows);
                 if !windows.is_empty() || !schedules.is_empty() {
                     let target = migration.target;
                     send(
@@ -260,7 +260,8 @@ impl QueueMachine {
         let id = migration.queue;
         // The cutover waits for messages in transit, since the replies to them arrive in this
         // shard.
-        let has_no_transfers = self.queues.get(&id).is_none_or(|queue| queue.in_transit.is_empty());
+        let has_no_transfers =
+            self.queues.get(&id).is_none_or(|queue| queue.leases.in_transit() == 0);
         if migration.phase == MigrationPhase::DedupIds && is_last_pack && has_no_transfers {
             migration.phase = MigrationPhase::Leases;
             self.names.remove(&migration.name);
@@ -270,19 +271,21 @@ impl QueueMachine {
         }
         let Some(queue) = self.queues.get(&id) else { return };
         let target = migration.target;
-        let has_controls = queue.throttle.windows() > 0 || !queue.schedules.is_empty();
+        let windows = queue.throttle.windows();
+        let has_controls =
+            (1..=max_migrated_before_opening()).contains(&windows) || !queue.schedules.is_empty();
         if migration.phase == MigrationPhase::Leases
             && !queue.has_messages_to_settle()
             && !has_controls
         {
             let (left, totals) = (queue.count(), queue.counters.totals);
             let next_delivery = delivery_count_after_migration(id, queue.counters.next_delivery);
-            let dedup_ids = queue.counters.dedup_ids;
+            let dedup_ids = queue.dedup.summary();
             let open = OpenQueueRequest { target, next_delivery, left, totals, dedup_ids };
             send(migration, MigrationMessage::Open(open), rows);
             migration.phase = MigrationPhase::Backlog;
         }
-        if migration.phase == MigrationPhase::Backlog && queue.count() == 0 {
+        if migration.phase == MigrationPhase::Backlog && queue.count() == 0 && windows == 0 {
             send(migration, MigrationMessage::Done { target }, rows);
             migration.phase = MigrationPhase::Done;
             self.remove_queue(context.now, id, rows);
@@ -327,12 +330,10 @@ impl Queue {
         rows: &mut Rows,
     ) -> Option<(MigratedState, MessageRow, Bytes)> {
         let row = match message {
-            MigratingMessage::Ready { seq, .. } | MigratingMessage::Leased { seq, .. } => {
+            MigratingMessage::Unleased { seq, .. } | MigratingMessage::Leased { seq, .. } => {
                 self.message(*seq, rows)
             }
-            MigratingMessage::Delayed { generation, due, id, .. } => {
-                message::read(&keys::delayed(self.id, *generation, *due, *id), rows)
-            }
+            MigratingMessage::Delayed { key, .. } => self.delayed_message(*key, rows),
             MigratingMessage::Half { id, .. } => message::read(&keys::half(self.id, *id), rows),
         }?;
         let body = message.body().clone();
@@ -353,7 +354,6 @@ impl Queue {
                     deadline: lease.deadline,
                     attempts: lease.attempts,
                     length_ms: lease.length_ms,
-                    is_parked: lease.is_parked,
                 }
             }
             MigratingMessage::Half { id, .. } => {
@@ -366,20 +366,24 @@ impl Queue {
                     has_exhausted_checks: half.has_exhausted_checks,
                 }
             }
-            MigratingMessage::Ready { seq, .. } => {
-                if !self.is_visible(seq) {
+            MigratingMessage::Unleased { seq, .. } => {
+                if !self.is_unleased(seq) {
                     return None;
                 }
-                let attempts = self.attempts(seq);
-                self.withdraw(seq, rows);
+                let parking = self.waiting.parked.get(seq);
+                let attempts = self.take_unleased(seq, rows);
+                if self.is_dropped(seq) {
+                    self.drop_message(seq, now, rows);
+                    return None;
+                }
                 self.erase(seq, rows);
-                MigratedState::Ready { attempts }
-            }
-            MigratingMessage::Delayed { generation, .. } => {
-                if generation < self.counters.delay_generation {
-                    return None;
+                match parking {
+                    Some(parking) => MigratedState::Parked { attempts, parking },
+                    None => MigratedState::Ready { attempts },
                 }
-                self.erase_delayed(&row, rows);
+            }
+            MigratingMessage::Delayed { key, .. } => {
+                self.erase_delayed(key, rows);
                 MigratedState::Delayed
             }
         };

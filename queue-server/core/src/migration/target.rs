@@ -8,26 +8,27 @@
 
 use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
-use crate::commands::outbox_record::OutboxRecord;
-use crate::delivery::dedup::DedupEntry;
-use crate::delivery::half_messages::HalfMessage;
-use crate::delivery::leases::Lease;
-use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES, MAX_UNSETTLED};
-use crate::migration::messages::{
+use crate::commands::directory_records::{QueueLocation, ToDirectory};
+use crate::commands::migration::{
     MigratedMessage, MigratedState, MigrationMessage, NewQueueRequest, OpenQueueRequest,
 };
-use crate::migration::state::IncomingMigration;
+use crate::commands::outbox_record::OutboxRecord;
+use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES};
+use crate::model::delay::SetBack;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::model::refusal::Refusal;
-use crate::naming::records::{QueueLocation, ToDirectory};
-use crate::queue::advance_ids::advance_deliveries;
-use crate::queue::id_pool::range_of;
+use crate::parts::dedup::DedupEntry;
+use crate::parts::half_messages::HalfMessage;
+use crate::parts::in_flight::Lease;
+use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::advance_ids::advance_deliveries;
+use crate::shard::id_pool::range_of;
+use crate::shard::migrations::IncomingMigration;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::storage::rows::SetBack;
 use crate::transfer::local::outbox_stream;
 
 impl QueueMachine {
@@ -74,7 +75,7 @@ impl QueueMachine {
                     }
                     self.change_queue(target, |queue| {
                         windows.into_iter().for_each(|window| queue.add_window(window));
-                        schedules.into_iter().for_each(|it| queue.store_schedule(it, rows));
+                        schedules.into_iter().for_each(|it| queue.schedules.put(it, rows));
                     });
                 }
             }
@@ -88,7 +89,7 @@ impl QueueMachine {
     }
 
     /// Refuses: `QueueExists`, `QueueMigrating`, `TooManyQueues`, `TooManyLeased`,
-    /// `TooManyLanes`, `ShardTimesDiffer`.
+    /// `TooManyHalfMessages`, `TooManyLanes`, `ShardTimesDiffer`.
     fn create_target(
         &mut self,
         context: &Context,
@@ -106,8 +107,9 @@ impl QueueMachine {
             .unless(outgoing.is_none_or(|earlier| !earlier.phase.is_running()))?;
         let has_capacity = self.names.len() < MAX_QUEUES && self.queues.len() < MAX_QUEUE_SLOTS;
         Refusal::TooManyQueues.unless(has_capacity)?;
-        Refusal::TooManyLeased
-            .unless(self.unsettled.saturating_add(request.unsettled) <= MAX_UNSETTLED)?;
+        Refusal::TooManyLeased.unless(request.in_flight <= self.capacity().in_flight)?;
+        Refusal::TooManyHalfMessages
+            .unless(request.half_messages <= self.capacity().half_messages)?;
         // As any queue, it has to leave as many lanes free as it takes.
         Refusal::TooManyLanes.unless(request.lanes.saturating_mul(2) <= self.free_lanes())?;
         let id = self.assign_id(rows);
@@ -118,7 +120,7 @@ impl QueueMachine {
             queue.definition.created = request.created;
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
-            queue.lanes.hash_key = request.hash_key;
+            queue.lanes.set_hash_key(request.hash_key);
             // The tenants of the former key are forgotten here.
             queue.apply_limits();
         });
@@ -152,7 +154,9 @@ impl QueueMachine {
         if !self.incoming.contains_key(&target) {
             return;
         }
-        self.change_queue(target, |queue| ids.into_iter().for_each(|id| queue.put_entry(id, rows)));
+        self.change_queue(target, |queue| {
+            ids.into_iter().for_each(|id| queue.dedup.put_entry(id, rows));
+        });
     }
 
     /// Stores a message. It is dropped if the queue was deleted meanwhile.
@@ -167,6 +171,7 @@ impl QueueMachine {
         if let Some(set_back) = SetBack::missed_at(sent_at, context.now) {
             match &mut state {
                 MigratedState::Leased { deadline, .. }
+                | MigratedState::Parked { parking: Parking { time: deadline, .. }, .. }
                 | MigratedState::Half { next: deadline, .. } => {
                     *deadline = set_back.correct(*deadline);
                 }
@@ -249,8 +254,7 @@ impl QueueMachine {
                 if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
             counters.next_delivery = counters.next_delivery.max(next_delivery);
             counters.totals = counters.totals.plus(&totals);
-            counters.dedup_ids.next_number = dedup_ids.next_number;
-            counters.dedup_ids.purged_below = dedup_ids.purged_below;
+            queue.dedup.continue_numbers(dedup_ids);
             queue.definition.name.clone()
         });
         let Some(name) = name else { return };
@@ -303,12 +307,17 @@ impl Queue {
                 self.put_attempts(seq, attempts, rows);
                 seq
             }
-            MigratedState::Leased { delivery, deadline, attempts, length_ms, is_parked } => {
+            MigratedState::Parked { attempts, parking } => {
                 let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
-                self.index.take_ready((seq, seq.saturating_add(1)), 1);
-                self.lanes.lease_without_delivery(seq);
-                let lease =
-                    Lease { seq, deadline, attempts, length_ms, is_parked, is_in_transit: false };
+                self.withdraw(seq, rows);
+                self.park(seq, attempts, parking, now, rows);
+                seq
+            }
+            MigratedState::Leased { delivery, deadline, attempts, length_ms } => {
+                let seq = self.append_migrated(&MessageRow { enqueued: now, ..row }, rows);
+                self.withdraw(seq, rows);
+                self.lanes.start_lease(seq);
+                let lease = Lease { seq, deadline, attempts, length_ms, is_in_transit: false };
                 self.start_lease(delivery, lease);
                 seq
             }

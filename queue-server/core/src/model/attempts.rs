@@ -39,7 +39,7 @@ impl DeliveryAttempts {
     }
 }
 
-/// The row with the attempts of a message that was received before and is ready again.
+/// The row with the attempts of a message that was received before, and is not in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct AttemptsRow(pub(crate) DeliveryAttempts);
 

@@ -238,7 +238,15 @@ impl Attributes {
 
     /// Whether the state of `throttle` is the same for both.
     pub(crate) fn has_same_limits(&self, other: &Self) -> bool {
-        let limits = |it: &Self| (it.max_rate, it.tenant_max_in_flight, it.tenant_max_rate);
+        let limits = |it: &Self| {
+            (
+                it.max_in_flight,
+                it.max_rate,
+                it.is_paused,
+                it.tenant_max_in_flight,
+                it.tenant_max_rate,
+            )
+        };
         limits(self) == limits(other) && self.tenants == other.tenants
     }
 

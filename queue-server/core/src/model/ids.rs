@@ -17,9 +17,7 @@
 
 use tercet_machine::{BodyRef, ShardId};
 
-use crate::limits::{
-    DELIVERY_BITS, LANE_NUMBER_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS, SHARD_BITS,
-};
+use crate::limits::{DELIVERY_BITS, MAX_QUEUE_ID, MESSAGE_BITS, QUEUE_ID_BITS, SHARD_BITS};
 
 /// The first value of a message counter that is in the pool, see `id_pool`.
 pub(crate) const POOL_START: u64 = 1 << (QUEUE_ID_BITS + MESSAGE_BITS - 1);
@@ -131,17 +129,6 @@ impl DeliveryNumber {
         let fits = queue.0 <= MAX_QUEUE_ID && count >> DELIVERY_BITS == 0;
         fits.then_some(Self(u64::from(queue.0) << DELIVERY_BITS | count))
     }
-}
-
-/// The lane of a position, and its number in the lane. As two columns of a packed map they take
-/// fewer bits than the position.
-pub(crate) const fn split_position(seq: u64) -> [u64; 2] {
-    [seq >> LANE_NUMBER_BITS, seq & ((1 << LANE_NUMBER_BITS) - 1)]
-}
-
-/// The reverse of [`split_position`].
-pub(crate) const fn join_position([lane, number]: [u64; 2]) -> u64 {
-    lane << LANE_NUMBER_BITS | number
 }
 
 #[cfg(test)]

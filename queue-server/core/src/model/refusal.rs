@@ -66,7 +66,7 @@ tercet_machine::refusals! {
     TooManySubscriptions = 62, "the maximum number of subscriptions is reached";
     NoSubscription = 63, "the topic has no subscription";
     NothingMatches = 64, "a message matches no subscription";
-    PublishTooLarge = 65, "the messages are too large for the number of matching subscriptions";
+    PublishTooLarge = 65, "the messages are too many or too large for the number of matching subscriptions: publish fewer in one call";
     MetadataChanged = 66, "the metadata does not have the expected values: read it again";
     TooMuchMetadata = 67, "the shard has too much metadata and too many filter policies: remove some";
     RedriveRunning = 70, "the queue is already being redriven";
@@ -102,6 +102,7 @@ tercet_machine::refusals! {
     MessageInTransit = 106, "the message is on its way to another queue: look for it there";
     MessageUncommitted = 107, "a half message can only be deleted, committed or rolled back";
     TargetFull = 108, "the target queue is full";
+    TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
 }
 
 impl Refusal {

@@ -12,8 +12,6 @@ use crate::limits::{
 };
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
-use crate::model::filter::Filter;
-use crate::model::filter::keys::FilterKind;
 use crate::model::filter::policy::FilterScope;
 use crate::model::ids::TopicId;
 use crate::model::metadata::Metadata;
@@ -224,10 +222,10 @@ impl SubscriptionAttributes {
         Self { endpoint, dead_letter, ..self }
     }
 
-    /// Checks the attributes, and returns their filter. Refuses, in this order: `TagsOutOfRange` or
+    /// Checks the attributes; the leader checks the filter policy. Refuses: `TagsOutOfRange` or
     /// `BindingKeysOutOfRange`, `EndpointInvalid`, `EndpointNotFifo`, `NotConfirmable`,
-    /// `MetadataOutOfRange`, `FilterPolicyInvalid`.
-    pub(crate) fn check(&self, topic: &TopicDefinition) -> Result<Filter, Refusal> {
+    /// `MetadataOutOfRange`.
+    pub(crate) fn check(&self, topic: &TopicDefinition) -> Result<(), Refusal> {
         topic.attributes.filter.check(&self.filters)?;
         let is_fifo_topic = is_fifo(&topic.name);
         let (is_valid, fits_topic, is_confirmable) = match &self.endpoint {
@@ -248,14 +246,7 @@ impl SubscriptionAttributes {
         Refusal::MetadataOutOfRange.unless(
             self.metadata.is_valid()
                 && self.metadata.bytes() <= MAX_METADATA_BYTES_PER_SUBSCRIPTION,
-        )?;
-        self.filter(topic.attributes.filter).ok_or(Refusal::FilterPolicyInvalid)
-    }
-
-    /// Returns `None` if the filter policy is invalid.
-    pub(crate) fn filter(&self, kind: FilterKind) -> Option<Filter> {
-        let policy = self.filter_scope.compile(&self.filter_policy).ok()?;
-        Some(Filter::All(vec![kind.compile(&self.filters), policy]))
+        )
     }
 
     /// Whether it has one of the formats of SNS.

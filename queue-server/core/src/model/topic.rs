@@ -92,6 +92,9 @@ pub(crate) struct TopicDefinition {
     pub(crate) attributes: TopicAttributes,
     pub(crate) created: TimestampMs,
     pub(crate) modified: TimestampMs,
+    /// Rises whenever one of its subscriptions is added, changed or removed. It starts at the time of
+    /// the creation, so a later topic with the same id does not repeat one.
+    pub(crate) revision: u64,
 }
 
 impl Tagged for TopicDefinition {}

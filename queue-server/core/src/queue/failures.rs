@@ -13,7 +13,7 @@ use crate::queue::state::Queue;
 impl Queue {
     /// When the next message can be forwarded. After a failure, this is the time of the retry.
     /// Otherwise it is the enqueue time of the oldest message, which is in the past: forwarding is
-    /// due at once, and ticks serve the queue that has waited longest first.
+    /// due at once.
     pub(crate) fn next_forward(&self) -> Option<TimestampMs> {
         let failure = self.counters.failing;
         let can_forward =
@@ -34,10 +34,15 @@ impl Queue {
     }
 
     /// Whether a message with these attempts moves when its lease ends. If receives are counted, a
-    /// consumer's lease is followed by a receive that passes the message over.
-    pub(crate) fn moves_after_lease(&self, attempts: &DeliveryAttempts, is_parked: bool) -> bool {
-        self.has_exhausted_attempts(attempts)
-            && (is_parked || !self.definition.attributes.counts_receives())
+    /// lease is followed by a receive that passes the message over.
+    pub(crate) fn moves_after_lease(&self, attempts: &DeliveryAttempts) -> bool {
+        self.has_exhausted_attempts(attempts) && !self.definition.attributes.counts_receives()
+    }
+
+    /// Lets the next tick try the dead letters, for example because they have another queue now.
+    pub(crate) const fn unblock_dead_letters(&mut self) {
+        self.counters.dead_letter_blocked = None;
+        self.counters.dead_letter_retry_at = TimestampMs(0);
     }
 
     /// When the subscription of this queue is deleted.

@@ -1,11 +1,16 @@
-//! A queue in memory, and the commands and queries that manage it.
+//! One queue: its `parts`, and the operations that combine them. It knows of no other queue.
 
-pub(crate) mod admin;
-pub(crate) mod advance_ids;
-pub(crate) mod blocked;
-pub(crate) mod failures;
-pub(crate) mod id_pool;
-pub(crate) mod purge;
-pub(crate) mod read;
+mod delays;
+pub(crate) mod duplicates;
+mod failures;
+mod group_batches;
+mod limits;
+mod parking;
+mod purge;
+pub(crate) mod receive;
+pub(crate) mod rows;
+pub(crate) mod send;
+mod settle;
 pub(crate) mod state;
-pub(crate) mod usage;
+mod time;
+mod transactions;

@@ -5,13 +5,13 @@
 
 use tercet_machine::{Rows, TimestampMs};
 
-use crate::delivery::leases::Lease;
 use crate::limits::{MAX_ERASED_MESSAGES, max_lanes_per_step};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::DeliveryNumber;
-use crate::order::lanes::lane_start;
+use crate::model::position::lane_start;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::in_flight::Lease;
 use crate::queue::state::Queue;
-use crate::timers::due_work::WorkOutcome;
 
 impl Queue {
     /// Drops all messages, and the acked ones that are retained for a rewind. Returns the number of
@@ -20,16 +20,12 @@ impl Queue {
         let visible = self.lanes.visible();
         // This comes first, because it releases reservations of lanes.
         let half = self.drop_half_messages(rows);
-        self.lanes.purge();
+        self.lanes.purge(self.waiting.parked.len());
+        let waiting = self.waiting.purge();
         self.retained.drop_all();
-        self.counters.dead_letter_blocked = None;
-        self.counters.dedup_ids.purged_below = self.counters.dedup_ids.next_number;
-        let delayed = self.delays.clear();
-        if delayed > 0 {
-            self.counters.stale_delays = self.counters.stale_delays.saturating_add(delayed);
-            self.counters.delay_generation = self.counters.delay_generation.saturating_add(1);
-        }
-        let dropped = visible.saturating_add(delayed).saturating_add(half);
+        self.unblock_dead_letters();
+        self.dedup.purge();
+        let dropped = visible.saturating_add(waiting).saturating_add(half);
         self.counters.totals.purged = self.counters.totals.purged.saturating_add(dropped);
         // A message in transit to another shard is dropped later if that shard rejects it.
         let leased = self.list_leases(usize::MAX, |lease| !lease.is_in_transit);
@@ -43,10 +39,10 @@ impl Queue {
     }
 
     /// Erases a limited number of dropped messages. If the queue is deleted, it also erases those
-    /// in transit.
+    /// in transit, and windows of rates.
     pub(crate) fn erase_batch(&mut self, rows: &mut Rows) -> WorkOutcome {
         let has_stale_lanes = self.lanes.first_stale().is_some();
-        let mut stale = self.take_stale(MAX_ERASED_MESSAGES);
+        let mut stale = self.take_stale(MAX_ERASED_MESSAGES, rows);
         stale
             .append(&mut self.retained.take_stale(MAX_ERASED_MESSAGES.saturating_sub(stale.len())));
         let remaining = MAX_ERASED_MESSAGES.saturating_sub(stale.len());
@@ -55,16 +51,15 @@ impl Queue {
         } else {
             Vec::new()
         };
-        if !has_stale_lanes && stale.is_empty() && leased.is_empty() {
+        let windows = if self.definition.is_deleted { self.take_windows().len() } else { 0 };
+        if !has_stale_lanes && stale.is_empty() && leased.is_empty() && windows == 0 {
             return WorkOutcome::NotDue;
         }
         for seq in stale {
-            self.take_attempts(seq, rows);
             self.erase(seq, rows);
         }
-        for (delivery, seq) in leased {
-            self.end_lease(delivery);
-            self.erase(seq, rows);
+        for (delivery, _) in leased {
+            self.erase_leased(delivery, rows);
         }
         WorkOutcome::Done
     }
@@ -79,14 +74,20 @@ impl Queue {
         leases.map(|(delivery, lease)| (delivery, lease.seq)).take(count).collect()
     }
 
-    /// Takes up to `count` messages below the floors out of the ready set, from a limited number
-    /// of lanes.
-    fn take_stale(&mut self, count: usize) -> Vec<u64> {
+    /// Takes up to `count` messages below the floors out of the ready and the parked ones,
+    /// from a limited number of lanes.
+    fn take_stale(&mut self, count: usize, rows: &mut Rows) -> Vec<u64> {
         let mut seqs = Vec::new();
         for _ in 0..max_lanes_per_step() {
             let Some(lane) = self.lanes.first_stale().filter(|_| seqs.len() < count) else { break };
             let span = (lane_start(lane), self.lanes.floor(lane));
-            let stale = self.index.take_ready(span, count.saturating_sub(seqs.len()));
+            let wanted = count.saturating_sub(seqs.len());
+            let mut stale = self.index.take_ready(span, wanted);
+            let purged = self.waiting.parked.within((span.0, self.lanes.purged_below(lane)));
+            for seq in purged.take(wanted.saturating_sub(stale.len())).collect::<Vec<_>>() {
+                self.waiting.parked.remove(seq, rows);
+                stale.push(seq);
+            }
             self.lanes.take_stale(lane, u64::try_from(stale.len()).unwrap_or(u64::MAX));
             seqs.extend(stale);
         }

@@ -3,41 +3,66 @@
 //!
 //! ```text
 //!   send ──> delayed ──tick──> visible <──released──── leased ──ack──> removed, or retained
-//!     ├────────────────────────> │ └──receive──────────^ └─tick──> dead-letter queue
+//!     │                          │ ├──receive──────────^ └──failed──> parked ──tick──> visible, or
+//!     ├────────────────────────> │ │                                            dead-letter queue
 //!     └──> half ──commit─────────^ ├──forward, redrive──> another queue
 //!                                  └──retention, purge──> removed
 //! ```
 //!
-//! A message is *ready* if it is neither leased nor retained for a rewind. It is *visible* if it is
+//! A message is *ready* if it is neither leased, parked nor retained for a rewind. It is *visible* if it is
 //! ready and was not *dropped* by a purge or the retention. To *erase* a message is to delete its
 //! row and body.
 
-use std::collections::{BTreeMap, BTreeSet};
+use tercet_machine::{Count as _, Layout, Rows, TimestampMs};
 
-use tercet_machine::{Layout, Rows, TimestampMs};
-
-use crate::delivery::dedup::DedupCopyTarget;
-use crate::delivery::dedup_store::DedupIndex;
-use crate::delivery::half_messages::HalfMessages;
-use crate::delivery::leases::{Lease, Leases};
-use crate::delivery::throttle::Throttle;
-use crate::delivery::unique_keys::UniqueKeys;
-use crate::history::event_log::EventLog;
-use crate::history::retained::RetainedMessages;
-use crate::model::attempts::{AttemptsRow, DeliveryAttempts};
+use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{self, MessageRow};
+use crate::model::position::{DEFAULT_LANE, lane_end, lane_of, lane_start};
 use crate::model::queue_kind::QueueKind;
 use crate::model::subscription::SubscriptionEnd;
-use crate::order::lane::LaneName;
-use crate::order::lanes::{DEFAULT_LANE, Lanes, lane_end, lane_of, lane_start};
-use crate::order::message_index::{MessageIndex, RemovedMessage};
+use crate::parts::attempts::Attempts;
+use crate::parts::dedup::store::{Dedup, DedupSummary};
+use crate::parts::event_log::EventLog;
+use crate::parts::half_messages::HalfMessages;
+use crate::parts::in_flight::{Lease, Leases};
+use crate::parts::ready::lane::LaneName;
+use crate::parts::ready::lanes::Lanes;
+use crate::parts::ready::message_index::{MessageIndex, RemovedMessage};
+use crate::parts::retained::RetainedMessages;
+use crate::parts::schedules::Schedules;
+use crate::parts::throttle::{Throttle, ThrottleSummary};
+use crate::parts::unique_keys::UniqueKeys;
+use crate::parts::waiting::{Waiting, WaitingSummary};
+use crate::queue::duplicates::DedupCopyTarget;
+use crate::queue::rows::{CountersRow, QueueCounters, QueueDefinition};
 use crate::storage::keys::{self, pack_of};
 use crate::storage::packed_messages::{MessagePack, OpenPack};
-use crate::storage::rows::{CountersRow, QueueCounters, QueueDefinition};
-use crate::timers::delays::DelayedCounts;
-use crate::timers::schedules::Schedule;
+
+/// Amounts of the things for which the queues of a shard share a limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// Messages that consumers hold.
+    pub(crate) in_flight: u64,
+    pub(crate) half_messages: u64,
+    /// Lanes, unique keys and the windows of rates.
+    pub(crate) lanes: u64,
+}
+
+impl Usage {
+    /// Updates a sum after one of its terms has changed.
+    pub(crate) fn replace(&mut self, before: Self, after: Self) {
+        for (sum, before, after) in [
+            (&mut self.in_flight, before.in_flight, after.in_flight),
+            (&mut self.half_messages, before.half_messages, after.half_messages),
+            (&mut self.lanes, before.lanes, after.lanes),
+        ] {
+            *sum = sum.saturating_add(after);
+            sum.decrease(before);
+        }
+    }
+}
 
 /// A queue, live or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,28 +77,18 @@ pub(crate) struct Queue {
     pub(crate) index: MessageIndex,
     pub(crate) open_pack: OpenPack,
     pub(crate) leases: Leases,
-    /// Positions of messages that were sent to another shard. Their bodies are not
-    /// stored here.
-    pub(crate) in_transit: BTreeSet<u64>,
-    /// Attempts of ready messages that were received before, by position.
-    pub(crate) attempts: BTreeMap<u64, DeliveryAttempts>,
-    /// Ids and positions of messages that were delivered before and are ready or leased again. A
-    /// settlement with a stale receipt looks its message up here.
-    pub(crate) redeliveries: BTreeSet<(MessageId, u64)>,
-    /// The deliveries of the leased messages that have a message group, by position. Empty unless
-    /// the queue has group batches (see `group_batches`).
-    pub(crate) batch_leases: BTreeMap<u64, DeliveryNumber>,
-    pub(crate) delays: DelayedCounts,
+    pub(crate) attempts: Attempts,
+    pub(crate) waiting: Waiting,
     pub(crate) half_messages: HalfMessages,
     pub(crate) retained: RetainedMessages,
     pub(crate) events: EventLog,
     pub(crate) throttle: Throttle,
     pub(crate) unique_keys: UniqueKeys,
-    pub(crate) schedules: BTreeMap<String, Schedule>,
+    pub(crate) schedules: Schedules,
+    pub(crate) dedup: Dedup,
     /// Whether a migration has handed the queue over to another shard. The remaining
     /// messages may still be on their way there.
     pub(crate) is_cut_over: bool,
-    pub(crate) dedup_index: DedupIndex,
     /// Set while a migration sends the deduplication ids.
     pub(crate) dedup_copy_target: Option<DedupCopyTarget>,
     /// The due time under which the queue is listed in [`crate::QueueMachine::due_queues`].
@@ -93,47 +108,52 @@ impl Queue {
             index: MessageIndex::default(),
             open_pack: OpenPack::default(),
             leases: Leases::default(),
-            in_transit: BTreeSet::new(),
-            attempts: BTreeMap::new(),
-            redeliveries: BTreeSet::new(),
-            batch_leases: BTreeMap::new(),
-            delays: DelayedCounts::default(),
+            attempts: Attempts::new(id),
+            waiting: Waiting::new(id, WaitingSummary::default()),
             half_messages: HalfMessages::default(),
             retained: RetainedMessages::default(),
             events: EventLog::default(),
-            throttle: Throttle::default(),
+            throttle: Throttle::new(id, ThrottleSummary::default()),
             unique_keys: UniqueKeys::default(),
-            schedules: BTreeMap::new(),
+            schedules: Schedules::new(id),
+            dedup: Dedup::new(id, DedupSummary::default()),
             is_cut_over: false,
-            dedup_index: DedupIndex::default(),
             dedup_copy_target: None,
             indexed_due: None,
         }
     }
 
-    /// Messages in the queue: visible, leased, delayed and half.
+    /// The topic of a subscription's queue, which may have been deleted. Of any other queue, its name.
+    pub(crate) fn topic_name(&self) -> &str {
+        self.definition.name.split('/').next().unwrap_or_default()
+    }
+
+    /// Messages in the queue: visible, leased, waiting and half.
     pub(crate) fn count(&self) -> u64 {
-        let delayed_and_half = self.delays.count().saturating_add(self.half_messages.len());
-        self.lanes.visible().saturating_add(self.leases.len()).saturating_add(delayed_and_half)
+        let waiting_and_half = self.waiting.len().saturating_add(self.half_messages.len());
+        self.lanes.visible().saturating_add(self.leases.len()).saturating_add(waiting_and_half)
     }
 
-    /// Messages that were received and not acked, half messages, and the windows of rates. Each of
-    /// them needs memory of its own.
-    pub(crate) fn unsettled(&self) -> u64 {
-        let ready_again = u64::try_from(self.attempts.len()).unwrap_or(u64::MAX);
-        let others = self.half_messages.len().saturating_add(self.throttle.windows());
-        self.leases.len().saturating_add(ready_again).saturating_add(others)
+    /// What the queue uses of the limits of its shard.
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            in_flight: self.leases.held_by_consumers(),
+            half_messages: self.half_messages.len(),
+            lanes: self.used_lanes(),
+        }
     }
 
-    /// What counts towards the limit on lanes: lanes and unique keys.
+    /// What counts towards the limit on lanes. A delivery never fails for want of a lane, so the
+    /// windows of rates may exceed the limit; then no new tenant can send.
     pub(crate) const fn used_lanes(&self) -> u64 {
-        self.lanes.count().saturating_add(self.unique_keys.len())
+        let lanes_and_keys = self.lanes.count().saturating_add(self.unique_keys.len());
+        lanes_and_keys.saturating_add(self.throttle.windows())
     }
 
     /// Messages that were dropped and have not been erased yet.
     pub(crate) fn stale(&self) -> u64 {
         let stale = self.lanes.stale().saturating_add(self.retained.stale());
-        stale.saturating_add(self.counters.stale_delays)
+        stale.saturating_add(self.waiting.delays.stale())
     }
 
     /// Whether nothing is left of the queue but its definition and counters.
@@ -141,7 +161,7 @@ impl Queue {
         self.count() == 0
             && self.stale() == 0
             && self.used_lanes() == 0
-            && self.counters.dedup_ids.packs == 0
+            && self.dedup.is_empty()
             && self.events.is_erased()
     }
 
@@ -216,6 +236,11 @@ impl Queue {
     /// Whether the message at `seq` was purged or has expired.
     pub(crate) fn is_dropped(&self, seq: u64) -> bool {
         seq < self.lanes.floor(lane_of(seq))
+    }
+
+    /// Whether the message at `seq` was purged.
+    pub(crate) fn is_purged(&self, seq: u64) -> bool {
+        seq < self.lanes.purged_below(lane_of(seq))
     }
 
     /// Whether the queue may create `count` more lanes. `free_lanes` is how many the whole state
@@ -297,9 +322,9 @@ impl Queue {
 
     /// Adds a lease, or replaces that of the same delivery.
     pub(crate) fn put_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
-        let was_parked = self.leases.put(delivery, lease).is_none_or(|before| before.is_parked);
-        if was_parked != lease.is_parked {
-            self.count_in_flight(lease.seq, !lease.is_parked);
+        let was_held = self.leases.put(delivery, lease).is_some_and(|before| !before.is_in_transit);
+        if was_held == lease.is_in_transit {
+            self.count_in_flight(lease.seq, !was_held);
         }
     }
 
@@ -307,28 +332,27 @@ impl Queue {
     pub(crate) fn start_lease(&mut self, delivery: DeliveryNumber, lease: Lease) {
         self.put_lease(delivery, lease);
         if lease.attempts.received > 1 {
-            self.redeliveries.insert((self.index.id(lease.seq), lease.seq));
+            self.attempts.set_redelivered(lease.seq, self.index.id(lease.seq), true);
         }
         if self.is_in_batch_lane(lease.seq) {
-            self.batch_leases.insert(lease.seq, delivery);
+            self.leases.add_to_batch(delivery);
         }
     }
 
     /// Ends a lease. The caller decides what happens to the message.
     pub(crate) fn end_lease(&mut self, delivery: DeliveryNumber) {
         if let Some(lease) = self.leases.remove(delivery) {
-            if !lease.is_parked {
+            if !lease.is_in_transit {
                 self.count_in_flight(lease.seq, false);
             }
             self.lanes.end_lease(lease.seq);
-            self.batch_leases.remove(&lease.seq);
             if lease.attempts.received > 1 {
-                self.redeliveries.remove(&(self.index.id(lease.seq), lease.seq));
+                self.attempts.set_redelivered(lease.seq, self.index.id(lease.seq), false);
             }
         }
     }
 
-    /// Makes a message visible again after its lease has ended, or drops it if it was purged or has
+    /// Makes a message visible again after its lease or its wait has ended, or drops it if it was purged or has
     /// expired meanwhile. `enqueued` is `None` if its row was not read. Returns whether it is
     /// visible.
     pub(crate) fn make_visible(
@@ -350,57 +374,57 @@ impl Queue {
         true
     }
 
-    /// The attempts of a ready message.
-    pub(crate) fn attempts(&self, seq: u64) -> DeliveryAttempts {
-        self.attempts.get(&seq).copied().unwrap_or_default()
-    }
-
-    /// Stores the attempts of a message that becomes ready.
+    /// Stores the attempts of a message that becomes ready or parked.
     pub(crate) fn put_attempts(&mut self, seq: u64, attempts: DeliveryAttempts, rows: &mut Rows) {
-        if attempts == DeliveryAttempts::default() {
-            return;
-        }
-        let (key, row) = (keys::attempts(self.id, seq), AttemptsRow(attempts).to_bytes());
-        match self.attempts.insert(seq, attempts) {
-            Some(_) => rows.put(key, row),
-            None => rows.add(key, row),
-        }
-        self.redeliveries.insert((self.index.id(seq), seq));
+        self.attempts.put(seq, self.index.id(seq), attempts, rows);
     }
 
-    /// Removes the attempts of a message that is not ready any more.
+    /// Removes the attempts of a message that is neither ready nor parked any more.
     pub(crate) fn take_attempts(&mut self, seq: u64, rows: &mut Rows) -> DeliveryAttempts {
-        let Some(attempts) = self.attempts.remove(&seq) else { return DeliveryAttempts::default() };
-        rows.delete(keys::attempts(self.id, seq));
-        self.redeliveries.remove(&(self.index.id(seq), seq));
-        attempts
+        if self.attempts.len() == 0 {
+            return DeliveryAttempts::default();
+        }
+        self.attempts.take(seq, self.index.id(seq), rows)
     }
 
     /// Erases a message that was purged or has expired, and counts it.
     pub(crate) fn drop_message(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
-        let is_purged =
-            self.lanes.get(lane_of(seq)).is_some_and(|lane| seq < lane.watermarks.purged_below);
+        self.count_dropped(seq, now, rows);
+        self.erase(seq, rows);
+    }
+
+    /// Counts a message as purged or as expired.
+    pub(crate) fn count_dropped(&mut self, seq: u64, now: TimestampMs, rows: &mut Rows) {
+        let is_purged = self.is_purged(seq);
         let kind = if is_purged { EventKind::Purged } else { EventKind::Expired };
         self.record_event(NewEvent::new(now, self.index.id(seq), kind, 0), rows);
         let totals = &mut self.counters.totals;
         let total = if is_purged { &mut totals.purged } else { &mut totals.expired };
         *total = total.saturating_add(1);
-        self.erase(seq, rows);
     }
 
-    /// Removes a message that is neither ready nor leased, with its body.
+    /// Removes a message that is neither ready, leased nor parked, with its body.
     pub(crate) fn erase(&mut self, seq: u64, rows: &mut Rows) {
+        let id = self.remove_without_body(seq, rows);
+        rows.drop_body(id.body());
+    }
+
+    /// Ends a lease and removes its message.
+    pub(crate) fn erase_leased(&mut self, delivery: DeliveryNumber, rows: &mut Rows) {
+        let Some(lease) = self.leases.get(delivery).copied() else { return };
+        self.end_lease(delivery);
         // The body of a message in transit was dropped when it left, and must not be dropped again:
         // the message may have arrived in another queue of this shard since, with the same id.
-        let has_body = !self.in_transit.remove(&seq);
-        let id = self.remove_without_body(seq, rows);
-        if has_body {
-            rows.drop_body(id.body());
+        if lease.is_in_transit {
+            self.remove_without_body(lease.seq, rows);
+        } else {
+            self.erase(lease.seq, rows);
         }
     }
 
-    /// Removes a message that is neither ready nor leased. Its body stays.
+    /// As [`Self::erase`], but the body stays.
     pub(crate) fn remove_without_body(&mut self, seq: u64, rows: &mut Rows) -> MessageId {
+        self.take_attempts(seq, rows);
         if !self.index.is_packed(seq) {
             rows.remove(&keys::message(self.id, seq));
         }
@@ -427,23 +451,33 @@ impl Queue {
         }
     }
 
+    /// Takes over the row of counters. Invariant: no other row of the queue is loaded yet.
+    pub(crate) fn load_counters(&mut self, row: CountersRow) {
+        self.counters = row.counters;
+        self.lanes.load_summary(row.lanes);
+        self.waiting = Waiting::new(self.id, row.waiting);
+        self.throttle = Throttle::new(self.id, row.throttle);
+        self.dedup = Dedup::new(self.id, row.dedup);
+        self.retained = RetainedMessages::new(row.retained_generation);
+    }
+
     /// Writes the changes that are only in memory.
     pub(crate) fn write(&mut self, rows: &mut Rows) {
         let row = CountersRow {
-            default_lane: self.lanes.default_lane(),
-            new_lane_start: self.lanes.new_lane_start(),
             counters: self.counters.clone(),
-            hash_key: self.lanes.hash_key,
-            lane_generation: self.lanes.generation(),
-            retained_generation: self.retained.generation,
+            lanes: self.lanes.summary(),
+            waiting: self.waiting.summary(),
+            throttle: self.throttle.summary(),
+            dedup: self.dedup.summary(),
+            retained_generation: self.retained.generation(),
         };
         rows.put(keys::counters(self.id), row.to_bytes());
         self.lanes.write(self.id, rows);
         self.index.write(self.id, rows);
         self.open_pack.write(self.id, self.next_position(DEFAULT_LANE), rows);
         self.leases.write(self.id, rows);
-        self.delays.write(self.id, self.counters.delay_generation, rows);
+        self.waiting.write(rows);
         self.retained.write(self.id, rows);
-        self.throttle.write(self.id, rows);
+        self.throttle.write(rows);
     }
 }

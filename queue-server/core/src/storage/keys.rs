@@ -1,7 +1,7 @@
 //! The keys of all rows of the queue state machine.
 //!
 //! A *page* is 4096 consecutive positions, and a *pack* is 32 consecutive positions or deliveries
-//! that share a row. See `lanes` for lanes, `delays` for generations and spans, and `dedup_store` for
+//! that share a row. See `lanes` for lanes, `delays` for generations, and `dedup` for
 //! remembered keys. Each line shows the first byte of the key, which is the kind of the row, then the rest
 //! of the key, and the contents of the row.
 //!
@@ -10,12 +10,12 @@
 //!  0x11 queue                        definition name, attributes, times
 //!  0x12 queue                        counters   next numbers, watermarks, totals
 //!  0x13 queue seq                    message    visible, leased or retained
-//!  0x14 queue generation due id           message    delayed
+//!  0x14 queue generation lane due id message    delayed
 //!  0x15 queue pack                   leases     of neighbouring deliveries
-//!  0x16 queue seq                    attempts   of a ready message that was received before
+//!  0x16 queue seq                    attempts   of a message that was received, and is not in flight
 //!  0x17 queue page                   ready      ranges of positions
 //!  0x18 queue page                   ids        runs of message ids
-//!  0x19 queue span                   delays     how many end within a span of time
+//!  0x19 queue lane due               delays     how many end then
 //!  0x1a queue lane                   lane       the default lane is in the counters
 //!  0x1b queue key                    dedup      a remembered key that is not in the index
 //!  0x1c queue until number           dedup pack the remembered keys that expire then
@@ -29,7 +29,7 @@
 //!  0x24 queue lane                   retained   the floor and the oldest message of a lane
 //!  0x25 queue pack                   messages   a pack, see `packed_messages`
 //!  0x26 queue id                     unique key of a message
-//!  0x27 queue id                     delayed    the generation and the due time of a message
+//!  0x27 queue id                     delayed    the key of a message
 //!  0x28 topic                        topic      name, attributes, times
 //!  0x29 queue                        subscription, under the id of the queue for its messages
 //!  0x2a queue                        redrive    the last one of this queue
@@ -39,17 +39,18 @@
 //!  0x2f name                         located    the shard of a queue that is not here
 //!  0x30 queue hash                   window     recent deliveries of the queue or of a tenant
 //!  0x31 queue name                   schedule
+//!  0x32 queue seq                    parked     what a message waits for
 //! ```
 //!
-//! Queue, topic and generation are u32, all other numbers u64. They are big-endian, so keys sort as
+//! Queue, topic, generation and the lane of a delay are u32, all other numbers u64. They are big-endian, so keys sort as
 //! their numbers do.
 
 use tercet_machine::{DecodeError, DenseKeyRange, Key, Reader, TimestampMs, Writer, key_with_name};
 
-use crate::delivery::dedup_store::DedupPack;
 use crate::limits::PACK_SIZE;
+use crate::model::delay::DelayKey;
 use crate::model::ids::{MessageId, QueueId, TopicId};
-use crate::order::lane::NameHash;
+use crate::model::name_hash::NameHash;
 
 pub(crate) const MACHINE: u8 = 0x10;
 pub(crate) const DEFINITION: u8 = 0x11;
@@ -88,6 +89,10 @@ pub(crate) const EARLIER_REDRIVES: u8 = 0x2e;
 pub(crate) const LOCATED: u8 = 0x2f;
 pub(crate) const RATE_WINDOW: u8 = 0x30;
 pub(crate) const SCHEDULE: u8 = 0x31;
+pub(crate) const PARKED: u8 = 0x32;
+
+/// Identifies a pack of remembered keys: when all its windows have ended, and its number in the queue.
+pub(crate) type DedupPack = (TimestampMs, u64);
 
 /// The pack of a position or delivery.
 pub(crate) const fn pack_of(number: u64) -> u64 {
@@ -171,7 +176,7 @@ numbered_keys! {
     attempts = ATTEMPTS;
     ready = READY;
     ids = IDS;
-    delays = DELAYS;
+    parked = PARKED;
     lane = LANE;
     retained = RETAINED;
     retained_lane = RETAINED_LANE;
@@ -207,28 +212,34 @@ pub(crate) fn prefetch_message(queue: QueueId, seq: u64, prefetch: &mut Vec<Key>
     prefetch.extend([numbered(MESSAGE, queue, seq), pack(queue, pack_of(seq))]);
 }
 
-pub(crate) fn delayed(queue: QueueId, generation: u32, due: TimestampMs, id: MessageId) -> Key {
-    let mut key = start(DELAYED, queue, 25);
+pub(crate) fn delayed(queue: QueueId, DelayKey { generation, lane, due, id }: DelayKey) -> Key {
+    let mut key = start(DELAYED, queue, 29);
     key.u32(generation);
+    key.u32(lane);
     key.u64(due.0);
     key.u64(id.0);
     key.finish()
 }
 
-/// The common prefix of the keys of all delayed messages of `generation`.
-pub(crate) fn delayed_generation(queue: QueueId, generation: u32) -> Key {
-    let mut key = start(DELAYED, queue, 9);
-    key.u32(generation);
-    key.finish()
-}
-
-/// Reads the components of a delayed message's key: generation, due, id.
-pub(crate) fn read_delayed(key: &[u8]) -> Result<(u32, TimestampMs, MessageId), DecodeError> {
+/// The reverse of [`delayed`].
+pub(crate) fn read_delayed(key: &[u8]) -> Result<DelayKey, DecodeError> {
     let mut input = Reader::new(Key::copy_from_slice(key));
     input.raw(PREFIX_BYTES)?;
-    let components = (input.u32()?, TimestampMs(input.u64()?), MessageId(input.u64()?));
+    let key = DelayKey {
+        generation: input.u32()?,
+        lane: input.u32()?,
+        due: TimestampMs(input.u64()?),
+        id: MessageId(input.u64()?),
+    };
     input.end()?;
-    Ok(components)
+    Ok(key)
+}
+
+pub(crate) fn delays(queue: QueueId, lane: u32, due: TimestampMs) -> Key {
+    let mut key = start(DELAYS, queue, 17);
+    key.u32(lane);
+    key.u64(due.0);
+    key.finish()
 }
 
 pub(crate) fn rate_window(queue: QueueId, subject: NameHash) -> Key {

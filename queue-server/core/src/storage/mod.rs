@@ -1,6 +1,5 @@
-//! The state on disk: keys and rows, and how the state machine is loaded from them.
+//! The keys of all rows, and what several parts need to store theirs.
 
 pub(crate) mod keys;
-pub(crate) mod load;
 pub(crate) mod packed_messages;
-pub(crate) mod rows;
+pub(crate) mod scan;

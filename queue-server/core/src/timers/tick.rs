@@ -7,31 +7,23 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use tercet_machine::{Context, Count as _, Rows, TimestampMs};
+use tercet_machine::{Context, Rows, TimestampMs};
 
-use crate::commands::reply::Reply;
-use crate::delivery::leases::Lease;
+use crate::commands::due_work::DueWork;
 use crate::limits::MAX_TICK_ITEMS;
+use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
-use crate::model::message::{self, MessageRow};
+use crate::model::message::MessageRow;
 use crate::model::refusal::Refusal;
-use crate::order::lane::OldestMessage;
-use crate::order::lanes::lane_of;
+use crate::model::reply::Reply;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::in_flight::Lease;
+use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
-use crate::timers::due_work::{DueWork, WorkOutcome};
-use crate::transfer::dead_letter::EndedLease;
+use crate::shard::state::QueueMachine;
+use crate::storage::keys::DedupPack;
 use crate::transfer::forward::WaitingMessage;
-
-/// A delayed message: its row, and the components of its key.
-struct DelayedMessage {
-    generation: u32,
-    due: TimestampMs,
-    row: MessageRow,
-}
 
 impl QueueMachine {
     /// For the refusals, see [`crate::Command::Tick`].
@@ -64,143 +56,220 @@ impl QueueMachine {
     /// Applies any item but a redrive.
     fn apply_item(&mut self, context: &Context, item: DueWork, rows: &mut Rows) -> WorkOutcome {
         let now = context.now;
-        let row = match &item {
-            DueWork::Delay { queue, generation, due, id } => {
-                message::read(&keys::delayed(*queue, *generation, *due, *id), rows)
+        let row = item.position().and_then(|(id, seq)| self.queues.get(&id)?.message(seq, rows));
+        match (item, row) {
+            (DueWork::Lease { queue, delivery, seq }, Some(row)) => {
+                let outcome = self.change_live(queue, |it| {
+                    it.end_expired_lease(context, delivery, seq, &row, rows)
+                });
+                self.move_if_dead_letter(
+                    context,
+                    queue,
+                    WaitingMessage { seq, row, body: None },
+                    rows,
+                )
+                .unwrap_or(outcome)
             }
-            item => {
-                item.position().and_then(|(queue, seq)| self.queues.get(&queue)?.message(seq, rows))
+            (DueWork::Wake { queue, seq }, Some(row)) => {
+                let outcome = self.change_live(queue, |it| it.wake(seq, row.enqueued, now, rows));
+                self.move_if_dead_letter(
+                    context,
+                    queue,
+                    WaitingMessage { seq, row, body: None },
+                    rows,
+                )
+                .unwrap_or(outcome)
             }
-        };
-        let outcome = match (item, row) {
-            (DueWork::Migrate { queue, batch }, _) => {
-                Some(self.send_migration_batch(context, queue, batch, rows))
-            }
-            (DueWork::DedupPacks { queue, packs }, _) => {
-                Some(self.end_dedup_packs(now, queue, &packs, rows))
-            }
-            (DueWork::Lease { queue, delivery, seq, body }, Some(row)) => {
-                self.end_expired_lease(context, (queue, delivery, seq), (row, body), rows)
+            (DueWork::DeadLetter { queue, seq, body }, Some(row)) => {
+                self.dead_letter(context, queue, WaitingMessage { seq, row, body }, rows)
             }
             (DueWork::Forward { queue, seq, body, lookup }, Some(row)) => {
                 let lookup = lookup.filter(|it| (&it.group, &it.id) == (&row.group, &row.dedup_id));
-                let (message, target) =
-                    (WaitingMessage { seq, row, body }, lookup.map(|it| it.queue));
-                Some(self.forward(context, queue, message, target.as_slice(), rows))
+                let target = lookup.map(|it| it.queue);
+                self.change_queue(queue, |queue| queue.end_forward_turn(seq));
+                self.forward(
+                    context,
+                    queue,
+                    WaitingMessage { seq, row, body },
+                    target.as_slice(),
+                    rows,
+                )
             }
-            (DueWork::EndSubscription { queue }, _) => {
-                Some(self.end_subscription(now, queue, rows))
+            (DueWork::ForwardBatch { queue, copies }, _) => {
+                if let Some((seq, _)) = copies.first() {
+                    self.change_queue(queue, |queue| queue.end_forward_turn(*seq));
+                }
+                self.forward_batch(context, queue, copies, rows)
             }
-            (DueWork::Delay { queue, generation, due, .. }, Some(row)) => {
-                let message = DelayedMessage { generation, due, row };
-                let outcome = self.change_queue(queue, |queue| queue.end_delay(message, now, rows));
-                self.forget_if_erased(queue, rows);
-                outcome
+            (DueWork::Migrate { queue, batch }, _) => {
+                self.send_migration_batch(context, queue, batch, rows)
             }
+            (DueWork::EndSubscription { queue }, _) => self.end_subscription(now, queue, rows),
             (DueWork::Expire { queue, seq }, Some(row)) => {
-                self.change_queue(queue, |queue| queue.expire(seq, row.enqueued, now, rows))
+                self.change_any(queue, rows, |it, rows| it.expire(seq, row.enqueued, now, rows))
             }
             (DueWork::ExpireRetained { queue, seq }, Some(row)) => {
-                self.change_queue(queue, |queue| queue.expire_retained(seq, row.enqueued, now))
+                self.change_any(queue, rows, |it, _| it.expire_retained(seq, row.enqueued, now))
             }
-            (DueWork::DeadLetterByAge { queue, seq, body }, Some(row)) => Some(
-                self.dead_letter_by_age(context, queue, WaitingMessage { seq, row, body }, rows),
-            ),
+            (DueWork::Delay { queue, key }, _) => {
+                self.change_any(queue, rows, |it, rows| it.end_delay(key, now, rows))
+            }
+            (DueWork::CorrectDelays { queue, delayed, from, next }, _) => {
+                self.change_any(queue, rows, |it, rows| {
+                    it.correct_delays(&delayed, from, next, now, rows)
+                })
+            }
+            (DueWork::DedupPacks { queue, packs }, _) => {
+                self.change_any(queue, rows, |it, rows| it.end_dedup_packs(&packs, now, rows))
+            }
             (DueWork::HalfMessage { queue, id }, _) => {
-                self.change_queue(queue, |queue| queue.expire_half(id, now, rows))
+                self.change_any(queue, rows, |it, rows| it.expire_half(id, now, rows))
             }
-            (DueWork::Events { queue, from, to }, _) => {
-                let erase = |queue: &mut Queue| queue.events.erase(queue.id, (from, to), now, rows);
-                let outcome = self.change_queue(queue, erase);
-                self.forget_if_erased(queue, rows);
-                outcome
+            (DueWork::Events { queue, from, to }, _) => self
+                .change_any(queue, rows, |it, rows| it.events.erase(queue, (from, to), now, rows)),
+            (DueWork::Erase { queue }, _) => self.change_any(queue, rows, Queue::erase_batch),
+            (DueWork::ResumeLanes { queue }, _) => {
+                self.change_any(queue, rows, |it, _| it.resume_lanes())
             }
-            (DueWork::Erase { queue }, _) => {
-                let outcome = self.change_queue(queue, |queue| queue.erase_batch(rows));
-                self.forget_if_erased(queue, rows);
-                outcome
-            }
-            (DueWork::ResumeLanes { queue }, _) => self.change_queue(queue, Queue::resume_lanes),
             (DueWork::RateSlots { queue }, _) => {
-                self.change_queue(queue, |queue| queue.end_due_slots(now))
+                self.change_any(queue, rows, |it, _| it.end_due_slots(now))
             }
-            (DueWork::CorrectDelays { queue, generation, delayed, from, next }, _) => self
-                .change_queue(queue, |queue| {
-                    queue.correct_delays(generation, &delayed, (from, next), now, rows)
-                }),
-            (DueWork::Redrive { .. }, _) | (_, None) => None,
-        };
+            (DueWork::Redrive { .. }, _) | (_, None) => WorkOutcome::NotDue,
+        }
+    }
+
+    /// Applies an item to a queue that is neither deleted nor migrated.
+    fn change_live(
+        &mut self,
+        id: QueueId,
+        apply: impl FnOnce(&mut Queue) -> WorkOutcome,
+    ) -> WorkOutcome {
+        let is_live = self.live_queue(id).is_some();
+        is_live.then(|| self.change_queue(id, apply)).flatten().unwrap_or(WorkOutcome::NotDue)
+    }
+
+    /// Applies an item to any queue. It may erase the last remains of a deleted one.
+    fn change_any(
+        &mut self,
+        id: QueueId,
+        rows: &mut Rows,
+        apply: impl FnOnce(&mut Queue, &mut Rows) -> WorkOutcome,
+    ) -> WorkOutcome {
+        let outcome = self.change_queue(id, |queue| apply(queue, rows));
+        self.forget_if_erased(id, rows);
         outcome.unwrap_or(WorkOutcome::NotDue)
     }
 
-    /// Ends a lease if it still exists and has expired.
-    fn end_expired_lease(
-        &mut self,
-        context: &Context,
-        (queue, delivery, seq): (QueueId, DeliveryNumber, u64),
-        (row, body): (MessageRow, Option<Bytes>),
-        rows: &mut Rows,
-    ) -> Option<WorkOutcome> {
-        let lease = self.live_queue(queue).and_then(|queue| queue.leases.get(delivery)).copied();
-        let lease = lease.filter(|lease| lease.seq == seq && lease.deadline <= context.now)?;
-        Some(self.end_lease(context, queue, EndedLease { delivery, lease, row, body }, rows))
-    }
-
-    /// Ends an expired lease: its message is dropped, dead-lettered, or made visible again.
-    fn end_lease(
+    /// Moves a message that is parked as a dead letter, if that needs no further tick. Returns `None`
+    /// if nothing has changed.
+    fn move_if_dead_letter(
         &mut self,
         context: &Context,
         id: QueueId,
-        mut ended: EndedLease,
+        message: WaitingMessage,
         rows: &mut Rows,
-    ) -> WorkOutcome {
-        let now = context.now;
-        let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
-        // A parked lease has no consumer, so its end is not a failed delivery. If the message was
-        // released as failed, that was counted at the release.
-        let was_held_by_consumer = !ended.lease.is_parked;
-        if was_held_by_consumer {
-            ended.lease.attempts = ended.lease.attempts.fail();
-        }
-        let (seq, attempts, enqueued) = (ended.lease.seq, ended.lease.attempts, ended.row.enqueued);
-        let expiry = queue.expiry(enqueued);
-        let is_expired = queue.is_dropped(seq) || expiry <= now;
-        let is_dead_letter = queue.moves_after_lease(&attempts, ended.lease.is_parked)
-            || queue.is_too_old(enqueued, now);
-        if ended.lease.is_in_transit && !is_expired {
-            // The retention was extended while the message was in transit.
-            let lease = Lease { deadline: expiry, ..ended.lease };
-            self.change_queue(id, |queue| queue.put_lease(ended.delivery, lease));
-            return WorkOutcome::Done;
-        }
-        if was_held_by_consumer {
-            let event = NewEvent::new(now, ended.row.id, EventKind::LeaseEnded, ended.delivery.0);
-            self.change_queue(id, |queue| queue.record_event(event, rows));
-        }
-        if !is_expired && is_dead_letter {
-            return self.dead_letter(context, id, ended, rows);
-        }
-        let became_visible = self.change_queue(id, |queue| {
-            let backoff_ms = queue.backoff_ms(context, &ended.lease);
-            if was_held_by_consumer && !is_expired && backoff_ms > 0 {
-                let deadline = now.plus(backoff_ms).min(expiry);
-                queue.put_lease(ended.delivery, Lease { deadline, is_parked: true, ..ended.lease });
-                return false;
-            }
-            if was_held_by_consumer {
-                queue.record_push_failure(now);
-            }
-            queue.end_lease(ended.delivery);
-            if is_expired {
-                queue.drop_message(seq, now, rows);
-            }
-            !is_expired && queue.make_visible(seq, attempts, Some(enqueued), now, rows)
-        });
-        if became_visible == Some(true) { WorkOutcome::Readied(id) } else { WorkOutcome::Done }
+    ) -> Option<WorkOutcome> {
+        self.live_queue(id)?.waiting.parked.get(message.seq).filter(|it| it.is_dead_letter)?;
+        Some(self.dead_letter(context, id, message, rows))
+            .filter(|it| !matches!(it, WorkOutcome::NotDue))
     }
 }
 
 impl Queue {
+    /// Ends a lease if it still exists and has expired. That counts as a failed delivery.
+    fn end_expired_lease(
+        &mut self,
+        context: &Context,
+        delivery: DeliveryNumber,
+        seq: u64,
+        row: &MessageRow,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let now = context.now;
+        let lease = self.leases.get(delivery).filter(|it| it.seq == seq && it.deadline <= now);
+        let Some(&lease) = lease else { return WorkOutcome::NotDue };
+        let expiry = self.expiry(row.enqueued);
+        let has_expired = self.has_expired(seq, row.enqueued, now);
+        if lease.is_in_transit {
+            if has_expired {
+                self.count_dropped(seq, now, rows);
+                self.erase_leased(delivery, rows);
+            } else {
+                // The retention was extended while the message was in transit.
+                self.put_lease(delivery, Lease { deadline: expiry, ..lease });
+            }
+            return WorkOutcome::Done;
+        }
+        let attempts = lease.attempts.fail();
+        self.record_event(NewEvent::new(now, row.id, EventKind::LeaseEnded, delivery.0), rows);
+        self.end_lease(delivery);
+        let backoff_ms = self.backoff_ms(context, &Lease { attempts, ..lease });
+        let parking = if self.moves_after_lease(&attempts) || self.is_too_old(row.enqueued, now) {
+            Some(Parking::dead_letter(now))
+        } else {
+            self.record_push_failure(now);
+            (backoff_ms > 0).then(|| Parking::until(now.plus(backoff_ms).min(expiry)))
+        };
+        self.put_back(seq, attempts, parking, row.enqueued, now, rows)
+    }
+
+    /// Ends the wait of a parked message if its time has come.
+    fn wake(
+        &mut self,
+        seq: u64,
+        enqueued: TimestampMs,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        if self.waiting.parked.get(seq).is_none_or(|it| it.is_dead_letter || it.time > now) {
+            return WorkOutcome::NotDue;
+        }
+        let attempts = self.attempts.get(seq);
+        self.unpark(seq, rows);
+        let is_dead_letter =
+            self.has_exhausted_attempts(&attempts) || self.is_too_old(enqueued, now);
+        let parking = is_dead_letter.then_some(Parking::dead_letter(now));
+        self.put_back(seq, attempts, parking, enqueued, now, rows)
+    }
+
+    /// Parks a message that is neither ready, leased nor parked, or else makes it visible. It is
+    /// dropped if it has expired.
+    fn put_back(
+        &mut self,
+        seq: u64,
+        attempts: DeliveryAttempts,
+        parking: Option<Parking>,
+        enqueued: TimestampMs,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        if self.has_expired(seq, enqueued, now) {
+            self.drop_message(seq, now, rows);
+        } else if let Some(parking) = parking {
+            self.park(seq, attempts, parking, now, rows);
+        } else {
+            self.make_visible(seq, attempts, Some(enqueued), now, rows);
+            return WorkOutcome::Readied(self.id);
+        }
+        WorkOutcome::Done
+    }
+
+    fn end_dedup_packs(
+        &mut self,
+        packs: &[DedupPack],
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let until = self.dedup_expiry_time(now);
+        let mut outcome = WorkOutcome::NotDue;
+        for pack in packs {
+            if matches!(self.dedup.end_pack(*pack, until, rows), WorkOutcome::Done) {
+                outcome = WorkOutcome::Done;
+            }
+        }
+        outcome
+    }
+
     /// Resumes further deferred lanes, see `deferred_lanes`.
     fn resume_lanes(&mut self) -> WorkOutcome {
         if !self.lanes.has_lanes_to_resume() {
@@ -208,58 +277,5 @@ impl Queue {
         }
         self.lanes.resume_deferred();
         WorkOutcome::Readied(self.id)
-    }
-
-    /// Makes a delayed message visible if it is due, or erases it if it was purged.
-    fn end_delay(
-        &mut self,
-        message: DelayedMessage,
-        now: TimestampMs,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        let DelayedMessage { generation, due, row } = message;
-        // A purge starts a new generation, so a message of an older generation was purged.
-        if generation < self.counters.delay_generation {
-            self.counters.stale_delays.decrease(1);
-            self.delays.mark_span_changed(due);
-            self.delete_delayed_rows(generation, &row, rows);
-            self.discard(row.id, rows);
-            return WorkOutcome::Done;
-        }
-        if due > now {
-            return WorkOutcome::NotDue;
-        }
-        self.make_due(&row, now, rows);
-        WorkOutcome::Readied(self.id)
-    }
-
-    /// Expires the visible message at `seq` and all before it in its lane. If the message has not
-    /// expired yet, nothing is dropped. But if such a message is the first visible one of its lane
-    /// (see `lanes`), its enqueue time is stored, and determines when a tick visits the lane next.
-    fn expire(
-        &mut self,
-        seq: u64,
-        enqueued: TimestampMs,
-        now: TimestampMs,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        if !self.is_visible(seq) {
-            return WorkOutcome::NotDue;
-        }
-        let is_expired = self.expiry(enqueued) <= now;
-        let lane = lane_of(seq);
-        if !is_expired && self.first_visible(lane, 0) != Some(seq) {
-            return WorkOutcome::NotDue;
-        }
-        self.lanes.set_oldest(OldestMessage { seq, enqueued });
-        if is_expired {
-            let floor = seq.saturating_add(1);
-            let expired = self.index.count_ready((self.lanes.floor(lane), floor));
-            self.lanes.raise_floor(lane, expired, |watermarks| watermarks.expired_below = floor);
-            self.retained.raise_floor(lane, floor);
-            self.counters.totals.expired = self.counters.totals.expired.saturating_add(expired);
-            self.record_event(NewEvent::of_queue(now, EventKind::Expired, floor), rows);
-        }
-        WorkOutcome::Done
     }
 }

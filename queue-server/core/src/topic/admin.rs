@@ -3,16 +3,16 @@
 
 use tercet_machine::{Context, Layout, Rows};
 
-use crate::commands::reply::Reply;
+use crate::commands::directory_records::{NameKind, ToDirectory};
 use crate::commands::topic_command::TopicCommand;
 use crate::limits::{MAX_QUEUE_SLOTS, MAX_TOPICS};
 use crate::model::ids::TopicId;
 use crate::model::names::is_topic_name;
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
 use crate::model::topic::{Topic, TopicAttributes, TopicChanges, TopicDefinition};
-use crate::naming::records::{NameKind, ToDirectory};
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 
 impl QueueMachine {
@@ -67,8 +67,13 @@ impl QueueMachine {
         self.topics.names.insert(name.clone(), id);
         self.add_queue(context, id.queue(), name.clone(), attributes.queue_attributes(), rows);
         self.change_queue(id.queue(), |queue| queue.kind = QueueKind::Topic);
-        let definition =
-            TopicDefinition { name, attributes, created: context.now, modified: context.now };
+        let definition = TopicDefinition {
+            name,
+            attributes,
+            created: context.now,
+            modified: context.now,
+            revision: context.now.0,
+        };
         rows.put(keys::topic(id), definition.to_bytes());
         self.topics.by_id.insert(id, Topic::new(definition));
         Ok(Reply::TopicCreated { topic: id })

@@ -1,6 +1,8 @@
 //! Publishes messages: copies each into the queue of each matching subscription, all or none. A
 //! copy for a queue of this shard is forwarded in the same command, unless earlier ones wait.
 //!
+//! The leader has matched the filters (see `matcher`), so this only compares the topic's revision.
+//!
 //! Each copy has an id of its own, since a body is stored under the id of its message and deleted
 //! with it. The id that the publisher gets is a separate one, stored in the row of each copy.
 
@@ -9,29 +11,26 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tercet_machine::{Context, Key, Rows};
 
-use crate::commands::reply::Reply;
 use crate::commands::topic_command::{Publication, PublishOptions};
-use crate::delivery::dedup::{DedupKey, Duplicate, FirstResult};
-use crate::delivery::send::{Acceptances, Accepted};
 use crate::limits::{
     MAX_BATCH, MAX_DELAY_MS, MAX_PREFETCHED_COPIES, MAX_PUBLISH_BYTES, MAX_PUBLISH_COPIES,
     PRIORITY_DEFAULT,
 };
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::filter::{FilterBudget, FilterInput};
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{MessageRow, TopicOrigin};
 use crate::model::message_attributes::check_body;
 use crate::model::names::is_fifo;
 use crate::model::refusal::Refusal;
+use crate::model::reply::{Accepted, Reply};
 use crate::model::subscription::{Subscription, SubscriptionEndpoint, SubscriptionState};
-use crate::model::topic::{Topic, TopicDefinition};
+use crate::model::topic::TopicDefinition;
+use crate::parts::dedup::{DedupKey, FirstResult};
+use crate::queue::duplicates::Duplicate;
+use crate::queue::send::Acceptances;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::transfer::forward::WaitingMessage;
-
-/// For each message, the queues of the subscriptions that it matches.
-pub(crate) type Matches = Vec<Vec<QueueId>>;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Publish`].
@@ -56,7 +55,7 @@ impl QueueMachine {
         Refusal::DelayOutOfRange.unless(messages.iter().all(|it| it.deliver_at <= latest))?;
         let keys = messages.iter().map(|message| own.dedup_key(&message.group, &message.dedup_id));
         let duplicates = own.find_duplicates(context.now, keys, rows);
-        let mut matches = self.matches(topic, messages)?;
+        let mut matches = options.matches.checked(topic, messages.len())?;
         let is_matched = matches.iter().all(|queues| !queues.is_empty());
         for (queues, _) in
             matches.iter_mut().zip(&duplicates).filter(|(_, is)| **is != Duplicate::No)
@@ -103,7 +102,7 @@ impl QueueMachine {
         keys: &mut Vec<Key>,
     ) {
         if let Some(own) = self.queues.get(&topic.queue()).filter(|_| !options.key.is_empty()) {
-            own.prefetch_entry(&DedupKey::Send(options.key.clone()), keys);
+            own.dedup.prefetch_entry(&DedupKey::Send(options.key.clone()), keys);
         }
         let copies = options.deduplicating.len().saturating_mul(messages.len());
         // A larger command is refused.
@@ -116,45 +115,11 @@ impl QueueMachine {
         }
     }
 
-    /// Refuses: `FiltersTooCostly`.
-    pub(crate) fn matches(
-        &self,
-        topic: &Topic,
-        messages: &[Publication],
-    ) -> Result<Matches, Refusal> {
-        let budget = FilterBudget::new();
-        let matching = |message: &Publication| {
-            let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
-            let is_match = |queue: &&QueueId| {
-                let subscription = self.topics.subscriptions.get(queue);
-                let confirmed = subscription.filter(|subscription| subscription.is_confirmed());
-                confirmed.zip(self.topics.filters.get(queue)).is_some_and(
-                    |(subscription, filter)| {
-                        let protocol = subscription.attributes.endpoint.protocol();
-                        let Publication { tags, routing_key, attribute_bytes, .. } = message;
-                        let body = message.body_for(protocol);
-                        let input = inputs
-                            .entry(
-                                message.protocol_bodies.contains_key(protocol).then_some(protocol),
-                            )
-                            .or_insert_with(|| {
-                                FilterInput::new(tags, routing_key, body, *attribute_bytes)
-                            });
-                        filter.matches(input, &budget)
-                    },
-                )
-            };
-            topic.subscriptions.values().filter(is_match).copied().collect()
-        };
-        let matches = messages.iter().map(matching).collect();
-        Refusal::FiltersTooCostly.unless(!budget.is_exceeded()).map(|()| matches)
-    }
-
     /// Refuses: `QueueFull`, `NumbersExhausted`, `TooManyLanes`, `PublishTooLarge`.
     fn check_copies(
         &self,
         context: &Context,
-        matches: &Matches,
+        matches: &[Vec<QueueId>],
         messages: &[Publication],
     ) -> Result<(), Refusal> {
         let sum = |weight: fn(&Publication) -> usize| {
@@ -277,7 +242,7 @@ fn check_publication(topic: &TopicDefinition, message: &Publication) -> Result<(
     Refusal::DedupIdMissing.unless(!message.dedup_id.is_empty())
 }
 
-fn copies_by_queue(matches: &Matches) -> BTreeMap<QueueId, usize> {
+fn copies_by_queue(matches: &[Vec<QueueId>]) -> BTreeMap<QueueId, usize> {
     let mut copies: BTreeMap<QueueId, usize> = BTreeMap::new();
     for queue in matches.iter().flatten() {
         let count = copies.entry(*queue).or_default();

@@ -12,9 +12,9 @@ use crate::model::secret::EncryptedSecret;
 use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes, SubscriptionState};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;
-use crate::queue::read::MessageCounts;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::read::MessageCounts;
+use crate::shard::state::QueueMachine;
 
 /// The status of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

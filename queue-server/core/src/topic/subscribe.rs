@@ -8,8 +8,6 @@
 use bytes::Bytes;
 use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
-use crate::commands::reply::Reply;
-use crate::delivery::send::Accepted;
 use crate::limits::{
     CONFIRMATION_MS, MAX_FILTER_POLICIES_PER_TOPIC, MAX_QUEUE_SLOTS, MAX_SUBSCRIPTIONS,
     MAX_SUBSCRIPTIONS_PER_TOPIC, SECRET_OVERLAP_MS,
@@ -21,16 +19,17 @@ use crate::model::message::MessageRow;
 use crate::model::names::{is_queue_name, is_topic_name};
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
+use crate::model::reply::{Accepted, Reply};
 use crate::model::retry::RetryStrategy;
 use crate::model::subscription::{
     Subscription, SubscriptionAttributes, SubscriptionChanges, SubscriptionEnd,
     SubscriptionEndpoint, SubscriptionState,
 };
 use crate::model::topic::Topic;
+use crate::model::work_outcome::WorkOutcome;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::timers::due_work::WorkOutcome;
 
 impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Subscribe`].
@@ -56,7 +55,7 @@ impl QueueMachine {
         Refusal::SubscriptionExists.unless(
             !topic.subscriptions.contains_key(&name) && !self.subscriptions_of(topic).any(is_twin),
         )?;
-        let filter = attributes.check(&topic.definition)?;
+        attributes.check(&topic.definition)?;
         self.check_endpoint(&attributes)?;
         let has_capacity = topic.subscriptions.len() < MAX_SUBSCRIPTIONS_PER_TOPIC
             && self.topics.subscriptions.len() < MAX_SUBSCRIPTIONS
@@ -79,7 +78,7 @@ impl QueueMachine {
         };
         rows.put(keys::subscription(queue), subscription.to_bytes());
         self.topics.subscriptions.insert(queue, subscription);
-        self.topics.filters.insert(queue, filter);
+        self.raise_revision(topic_id, rows);
         self.update_subscription_queue(context, queue, rows);
         self.announce_state(context, queue, notice, rows);
         Ok(Reply::Subscribed { queue })
@@ -104,11 +103,11 @@ impl QueueMachine {
             changes.dead_letter.clone().flatten().map(|address| address.relative_to(context.shard));
         self.check_dead_letter_address(dead_letter.as_ref())?;
         changes.check_shards()?;
-        let (topic, queue) = lookup?;
-        let topic = self.topics.by_id.get(&topic).ok_or(Refusal::TopicMissing)?;
+        let (topic_id, queue) = lookup?;
+        let topic = self.topics.by_id.get(&topic_id).ok_or(Refusal::TopicMissing)?;
         let current = self.topics.subscriptions.get(&queue).ok_or(Refusal::SubscriptionMissing)?;
         let attributes = current.attributes.changed(changes).relative_to(context.shard);
-        let filter = attributes.check(&topic.definition)?;
+        attributes.check(&topic.definition)?;
         Refusal::NotConfirmable
             .unless(state != Some(SubscriptionState::Pending) || !current.is_confirmed())?;
         if sets_endpoint {
@@ -126,13 +125,13 @@ impl QueueMachine {
             subscription.modified = context.now;
             rows.put(keys::subscription(queue), subscription.to_bytes());
         }
-        self.topics.filters.insert(queue, filter);
+        self.raise_revision(topic_id, rows);
         self.change_queue(queue, |queue| {
             // Clear the blocked state: the new dead-letter queue or endpoint may accept messages.
-            let counters = &mut queue.counters;
-            counters.dead_letter_blocked =
-                counters.dead_letter_blocked.filter(|_| !sets_dead_letter);
-            counters.failing = counters.failing.filter(|_| !sets_endpoint);
+            if sets_dead_letter {
+                queue.unblock_dead_letters();
+            }
+            queue.counters.failing = queue.counters.failing.filter(|_| !sets_endpoint);
         });
         self.update_subscription_queue(context, queue, rows);
         if state.is_some() {
@@ -158,10 +157,10 @@ impl QueueMachine {
 
     fn remove_from_topic(&mut self, queue: QueueId, rows: &mut Rows) {
         let subscription = self.topics.subscriptions.get_mut(&queue);
-        // Only a subscription of a topic has a filter. A later one may have the same name.
-        let Some((subscription, _)) = subscription.zip(self.topics.filters.remove(&queue)) else {
-            return;
-        };
+        // One that was removed before may have left its name to another.
+        let subscription = subscription.filter(|it| it.end != Some(SubscriptionEnd::WhenDrained));
+        let Some(subscription) = subscription else { return };
+        let topic_id = subscription.topic;
         if let Some(topic) = self.topics.by_id.get_mut(&subscription.topic) {
             topic.subscriptions.remove(&subscription.name);
         }
@@ -171,6 +170,15 @@ impl QueueMachine {
             // A failure stays until the next success, so it may be older than the waiting messages.
             (queue.end, queue.counters.failing) = (Some(SubscriptionEnd::WhenDrained), None);
         });
+        self.raise_revision(topic_id, rows);
+    }
+
+    /// Makes the matches of all publishes obsolete that are still on their way.
+    fn raise_revision(&mut self, id: TopicId, rows: &mut Rows) {
+        if let Some(Topic { definition, .. }) = self.topics.by_id.get_mut(&id) {
+            definition.revision = definition.revision.saturating_add(1);
+            rows.put(keys::topic(id), definition.to_bytes());
+        }
     }
 
     /// Deletes a subscription with its queue, if its end has come.
@@ -281,11 +289,6 @@ impl Queue {
     pub(crate) fn redefine(&mut self, now: TimestampMs, attributes: Attributes, rows: &mut Rows) {
         (self.definition.attributes, self.definition.modified) = (attributes, now);
         rows.put(keys::definition(self.id), self.definition.to_bytes());
-    }
-
-    /// The topic of a subscription's queue, which may have been deleted.
-    pub(crate) fn topic_name(&self) -> &str {
-        self.definition.name.split('/').next().unwrap_or_default()
     }
 }
 

@@ -2,152 +2,128 @@
 //! its dead-letter policy.
 //!
 //! If that queue does not accept it, the message stays in its source queue: a visible message stays
-//! visible, and a leased message is *parked*, which means that it stays invisible under a lease
-//! that no consumer holds (see `leases`). The move is retried later, and the status of the source
-//! queue shows the reason.
+//! visible, and any other is parked. The dead letters of a queue are then *blocked*. They have one
+//! time for a retry, which tries one of them. So their number costs no work.
 
-use bytes::Bytes;
-use tercet_machine::{Context, Rows, ShardId, TimestampMs};
+use tercet_machine::{Context, Rows, ShardId, StoreFailure, TimestampMs};
 
-use crate::delivery::leases::Lease;
-use crate::limits::{
-    DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS_PER_LEASE, MIN_DEAD_LETTER_RETRY_MS,
-};
+use crate::commands::due_work::DueWork;
+use crate::commands::outbox_record::TransferCause;
+use crate::limits::{DEAD_LETTER_RETRY_MS, MIN_DEAD_LETTER_RETRY_MS};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::ids::{MessageId, QueueId};
 use crate::model::message::{MessageRow, Origin};
+use crate::model::work_outcome::WorkOutcome;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::timers::due_work::WorkOutcome;
+use crate::shard::state::QueueMachine;
+use crate::transfer::body_reader::{BodyForTick, BodyReader};
 use crate::transfer::forward::WaitingMessage;
 use crate::transfer::local::LeavingMessage;
-use crate::transfer::remote::TransferCause;
-
-/// A lease that has ended, and its message.
-#[derive(Debug)]
-pub(crate) struct EndedLease {
-    pub(crate) delivery: DeliveryNumber,
-    pub(crate) lease: Lease,
-    pub(crate) row: MessageRow,
-    /// The body, if the message goes to another shard.
-    pub(crate) body: Option<Bytes>,
-}
 
 impl QueueMachine {
-    /// Moves the message of an ended lease to the dead-letter queue. If the queue belongs to a
-    /// subscription that has no dead-letter queue, the message is dropped.
+    /// Moves a parked dead letter, or a visible message that is too old, to the dead-letter queue.
     pub(crate) fn dead_letter(
         &mut self,
         context: &Context,
         id: QueueId,
-        ended: EndedLease,
+        WaitingMessage { seq, mut row, body }: WaitingMessage,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let EndedLease { delivery, lease, mut row, body } = ended;
+        let now = context.now;
         let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
-        let Some(policy) = queue.definition.attributes.dead_letter.clone() else {
-            return self.give_up(id, delivery, lease.seq, rows);
-        };
-        let address = policy.address();
-        if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
-            return self.park(context.now, id, delivery, lease);
-        }
-        let reason = queue.dead_letter_reason(&lease.attempts, policy.count);
-        row.origin = Some(queue.origin(context.shard, &row, lease.attempts, Some(reason)));
-        match self.route(&address.target(), &row, body.as_ref(), rows) {
-            Ok(None) => WorkOutcome::NotDue,
-            Ok(Some(route)) => {
-                let (seq, lease) = (lease.seq, Some((delivery, lease.attempts)));
-                let cause = TransferCause::DeadLetter(reason);
-                let message = LeavingMessage { queue: id, seq, lease, row, cause };
-                self.transfer(context, message, route, rows)
+        let attempts = queue.attempts.get(seq);
+        let is_too_old = queue.is_too_old(row.enqueued, now);
+        if queue.waiting.parked.get(seq).is_some_and(|parking| parking.is_dead_letter) {
+            if !queue.still_moves(seq, row.enqueued, now) {
+                let outcome = self.change_queue(id, |it| it.keep_dead_letter(seq, &row, now, rows));
+                return outcome.unwrap_or(WorkOutcome::NotDue);
             }
-            Err(blocked_reason) => {
-                self.change_queue(id, |queue| {
-                    queue.record_dead_letter_blocked(context.now, blocked_reason);
-                    let retry_at = queue.dead_letter_retry_at(context.now);
-                    let kind = EventKind::DeadLetterBlocked;
-                    queue.record_event(NewEvent::new(context.now, row.id, kind, retry_at.0), rows);
-                });
-                self.park(context.now, id, delivery, lease)
-            }
+        } else if !(is_too_old && queue.is_visible(seq)) {
+            return WorkOutcome::NotDue;
         }
-    }
-
-    /// Keeps a dead letter in its queue until the move is retried.
-    fn park(
-        &mut self,
-        now: TimestampMs,
-        id: QueueId,
-        delivery: DeliveryNumber,
-        lease: Lease,
-    ) -> WorkOutcome {
-        self.change_queue(id, |queue| {
-            let deadline = queue.dead_letter_retry_at(now);
-            queue.put_lease(delivery, Lease { deadline, is_parked: true, ..lease });
-        });
-        WorkOutcome::Done
-    }
-
-    /// Drops a message that a subscription could not deliver, and counts it.
-    fn give_up(
-        &mut self,
-        id: QueueId,
-        delivery: DeliveryNumber,
-        seq: u64,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        self.change_queue(id, |queue| {
-            queue.end_lease(delivery);
-            queue.erase(seq, rows);
-            queue.counters.totals.given_up = queue.counters.totals.given_up.saturating_add(1);
-        });
-        WorkOutcome::Done
-    }
-
-    /// Moves a visible message to the dead-letter queue if it is too old.
-    pub(crate) fn dead_letter_by_age(
-        &mut self,
-        context: &Context,
-        id: QueueId,
-        message: WaitingMessage,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        let (now, WaitingMessage { seq, mut row, body }) = (context.now, message);
-        let Some(queue) = self.live_queue(id) else { return WorkOutcome::NotDue };
-        let attributes = &queue.definition.attributes;
-        let is_due = queue.is_too_old(row.enqueued, now)
-            && queue.counters.age_retry_at <= now
-            && queue.is_visible(seq);
-        let Some(policy) = attributes.dead_letter.clone().filter(|_| is_due) else {
+        let policy = queue.definition.attributes.dead_letter.clone();
+        let Some(policy) = policy.filter(|_| queue.counters.dead_letter_retry_at <= now) else {
             return WorkOutcome::NotDue;
         };
         let address = policy.address();
-        let retry_at = queue.dead_letter_retry_at(now);
         if self.is_remote(address.target()) && !self.can_transfer_from(queue) {
-            self.change_queue(id, |queue| queue.counters.age_retry_at = retry_at);
+            // Otherwise the answer to a message in transit makes the dead letters due again.
+            if !queue.can_send_dead_letter() {
+                return WorkOutcome::NotDue;
+            }
+            self.change_queue(id, |queue| queue.postpone_dead_letters(now));
             return WorkOutcome::Done;
         }
-        row.origin =
-            Some(queue.origin(context.shard, &row, queue.attempts(seq), Some(policy.count)));
+        let reason = queue.dead_letter_reason(&attempts, policy.count);
+        row.origin = Some(queue.origin(context.shard, &row, attempts, Some(reason)));
         match self.route(&address.target(), &row, body.as_ref(), rows) {
             Ok(None) => WorkOutcome::NotDue,
             Ok(Some(route)) => {
-                let cause = TransferCause::DeadLetter(policy.count);
+                let cause = TransferCause::DeadLetter(reason);
                 let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
                 self.transfer(context, message, route, rows)
             }
-            Err(blocked_reason) => {
-                self.change_queue(id, |queue| {
-                    queue.record_dead_letter_blocked(now, blocked_reason);
-                    queue.counters.age_retry_at = retry_at;
+            Err(blocked) => {
+                self.change_queue(id, |it| {
+                    it.record_dead_letter_blocked(row.id, blocked, now, rows);
                 });
                 WorkOutcome::Done
             }
         }
+    }
+
+    /// The items for up to `count` parked dead letters.
+    pub(crate) fn find_parked_dead_letters(
+        &self,
+        queue: &Queue,
+        count: usize,
+        now: TimestampMs,
+        bodies: &mut BodyReader,
+    ) -> Result<Vec<DueWork>, StoreFailure> {
+        let seqs = queue.waiting.parked.list_dead_letters(count);
+        let mut items = Vec::new();
+        let mut moving = Vec::new();
+        for (seq, row) in seqs.iter().zip(self.messages(bodies.rows(), queue.id, &seqs)?) {
+            if row.is_some_and(|row| queue.still_moves(*seq, row.enqueued, now)) {
+                moving.push(*seq);
+            } else {
+                items.push(DueWork::DeadLetter { queue: queue.id, seq: *seq, body: None });
+            }
+        }
+        // A failed retry would make the others wait that have expired.
+        if items.is_empty() {
+            items = self.dead_letter_items(queue, moving, bodies)?;
+        }
+        Ok(items)
+    }
+
+    /// The items that move the messages at `seqs`, or only the first while that is likely to fail.
+    pub(crate) fn dead_letter_items(
+        &self,
+        queue: &Queue,
+        mut seqs: Vec<u64>,
+        bodies: &mut BodyReader,
+    ) -> Result<Vec<DueWork>, StoreFailure> {
+        let policy = queue.definition.attributes.dead_letter.as_ref();
+        let is_remote = policy.is_some_and(|policy| self.is_remote(policy.address().target()));
+        let is_stuck = is_remote && !self.can_transfer_from(queue);
+        if is_stuck || queue.counters.dead_letter_blocked.is_some() {
+            seqs.truncate(1);
+        }
+        let mut items = Vec::new();
+        for seq in seqs {
+            match bodies.read_if(is_remote && !is_stuck, queue.index.id(seq))? {
+                BodyForTick::Found(body) => {
+                    items.push(DueWork::DeadLetter { queue: queue.id, seq, body });
+                }
+                BodyForTick::TickFull => break,
+                BodyForTick::Missing => {}
+            }
+        }
+        Ok(items)
     }
 }
 
@@ -173,28 +149,80 @@ impl Queue {
         }
     }
 
-    /// When a dead letter that cannot move now is tried again. A dead-letter queue that is being
-    /// consumed accepts a message now and then, and so keeps the delay short.
-    pub(crate) fn dead_letter_retry_at(&self, now: TimestampMs) -> TimestampMs {
-        let since = self.counters.dead_letter_blocked_since;
-        let blocked_ms = self.counters.dead_letter_blocked.map_or(0, |_| now.since(since));
-        let leases = self.leases.len();
-        let delay_ms = blocked_ms.max(leases.saturating_mul(DEAD_LETTER_RETRY_MS_PER_LEASE));
-        now.plus(delay_ms.clamp(MIN_DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS))
+    /// Whether a parked dead letter still has to move to a dead-letter queue.
+    fn still_moves(&self, seq: u64, enqueued: TimestampMs, now: TimestampMs) -> bool {
+        self.definition.attributes.dead_letter.is_some()
+            && !self.has_expired(seq, enqueued, now)
+            && (self.has_exhausted_attempts(&self.attempts.get(seq))
+                || self.is_too_old(enqueued, now))
     }
 
-    /// Stores why a dead letter could not move, and since when.
-    pub(crate) fn record_dead_letter_blocked(&mut self, now: TimestampMs, reason: BlockedReason) {
-        if self.counters.dead_letter_blocked.replace(reason).is_none() {
-            self.counters.dead_letter_blocked_since = now;
+    /// Ends the wait of a dead letter that has nowhere to go: it has expired, or the policy has
+    /// changed, or its subscription has no dead-letter queue.
+    fn keep_dead_letter(
+        &mut self,
+        seq: u64,
+        row: &MessageRow,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let attempts = self.take_unleased(seq, rows);
+        if self.has_expired(seq, row.enqueued, now) {
+            self.drop_message(seq, now, rows);
+        } else if self.has_exhausted_attempts(&attempts) {
+            self.erase(seq, rows);
+            self.counters.totals.given_up = self.counters.totals.given_up.saturating_add(1);
+        } else {
+            self.make_visible(seq, attempts, Some(row.enqueued), now, rows);
+            return WorkOutcome::Readied(self.id);
+        }
+        WorkOutcome::Done
+    }
+
+    /// Sets when dead letters are tried again. A dead-letter queue that is being consumed accepts a
+    /// message now and then, and so keeps the delay short.
+    fn postpone_dead_letters(&mut self, now: TimestampMs) {
+        let counters = &mut self.counters;
+        // All messages that were in transit at the first rejection come back, too.
+        if counters.dead_letter_retry_at <= now {
+            let since = counters.dead_letter_blocked_since;
+            let blocked_ms = counters.dead_letter_blocked.map_or(0, |_| now.since(since));
+            counters.dead_letter_retry_at =
+                now.plus(blocked_ms.clamp(MIN_DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS));
         }
     }
 
-    /// When the next visible message becomes a dead letter because of its age, or when a blocked
-    /// move is retried.
+    /// Stores why the dead letter `id` could not move, and since when none can.
+    pub(super) fn record_dead_letter_blocked(
+        &mut self,
+        id: MessageId,
+        reason: BlockedReason,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) {
+        if self.counters.dead_letter_blocked.replace(reason).is_none() {
+            self.counters.dead_letter_blocked_since = now;
+        }
+        self.postpone_dead_letters(now);
+        let retry_at = self.counters.dead_letter_retry_at;
+        self.record_event(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0), rows);
+    }
+
+    /// Whether the limits on messages in transit allow another dead letter.
+    pub(super) fn can_send_dead_letter(&self) -> bool {
+        self.has_transit_capacity(self.counters.dead_letter_blocked.is_some())
+    }
+
+    /// When a parked dead letter is tried next.
+    pub(crate) fn next_parked_dead_letter(&self) -> Option<TimestampMs> {
+        let is_due = self.waiting.parked.dead_letters() > 0 && self.can_send_dead_letter();
+        is_due.then_some(self.counters.dead_letter_retry_at)
+    }
+
+    /// When the next visible message is tried as a dead letter because of its age.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
         let age_ms = self.definition.attributes.dead_letter_age_ms()?;
-        let oldest = self.lanes.oldest().filter(|_| !self.is_transit_full())?;
-        Some(self.time_of_age(oldest, age_ms).max(self.counters.age_retry_at))
+        let oldest = self.lanes.oldest().filter(|_| self.can_send_dead_letter())?;
+        Some(self.time_of_age(oldest, age_ms).max(self.counters.dead_letter_retry_at))
     }
 }

@@ -14,32 +14,34 @@
 use bytes::Bytes;
 use tercet_machine::{Context, Destination, Key, Layout, OutboxStream, Rows, ShardId, TimestampMs};
 
-use crate::commands::outbox_record::{OutboxRecord, TransferRecord};
-use crate::delivery::dedup::FirstResult;
-use crate::delivery::send::Accepted;
+use crate::commands::directory_records::ToDirectory;
+use crate::commands::outbox_record::{OutboxRecord, TransferCause, TransferRecord, TransferSource};
 use crate::model::address::{BlockedReason, TransferTarget};
-use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
 use crate::model::queue_kind::QueueKind;
-use crate::naming::records::ToDirectory;
+use crate::model::reply::Accepted;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::dedup::FirstResult;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::timers::due_work::WorkOutcome;
-use crate::transfer::remote::{TransferCause, TransferSource};
+use crate::shard::state::QueueMachine;
 
 /// How a message reaches its target.
 #[derive(Debug)]
 pub(crate) enum TransferRoute {
     Local(QueueId),
-    Remote {
-        to: Destination,
-        /// The id of the queue in its shard, or 0 to look it up by name.
-        id: QueueId,
-        name: String,
-        body: Bytes,
-    },
+    Remote(RemoteRoute),
+}
+
+/// The way to a queue of another shard.
+#[derive(Debug)]
+pub(crate) struct RemoteRoute {
+    pub(super) to: Destination,
+    /// The id of the queue in its shard, or 0 to look it up by name.
+    id: QueueId,
+    name: String,
+    body: Bytes,
 }
 
 /// A message that leaves its queue.
@@ -47,9 +49,8 @@ pub(crate) enum TransferRoute {
 pub(crate) struct LeavingMessage {
     pub(crate) queue: QueueId,
     pub(crate) seq: u64,
-    /// The lease that ends with the transfer, and the attempts so far. It is `None` if the message
-    /// is visible.
-    pub(crate) lease: Option<(DeliveryNumber, DeliveryAttempts)>,
+    /// The lease that ends with the transfer. It is `None` if the message is visible or parked.
+    pub(crate) lease: Option<DeliveryNumber>,
     /// The row for the target.
     pub(crate) row: MessageRow,
     pub(crate) cause: TransferCause,
@@ -95,7 +96,7 @@ impl QueueMachine {
         let queue = self.live_queue(id).ok_or(BlockedReason::QueueMissing)?;
         let has_capacity = queue.count() < queue.definition.attributes.max_messages
             && queue.has_lane_for(row, self.free_lanes())
-            && !(queue.lanes.is_arriving && row.is_checked_for_uniqueness());
+            && !(queue.lanes.is_arriving() && row.is_checked_for_uniqueness());
         if has_capacity { Ok(id) } else { Err(BlockedReason::QueueFull) }
     }
 
@@ -130,11 +131,13 @@ impl QueueMachine {
         };
         let has_expected_size = |body: &&Bytes| u32::try_from(body.len()) == Ok(row.body_bytes);
         let to = Destination { shard, stream: outbox_stream(target.name) };
-        Ok(body.filter(has_expected_size).map(|body| TransferRoute::Remote {
-            to,
-            id: target.id,
-            name: target.name.to_owned(),
-            body: body.clone(),
+        Ok(body.filter(has_expected_size).map(|body| {
+            TransferRoute::Remote(RemoteRoute {
+                to,
+                id: target.id,
+                name: target.name.to_owned(),
+                body: body.clone(),
+            })
         }))
     }
 
@@ -146,35 +149,46 @@ impl QueueMachine {
         route: TransferRoute,
         rows: &mut Rows,
     ) -> WorkOutcome {
-        let LeavingMessage { queue, seq, lease, row, cause } = message;
-        match route {
-            TransferRoute::Local(target) => {
-                self.change_queue(queue, |queue| {
-                    match lease {
-                        Some((delivery, _)) => queue.end_lease(delivery),
-                        None => queue.withdraw(seq, rows),
-                    }
-                    queue.count_transfer(context.now, row.id, cause, target, rows);
-                    queue.remove_without_body(seq, rows);
-                });
-                self.change_queue(target, |to| to.arrive(context.now, (queue, cause), row, rows));
-                WorkOutcome::Readied(target)
-            }
-            TransferRoute::Remote { to, id, name, body } => {
-                let begin =
-                    |queue: &mut Queue| queue.begin_transfer(seq, lease, row.enqueued, rows);
-                let Some(delivery) = self.change_queue(queue, begin).flatten() else {
+        let target = match route {
+            TransferRoute::Local(target) => target,
+            TransferRoute::Remote(route) => {
+                let to = route.to;
+                let Some(record) = self.put_in_transit(context, message, route, rows) else {
                     return WorkOutcome::NotDue;
                 };
-                let source = TransferSource { shard: context.shard, queue, delivery, cause };
-                let record = TransferRecord { source, id, name, row, body };
-                rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
-                WorkOutcome::Done
+                rows.post(to, OutboxRecord::Transfer(vec![record]).to_bytes());
+                return WorkOutcome::Done;
             }
-        }
+        };
+        let LeavingMessage { queue, seq, lease, row, cause } = message;
+        self.change_queue(queue, |queue| {
+            if let Some(delivery) = lease {
+                queue.end_lease(delivery);
+            } else {
+                queue.take_unleased(seq, rows);
+            }
+            queue.count_transfer(context.now, row.id, cause, target, rows);
+            queue.remove_without_body(seq, rows);
+        });
+        self.change_queue(target, |to| to.arrive(context.now, (queue, cause), row, rows));
+        WorkOutcome::Readied(target)
     }
 
-    /// Adds the keys of the rows that [`Self::handle_transfer`] may read. An earlier command of the
+    /// Returns the record that the caller has to post, or `None` if the message stays.
+    pub(super) fn put_in_transit(
+        &mut self,
+        context: &Context,
+        LeavingMessage { queue, seq, lease, row, cause }: LeavingMessage,
+        RemoteRoute { id, name, body, .. }: RemoteRoute,
+        rows: &mut Rows,
+    ) -> Option<TransferRecord> {
+        let delivery =
+            self.change_queue(queue, |it| it.begin_transfer(seq, lease, row.enqueued, rows))??;
+        let source = TransferSource { shard: context.shard, queue, delivery, cause };
+        Some(TransferRecord { source, id, name, row, body })
+    }
+
+    /// Adds the keys of the rows that [`Self::handle_transfers`] may read. An earlier command of the
     /// batch may open a migrated queue under the record's name.
     pub(crate) fn prefetch_transfer(&self, record: &TransferRecord, keys: &mut Vec<Key>) {
         record.source.keys(keys);
@@ -184,28 +198,56 @@ impl QueueMachine {
         }
     }
 
-    /// Accepts or rejects a message from another shard, and answers the sender.
-    pub(crate) fn handle_transfer(
+    /// Accepts or rejects messages for one queue from another shard, and answers the sender.
+    pub(crate) fn handle_transfers(
         &mut self,
         context: &Context,
         from: ShardId,
-        record: TransferRecord,
+        mut records: Vec<TransferRecord>,
         rows: &mut Rows,
     ) {
-        let target = TransferTarget { shard: None, id: record.id, name: &record.name };
-        let local = self.local_queue(&target);
-        if let Some(shard) = self.next_hop(&record.name).filter(|_| local.is_none()) {
-            let to = Destination { shard, stream: outbox_stream(&record.name) };
+        let Some(first) = records.first() else { return };
+        if self.local_queue(&first.target()).is_none()
+            && let Some(shard) = self.next_hop(&first.name)
+        {
+            let to = Destination { shard, stream: outbox_stream(&first.name) };
             // The id is not valid in the other shard.
-            let record = TransferRecord { id: QueueId::default(), ..record };
-            rows.post(to, OutboxRecord::Transfer(Box::new(record)).to_bytes());
+            records.iter_mut().for_each(|record| record.id = QueueId::default());
+            rows.post(to, OutboxRecord::Transfer(records).to_bytes());
             return;
         }
+        let mut rejection = None;
+        for record in records {
+            let admission = rejection.map_or_else(|| self.admit(from, &record, rows), Err);
+            let TransferRecord { source, name, row, body, .. } = record;
+            match admission {
+                Ok(id) => {
+                    rows.keep_body(row.id.body(), body);
+                    let from = (QueueId::default(), source.cause);
+                    self.change_queue(id, |queue| queue.arrive(context.now, from, row, rows));
+                    self.accept_transfer(context, &name, source, rows);
+                }
+                Err(reason) => {
+                    rejection = Some(reason);
+                    self.reject_transfer(context, &name, source, reason, body, rows);
+                }
+            }
+        }
+    }
+
+    /// The queue that accepts a message from the shard `from`.
+    fn admit(
+        &self,
+        from: ShardId,
+        record: &TransferRecord,
+        rows: &mut Rows,
+    ) -> Result<QueueId, BlockedReason> {
+        let target = record.target();
         // A migrated queue gets its FIFO sequence number only when it is opened.
         let needs_sequence =
             record.source.cause == TransferCause::Forward && !record.row.group.is_empty();
         let needs_keys = record.row.is_checked_for_uniqueness();
-        let admission = match (local, self.incoming_queue_id(&record.name)) {
+        match (self.local_queue(&target), self.incoming_queue_id(&record.name)) {
             (Some(id), _)
                 if !needs_keys && self.accepts_from_migration_source(from, id, &record.row) =>
             {
@@ -215,16 +257,6 @@ impl QueueMachine {
             (None, Some(id)) if self.accepts_before_opening(from, id, &record.row) => Ok(id),
             (None, Some(_)) => Err(BlockedReason::QueueFull),
             _ => self.accepting_queue(&target, &record.row, rows),
-        };
-        let TransferRecord { source, name, row, body, .. } = record;
-        match admission {
-            Ok(id) => {
-                rows.keep_body(row.id.body(), body);
-                let from = (QueueId::default(), source.cause);
-                self.change_queue(id, |queue| queue.arrive(context.now, from, row, rows));
-                self.accept_transfer(context, &name, source, rows);
-            }
-            Err(blocked) => self.reject_transfer(context, &name, source, blocked, body, rows),
         }
     }
 }
@@ -243,7 +275,7 @@ impl Queue {
         let key = self.dedup_key(&row.group, &row.dedup_id).filter(|_| is_new);
         let window_ms = u64::from(self.definition.attributes.dedup_window_s).saturating_mul(1_000);
         // Messages that were published far apart can wait in a subscription, and arrive together.
-        let repeated = match key.as_ref().and_then(|key| self.first_result(key, now, rows)) {
+        let repeated = match key.as_ref().and_then(|key| self.dedup.first_result(key, now, rows)) {
             Some(FirstResult::Message(it)) if it.sent.0.abs_diff(row.sent.0) < window_ms => {
                 Some(it)
             }

@@ -1,5 +1,6 @@
 //! Messages that move to another queue: dead letters, copies of a subscription, and redrives.
 
+pub(crate) mod body_reader;
 pub(crate) mod dead_letter;
 pub(crate) mod forward;
 pub(crate) mod local;

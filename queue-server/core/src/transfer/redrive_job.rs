@@ -10,10 +10,11 @@
 
 use tercet_machine::{Context, Count as _, Layout, Rows, StoreFailure, TimestampMs};
 
-use crate::commands::reply::Reply;
+use crate::commands::due_work::{RedriveBatch, RedriveCandidate};
+use crate::commands::outbox_record::{TransferCause, TransferSource};
 use crate::limits::{
-    MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN, MAX_TICK_BYTES,
-    MAX_TICK_REDRIVES, REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
+    MAX_DEDUP_ID_BYTES, MAX_ORIGIN_BYTES, MAX_REDRIVE_CANDIDATES, MAX_REDRIVE_SCAN,
+    REDRIVE_POLL_MS, REDRIVE_RETRY_MS, REDRIVES_KEPT,
 };
 use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attempts::DeliveryAttempts;
@@ -22,13 +23,13 @@ use crate::model::message::{MessageRow, Origin};
 use crate::model::pattern::matches_pattern;
 use crate::model::redrive::{EarlierRedrives, RedriveJob, RedriveOptions, RedriveState};
 use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
+use crate::model::work_outcome::WorkOutcome;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
+use crate::shard::state::QueueMachine;
 use crate::storage::keys;
-use crate::timers::due_work::{DueWork, RedriveBatch, RedriveCandidate, WorkOutcome};
-use crate::timers::work_finder::{BodyForTick, WorkFinder};
+use crate::transfer::body_reader::{BodyForTick, BodyReader};
 use crate::transfer::local::LeavingMessage;
-use crate::transfer::remote::{TransferCause, TransferSource};
 
 /// The result for one message.
 enum CandidateOutcome {
@@ -87,33 +88,14 @@ impl RedriveJob {
     }
 }
 
-impl WorkFinder<'_> {
-    /// Adds a batch of each redrive that is due, longest due first.
-    pub(crate) fn add_redrives(&mut self) -> Result<(), StoreFailure> {
-        let machine = self.machine;
-        let is_due = |(id, job): (&QueueId, &RedriveJob)| {
-            job.due().filter(|due| *due <= self.now).map(|due| (due, *id))
-        };
-        let mut jobs: Vec<_> = machine.redrives.iter().filter_map(is_due).collect();
-        jobs.sort_unstable();
-        for (_, id) in jobs.into_iter().take(MAX_TICK_REDRIVES) {
-            let (Some(queue), Some(job)) = (machine.live_queue(id), machine.redrives.get(&id))
-            else {
-                continue;
-            };
-            if let Some(batch) = self.redrive_batch(queue, job)? {
-                self.items.push(DueWork::Redrive { queue: id, batch });
-            }
-        }
-        Ok(())
-    }
-
+impl QueueMachine {
     /// The matching messages after the cursor, at most as many as the job may move in a second.
     /// Returns `None` if the tick has no room for the first one.
-    fn redrive_batch(
-        &mut self,
+    pub(crate) fn redrive_batch(
+        &self,
         queue: &Queue,
         job: &RedriveJob,
+        bodies: &mut BodyReader,
     ) -> Result<Option<RedriveBatch>, StoreFailure> {
         let seqs = queue.visible_from(job.cursor, MAX_REDRIVE_SCAN);
         let reaches_end = seqs.len() < MAX_REDRIVE_SCAN;
@@ -124,28 +106,38 @@ impl WorkFinder<'_> {
         let max_candidates =
             usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
         let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
-        let rows = self.machine.messages(self.rows, queue.id, &seqs)?;
-        let (wanted, mut read_bytes) = (&job.options.filter.attributes, 0_usize);
+        let rows = self.messages(bodies.rows(), queue.id, &seqs)?;
+        let wanted = &job.options.filter.attributes;
         for (seq, row) in seqs.into_iter().zip(rows) {
-            let attempts = queue.attempts(seq);
+            let attempts = queue.attempts.get(seq);
             let Some(row) = row.filter(|row| job.matches(queue, row, attempts)) else {
                 continue;
             };
-            if batch.candidates.len() >= max_candidates || read_bytes >= MAX_TICK_BYTES {
+            if batch.candidates.len() >= max_candidates
+                || (!wanted.is_empty() && bodies.is_exhausted())
+            {
                 batch.to = seq;
                 break;
             }
+            let mut read_body = None;
             if !wanted.is_empty() {
-                let body =
-                    if row.attribute_bytes > 0 { self.rows.body(row.id.body())? } else { None };
-                read_bytes = read_bytes.saturating_add(body.as_ref().map_or(0, bytes::Bytes::len));
-                if !body.is_some_and(|body| row.has_attributes(&body, wanted)) {
+                if row.attribute_bytes == 0 {
                     continue;
+                }
+                match bodies.read(row.id)? {
+                    BodyForTick::Found(body) if row.has_attributes(&body, wanted) => {
+                        read_body = Some(body);
+                    }
+                    _ => continue,
                 }
             }
             let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
-            let is_remote = target.is_some_and(|target| self.machine.is_remote(target));
-            match self.read_body_if(is_remote, row.id)? {
+            let is_remote = target.is_some_and(|target| self.is_remote(target));
+            let body = match read_body {
+                Some(body) => BodyForTick::Found(is_remote.then_some(body)),
+                None => bodies.read_if(is_remote, row.id)?,
+            };
+            match body {
                 BodyForTick::Found(body) => batch.candidates.push(RedriveCandidate { seq, body }),
                 BodyForTick::Missing => {}
                 BodyForTick::TickFull => {
@@ -156,9 +148,7 @@ impl WorkFinder<'_> {
         }
         Ok(Some(batch).filter(|batch| batch.from < batch.to))
     }
-}
 
-impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Redrive`].
     pub(crate) fn start_redrive(
         &mut self,
@@ -314,7 +304,7 @@ impl QueueMachine {
             .and_then(|rate| moved_now.saturating_mul(1_000).checked_div(u64::from(rate)));
         let is_at_end = end == u64::MAX;
         // Another shard may still reject messages in transit.
-        let has_transfers = self.queues.get(&id).is_some_and(|queue| !queue.in_transit.is_empty());
+        let has_transfers = self.queues.get(&id).is_some_and(|queue| queue.leases.in_transit() > 0);
         let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
         let retry_ms = if must_wait {
             REDRIVE_RETRY_MS
@@ -395,7 +385,7 @@ impl QueueMachine {
         else {
             return CandidateOutcome::Skipped { is_match: false };
         };
-        let attempts = queue.attempts(seq);
+        let attempts = queue.attempts.get(seq);
         let target = job.target(queue, &row).filter(|_| job.matches(queue, &row, attempts));
         let Some(target) = target else { return CandidateOutcome::Skipped { is_match: false } };
         if job.options.is_dry_run {

@@ -1,10 +1,10 @@
 //! Transfers to queues of other shards. A *transfer* moves one message to another queue
-//! (see `transfer`). To another shard it goes as an outbox record, and it is *in transit* until
+//! (see `local`). To another shard it goes as an outbox record, and it is *in transit* until
 //! that shard has accepted or rejected it. Meanwhile a lease without a consumer keeps it invisible.
 //!
 //! ```text
-//!  visible or leased ──sent──> in transit ──accepted──> removed from the source queue
-//!                                  └────────rejected──> stays in the source queue, is retried
+//!  in its queue ──sent──> in transit ──accepted──> removed from the source queue
+//!                             └────────rejected──> stays in the source queue, is retried
 //! ```
 //!
 //! The message keeps its position until the other shard has answered. So its queue
@@ -16,56 +16,19 @@
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, Key, Layout, Rows, ShardId, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, Rows, TimestampMs};
 
-use crate::commands::outbox_record::OutboxRecord;
-use crate::delivery::leases::Lease;
+use crate::commands::outbox_record::{OutboxRecord, TransferCause, TransferSource};
 use crate::limits::{MAX_ACCEPTED_PER_RECORD, max_in_transit};
 use crate::model::address::BlockedReason;
-use crate::model::attempts::DeliveryAttempts;
-use crate::model::attributes::DeadLetterCount;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::MessageRow;
+use crate::parts::in_flight::Lease;
+use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::queue_machine::QueueMachine;
-use crate::storage::keys;
+use crate::shard::state::QueueMachine;
 use crate::transfer::local::outbox_stream;
-
-/// Why a message moves to another queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
-pub(crate) enum TransferCause {
-    #[bilrost(1)]
-    DeadLetter(DeadLetterCount),
-    #[bilrost(tag(2), message)]
-    Forward,
-    #[bilrost(tag(3), message)]
-    Redrive,
-    /// By its id, see `change_message`. `due` is the end of its delay, or 0 if it has none.
-    #[bilrost(tag(4), message)]
-    Move { seq: u64, due: TimestampMs },
-}
-
-tercet_machine::tagged_enum!(TransferCause::Forward);
-
-/// The source queue and lease of a message in transit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
-pub(crate) struct TransferSource {
-    pub(crate) shard: ShardId,
-    pub(crate) queue: QueueId,
-    /// The lease that holds the message in the source queue.
-    pub(crate) delivery: DeliveryNumber,
-    pub(crate) cause: TransferCause,
-}
-
-impl TransferSource {
-    /// Adds the keys of the rows that a rejection may read.
-    pub(crate) fn keys(&self, prefetch: &mut Vec<Key>) {
-        if let TransferCause::Move { seq, .. } = self.cause {
-            keys::prefetch_message(self.queue, seq, prefetch);
-        }
-    }
-}
 
 impl QueueMachine {
     /// Answers that a message for the queue `name` was accepted.
@@ -143,54 +106,47 @@ impl QueueMachine {
     /// Whether a dead letter of `queue` may be sent to another shard now. A queue that
     /// is being migrated sends none, since the migration waits for the messages in transit.
     pub(crate) fn can_transfer_from(&self, queue: &Queue) -> bool {
-        queue.has_transit_capacity(queue.counters.dead_letter_blocked.is_some())
-            && !self.is_migrating_away(queue.id)
+        queue.can_send_dead_letter() && !self.is_migrating_away(queue.id)
     }
 }
 
 impl Queue {
     /// Whether the limit on messages in transit is reached.
     pub(crate) fn is_transit_full(&self) -> bool {
-        self.in_transit.len() >= max_in_transit()
+        self.leases.in_transit() >= max_in_transit() as u64
     }
 
     /// Whether one more message may be sent to another shard. While the target rejects
     /// messages (`is_rejecting`), only one may be in transit.
     pub(crate) fn has_transit_capacity(&self, is_rejecting: bool) -> bool {
-        if is_rejecting { self.in_transit.is_empty() } else { !self.is_transit_full() }
+        if is_rejecting { self.leases.in_transit() == 0 } else { !self.is_transit_full() }
     }
 
-    /// Puts the message at `seq` in transit. `lease` is its current delivery with its attempts, or
-    /// `None` if the message is visible. Returns the delivery number of the lease that holds it in
-    /// transit, or `None` if all delivery numbers are used up.
+    /// Puts the message at `seq` in transit. `delivery` is its lease, or `None` if it is visible or
+    /// parked. Returns the number of the lease that holds it in transit, or `None` if all delivery
+    /// numbers are used up.
     pub(crate) fn begin_transfer(
         &mut self,
         seq: u64,
-        lease: Option<(DeliveryNumber, DeliveryAttempts)>,
+        delivery: Option<DeliveryNumber>,
         enqueued: TimestampMs,
         rows: &mut Rows,
     ) -> Option<DeliveryNumber> {
-        let (delivery, attempts) = match lease {
-            Some(lease) => lease,
-            None => (self.take_without_delivery(seq)?, self.take_attempts(seq, rows)),
+        let (delivery, attempts) = if let Some(delivery) = delivery {
+            (delivery, self.leases.get(delivery)?.attempts)
+        } else {
+            let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
+            self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
+            let attempts = self.take_unleased(seq, rows);
+            self.lanes.start_lease(seq);
+            (delivery, attempts)
         };
         let deadline = self.expiry(enqueued);
-        let lease =
-            Lease { seq, deadline, attempts, length_ms: 0, is_parked: true, is_in_transit: true };
-        self.start_lease(delivery, lease);
+        self.start_lease(
+            delivery,
+            Lease { seq, deadline, attempts, length_ms: 0, is_in_transit: true },
+        );
         rows.drop_body(self.index.id(seq).body());
-        self.in_transit.insert(seq);
-        Some(delivery)
-    }
-
-    /// Takes the visible message at `seq` for a parked lease. Returns the number of that lease, or
-    /// `None` if all delivery numbers are used up.
-    pub(crate) fn take_without_delivery(&mut self, seq: u64) -> Option<DeliveryNumber> {
-        let delivery = DeliveryNumber::from_count(self.id, self.counters.next_delivery)?;
-        self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
-        let seqs = self.index.take_ready((seq, seq.saturating_add(1)), 1);
-        assert!(seqs == [seq], "only a visible message is parked");
-        self.lanes.lease_without_delivery(seq);
         Some(delivery)
     }
 
@@ -201,9 +157,8 @@ impl Queue {
     fn finish_transfer(&mut self, context: &Context, source: TransferSource, rows: &mut Rows) {
         let Some(lease) = self.transit_lease(source) else { return };
         let id = self.index.id(lease.seq);
-        self.end_lease(source.delivery);
         self.count_transfer(context.now, id, source.cause, QueueId::default(), rows);
-        self.erase(lease.seq, rows);
+        self.erase_leased(source.delivery, rows);
     }
 
     /// Takes back a rejected message. Returns its position, if it still has one.
@@ -218,22 +173,15 @@ impl Queue {
         let lease = self.transit_lease(source).filter(|_| !self.definition.is_deleted)?;
         let seq = lease.seq;
         let id = self.index.id(seq);
-        self.in_transit.remove(&seq);
         rows.keep_body(id.body(), body);
-        let retry_at = self.dead_letter_retry_at(now);
         match source.cause {
             TransferCause::DeadLetter(_) => {
-                self.record_dead_letter_blocked(now, reason);
-                self.record_event(
-                    NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0),
-                    rows,
-                );
+                self.record_dead_letter_blocked(id, reason, now, rows);
                 if self.has_exhausted_attempts(&lease.attempts) {
-                    let lease = Lease { deadline: retry_at, is_in_transit: false, ..lease };
-                    self.put_lease(source.delivery, lease);
+                    self.end_lease(source.delivery);
+                    self.park(seq, lease.attempts, Parking::dead_letter(now), now, rows);
                     return Some(seq);
                 }
-                self.counters.age_retry_at = retry_at;
             }
             // All messages that were in transit at the first rejection come back, too. Together
             // they count as one failure.

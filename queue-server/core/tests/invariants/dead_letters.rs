@@ -107,6 +107,7 @@ fn late_ack_holds_after_the_last_lease_until_the_next_receive() {
         test.tick();
         if is_passed_over {
             assert_eq!(test.receive(queue, 1, 1_000), []);
+            test.tick();
         }
         assert_eq!(settle(&mut test, queue, delivery, SettleAction::AckLate), result);
         test.tick();

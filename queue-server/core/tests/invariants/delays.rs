@@ -39,14 +39,10 @@ fn delayed_messages_become_ready_in_the_order_of_their_times() {
 }
 
 #[test]
-fn next_due_time_is_early_by_less_than_a_span() {
+fn next_due_time_is_the_end_of_the_delay() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("a", 90_000)]);
-    let due = test.now.plus(90_000);
-    let next_due = test.machine().next_due().expect("a delay ends");
-    assert!(next_due <= due && due.since(next_due) < 1_024);
-    test.now = next_due;
-    assert_eq!(test.tick(), 0, "the exact due time of the message applies, not that of its span");
+    assert_eq!(test.machine().next_due(), Some(test.now.plus(90_000)));
 }
 
 #[test]
@@ -73,7 +69,7 @@ fn purge_drops_delayed_and_released_messages_but_not_later_ones() {
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 3 });
     test.send(queue, &[("new", 1_000)]);
     assert_eq!(test.counts(queue), (0, 0, 1));
-    assert_eq!(test.tick(), 2, "purged messages are erased long before their delay ends");
+    assert_eq!(test.tick(), 3, "purged messages are erased long before their delay ends");
     assert_eq!(test.store.bodies().count(), 1);
     test.advance_ms(1_000);
     test.tick();
@@ -81,7 +77,7 @@ fn purge_drops_delayed_and_released_messages_but_not_later_ones() {
 }
 
 #[test]
-fn delays_are_counted_by_spans_of_time() {
+fn delays_with_one_due_time_share_a_count() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for _ in 0..40 {
         test.send(queue, &[("a", 60_000); 50]);
@@ -89,7 +85,7 @@ fn delays_are_counted_by_spans_of_time() {
     }
     let status = test.status(queue);
     assert_eq!((status.counts.delayed, status.memory.runs), (2_000, 0));
-    assert!(status.memory.spans <= 2, "{} spans", status.memory.spans);
+    assert_eq!(status.memory.due_times, 40);
     test.advance_ms(60_000);
     assert_eq!(test.tick(), 2_000);
     assert_eq!(
@@ -140,7 +136,7 @@ fn purge_of_many_delays_writes_few_rows_and_erases_in_steps() {
         "one entry does not erase them all"
     );
     test.send(queue, &[("new", 60_000)]);
-    assert_eq!((test.counts(queue), test.status(queue).memory.spans), ((0, 0, 1), 1));
+    assert_eq!((test.counts(queue), test.status(queue).memory.due_times), ((0, 0, 1), 1));
     while test.tick() > 0 {}
     assert_eq!(
         (rows_of(&test, SPANS), test.counts(queue)),

@@ -206,6 +206,33 @@ fn rejected_message_is_not_overtaken_in_another_shard() {
 }
 
 #[test]
+fn group_travels_to_another_shard_in_batches_and_keeps_its_order() {
+    const COUNT: usize = 600;
+    // The target rejects the first batch in its middle.
+    let ([mut local, mut remote], topic, queue) =
+        two_shards(true, Attributes { max_messages: 200, ..fifo_queue() });
+    let ids: Vec<&'static str> = (0..COUNT).map(|number| &*number.to_string().leak()).collect();
+    for chunk in ids.chunks(100) {
+        publish(&mut local, topic, &chunk.iter().map(|id| (*id, "g", *id)).collect::<Vec<_>>());
+    }
+    let mut received = Vec::new();
+    let mut round_trips = 0;
+    while received.len() < COUNT {
+        round_trips += 1;
+        assert!(round_trips <= 8, "only {} messages have arrived", received.len());
+        local.advance_ms(1_000);
+        local.tick();
+        deliver_outbox(&mut local, &mut remote);
+        deliver_outbox(&mut remote, &mut local);
+        while let deliveries @ [_, ..] = &remote.receive(queue, 128, 1_000)[..] {
+            received.extend(deliveries.iter().map(|delivery| remote.body(delivery.id)));
+            remote.ack(queue, &deliveries.iter().map(|it| it.receipt).collect::<Vec<_>>());
+        }
+    }
+    assert_eq!(received, ids);
+}
+
+#[test]
 fn sequence_numbers_rise_during_a_migration() {
     let (mut shards, topic, _) = two_shards(false, fifo_queue());
     let [local, remote] = &mut shards;
@@ -303,6 +330,7 @@ proptest! {
         for (kind, bits, wait_ms) in steps {
             test.advance_ms(wait_ms);
             if let Some(command) = dedup_command(&test, kind, bits) {
+                let command = test.prepare(&command);
                 test.run(&command);
                 commands.push((test.now, command));
             }

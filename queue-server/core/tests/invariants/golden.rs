@@ -6,10 +6,10 @@ use core::fmt::{Debug, Write as _};
 use bytes::Bytes;
 use tercet_machine::{DenseKeyRange, Layout, Machine as _, ShardId, TimestampMs};
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryAttempts,
-    DeliveryNumber, DueWork, Header, LeasedMessage, MessageAttribute, MessageId, MigratingMessage,
-    MigrationBatch, NewMessage, QueueId, Refusal, Reply, SettleAction, Settlement,
-    TransactionCheck, TransactionPolicy, append_attributes,
+    AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DelayKey,
+    DeliveryAttempts, DeliveryNumber, DueWork, Header, LeasedMessage, MessageAttribute, MessageId,
+    MigratingMessage, MigrationBatch, NewMessage, QueueId, Refusal, Reply, SettleAction,
+    Settlement, TransactionCheck, TransactionPolicy, append_attributes,
 };
 
 use crate::test_shard::{TestShard, message, with_dead_letter_queue};
@@ -23,9 +23,14 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 
 /// Compares the bytes of each value, decodes them again, and tries every truncation.
 pub(crate) fn check<T: Layout + Debug + PartialEq>(table: &[(T, &str)]) {
-    for (value, golden) in table {
+    let changed: Vec<_> = table
+        .iter()
+        .map(|(value, golden)| (golden, hex(&value.to_bytes())))
+        .filter(|(golden, bytes)| golden.replace(' ', "") != *bytes)
+        .collect();
+    assert!(changed.is_empty(), "the expected and the present bytes: {changed:?}");
+    for (value, _) in table {
         let bytes = value.to_bytes();
-        assert_eq!(hex(&bytes), golden.replace(' ', ""), "{value:?}");
         assert_eq!(T::from_bytes(&bytes).as_ref(), Ok(value));
         for cut in 0..bytes.len() {
             assert!(T::from_bytes(&bytes.slice(..cut)).is_err(), "{value:?} cut at {cut}");
@@ -71,8 +76,11 @@ fn format_of_commands_is_stable() {
         NewMessage { body: Bytes::from_static(b"x"), is_half: true, ..NewMessage::default() },
     ];
     let items = vec![
-        DueWork::Lease { queue, delivery: receipt, seq: 7, body: None },
-        DueWork::Delay { queue, generation: 1, due: TimestampMs(1_000), id },
+        DueWork::Lease { queue, delivery: receipt, seq: 7 },
+        DueWork::Delay {
+            queue,
+            key: DelayKey { generation: 1, lane: 2, due: TimestampMs(1_000), id },
+        },
         DueWork::Expire { queue, seq: 8 },
         DueWork::Erase { queue },
         DueWork::DedupPacks { queue, packs: vec![(TimestampMs(1_000), id.0)] },
@@ -116,7 +124,7 @@ fn format_of_commands_is_stable() {
         (Command::Purge { queue }, "25020402"),
         (
             Command::Tick { items },
-            "2942050e050c04020481fffefefefe0604070110090e0402040104e8060481fffefefe0201060d04040204080104110204020110150e0402050a00e8060481fffefefe02",
+            "2946050e050c04020481fffefefefe060407011409120402050e0401040204e8060481fffefefe0201060d04040204080104110204020110150e0402050a00e8060481fffefefe02",
         ),
     ]);
 }
@@ -126,8 +134,11 @@ fn migration_batch() -> MigrationBatch {
         (MessageId(0x20_0000_0001), DeliveryNumber(0x2000_0000_0001), TimestampMs(1_000));
     let body = || Bytes::from_static(b"x");
     let messages = vec![
-        MigratingMessage::Ready { seq: 7, body: body() },
-        MigratingMessage::Delayed { generation: 1, due, id, body: body() },
+        MigratingMessage::Unleased { seq: 7, body: body() },
+        MigratingMessage::Delayed {
+            key: DelayKey { generation: 1, lane: 2, due, id },
+            body: body(),
+        },
         MigratingMessage::Leased { delivery, seq: 7, body: body() },
         MigratingMessage::Half { id, body: body() },
     ];
@@ -151,7 +162,8 @@ fn format_of_further_commands_is_stable() {
         DueWork::HalfMessage { queue, id },
         DueWork::ExpireRetained { queue, seq: 7 },
         DueWork::Events { queue, from: 3, to: 9 },
-        DueWork::DeadLetterByAge { queue, seq: 8, body: None },
+        DueWork::DeadLetter { queue, seq: 8, body: None },
+        DueWork::Wake { queue, seq: 9 },
     ];
     check(&[
         (
@@ -180,11 +192,11 @@ fn format_of_further_commands_is_stable() {
         ),
         (
             Command::Tick { items: vec![DueWork::Migrate { queue, batch: migration_batch() }] },
-            "29530551314f0402054b04010401050a00e8060481fffefefe020507050504070501780111090f040104e8060481fffefefe02050178010f0d0d0481fffefefefe060407050178010c110a0481fffefefe02050178",
+            "2957055531530402054f04010401050a00e8060481fffefefe0205070505040705017801150913050e0401040204e8060481fffefefe02050178010f0d0d0481fffefefefe060407050178010c110a0481fffefefe02050178",
         ),
         (
             Command::Tick { items },
-            "2927050b190904020481fffefefe0201061d0404020407010821060402040304090106250404020408",
+            "292f050b190904020481fffefefe0201061d04040204070108210604020403040901062504040204080106450404020409",
         ),
     ]);
 }
@@ -337,11 +349,11 @@ const ROWS: &[(&str, &str)] = &[
     ),
     (
         "12 00000001",
-        "05080401040121020801050f010d04020d0904010481cf94febb30040104c7ad95dea29ea4c3b9",
+        "05080401040115020801051b050d04020d0904010481cf94febb30080104c7ad95dea29ea4c3b9",
     ),
     (
         "12 00000002",
-        "0531040804061d1f040104c4a498febb3004010c01050900c4a498febb30040104c4a498febb30050a040708050401100104070515010d04060d0904010480cf94febb30050404060406040104b7ceded0c9de848f78",
+        "051004080406150a040708050401100104070521050d04060d0904010480cf94febb30050404060406040104b7ceded0c9de848f780d1f040104c4a498febb3004010c01050900c4a498febb30040104c4a498febb30",
     ),
     (
         "13 00000001 0000000000000001",
@@ -352,31 +364,33 @@ const ROWS: &[(&str, &str)] = &[
         "0487fffefefe82fffe050481cf94febb300481cf94febb30040114090501740501670501640407",
     ),
     (
-        "14 00000002 000000000000018bd01c56800700002000000006",
+        "14 00000002 00000000000000000000018bd01c56800700002000000006",
         "0486fffefefe82fffe050480cf94febb300480acf0ffbb3004011404",
     ),
     (
         "15 00000002 0000010000000000",
-        "0100000002030100000000000000030000018bcfe6c79000000001000000000000018bcfe56800000000ea600100040100000000000000040000018bcfe6526000000001000000000000018bcfe56800000000ea600000",
+        "0100000001040100000000000000040000018bcfe6526000000001000000000000018bcfe56800000000ea6000",
     ),
     ("16 00000002 0000000000000002", "010904010880cf94febb30"),
+    ("16 00000002 0000000000000003", "010904010880cf94febb30"),
     ("17 00000001 0000000000000000", "010000000100010002"),
     ("17 00000002 0000000000000000", "01000000020002000300050006"),
     ("17 00000002 0000000008000000", "010000000100010002"),
     ("18 00000001 0000000000000000", "01000000000001000100010700002000000001"),
     ("18 00000002 0000000000000000", "01010000000001000100050700002000000001"),
     ("18 00000002 0000000008000000", "01000000000001000100010700002000000007"),
-    ("19 00000002 0000000062f40715", "0801"),
+    ("19 00000002 000000000000018bd01c5680", "0801"),
     (
         "1a 00000002 0000000000000001",
         "05260409051004d2eab3dc0e04b19fe5bfd789f3d7b405100495abc9a20404b8df8894ce86d2931b05170482fffefefe0e0d0e0481fffefefe0e0481cf94febb30050404060406",
     ),
     (
-        "1c 00000002 0000018bcfe652c4 0000000000000001",
+        "1c 00000002 0000018bcfe652c40000000000000001",
         "af7722ce10f984350000002705050503090164051505130487fffefefe82fffe0504070481cf94febb3004e1a398febb300801",
     ),
     ("25 00000002 0000000000000000", "0100000001010507000020000000010000018bcfe5680000000001"),
-    ("27 00000002 0700002000000006", "0880acf0ffbb30"),
+    ("27 00000002 0700002000000006", "0c80acf0ffbb300486fffefefe82fffe05"),
+    ("32 00000002 0000000000000003", "08908e9afebb30"),
 ];
 
 #[test]
@@ -452,7 +466,7 @@ fn format_of_packed_rows_is_stable() {
     let golden = [
         (
             "15 00000001 0000008000000000",
-            "0100000001010200000000000000010000018bcfe6526000000001000000000000018bcfe56800000000ea600000",
+            "0100000001010200000000000000010000018bcfe6526000000001000000000000018bcfe56800000000ea6000",
         ),
         ("18 00000001 0000000000000000", "01010000000001000100030700001000000001"),
         (

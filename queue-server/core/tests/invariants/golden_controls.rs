@@ -85,7 +85,7 @@ fn format_of_changes_by_id_is_stable() {
             queue,
             ids[1],
             away.clone(),
-            "592b040105270482fffefefe80fffe050509090708e8d694febb3005070d050409050171050764656c61796564",
+            "5935040105310482fffefefe80fffe05051309110ce8d694febb300482fffefefe80fffe0505070d050409050171050764656c61796564",
         ),
         (other, half, MessageAction::Delete, "5916040205120481fffefefe82fffe0505020d0005020500"),
     ];
@@ -95,7 +95,7 @@ fn format_of_changes_by_id_is_stable() {
     change(&mut test, queue, ids[1], &away);
     let mut records = migration_records(&mut test, &mut TestShard::with_id(REMOTE));
     let golden = [
-        "05610519040704010481fffefefefe02050b1109040204e8d694febb3009017105380482fffefefe80fffe050480cf94febb3004e8d694febb3004070d130407040105066f726465727304e8d694febb30080414e8d694febb30050764656c61796564",
+        "0562610519040704010481fffefefefe02050b1109040204e8d694febb3009017105380482fffefefe80fffe050480cf94febb3004e8d694febb3004070d130407040105066f726465727304e8d694febb30080414e8d694febb30050764656c61796564",
     ];
     records.retain(|record| record.ends_with(&hex(b"delayed")));
     assert_eq!(records, golden);
@@ -116,15 +116,18 @@ fn every_kind_of_row() -> TestShard {
 fn format_of_rows_is_stable() {
     let golden = [
         (
-            "14 00000001 000000000000018bcfe58b280700001000000002",
+            "14 00000001 00000000 00000000 0000018bcfe58b28 0700001000000002",
             "0482fffefefe80fffe050480cf94febb3004a89595febb300401140414a89595febb3005016b",
         ),
         ("26 00000001 0700001000000002", "050f008aadddaf00ac9cc9e8c6a0b98f8e0480cf94febb30"),
-        ("27 00000001 0700001000000002", "08a89595febb30"),
-        ("30 00000001 000000000000000000000000", "09100480cf94febb300480cf94febb300401"),
+        ("27 00000001 0700001000000002", "0ca89595febb300482fffefefe80fffe05"),
+        (
+            "30 00000001 000000000000000000000000",
+            "09100480cf94febb300480cf94febb300401050404090401",
+        ),
         (
             "30 00000001 9036fc22f25f166ae0be66f1",
-            "051004a2f7da800804f1ccf884adccc4aef105100480cf94febb300480cf94febb300401",
+            "051004a2f7da800804f1ccf884adccc4aef105100480cf94febb300480cf94febb300401050404020401",
         ),
         ("31 00000001 73", "05017305016305017a0501780ce8d694febb300880cf94febb30"),
     ];
@@ -141,7 +144,7 @@ fn format_of_the_migration_record_is_stable() {
     start_migration(&mut local, REMOTE);
     let mut records = migration_records(&mut local, &mut TestShard::with_id(REMOTE));
     let golden = [
-        "095a35580401051209100480cf94febb300480cf94febb3004010124051004a2f7da800804f1ccf884adccc4aef105100480cf94febb300480cf94febb300401051a05017305016305017a0501780ce8d694febb300880cf94febb30",
+        "096635640401051809100480cf94febb300480cf94febb300401050404090401012a051004a2f7da800804f1ccf884adccc4aef105100480cf94febb300480cf94febb300401050404020401051a05017305016305017a0501780ce8d694febb300880cf94febb30",
     ];
     records.retain(|record| record.contains("050173050163"));
     assert_eq!(records, golden, "the record with the schedule");

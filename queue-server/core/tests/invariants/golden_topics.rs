@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tercet_machine::{ShardId, TimestampMs};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, DedupLookup, DeliveryNumber, DueWork, EncryptedSecret,
-    FilterKind, FilterScope, Header, MessageId, NotifyFormat, Publication, PublishOptions,
-    QueueAddress, QueueId, RedriveBatch, RedriveCandidate, RedriveFilter, RedriveOptions, Reply,
-    RetryStrategy, SignatureVersion, SubscriptionAttributes, SubscriptionChanges,
-    SubscriptionEndpoint, SubscriptionState, TopicAttributes, TopicChanges, TopicCommand, TopicId,
+    Attributes, Command, DeadLetterCount, DedupLookup, DueWork, EncryptedSecret, FilterKind,
+    FilterScope, Header, Matches, MessageId, NotifyFormat, Publication, PublishOptions,
+    QueueAddress, QueueId, Recipients, RedriveBatch, RedriveCandidate, RedriveFilter,
+    RedriveOptions, Reply, RetryStrategy, SignatureVersion, SubscriptionAttributes,
+    SubscriptionChanges, SubscriptionEndpoint, SubscriptionState, TopicAttributes, TopicChanges,
+    TopicCommand, TopicId,
 };
 
 use crate::golden::{check, check_newer_rows, hex};
@@ -108,7 +109,11 @@ fn format_of_topic_commands_is_stable() {
         ..Publication::default()
     };
     let (missing, deduplicating) = (vec![QueueId(2)], vec![QueueId(3)]);
-    let options = PublishOptions { key: name(), allows_unmatched: true, missing, deduplicating };
+    let recipients =
+        vec![Recipients { queues: vec![QueueId(2), QueueId(4)] }, Recipients::default()];
+    let matches = Matches { revision: 5, recipients, is_too_costly: true };
+    let options =
+        PublishOptions { key: name(), allows_unmatched: true, missing, deduplicating, matches };
     check(&[
         (TopicCommand::Create { name: name(), attributes, token: 0 }, "5121511f050174051a0480ff0e043c040204010504016b017605023a74040204010401"),
         (TopicCommand::Set { name: name(), changes }, "51225520050174051b083c04000506016b030101760503016b0005023a74040204010401"),
@@ -124,7 +129,7 @@ fn format_of_topic_commands_is_stable() {
         (TopicCommand::Unsubscribe { topic: name(), name: "s".to_owned() }, "51086506050174050173"),
         (
             TopicCommand::Publish { topic: TopicId(1), messages: vec![message], options },
-            "5136693404010525050268690401050605016b05017605016105017205017405016705016405060373717301710509050174040104020403",
+            "5144694204010525050268690401050605016b05017605016105017205017405016705016405060373717301710517050174040104020403050c040505040502020401000401",
         ),
         (
             TopicCommand::Redrive { queue: QueueId(2), options: redrive_options() },
@@ -137,7 +142,7 @@ fn format_of_topic_commands_is_stable() {
 
 #[test]
 fn format_of_topic_replies_and_items_is_stable() {
-    let (queue, delivery) = (QueueId(2), DeliveryNumber(0x2000_0000_0001));
+    let queue = QueueId(2);
     let body = Bytes::from_static(b"hi");
     let candidates = vec![
         RedriveCandidate { seq: 7, body: None },
@@ -158,8 +163,8 @@ fn format_of_topic_replies_and_items_is_stable() {
     let lookup = DedupLookup { queue: QueueId(3), group: "g".to_owned(), id: "d".to_owned() };
     let items = [
         (
-            DueWork::Lease { queue, delivery, seq: 7, body: Some(body.clone()) },
-            "29140512051004020481fffefefefe06040705026869",
+            DueWork::ForwardBatch { queue, copies: vec![(7, body.clone())] },
+            "290e050c490a04020506000705026869",
         ),
         (
             DueWork::Forward { queue, seq: 7, body: None, lookup: Some(lookup) },
@@ -201,18 +206,18 @@ fn every_kind_of_row() -> TestShard {
 #[test]
 fn format_of_topic_rows_is_stable() {
     let golden: &[(&str, &str)] = &[
-        ("12 00000001", "05080402040121020401050401020401040104c7ad95dea29ea4c3b9"),
+        ("12 00000001", "05080402040115020401051005020401080104c7ad95dea29ea4c3b9"),
         (
             "12 00000003",
-            "050a04020401210404012001050f010d04020d0904010480cf94febb30040104e8dff29aaef3ea8c75",
+            "050a04020401150404012001051b050d04020d0904010480cf94febb30080104e8dff29aaef3ea8c75",
         ),
         (
             "12 00000004",
-            "051e0402040119120480cf94febb30040104e8d694febb300401090404012001050f010d04020d0904010480cf94febb3004010481bdbfcc9bb5988bec",
+            "051e0402040111120480cf94febb30040104e8d694febb300401050404012001051b050d04020d0904010480cf94febb3008010481bdbfcc9bb5988bec",
         ),
         (
             "12 00000005",
-            "050a04020401210404012006050f010d04020d0904010480cf94febb30040104abd7e68ff5c2d4cde5",
+            "050a04020401150404012006051b050d04020d0904010480cf94febb30080104abd7e68ff5c2d4cde5",
         ),
         (
             "13 00000003 0000000000000001",
@@ -226,7 +231,10 @@ fn format_of_topic_rows_is_stable() {
             "13 00000005 0000000000000001",
             "0481fffefefe88fffe050480cf94febb300480cf94febb300406111105044e65777304010c030d03736e7308020404",
         ),
-        ("28 00000001", "05044e65777305080480ff0e0480a2040480cf94febb300480cf94febb30"),
+        (
+            "28 00000001",
+            "05044e65777305080480ff0e0480a2040480cf94febb300480cf94febb300484cf94febb30",
+        ),
         (
             "29 00000003",
             "04010503576562052b051909170515687474703a2f2f3132372e302e302e313a392f696e0d0161090b010977687365635f6f6e650880cf94febb300480cf94febb3005020900",

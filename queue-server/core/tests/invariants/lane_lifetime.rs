@@ -262,7 +262,7 @@ fn dead_letter_waits_for_a_free_lane() {
     fail(&mut test);
     tick(&mut test);
     let status = test.status(queue);
-    assert_eq!((status.totals.dead_lettered, status.counts.delayed), (2, 1));
+    assert_eq!((status.totals.dead_lettered, status.counts.delayed), (1, 2));
     test.advance_ms(30_000);
     tick(&mut test);
     assert_eq!(

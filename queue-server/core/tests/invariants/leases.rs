@@ -203,11 +203,6 @@ fn tick_with_a_wrong_position_does_nothing() {
     test.send(queue, &[("a", 0), ("b", 0)]);
     let delivery = test.receive(queue, 1, 1_000)[0];
     test.advance_ms(1_000);
-    let items = vec![DueWork::Lease {
-        queue,
-        delivery: delivery.receipt,
-        seq: delivery.seq + 1,
-        body: None,
-    }];
+    let items = vec![DueWork::Lease { queue, delivery: delivery.receipt, seq: delivery.seq + 1 }];
     assert_eq!(test.run(&Command::Tick { items }), Reply::Ticked { applied: 0, readied: vec![] });
 }

@@ -46,4 +46,6 @@ mod time_jumps;
 mod topic_refusals;
 mod topics;
 mod transactions;
+mod turns;
+mod waiting;
 mod waits;

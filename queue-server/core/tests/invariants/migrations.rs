@@ -2,7 +2,7 @@
 //!
 //! The queue `orders` moves from the shard `local` to the shard `remote`. The shards exchange
 //! outbox records, which the tests deliver by hand. At the *cutover*, the source stops serving the
-//! queue. See `src/migration/state.rs` for the phases.
+//! queue. See `src/shard/migrations.rs` for the phases.
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -382,9 +382,8 @@ fn full_incoming_queue_does_not_block_its_migration() {
     remote.send_messages(target, vec![grouped("3"), grouped("4")]);
     let dead = local.receive(source, 1, 60_000)[0];
     assert_eq!(local.release_failed(source, dead.receipt, 0), settled_ok());
-    let (delivery, seq, body) = (dead.receipt, dead.seq, Some(Bytes::from_static(b"letter")));
-    let letter =
-        Command::Tick { items: vec![DueWork::Lease { queue: source, delivery, seq, body }] };
+    let (seq, body) = (dead.seq, Some(Bytes::from_static(b"letter")));
+    let letter = Command::Tick { items: vec![DueWork::DeadLetter { queue: source, seq, body }] };
     assert_eq!(
         local.run(&letter),
         Reply::Ticked { applied: 1, readied: vec![] },
@@ -692,7 +691,7 @@ fn format_of_migration_records_and_rows_is_stable() {
         "092b19290402052505050503090164051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
         "09301d2e040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb30040114040501790480cf94febb30",
         "0937213504020480ffbefffefe0204010506040208011802051f040104e0a398febb3004010c01050900e0a398febb30040104e0a398febb30",
-        "0940093e040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080104c7ad95dea29ea4c3b90480cf94febb30",
+        "0940093e040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080108c7ad95dea29ea4c3b90480cf94febb30",
         "094e1d4c040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb30040114040501780480cf94febb30",
     ];
     let mut records = migration_records(&mut local, &mut remote);

@@ -87,7 +87,8 @@ impl History {
         self.model.queues.last_mut().expect("it was created").role = role;
     }
 
-    fn run(&mut self, command: Command) -> Reply {
+    fn run(&mut self, mut command: Command) -> Reply {
+        command = self.test.prepare(&command);
         let reply = self.test.run(&command);
         self.commands.push((self.test.now, command));
         reply
@@ -550,7 +551,9 @@ impl History {
                 let state = match message.state {
                     State::Visible => PeekState::Visible,
                     State::Leased { .. } => PeekState::Leased,
-                    State::Parked { .. } | State::Delayed { .. } => PeekState::Delayed,
+                    State::Parked { .. } | State::DeadLetter | State::Delayed { .. } => {
+                        PeekState::Delayed
+                    }
                     State::Half { .. } => PeekState::Half,
                     State::Retained => PeekState::Rewindable,
                 };
@@ -563,7 +566,10 @@ impl History {
             let is_unconsumed = |message: &&Message| {
                 matches!(
                     message.state,
-                    State::Visible | State::Leased { .. } | State::Parked { .. }
+                    State::Visible
+                        | State::Leased { .. }
+                        | State::Parked { .. }
+                        | State::DeadLetter
                 )
             };
             let times =

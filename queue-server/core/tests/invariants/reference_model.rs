@@ -28,11 +28,12 @@ pub(crate) enum State {
         receipt: DeliveryNumber,
         until: TimestampMs,
     },
-    /// Released with a delay, or a dead letter that waits to be moved.
+    /// Released with a delay.
     Parked {
-        receipt: DeliveryNumber,
         until: TimestampMs,
     },
+    /// It waits to be moved.
+    DeadLetter,
     Delayed {
         until: TimestampMs,
     },
@@ -83,9 +84,8 @@ pub(crate) struct Queue {
     pub(crate) is_deleted: bool,
     /// Decided half messages: whether they were committed.
     decided: BTreeMap<MessageId, bool>,
-    /// After a blocked move, messages that are dead letters because of their age wait until this
-    /// time.
-    age_retry_at: TimestampMs,
+    /// After a blocked move, all dead letters wait until this time.
+    dead_letter_retry_at: TimestampMs,
     /// Since when no dead letter could move.
     dead_letters_blocked_since: Option<TimestampMs>,
     /// For each lane, the position below which messages are not retained when they are acked.
@@ -168,7 +168,10 @@ impl Queue {
         let blocks = |candidate: &Message| {
             let is_earlier = candidate.seq < message.seq && !candidate.is_expired;
             candidate.lane_key == message.lane_key
-                && matches!(candidate.state, State::Leased { .. } | State::Parked { .. })
+                && matches!(
+                    candidate.state,
+                    State::Leased { .. } | State::Parked { .. } | State::DeadLetter
+                )
                 && (is_earlier || !self.attributes.group_batches)
         };
         !message.lane_key.group.is_empty() && self.messages.iter().any(blocks)
@@ -361,7 +364,9 @@ impl Queue {
         MessageCounts {
             visible: count(|state| matches!(state, State::Visible)),
             leased: count(|state| matches!(state, State::Leased { .. })),
-            delayed: count(|state| matches!(state, State::Parked { .. } | State::Delayed { .. })),
+            delayed: count(|state| {
+                matches!(state, State::Parked { .. } | State::DeadLetter | State::Delayed { .. })
+            }),
             half: count(|state| matches!(state, State::Half { .. })),
             rewindable: count(|state| matches!(state, State::Retained)),
             stale: 0,
@@ -383,7 +388,7 @@ impl Model {
             totals,
             is_deleted: false,
             decided: BTreeMap::new(),
-            age_retry_at: TimestampMs(0),
+            dead_letter_retry_at: TimestampMs(0),
             dead_letters_blocked_since: None,
             retained_floors: BTreeMap::new(),
             stale: BTreeSet::new(),
@@ -541,7 +546,7 @@ impl Model {
             queue.lanes.serve(&message.lane_key, queue.delivered + 1);
             let receipt = DeliveryNumber(u64::from(queue.id.0) << 44 | queue.delivered);
             if is_dead_letter {
-                (message.state, has_passed_over) = (State::Parked { receipt, until: now }, true);
+                (message.state, has_passed_over) = (State::DeadLetter, true);
                 continue;
             }
             let first_received =
@@ -583,7 +588,7 @@ impl Model {
         let attempts =
             DeliveryAttempts { failed: delivery.attempts.failed + 1, ..delivery.attempts };
         let until = delivery.deadline.plus(MIN_LAST_LEASE_MS);
-        let parked = State::Parked { receipt: delivery.receipt, until };
+        let parked = State::Parked { until };
         let moves = queue.has_exhausted_attempts(&attempts) && !queue.counts_receives();
         let (state, kinds): (_, &[EventKind]) = if moves {
             (parked, &[EventKind::LeaseEnded])
@@ -618,10 +623,9 @@ impl Model {
         let found = queue.messages.iter().position(is_wanted).ok_or(Refusal::MessageMissing)?;
         let Message { state, attempts, .. } = queue.messages[found];
         match state {
-            State::Leased { receipt: own, .. } | State::Parked { receipt: own, .. }
-                if own == receipt => {}
-            State::Visible if attempts.received > 0 => {}
-            State::Leased { .. } | State::Parked { .. } if attempts.received > 1 => {
+            State::Leased { receipt: own, .. } if own == receipt => {}
+            State::Visible | State::Parked { .. } | State::DeadLetter if attempts.received > 0 => {}
+            State::Leased { .. } if attempts.received > 1 => {
                 return Err(Refusal::ReceivedAgain);
             }
             _ => return Err(Refusal::MessageMissing),
@@ -816,10 +820,10 @@ impl Model {
             queue.drop_at(at);
             Some(EventKind::Expired)
         } else if is_exhausted {
-            queue.messages[at].state = State::Parked { receipt, until: now };
+            queue.messages[at].state = State::DeadLetter;
             None
         } else if delay_ms > 0 {
-            queue.messages[at].state = State::Parked { receipt, until: now.plus(delay_ms) };
+            queue.messages[at].state = State::Parked { until: now.plus(delay_ms) };
             None
         } else {
             queue.messages[at].state = State::Visible;
@@ -863,8 +867,11 @@ impl Model {
         queue.forget_all();
         queue.dedup_ids.clear();
         let dropped = std::mem::take(&mut queue.messages);
-        let visible = dropped.iter().filter(|message| message.state == State::Visible);
-        queue.stale.extend(visible.map(|message| message.lane_key.clone()));
+        let unleased = dropped.iter().filter(|message| {
+            matches!(message.state, State::Visible | State::Parked { .. } | State::DeadLetter)
+        });
+        (queue.dead_letter_retry_at, queue.dead_letters_blocked_since) = (TimestampMs(0), None);
+        queue.stale.extend(unleased.map(|message| message.lane_key.clone()));
         let messages = dropped.len() as u64;
         queue.totals.purged += messages;
         queue.remove_unused_lanes();

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use tercet_queue_core::limits::{
-    MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUES, MAX_REWIND_POSITIONS,
-    MAX_TICK_ITEMS, MAX_UNSETTLED_PER_QUEUE, MESSAGE_BITS,
+    MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_IN_FLIGHT_PER_QUEUE, MAX_LEASE_MS, MAX_QUEUES,
+    MAX_REWIND_POSITIONS, MAX_TICK_ITEMS, MESSAGE_BITS,
 };
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
@@ -209,8 +209,13 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     assert_refused(&mut test, &Command::Send { queue, messages }, Refusal::SendTooLarge);
 
     let span = |count: u64| {
-        let key =
-            [vec![0x19], queue.0.to_be_bytes().to_vec(), u64::MAX.to_be_bytes().to_vec()].concat();
+        let key = [
+            vec![0x19],
+            queue.0.to_be_bytes().to_vec(),
+            vec![0; 4],
+            u64::MAX.to_be_bytes().to_vec(),
+        ]
+        .concat();
         [(key, with_number(&[], &[2], &|_| count))]
     };
     // Delayed messages have no limit but that of all messages.
@@ -231,25 +236,22 @@ fn send_is_refused_at_the_limits_of_large_queues() {
     );
 }
 
-/// Returns a function that creates a row with the attempts of a message that does not exist. Each
-/// such row counts towards the limit on unsettled (received and not acked) messages.
-fn attempts_row(queue: QueueId) -> impl Fn(u64) -> (Vec<u8>, Vec<u8>) {
-    move |number| {
-        let key =
-            [vec![0x16], queue.0.to_be_bytes().to_vec(), (1_000 + number).to_be_bytes().to_vec()]
-                .concat();
-        (key, Vec::new())
+/// A queue with as many messages in flight as it may have, and one more that is visible.
+fn at_limit_in_flight() -> (TestShard, QueueId) {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    for _ in 0..MAX_IN_FLIGHT_PER_QUEUE / 125 {
+        test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0); 125] });
+        test.run_without_reload(&Command::Receive { queue, count: 125, lease_ms: None });
     }
+    test.run_without_reload(&Command::Send { queue, messages: vec![message("x", 0)] });
+    (test, queue)
 }
 
 #[test]
 fn receive_refusals_are_checked_in_order() {
-    let (mut test, queue) = TestShard::with_queue(Attributes::default());
-    test.send(queue, &[("x", 0)]);
+    let (mut test, queue) = at_limit_in_flight();
     let receive =
         |queue, count, lease_ms| Command::Receive { queue, count, lease_ms: Some(lease_ms) };
-    test.insert_rows((0..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    test.change_number(&[0x12], &[1, 2], |_| 1 << 44);
     let table = [
         (receive(MISSING_QUEUE, 0, 0), Refusal::CountOutOfRange),
         (receive(MISSING_QUEUE, 129, 0), Refusal::CountOutOfRange),
@@ -258,95 +260,13 @@ fn receive_refusals_are_checked_in_order() {
         (receive(queue, 128, MAX_LEASE_MS), Refusal::TooManyLeased),
     ];
     for (command, refusal) in table {
-        assert_refused(&mut test, &command, refusal);
+        assert_eq!(test.run_without_reload(&command), Reply::Refused(refusal));
     }
+    assert!(test.machine().is_at_in_flight_limit(queue) && !test.machine().has_ready(queue));
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("x", 0)]);
     test.change_number(&[0x12], &[1, 2], |_| 1 << 44);
     assert_refused(&mut test, &receive(queue, 1, 1), Refusal::NumbersExhausted);
-}
-
-#[test]
-fn redeliveries_are_possible_at_the_limit_of_unsettled_messages() {
-    let (mut test, queue) = TestShard::with_queue(Attributes::default());
-    test.send(queue, &[("tried", 0), ("fresh", 0)]);
-    let receipt = test.receive(queue, 1, 1_000)[0].receipt;
-    test.release(queue, receipt, 0);
-    test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    assert_eq!(test.receive_bodies(queue, 128, 1_000), ["tried"]);
-    assert_refused(
-        &mut test,
-        &Command::Receive { queue, count: 1, lease_ms: None },
-        Refusal::TooManyLeased,
-    );
-}
-
-#[test]
-fn redeliveries_pass_new_messages_of_other_lanes_at_the_limit() {
-    let in_lane = |body, priority, tenant: &str| NewMessage {
-        priority,
-        tenant: tenant.to_owned(),
-        ..message(body, 0)
-    };
-    // The priorities of the new messages. They occupy fewer lanes than the redeliveries in the
-    // first case, and more in the second.
-    for new in [&[9][..], &[9, 8, 7, 6]] {
-        let mut test = TestShard::new();
-        let queue = test.create("orders", Attributes::default());
-        test.run(&Command::Send {
-            queue,
-            messages: vec![in_lane("b", 3, "t"), in_lane("a", 4, ""), in_lane("c", 3, "u")],
-        });
-        for delivery in test.receive(queue, 3, 1_000) {
-            test.release(queue, delivery.receipt, 0);
-        }
-        let messages = new.iter().map(|priority| in_lane("new", *priority, "")).collect();
-        test.run(&Command::Send { queue, messages });
-        test.insert_rows((3..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-        let receive = Command::Receive { queue, count: 2, lease_ms: None };
-        let first = test.receive(queue, 2, 60_000);
-        assert_eq!(
-            first.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
-            ["a", "b"]
-        );
-        assert_eq!(test.receive_bodies(queue, 2, 60_000), ["c"]);
-        assert_refused(&mut test, &receive, Refusal::TooManyLeased);
-        test.ack(queue, &[first[0].receipt]);
-        assert_eq!(
-            test.receive_bodies(queue, 2, 60_000),
-            ["new"],
-            "one more can be received, and it is next"
-        );
-    }
-}
-
-#[test]
-fn redelivery_passes_new_messages_at_the_limit() {
-    let mut test = TestShard::new();
-    let queue = test.create("orders", Attributes { rewind_s: 60, ..Attributes::default() });
-    test.send(queue, &[("acked", 0), ("tried", 0)]);
-    let deliveries = test.receive(queue, 2, 1_000);
-    test.ack(queue, &[deliveries[0].receipt]);
-    test.release(queue, deliveries[1].receipt, 0);
-    test.insert_rows((1..MAX_UNSETTLED_PER_QUEUE).map(attempts_row(queue)));
-    let positions = test
-        .machine()
-        .rewind_positions(&test.store, queue, START, None)
-        .expect("rows can be read")
-        .positions;
-    assert_eq!(
-        test.run(&Command::Rewind { queue, to: START, positions }),
-        Reply::Rewound { messages: 1 }
-    );
-    let receive = Command::Receive { queue, count: 9, lease_ms: None };
-    let deliveries = test.receive(queue, 9, 60_000);
-    assert_eq!(
-        deliveries.iter().map(|delivery| test.body(delivery.id)).collect::<Vec<_>>(),
-        ["tried"]
-    );
-    assert_refused(&mut test, &receive, Refusal::TooManyLeased);
-    test.ack(queue, &[deliveries[0].receipt]);
-    assert_eq!(test.receive_bodies(queue, 9, 60_000), ["acked"], "one more can be received");
 }
 
 #[test]

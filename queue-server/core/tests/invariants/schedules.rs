@@ -70,7 +70,7 @@ fn each_due_time_sends_once() {
     // Two due times were missed.
     test.advance_ms(3 * PERIOD_MS - 1);
     for due in 1..=3 {
-        let names: Vec<_> = test.machine().due_schedules(test.now).map(|it| (it.0, it.1)).collect();
+        let names: Vec<_> = test.machine().queues_with_due_schedules(test.now).collect();
         assert_eq!(names, [(queue, "orders")]);
         let next = next_run(&test, queue);
         assert!(matches!(run(&mut test, queue, &next), Reply::Sent { .. }));
@@ -80,13 +80,13 @@ fn each_due_time_sends_once() {
             (due, [Some(due), Some(due + 1)])
         );
     }
-    assert_eq!(test.machine().due_schedules(test.now).count(), 0);
+    assert_eq!(test.machine().queues_with_due_schedules(test.now).count(), 0);
     let last = ScheduleRun { next: None, ..next_run(&test, queue) };
     assert_eq!(run(&mut test, queue, &last), NOT_DUE);
     test.advance_ms(1);
     run(&mut test, queue, &last);
     assert_eq!(progress(&test, queue), [Some(4), None]);
-    assert_eq!(test.machine().due_schedules(TimestampMs(u64::MAX)).count(), 0);
+    assert_eq!(test.machine().queues_with_due_schedules(TimestampMs(u64::MAX)).count(), 0);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn schedules_outlast_a_purge_and_a_migration_and_end_with_their_queue() {
     assert_eq!(run(&mut remote, queue, &first), NOT_DUE);
     remote.run(&Command::DeleteQueue { name: "orders".to_owned() });
     assert_eq!(
-        (remote.machine().due_schedules(remote.now).count(), remote.leftover_rows()),
+        (remote.machine().queues_with_due_schedules(remote.now).count(), remote.leftover_rows()),
         (0, 0)
     );
 }

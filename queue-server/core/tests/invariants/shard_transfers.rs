@@ -157,14 +157,12 @@ fn expired_push_becomes_a_dead_letter_in_another_shard() {
     let queue =
         subscribe(&mut local, "news", "web", SubscriptionAttributes { dead_letter, ..pushed() });
     publish(&mut local, topic, &[("a", &[])]);
-    for (pause_ms, body) in [(10_000, None), (50_000, Some(Bytes::from_static(b"a")))] {
+    for (pause_ms, is_too_old) in [(10_000, false), (50_000, true)] {
         let delivery = local.receive(queue, 1, 1_000)[0].receipt;
         local.release_failed(queue, delivery, pause_ms);
         local.advance_ms(pause_ms);
-        let due = local.machine().due(&local.store, local.now).expect("rows can be read");
-        let item = DueWork::Lease { queue, delivery, seq: 1, body };
-        assert_eq!(due, Some(Command::Tick { items: vec![item] }));
         local.tick();
+        assert_eq!(in_transit(&local), u64::from(is_too_old));
     }
     assert_eq!(deliver_records(&mut local, &mut remote, true), None);
     assert_eq!(remote.receive_bodies(dead, 9, 1_000), ["a"]);
@@ -453,10 +451,7 @@ fn expired_leases_are_handled_before_a_forwarded_backlog() {
     let Some(Command::Tick { items }) = due else { panic!("something is due") };
     let count = |wanted: fn(&DueWork) -> bool| items.iter().filter(|item| wanted(item)).count();
     let forwarded = count(|item| matches!(item, DueWork::Forward { .. }));
-    assert_eq!(
-        (forwarded, count(|item| matches!(item, DueWork::Lease { body: Some(_), .. }))),
-        (2, 1)
-    );
+    assert_eq!((forwarded, count(|item| matches!(item, DueWork::Lease { .. }))), (4, 1));
 }
 
 #[test]
@@ -465,10 +460,9 @@ fn message_is_not_transferred_without_its_whole_body() {
     local.send(queue, &[("poison", 0)]);
     let receipt = local.receive(queue, 1, 1_000)[0].receipt;
     local.release_failed(queue, receipt, 0);
-    let (delivery, seq) = (receipt, 1);
     let item = |body: Option<&'static str>| {
         let body = body.map(|body| Bytes::from_static(body.as_bytes()));
-        DueWork::Lease { queue, delivery, seq, body }
+        DueWork::DeadLetter { queue, seq: 1, body }
     };
     for item in [item(None), item(Some("poiso")), item(Some(""))] {
         let reply = local.run(&Command::Tick { items: vec![item] });
@@ -506,7 +500,7 @@ fn format_of_transfers_is_stable() {
         .host
         .outbox_records(waiting_streams(&local, REMOTE)[0].target, 1 << 20, &local.store)
         .expect("rows in memory can be read");
-    let golden = "055e0510040704010481fffefefefe020502040109046465616405400481fffefefe80fffe050480cf94febb300480cf94febb3004020d220407040105066f72646572730480cf94febb30050b040104010480cf94febb300401080405026869";
+    let golden = "055f5e0510040704010482fffefefefe020502040109046465616405400481fffefefe80fffe050480cf94febb300480cf94febb3004020d220407040105066f72646572730480cf94febb30050b040104010480cf94febb300401080405026869";
     assert_eq!(hex(&records[0].bytes), golden);
 }
 

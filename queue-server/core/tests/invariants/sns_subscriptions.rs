@@ -324,11 +324,6 @@ fn invalid_settings_of_sns_are_refused() {
     let for_sms = Publication { protocol_bodies, ..publication("x", &[]) };
     for (command, refusal) in [
         (add(of_sns(pushed())), Refusal::SubscriptionExists),
-        (add(with_policy(FilterScope::Body, "{")), Refusal::FilterPolicyInvalid),
-        (
-            add(with_policy(FilterScope::Attributes, r#"{"a":{"b":[1]}}"#)),
-            Refusal::FilterPolicyInvalid,
-        ),
         (add(large), Refusal::MetadataOutOfRange),
         (pending(pushed()), Refusal::NotConfirmable),
         (pending(of_sns(to_queue("orders"))), Refusal::NotConfirmable),

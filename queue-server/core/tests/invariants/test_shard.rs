@@ -11,9 +11,10 @@ use tercet_machine::{
     Answer, EntryWriter, Host, Key, LogIndex, Machine, MemoryStore, RequestId, ShardId,
     SystemCommand, TimestampMs,
 };
+use tercet_queue_core::limits::MAX_FILTER_STEPS;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
-    LeasedMessage, MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId,
+    LeasedMessage, Matches, MessageCounts, MessageId, MessageView, NewMessage, PeekState, QueueId,
     QueueMachine, QueueStatus, Refusal, Reply, SearchFilter, SettleAction, TopicCommand,
 };
 
@@ -59,10 +60,24 @@ impl TestShard {
         self.host.machine()
     }
 
+    /// The command as a leader proposes it: a publish gets its matches, unless it has some.
+    pub(crate) fn prepare(&self, command: &Command) -> Command {
+        let mut command = command.clone();
+        if command.check_sizes().is_ok()
+            && let Command::Topic(TopicCommand::Publish { topic, messages, options }) = &mut command
+            && options.matches == Matches::default()
+            && let Some(filters) = self.machine().topic_filters(*topic)
+        {
+            options.matches = filters.compile().find_matches(messages, MAX_FILTER_STEPS);
+        }
+        command
+    }
+
     /// Applies a command in an entry of its own, without loading the rows again.
     pub(crate) fn run_without_reload(&mut self, command: &Command) -> Reply {
         self.index += 1;
-        let applied = self.store.run(&mut self.host, LogIndex(self.index), self.now, command);
+        let command = self.prepare(command);
+        let applied = self.store.run(&mut self.host, LogIndex(self.index), self.now, &command);
         applied.expect("command and reply are valid")
     }
 
@@ -276,7 +291,7 @@ impl TestShard {
     /// The number of stored bodies, plus the rows of messages and their state, rate windows and
     /// schedules. The definitions and counters of queues and topics are not counted.
     pub(crate) fn leftover_rows(&self) -> usize {
-        let is_counted = |key: &Key| matches!(key.first(), Some(0x13..0x28 | 0x30 | 0x31));
+        let is_counted = |key: &Key| matches!(key.first(), Some(0x13..0x28 | 0x30..=0x32));
         self.store.rows().filter(|(key, _)| is_counted(key)).count() + self.store.bodies().count()
     }
 }

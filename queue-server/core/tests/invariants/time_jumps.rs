@@ -29,7 +29,7 @@ fn set_back(test: &mut TestShard) {
 }
 
 fn due_schedules(test: &TestShard) -> usize {
-    test.machine().due_schedules(test.now).count()
+    test.machine().queues_with_due_schedules(test.now).count()
 }
 
 /// Returns a queue with one visible message, and one that was in flight at the jump.

@@ -11,9 +11,9 @@ use tercet_machine::Machine as _;
 use tercet_queue_core::limits::SECRET_OVERLAP_MS;
 use tercet_queue_core::{
     Attributes, BlockedReason, Command, DeadLetterCount, DueWork, EncryptedSecret, FilterKind,
-    PeekState, Publication, PublishOptions, QueueAddress, QueueId, Reply, RetryStrategy,
-    SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint, TopicAttributes,
-    TopicChanges, TopicCommand, TopicId,
+    PeekState, Publication, PublishOptions, QueueAddress, QueueId, QueueMachine, Refusal, Reply,
+    RetryStrategy, SubscriptionAttributes, SubscriptionChanges, SubscriptionEndpoint,
+    TopicAttributes, TopicChanges, TopicCommand, TopicId,
 };
 
 use crate::migrations::REMOTE;
@@ -471,4 +471,27 @@ fn reads_show_topics_and_subscriptions() {
     );
     assert_eq!(machine.queue_names().count(), 1, "only ordinary queues have names");
     assert_eq!(machine.queue_id("news/web"), None);
+}
+
+#[test]
+fn matches_from_before_a_change_of_a_subscription_are_refused() {
+    let mut test = TestShard::new();
+    let topic = create_topic(&mut test, "news", TopicAttributes::default());
+    subscribe(&mut test, "news", "first", pushed());
+    let filters =
+        SubscriptionChanges { filters: Some(Vec::new()), ..SubscriptionChanges::default() };
+    let changes = [
+        subscribe_command("news", "second", pushed()),
+        set_command("news", "second", filters),
+        TopicCommand::Unsubscribe { topic: "news".to_owned(), name: "second".to_owned() },
+    ];
+    let publish = Command::Topic(publish_command(topic, vec![publication("x", &[])]));
+    for change in changes {
+        let stale = test.prepare(&publish);
+        test.run_topic(change);
+        let refused = test.run(&stale);
+        assert_eq!(refused, Reply::Refused(Refusal::TopicChanged));
+        assert!(QueueMachine::is_provisional(&refused), "the request id is free for the retry");
+        assert!(matches!(test.run(&publish), Reply::Published { .. }));
+    }
 }

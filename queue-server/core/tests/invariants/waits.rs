@@ -75,7 +75,7 @@ fn invisible_message_names_what_it_waits_for() {
         [Wait::Backoff(backoff), Wait::Delayed(released), Wait::Moving, Wait::Delayed(later)];
     assert_eq!(ids.iter().filter_map(|id| wait_of(&test, *id)).collect::<Vec<_>>(), expected);
     let waits = inspect(&test, queue).waits;
-    assert!(matches!(waits[..], [Wait::Delayed(_), Wait::Backoff(_), Wait::Moving]), "{waits:?}");
+    assert!(matches!(waits[..], [Wait::Delayed(_), Wait::Moving, Wait::Backoff(_)]), "{waits:?}");
 
     let transaction = Some(TransactionPolicy { first_check_s: 5, max_checks: 1 });
     let queue = test.create("half", Attributes { transaction, ..Attributes::default() });

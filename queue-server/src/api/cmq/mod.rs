@@ -12,7 +12,6 @@ mod limits;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_net::RunningCall;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, Refusal, is_queue_name};
 use tokio::sync::watch;
@@ -22,7 +21,9 @@ use self::error_map::item_error;
 pub(crate) use self::error_map::{authentication_error, error_of, key_error};
 pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
-use crate::service::{CallClass, Caller, OVERLOADED, QueueService, ServiceError, ServiceOperation};
+use crate::service::{
+    self, CallClass, Caller, CountedCall, OVERLOADED, QueueService, ServiceError, ServiceOperation,
+};
 
 /// Maximum transaction checks that one poll takes from a queue.
 const MAX_CHECKS: u32 = 128;
@@ -107,18 +108,16 @@ impl Cmq {
         caller: &Caller,
         class: CallClass,
         may_wait: bool,
-    ) -> CmqResult<Option<RunningCall>> {
-        let shedder = self.service.load_shedder();
-        if shedder.sheds(caller.name(), class) {
-            return Err(codes::THROTTLED.because(OVERLOADED));
-        }
-        Ok((!may_wait).then(|| shedder.begin(caller)))
+    ) -> CmqResult<Option<CountedCall>> {
+        let admitted = self.service.load_shedder().admit(caller, class, may_wait);
+        admitted.map_err(|_| codes::THROTTLED.because(OVERLOADED))
     }
 
     /// The exact name of the queue or topic that a call refers to. CMQ ignores the case of names
     /// and the service does not: see [`QueueService::match_name`].
     pub(crate) async fn exact_name(&self, kind: NameKind, name: &str) -> CmqResult<String> {
-        let result = timeout(RESPONSE_TIMEOUT, self.service.match_name(kind, name)).await;
+        let result =
+            timeout(RESPONSE_TIMEOUT, service::match_name(&self.service, kind, name)).await;
         let result =
             result.map_err(|_| codes::THROTTLED.because("the lookup of the name timed out"))?;
         result.map_err(|error| error_of(&error, kind))
@@ -127,14 +126,16 @@ impl Cmq {
     /// Fails with `QUEUE_MISSING` if the queue does not exist.
     pub(crate) async fn check_queue_exists(&self, queue: &str) -> CmqResult<()> {
         check_queue_name(queue)?;
-        let result = timeout(RESPONSE_TIMEOUT, self.service.check_queue_exists(queue)).await;
+        let result =
+            timeout(RESPONSE_TIMEOUT, service::check_queue_exists(&self.service, queue)).await;
         let result = result.map_err(|_| codes::UNKNOWN)?;
         result.map_err(|error| error_of(&error, NameKind::Queue))
     }
 
     /// Fails with `TOPIC_MISSING` if the topic does not exist.
     pub(crate) async fn check_topic_exists(&self, topic: &str) -> CmqResult<()> {
-        let result = timeout(RESPONSE_TIMEOUT, self.service.check_topic_exists(topic)).await;
+        let result =
+            timeout(RESPONSE_TIMEOUT, service::check_topic_exists(&self.service, topic)).await;
         let result = result.map_err(|_| codes::UNKNOWN)?;
         result.map_err(|error| error_of(&error, NameKind::Topic))
     }

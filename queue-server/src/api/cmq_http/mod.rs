@@ -30,7 +30,7 @@ use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
-use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, RunningCall, charge_response};
+use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, charge_response};
 use tercet_proto::traces;
 use tercet_replica::ClusterClock;
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ use super::http::{BodyBuffers, peer_ip, protect_connection};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::api::cmq::authentication_error;
 use crate::api::http::{head_bytes, origin_of};
-use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin};
+use crate::service::{CallClass, Caller, CountedCall, DEV_CALLER, KeyRing, Origin};
 
 /// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
@@ -205,7 +205,7 @@ impl CmqHttp {
         caller: &Caller,
         action: Action,
         body_bytes: usize,
-    ) -> CmqResult<(BudgetPermit, Option<RunningCall>)> {
+    ) -> CmqResult<(BudgetPermit, Option<CountedCall>)> {
         let class = CallClass::of_action(action.name);
         let running = self.cmq.admit(caller, class, action.is_long_poll())?;
         caller.count_call().map_err(|_| codes::THROTTLED)?;

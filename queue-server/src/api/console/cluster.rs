@@ -14,6 +14,7 @@ use super::convert::{kind_name, role_name};
 use super::limits::{MAX_SNAPSHOT_GAP, PEER_TIMEOUT, SNAPSHOT_TTL};
 use super::node_view::{self, NodeView};
 use super::request::{Authenticated, ConsoleRequest};
+use crate::service;
 
 /// The cluster as the caller may see it. Warnings and outbox errors name queues of any team.
 pub(super) async fn show(Extension(console): Authenticated) -> Json<Value> {
@@ -41,7 +42,7 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     let views = node_view::poll_nodes(&console.service, PEER_TIMEOUT).await;
     let health = node_view::health_report(&views);
     let shards = node_view::shards(&views);
-    let (_, outbox) = console.service.overview(PEER_TIMEOUT).await;
+    let (_, outbox) = service::overview(&console.service, PEER_TIMEOUT).await;
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
     let statuses = views.iter().filter_map(|view| view.status.as_ref().ok());
@@ -139,7 +140,7 @@ fn backlog_json(pair: &OutboxBacklog) -> Value {
 
 /// The queues that the caller may read.
 pub(super) async fn queues(console: &ConsoleRequest) -> Vec<QueueOverview> {
-    let (mut queues, _) = console.service.overview(PEER_TIMEOUT).await;
+    let (mut queues, _) = service::overview(&console.service, PEER_TIMEOUT).await;
     queues.retain(|queue| console.caller.may(Permission::Read, &queue.queue));
     queues.sort_by_key(|queue| queue.queue.to_ascii_lowercase());
     queues

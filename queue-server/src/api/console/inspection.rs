@@ -24,6 +24,7 @@ pub(super) async fn show(
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "waits": list(&inspection.waits, convert::wait),
+        "reached_limits": inspection.reached_limits,
         "blocked_groups": list(&inspection.blocked_groups, blocked_group),
         "consumers": list(&inspection.consumers, consumer),
         "tenants": list(&inspection.tenants, tenant),

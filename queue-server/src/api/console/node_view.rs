@@ -7,6 +7,7 @@ use std::time::Duration;
 use tercet_admin::health::{self, HealthReport};
 use tercet_proto::admin::v1::{ShardStatus, StatusReply};
 
+use crate::service;
 use crate::service::QueueService;
 
 /// A node with its status, or the reason why there is none.
@@ -25,7 +26,7 @@ impl NodeView {
 
 /// The status of every node.
 pub(super) async fn poll_nodes(service: &QueueService, time_limit: Duration) -> Vec<NodeView> {
-    let statuses = service.statuses(time_limit).await.into_iter();
+    let statuses = service::statuses(service, time_limit).await.into_iter();
     statuses
         .map(|(peer, status)| NodeView { node: peer.node, grpc: peer.address, status })
         .collect()

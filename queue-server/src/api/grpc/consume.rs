@@ -23,7 +23,7 @@ use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream
 use crate::api::budget::message_error_status;
 use crate::service::ensure_honoured;
 use crate::service::{
-    Caller, QueueService, RequiredPermission, ServiceError, ServiceRefusal, ServiceResult,
+    self, Caller, QueueService, RequiredPermission, ServiceError, ServiceRefusal, ServiceResult,
     Undelivered,
 };
 
@@ -63,7 +63,7 @@ pub(super) async fn consume(
     }
     let mut consumer = Consumer { service, caller, queue, lease_ms, credits: 0 };
     consumer.authorize()?;
-    consumer.service.check_local_leader(&consumer.queue).await?;
+    service::check_local_leader(&consumer.service, &consumer.queue).await?;
     consumer.grant(credits)?;
     let (mut replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
     tercet_runtime::spawn(async move {

@@ -19,6 +19,7 @@ use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
+use super::services::call_leader;
 use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
@@ -175,14 +176,14 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
     let StreamClient { service, caller, long_calls, connection } = client;
     caller.count_call()?;
     Ok(match call {
-        Some(Call::Send(call)) => Outcome::Send(service.call_leader(caller, call).await?),
+        Some(Call::Send(call)) => Outcome::Send(call_leader(service, caller, call).await?),
         Some(Call::Receive(call)) => {
             let _long_call = long_calls.begin(connection.as_ref())?;
-            Outcome::Receive(service.call_leader(caller, call).await?)
+            Outcome::Receive(call_leader(service, caller, call).await?)
         }
-        Some(Call::Ack(call)) => Outcome::Ack(service.call_leader(caller, call).await?),
-        Some(Call::Extend(call)) => Outcome::Extend(service.call_leader(caller, call).await?),
-        Some(Call::Release(call)) => Outcome::Release(service.call_leader(caller, call).await?),
+        Some(Call::Ack(call)) => Outcome::Ack(call_leader(service, caller, call).await?),
+        Some(Call::Extend(call)) => Outcome::Extend(call_leader(service, caller, call).await?),
+        Some(Call::Release(call)) => Outcome::Release(call_leader(service, caller, call).await?),
         None => {
             let not_applied = outcome::Outcome::NotApplied(Hint::default());
             let text = "this release does not support the call";

@@ -26,11 +26,16 @@ use super::long_calls::LongCalls;
 use super::response_buffer::stream_response;
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
-use crate::service::{Caller, LeaderCall, QueueService, ServiceOperation};
+use crate::service::{
+    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceOperation, ServiceResult,
+};
 
 /// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
 /// size, so the middleware serves `Consume` and `Exchange` itself.
 const BACKUP: &str = "/tercet.admin.v1.Backups/Backup";
+
+/// The beginning of the paths of the operators' methods.
+const ADMIN_SERVICES: &str = "/tercet.admin.";
 
 /// The unary methods.
 static METHODS: &[Method] = &[
@@ -122,26 +127,48 @@ const fn leader_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
     Method { path: O::PATH, is_long: O::IS_POLL, run: run_at_leader::<O> }
 }
 
-fn run<'a, O: ServiceOperation>(
+fn run<'a, O: ServiceOperation + Rpc>(
     service: &'a QueueService,
     caller: &'a Caller,
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
+        let _running = admit::<O>(service, caller)?;
         let reply = service.call(caller, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
 }
 
-fn run_at_leader<'a, O: ServiceOperation + LeaderCall>(
+fn run_at_leader<'a, O: ServiceOperation + LeaderCall + Rpc>(
     service: &'a QueueService,
     caller: &'a Caller,
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let reply = service.call_leader(caller, decode::<O>(request)?).await?;
+        let reply = call_leader(service, caller, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
+}
+
+/// As [`QueueService::call_leader`], unless the call is shed.
+pub(super) async fn call_leader<O: ServiceOperation + LeaderCall + Rpc>(
+    service: &QueueService,
+    caller: &Caller,
+    operation: O,
+) -> ServiceResult<O::Reply> {
+    let _running = admit::<O>(service, caller)?;
+    service.call_leader(caller, operation).await
+}
+
+/// Sheds a call under overload. An operator's call is never shed, because it may be the remedy.
+fn admit<O: ServiceOperation + Rpc>(
+    service: &QueueService,
+    caller: &Caller,
+) -> ServiceResult<Option<CountedCall>> {
+    if O::PATH.starts_with(ADMIN_SERVICES) {
+        return Ok(None);
+    }
+    service.load_shedder().admit(caller, CallClass::of_action(O::NAME), O::IS_POLL)
 }
 
 /// All services of a node.

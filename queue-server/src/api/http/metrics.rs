@@ -13,8 +13,8 @@ use tercet_telemetry::{Labels, MetricsPage, seconds};
 
 use crate::api::console::cluster_health;
 use crate::node::Node;
-use crate::service::QueueService;
 use crate::service::metrics::request_counters::{CountedRequest, RequestCounts};
+use crate::service::{self, QueueService};
 
 /// A queue or a topic at the time of the scrape.
 struct Sample<S> {
@@ -36,7 +36,7 @@ pub(super) async fn render(service: &QueueService) -> String {
     add_health_metrics(&mut page, &health);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
-    let help = "Calls of SQS and CMQ that this node refused because of overload";
+    let help = "Calls that this node refused because of overload";
     page.counter("requests_shed", help, service.load_shedder().shed_calls());
     let names =
         node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
@@ -48,7 +48,8 @@ pub(super) async fn render(service: &QueueService) -> String {
     add_queues(&mut page, &queues);
     add_topics(&mut page, &topics);
     add_blocked(&mut page, &shards);
-    add_quotas(&mut page, service.quota_statuses().unwrap_or_default());
+    add_timer_lag(&mut page, &shards);
+    add_quotas(&mut page, service::quota_statuses(service).unwrap_or_default());
     page.encode()
 }
 
@@ -166,6 +167,21 @@ fn add_requests<S>(page: &mut MetricsPage, prefix: &str, samples: &[Sample<S>]) 
             page.counters(name, help, samples.iter().map(count));
         }
     }
+}
+
+/// Adds how late the timers of each queue are, for the shards that this node leads. The queues of
+/// subscriptions count towards their topic.
+fn add_timer_lag(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
+    let mut lags = Vec::new();
+    for shard in shards.iter().filter(|shard| shard.is_leader()) {
+        let late = shard.read_stale(|view| view.machine.timer_lags(view.now)).unwrap_or_default();
+        let labelled = late.into_iter().map(|(name, lag_ms)| {
+            ([vec![("name", name)], shard_label(shard.id())].concat(), seconds(lag_ms))
+        });
+        lags.extend(labelled);
+    }
+    let help = "How long the earliest timer of a queue or topic has been due";
+    page.gauges("timer_lag_seconds", help, lags);
 }
 
 /// Adds the messages that wait because their target queue is missing or full.

@@ -32,7 +32,7 @@ use super::settle::SettleParams;
 use super::signature::{BodyHash, forwarded, header};
 use super::tags::TagParams;
 use crate::service::{
-    Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
+    self, Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
 };
 
 use crate::sns::{ACCOUNT, arn, message_uuid};
@@ -234,7 +234,8 @@ impl SqsCall<'_> {
 
     /// Reads the attributes of a queue. It checks no permission.
     pub(super) async fn read_attributes(&self, queue: &str) -> SqsResult<QueueAttributes> {
-        Ok(with_timeout(CALL_TIMEOUT, self.service.queue_attributes(queue).boxed()).await?)
+        Ok(with_timeout(CALL_TIMEOUT, service::queue_attributes(self.service, queue).boxed())
+            .await?)
     }
 }
 

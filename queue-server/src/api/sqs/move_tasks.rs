@@ -13,6 +13,7 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::ids::{decode_json, queue_in_arn};
 use super::params::{Number, Text};
+use crate::service;
 use crate::sns::{random_uuid, uuid_of};
 
 /// The parameters of the three actions.
@@ -36,7 +37,7 @@ pub(super) struct MoveTasksResult {
 impl SqsCall<'_> {
     pub(super) async fn start_move_task(&self, params: MoveTaskParams) -> SqsResult<Value> {
         let source = self.source_queue(params.source_arn.required("SourceArn")?).await?;
-        if self.service.dead_letter_sources(source).await?.is_empty() {
+        if service::dead_letter_sources(self.service, source).await?.is_empty() {
             return Err(SqsError::invalid(
                 "Source queue must be configured as a Dead Letter Queue.",
             ));

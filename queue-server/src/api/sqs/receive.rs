@@ -20,7 +20,7 @@ use super::message_attributes::{
 use super::params::{Number, Text, texts};
 use super::queue_attributes::{MAX_VISIBILITY_S, MAX_WAIT_S};
 use super::send::parse_token;
-use crate::service::{ServiceError, ServiceResult};
+use crate::service::{self, ServiceError, ServiceResult};
 use crate::sns::ACCOUNT;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -85,7 +85,8 @@ impl SqsCall<'_> {
         } else {
             None
         };
-        let is_short_poll = wait_ms.or_else(|| self.service.local_default_wait_s(queue)) == Some(0);
+        let is_short_poll =
+            wait_ms.or_else(|| service::local_default_wait_s(self.service, queue)) == Some(0);
         let _running = is_short_poll.then(|| self.service.load_shedder().begin(self.caller));
         let request = ReceiveRequest {
             request: None,
@@ -99,14 +100,16 @@ impl SqsCall<'_> {
         };
         let mut messages = match self.receive_with_retries(request).await {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
-            Err(error) if is_fifo(queue) && error == Refusal::TooManyLeased.into() => Vec::new(),
+            Err(error) if is_fifo(queue) && error.is_refusal(Refusal::TooManyLeased) => Vec::new(),
             received => received?,
         };
         for message in &mut messages {
             if let Some(notification) = self.notification(message) {
-                let written = self.service.node().notifier.write(notification).boxed().await;
+                let node = self.service.node();
+                let party = node.quotas.party_of(queue);
+                let written = node.notifier.write(&party, notification).boxed().await;
                 message.body =
-                    written.ok_or_else(|| ServiceError::unknown("the node is stopping"))?.into();
+                    written.ok_or_else(|| ServiceError::unknown("a signature has failed"))?.into();
             }
         }
         let system_attribute_names =

@@ -20,9 +20,10 @@ use crate::node::Node;
 use crate::service::access::caller::{Caller, Origin};
 use crate::service::access::cluster_key::{ClusterKeys, LOCAL_CLUSTER_KEY};
 use crate::service::access::rate_limits::RateLimits;
-use crate::service::calls::router::DIRECTORY_TIMEOUT;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
+/// How long the directory may take to store when key pairs were last used.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The id and the secret that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
 /// The pause between two reports of used key pairs.
@@ -220,9 +221,8 @@ impl KeyRing {
             if let Some(directory) = self.node.as_ref().and_then(|node| node.directory()) {
                 let command = DirectoryCommand::Key(KeyCommand::RecordUse { ids: ids.clone() });
                 // After a failure, the next use is reported again.
-                let _ = directory
-                    .propose_via_leader(RequestId::NONE, &command, DIRECTORY_TIMEOUT)
-                    .await;
+                let _ =
+                    directory.propose_via_leader(RequestId::NONE, &command, RECORD_TIMEOUT).await;
             }
             tokio::time::sleep(USE_REPORT_PAUSE).await;
             self.used.lock().retain(|id| ids.binary_search(id).is_err());

@@ -1,12 +1,9 @@
 //! Who calls, what the caller may do, and the record of it.
 
-pub(super) mod admitted_call;
-pub(super) mod api_keys;
 pub(super) mod audit_log;
 pub(super) mod caller;
 pub(super) mod cluster_key;
 pub(super) mod key_file;
 pub(super) mod key_ring;
-pub(super) mod load_shedding;
 pub(super) mod permissions;
 pub(super) mod rate_limits;

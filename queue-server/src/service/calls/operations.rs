@@ -1,25 +1,23 @@
 //! The operations of the service, and how a protocol calls one. The table of calls implements them.
 
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
-use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission;
 
-use super::leader_call::{LeaderCall, LeaderContext};
 use super::request_ids::bind_request_id;
-use crate::service::access::admitted_call::AdmittedCall;
+use crate::service::Caller;
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::admitted_call::AdmittedCall;
+use crate::service::cluster::backups;
 use crate::service::error::ServiceResult;
-use crate::service::{Caller, QueueService};
-
-/// The future of the reply to a request of type `R`. Without the box, each caller's future would be
-/// as large as the largest operation.
-pub(crate) type ReplyFuture<'a, R> = BoxFuture<'a, ServiceResult<<R as RequestMessage>::Reply>>;
+use crate::service::leader::forwarding::direct_shard;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::state::QueueService;
 
 /// A request that any protocol may make with [`QueueService::call`].
 pub(crate) trait ServiceOperation: RequestMessage {
@@ -83,11 +81,9 @@ impl QueueService {
         mut operation: O,
     ) -> ServiceResult<O::Reply> {
         let call = self.admit(caller, &mut operation)?;
-        let result = match self.direct_shard(&operation) {
+        let result = match direct_shard(self, &operation) {
             Ok(Some(shard)) => match shard.led() {
-                Some(shard) => {
-                    operation.run_at_leader(LeaderContext { service: self, shard }).await
-                }
+                Some(shard) => operation.run_at_leader(ShardLeader { service: self, shard }).await,
                 None => Err(self.router().redirect(shard.id()).await),
             },
             Ok(None) => operation.run(CallContext { service: self, caller }).await,
@@ -108,9 +104,20 @@ impl QueueService {
         if !request.hash_only {
             call.audit(Audit::Change(format!("shard {}", request.shard)));
         }
-        let parts = self.backup(request).await;
+        let parts = backups::backup(self, request).await;
         call.finish(parts.as_ref().err());
         parts
+    }
+
+    /// Creates a queue with the default attributes for a caller.
+    pub(crate) async fn create_default_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> ServiceResult<()> {
+        self.call(caller, CreateQueueRequest { queue: name.to_owned(), ..Default::default() })
+            .await
+            .map(drop)
     }
 
     /// Checks the caller's permission, and binds the request to the caller.
@@ -128,52 +135,5 @@ impl QueueService {
         }
         operation.identify(caller);
         Ok(call)
-    }
-
-    /// Any key pair may read the status, but the blocked messages name queues and topics.
-    pub(super) fn status_for(&self, caller: &Caller) -> ServiceResult<StatusReply> {
-        let mut reply = self.status()?;
-        if !caller.may(Permission::Read, ALL) {
-            reply.blocked.clear();
-        }
-        Ok(reply)
-    }
-
-    /// Fails with `QueueNotFound` unless the queue exists. Checks no permission.
-    pub(crate) async fn check_queue_exists(&self, queue: &str) -> ServiceResult<()> {
-        self.queue_attributes(queue).await.map(drop)
-    }
-
-    /// Like [`Self::check_queue_exists`], for a topic.
-    pub(crate) async fn check_topic_exists(&self, topic: &str) -> ServiceResult<()> {
-        self.at_leader(GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
-    }
-
-    /// Fails with `NotLeader` unless this node leads the queue's shard.
-    pub(crate) async fn check_local_leader(&self, queue: &str) -> ServiceResult<()> {
-        let route = self.router().resolve(NameKind::Queue, queue).await?;
-        let is_served_here = route.shard.led().is_some();
-        if is_served_here { Ok(()) } else { Err(self.router().redirect(route.shard.id()).await) }
-    }
-
-    /// Opens a session for the caller in a shard. The shard uses the session to recognise
-    /// retried requests.
-    ///
-    /// Errors: `NotLeader`.
-    pub(super) async fn open_session(
-        &self,
-        OpenSessionRequest { shard }: OpenSessionRequest,
-        caller: &Caller,
-    ) -> ServiceResult<OpenSessionReply> {
-        let (id, owner) = (ShardId(shard), caller.session_owner());
-        let session = if id == ShardId::DIRECTORY {
-            self.router().directory()?.open_session(owner).await
-        } else {
-            match self.router().existing_shard(id).await?.replica {
-                Some(shard) => shard.open_session(owner).await,
-                None => return Err(self.router().redirect(id).await),
-            }
-        };
-        Ok(OpenSessionReply { session: session?, shard })
     }
 }

@@ -1,5 +1,7 @@
-//! The operators' calls about nodes, their state and their backups.
+//! The operators' calls about nodes, their state, backups, key pairs and quotas.
 
+pub(super) mod api_keys;
 pub(super) mod backups;
 pub(super) mod nodes;
 pub(crate) mod overview;
+pub(super) mod quotas;

@@ -1,7 +1,7 @@
 //! The operators' calls about nodes and shards. They report status, transfer leadership and
 //! change the members of a shard.
 //!
-//! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`). An outbox
+//! An outbox
 //! backlog consists of the records that one shard has yet to deliver to another.
 
 use std::collections::BTreeSet;
@@ -20,9 +20,17 @@ use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{AcceptedTime, Leader, MemberChange, MemberError, RaftGroup, ShardError};
 use tokio::time::timeout;
 
-use crate::service::QueueService;
+use crate::service::Caller;
+use crate::service::access::permissions::ALL;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::at_leader_of;
+use crate::service::leader::forwarding::in_shard;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::parts::peer_calls::{NODE_STATUS, call_node};
+use crate::service::state::QueueService;
+use tercet_proto::queue::v1::{OpenSessionReply, OpenSessionRequest};
+use tercet_queue_directory::Permission;
 
 /// Where the replicas are, according to the nodes that respond.
 #[derive(Default)]
@@ -32,287 +40,291 @@ pub(crate) struct ClusterPlacement {
     pub(crate) queues: Placement,
 }
 
-impl QueueService {
-    /// Fails until all shards are open. A status with only some of them would make the cluster look
-    /// healthy, and a backup look complete.
-    pub(in crate::service) fn status(&self) -> ServiceResult<StatusReply> {
-        let node = self.node();
-        if node.replicas().is_none() {
-            return Err(ServiceError::not_applied("the node is still opening its shards"));
-        }
-        let kind = |shard| match shard {
-            ShardId::DIRECTORY => ShardKind::Directory,
-            _ => ShardKind::Queue,
+/// Fails until all shards are open. A status with only some of them would make the cluster look
+/// healthy, and a backup look complete.
+pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<StatusReply> {
+    let node = service.node();
+    if node.replicas().is_none() {
+        return Err(ServiceError::not_applied("the node is still opening its shards"));
+    }
+    let kind = |shard| match shard {
+        ShardId::DIRECTORY => ShardKind::Directory,
+        _ => ShardKind::Queue,
+    };
+    let identity = &node.tls_listeners().identity;
+    let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
+    Ok(StatusReply {
+        node_replacement: node.replacement_status(),
+        blocked: overview::blocked(node),
+        reached_limits: service.reached_limits().list(),
+        directory_full: is_full == Some(Ok(true)),
+        undecryptable_secrets: node.undecryptable_secrets(),
+        ..tercet_monitoring::node_status(node.replica(), identity, |node| node.to_string(), kind)
+    })
+}
+
+/// The status of every node of the cluster, or why there is none.
+pub(crate) async fn statuses(
+    service: &QueueService,
+    time_limit: Duration,
+) -> Vec<(Leader, Result<StatusReply, String>)> {
+    join_all(service.node().replica().nodes().into_iter().map(|(node, address)| async move {
+        let peer = Leader { node, address };
+        let status = status_of(service, &peer, time_limit).await.map_err(|error| {
+            tracing::debug!(node, %error, "a node does not report its status");
+            UNREACHABLE.to_owned()
+        });
+        (peer, status)
+    }))
+    .await
+}
+
+/// Asks every node for its replicas.
+pub(crate) async fn cluster_placement(
+    service: &QueueService,
+    time_limit: Duration,
+) -> ClusterPlacement {
+    let answers = statuses(service, time_limit).await.into_iter();
+    let (responding, statuses): (_, Vec<_>) =
+        answers.filter_map(|(peer, status)| Some((peer.node, status.ok()?))).unzip();
+    let (directory, queues) =
+        (Placement::of_directory(&statuses), Placement::from_statuses(&statuses));
+    ClusterPlacement { responding, directory, queues }
+}
+
+pub(in crate::service) async fn transfer_leader(
+    service: &QueueService,
+    call: TransferLeaderRequest,
+) -> ServiceResult<TransferLeaderReply> {
+    let to = Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
+    let (shard, replica) = (ShardId(call.shard), service.node().replica());
+    replica.transfer_leader(shard, to).await.map_err(ServiceError::not_applied)?;
+    let status = replica.status().into_iter().find(|status| status.shard == shard);
+    let leader = status.and_then(|status| status.leader);
+    Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
+}
+
+pub(in crate::service) async fn state_hash(
+    service: &QueueService,
+    call: StateHashRequest,
+) -> ServiceResult<StateHashReply> {
+    let mut shards = call.shards;
+    if shards.is_empty() {
+        let local_shards = service.node().replica().status().into_iter();
+        let local_shards = local_shards.filter(|status| !status.is_non_member);
+        shards = local_shards.map(|status| status.shard.0).collect();
+    }
+    let node = Arc::clone(service.node());
+    // Hashing reads every row, which would delay other calls on this thread.
+    let hashes = tercet_runtime::run_blocking(move || {
+        let hash = |shard: u32| {
+            let (index, hash) = node.replica().state_hash(ShardId(shard))?;
+            Ok(ShardHash { shard, index, hash })
         };
-        let identity = &node.tls_listeners().identity;
-        let is_full = node.directory().map(|shard| shard.with_machine(DirectoryMachine::is_full));
-        Ok(StatusReply {
-            node_replacement: node.replacement_status(),
-            blocked: overview::blocked(node),
-            directory_full: is_full == Some(Ok(true)),
-            undecryptable_secrets: node.undecryptable_secrets(),
-            ..tercet_monitoring::node_status(
-                node.replica(),
-                identity,
-                |node| node.to_string(),
-                kind,
-            )
-        })
-    }
+        shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
+    });
+    let hashes = hashes.await.map_err(ServiceError::unknown)?;
+    let hashes = hashes.map_err(|reason| ServiceRefusal::ShardNotFound.because(reason))?;
+    Ok(StateHashReply { hashes })
+}
 
-    /// The status of every node of the cluster, or why there is none.
-    pub(crate) async fn statuses(
-        &self,
-        time_limit: Duration,
-    ) -> Vec<(Leader, Result<StatusReply, String>)> {
-        join_all(self.node().replica().nodes().into_iter().map(|(node, address)| async move {
-            let peer = Leader { node, address };
-            let status = self.status_of(&peer, time_limit).await.map_err(|error| {
-                tracing::debug!(node, %error, "a node does not report its status");
-                UNREACHABLE.to_owned()
-            });
-            (peer, status)
-        }))
-        .await
-    }
+/// The outbox backlogs, from this node's replicas.
+pub(in crate::service) async fn outbox_status(
+    service: &QueueService,
+    _: OutboxStatusRequest,
+) -> ServiceResult<OutboxStatusReply> {
+    let shards = service.node().shards();
+    Ok(OutboxStatusReply { pairs: shards.iter().flat_map(outbox_backlogs).collect() })
+}
 
-    /// Asks every node for its replicas.
-    pub(crate) async fn cluster_placement(&self, time_limit: Duration) -> ClusterPlacement {
-        let answers = self.statuses(time_limit).await.into_iter();
-        let (responding, statuses): (_, Vec<_>) =
-            answers.filter_map(|(peer, status)| Some((peer.node, status.ok()?))).unzip();
-        let (directory, queues) =
-            (Placement::of_directory(&statuses), Placement::from_statuses(&statuses));
-        ClusterPlacement { responding, directory, queues }
-    }
+pub(in crate::service) async fn outbox_status_in(
+    leader: ShardLeader<'_>,
+    _: OutboxStatusRequest,
+) -> ServiceResult<OutboxStatusReply> {
+    let shard = leader.shard;
+    Ok(OutboxStatusReply { pairs: outbox_backlogs(shard) })
+}
 
-    pub(in crate::service) async fn transfer_leader(
-        &self,
-        call: TransferLeaderRequest,
-    ) -> ServiceResult<TransferLeaderReply> {
-        let to =
-            Some(call.to.as_str()).filter(|to| !to.is_empty()).map(parse_node_id).transpose()?;
-        let (shard, replica) = (ShardId(call.shard), self.node().replica());
-        replica.transfer_leader(shard, to).await.map_err(ServiceError::not_applied)?;
-        let status = replica.status().into_iter().find(|status| status.shard == shard);
-        let leader = status.and_then(|status| status.leader);
-        Ok(TransferLeaderReply { leader: leader.map_or_else(String::new, |id| id.to_string()) })
-    }
+/// The queues, from this node's replicas.
+pub(in crate::service) async fn queue_overview(
+    service: &QueueService,
+    _: QueuesRequest,
+) -> ServiceResult<QueuesReply> {
+    let mut queues: Vec<_> = service
+        .node()
+        .shards()
+        .iter()
+        .flat_map(|shard| overview::queues(service.node(), shard))
+        .collect();
+    queues.sort_by(|a, b| a.queue.cmp(&b.queue));
+    Ok(QueuesReply { queues })
+}
 
-    pub(in crate::service) async fn state_hash(
-        &self,
-        call: StateHashRequest,
-    ) -> ServiceResult<StateHashReply> {
-        let mut shards = call.shards;
-        if shards.is_empty() {
-            let local_shards = self.node().replica().status().into_iter();
-            let local_shards = local_shards.filter(|status| !status.is_non_member);
-            shards = local_shards.map(|status| status.shard.0).collect();
+pub(in crate::service) async fn queue_overview_in(
+    leader: ShardLeader<'_>,
+    _: QueuesRequest,
+) -> ServiceResult<QueuesReply> {
+    let ShardLeader { service, shard } = leader;
+    Ok(QueuesReply { queues: overview::queues(service.node(), shard) })
+}
+
+/// All queues and outbox backlogs, from the leader of each shard. If a leader does not respond
+/// in time, this node's replica is used.
+pub(crate) async fn overview(
+    service: &QueueService,
+    time_limit: Duration,
+) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
+    let reads = service.node().shard_ids().into_iter().map(|id| async move {
+        let queues = timeout(time_limit, at_leader_of(service, id, &QueuesRequest {})).await;
+        let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
+        let outbox_call = OutboxStatusRequest {};
+        let backlogs = timeout(time_limit, at_leader_of(service, id, &outbox_call)).await;
+        let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
+        let local = service.node().shard(id);
+        let queues =
+            queues.or_else(|| local.as_ref().map(|shard| overview::queues(service.node(), shard)));
+        let backlogs = backlogs.or_else(|| local.as_ref().map(outbox_backlogs));
+        (queues.unwrap_or_default(), backlogs.unwrap_or_default())
+    });
+    let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
+    (queues.concat(), backlogs.concat())
+}
+
+pub(in crate::service) async fn add_member(
+    service: &QueueService,
+    call: AddMemberRequest,
+) -> ServiceResult<AddMemberReply> {
+    let change = MemberChange::Add { node: parse_node_id(&call.node)?, address: call.grpc };
+    change_member_locally(service, call.shard, change).await?;
+    Ok(AddMemberReply {})
+}
+
+pub(in crate::service) async fn add_member_in(
+    leader: ShardLeader<'_>,
+    call: AddMemberRequest,
+) -> ServiceResult<AddMemberReply> {
+    let service = leader.service;
+    add_member(service, call).await
+}
+
+pub(in crate::service) async fn promote_member(
+    service: &QueueService,
+    call: PromoteMemberRequest,
+) -> ServiceResult<PromoteMemberReply> {
+    let change = MemberChange::Promote { node: parse_node_id(&call.node)? };
+    change_member_locally(service, call.shard, change).await?;
+    Ok(PromoteMemberReply {})
+}
+
+pub(in crate::service) async fn promote_member_in(
+    leader: ShardLeader<'_>,
+    call: PromoteMemberRequest,
+) -> ServiceResult<PromoteMemberReply> {
+    let service = leader.service;
+    promote_member(service, call).await
+}
+
+pub(in crate::service) async fn remove_member(
+    service: &QueueService,
+    call: RemoveMemberRequest,
+) -> ServiceResult<RemoveMemberReply> {
+    let change = MemberChange::removal(parse_node_id(&call.node)?, call.keep_as_learner);
+    change_member_locally(service, call.shard, change).await?;
+    Ok(RemoveMemberReply {})
+}
+
+pub(in crate::service) async fn remove_member_in(
+    leader: ShardLeader<'_>,
+    call: RemoveMemberRequest,
+) -> ServiceResult<RemoveMemberReply> {
+    let service = leader.service;
+    remove_member(service, call).await
+}
+
+/// Changes the members of a shard that this node leads. Errors: `NotLeader`.
+async fn change_member_locally(
+    service: &QueueService,
+    shard: u32,
+    change: MemberChange,
+) -> ServiceResult<()> {
+    let (shard, replica) = (ShardId(shard), service.node().replica());
+    let changed = replica.change_member(shard, change).await;
+    changed.map_err(|error| member_error(service, shard, &error))
+}
+
+/// Changes the members of a shard. A change of a queue shard is forwarded to its leader.
+/// Changes of the directory are not forwarded, so this node must be the leader.
+pub(crate) async fn change_member(
+    service: &QueueService,
+    shard: ShardId,
+    change: MemberChange,
+) -> ServiceResult<()> {
+    let id = shard.0;
+    if shard == ShardId::DIRECTORY {
+        return change_member_locally(service, id, change).await;
+    }
+    match change {
+        MemberChange::Add { node, address } => {
+            let call = AddMemberRequest { shard: id, node: node.to_string(), grpc: address };
+            in_shard(service, shard, &call).await.map(drop)
         }
-        let node = Arc::clone(self.node());
-        // Hashing reads every row, which would delay other calls on this thread.
-        let hashes = tercet_runtime::run_blocking(move || {
-            let hash = |shard: u32| {
-                let (index, hash) = node.replica().state_hash(ShardId(shard))?;
-                Ok(ShardHash { shard, index, hash })
-            };
-            shards.into_iter().map(hash).collect::<Result<Vec<_>, ShardError>>()
-        });
-        let hashes = hashes.await.map_err(ServiceError::unknown)?;
-        let hashes = hashes.map_err(|reason| ServiceRefusal::ShardNotFound.because(reason))?;
-        Ok(StateHashReply { hashes })
-    }
-
-    /// The outbox backlogs, from this node's replicas.
-    pub(in crate::service) async fn outbox_status(
-        &self,
-        _: OutboxStatusRequest,
-    ) -> ServiceResult<OutboxStatusReply> {
-        let shards = self.node().shards();
-        Ok(OutboxStatusReply { pairs: shards.iter().flat_map(outbox_backlogs).collect() })
-    }
-
-    pub(in crate::service) async fn outbox_status_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        _: OutboxStatusRequest,
-    ) -> ServiceResult<OutboxStatusReply> {
-        Ok(OutboxStatusReply { pairs: outbox_backlogs(shard) })
-    }
-
-    /// The queues, from this node's replicas.
-    pub(in crate::service) async fn queue_overview(
-        &self,
-        _: QueuesRequest,
-    ) -> ServiceResult<QueuesReply> {
-        let mut queues: Vec<_> = self
-            .node()
-            .shards()
-            .iter()
-            .flat_map(|shard| overview::queues(self.node(), shard))
-            .collect();
-        queues.sort_by(|a, b| a.queue.cmp(&b.queue));
-        Ok(QueuesReply { queues })
-    }
-
-    pub(in crate::service) async fn queue_overview_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        _: QueuesRequest,
-    ) -> ServiceResult<QueuesReply> {
-        Ok(QueuesReply { queues: overview::queues(self.node(), shard) })
-    }
-
-    /// All queues and outbox backlogs, from the leader of each shard. If a leader does not respond
-    /// in time, this node's replica is used.
-    pub(crate) async fn overview(
-        &self,
-        time_limit: Duration,
-    ) -> (Vec<QueueOverview>, Vec<OutboxBacklog>) {
-        let reads = self.node().shard_ids().into_iter().map(|id| async move {
-            let queues = timeout(time_limit, self.at_leader_of(id, &QueuesRequest {})).await;
-            let queues = queues.ok().and_then(Result::ok).map(|reply| reply.queues);
-            let outbox_call = OutboxStatusRequest {};
-            let backlogs = timeout(time_limit, self.at_leader_of(id, &outbox_call)).await;
-            let backlogs = backlogs.ok().and_then(Result::ok).map(|reply| reply.pairs);
-            let local = self.node().shard(id);
-            let queues =
-                queues.or_else(|| local.as_ref().map(|shard| overview::queues(self.node(), shard)));
-            let backlogs = backlogs.or_else(|| local.as_ref().map(outbox_backlogs));
-            (queues.unwrap_or_default(), backlogs.unwrap_or_default())
-        });
-        let (queues, backlogs): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().unzip();
-        (queues.concat(), backlogs.concat())
-    }
-
-    pub(in crate::service) async fn add_member(
-        &self,
-        call: AddMemberRequest,
-    ) -> ServiceResult<AddMemberReply> {
-        let change = MemberChange::Add { node: parse_node_id(&call.node)?, address: call.grpc };
-        self.change_member_locally(call.shard, change).await?;
-        Ok(AddMemberReply {})
-    }
-
-    pub(in crate::service) async fn add_member_in(
-        &self,
-        _: &RaftGroup<QueueMachine>,
-        call: AddMemberRequest,
-    ) -> ServiceResult<AddMemberReply> {
-        self.add_member(call).await
-    }
-
-    pub(in crate::service) async fn promote_member(
-        &self,
-        call: PromoteMemberRequest,
-    ) -> ServiceResult<PromoteMemberReply> {
-        let change = MemberChange::Promote { node: parse_node_id(&call.node)? };
-        self.change_member_locally(call.shard, change).await?;
-        Ok(PromoteMemberReply {})
-    }
-
-    pub(in crate::service) async fn promote_member_in(
-        &self,
-        _: &RaftGroup<QueueMachine>,
-        call: PromoteMemberRequest,
-    ) -> ServiceResult<PromoteMemberReply> {
-        self.promote_member(call).await
-    }
-
-    pub(in crate::service) async fn remove_member(
-        &self,
-        call: RemoveMemberRequest,
-    ) -> ServiceResult<RemoveMemberReply> {
-        let change = MemberChange::removal(parse_node_id(&call.node)?, call.keep_as_learner);
-        self.change_member_locally(call.shard, change).await?;
-        Ok(RemoveMemberReply {})
-    }
-
-    pub(in crate::service) async fn remove_member_in(
-        &self,
-        _: &RaftGroup<QueueMachine>,
-        call: RemoveMemberRequest,
-    ) -> ServiceResult<RemoveMemberReply> {
-        self.remove_member(call).await
-    }
-
-    /// Changes the members of a shard that this node leads. Errors: `NotLeader`.
-    async fn change_member_locally(&self, shard: u32, change: MemberChange) -> ServiceResult<()> {
-        let (shard, replica) = (ShardId(shard), self.node().replica());
-        let changed = replica.change_member(shard, change).await;
-        changed.map_err(|error| self.member_error(shard, &error))
-    }
-
-    /// Changes the members of a shard. A change of a queue shard is forwarded to its leader.
-    /// Changes of the directory are not forwarded, so this node must be the leader.
-    pub(crate) async fn change_member(
-        &self,
-        shard: ShardId,
-        change: MemberChange,
-    ) -> ServiceResult<()> {
-        let id = shard.0;
-        if shard == ShardId::DIRECTORY {
-            return self.change_member_locally(id, change).await;
+        MemberChange::Promote { node } => {
+            let call = PromoteMemberRequest { shard: id, node: node.to_string() };
+            in_shard(service, shard, &call).await.map(drop)
         }
-        match change {
-            MemberChange::Add { node, address } => {
-                let call = AddMemberRequest { shard: id, node: node.to_string(), grpc: address };
-                self.in_shard(shard, &call).await.map(drop)
-            }
-            MemberChange::Promote { node } => {
-                let call = PromoteMemberRequest { shard: id, node: node.to_string() };
-                self.in_shard(shard, &call).await.map(drop)
-            }
-            MemberChange::Remove { node } | MemberChange::Demote { node } => {
-                let keep_as_learner = matches!(change, MemberChange::Demote { .. });
-                let call =
-                    RemoveMemberRequest { shard: id, node: node.to_string(), keep_as_learner };
-                self.in_shard(shard, &call).await.map(drop)
-            }
+        MemberChange::Remove { node } | MemberChange::Demote { node } => {
+            let keep_as_learner = matches!(change, MemberChange::Demote { .. });
+            let call = RemoveMemberRequest { shard: id, node: node.to_string(), keep_as_learner };
+            in_shard(service, shard, &call).await.map(drop)
         }
     }
+}
 
-    pub(in crate::service) async fn add_shard(
-        &self,
-        call: AddShardRequest,
-    ) -> ServiceResult<AddShardReply> {
-        let members = call.nodes.iter().map(|node| parse_node_id(node));
-        let (shard, members) = (ShardId(call.shard), members.collect::<Result<Vec<_>, _>>()?);
-        if shard.0 > MAX_QUEUE_SHARDS {
-            let text = format!("a cluster has at most {MAX_QUEUE_SHARDS} shards");
-            return Err(ServiceRefusal::MembershipChangeRefused.because(text));
+pub(in crate::service) async fn add_shard(
+    service: &QueueService,
+    call: AddShardRequest,
+) -> ServiceResult<AddShardReply> {
+    let members = call.nodes.iter().map(|node| parse_node_id(node));
+    let (shard, members) = (ShardId(call.shard), members.collect::<Result<Vec<_>, _>>()?);
+    if shard.0 > MAX_QUEUE_SHARDS {
+        let text = format!("a cluster has at most {MAX_QUEUE_SHARDS} shards");
+        return Err(ServiceRefusal::MembershipChangeRefused.because(text));
+    }
+    let added = service.node().replica().add_shards(shard, &members).await;
+    added.map_err(|error| member_error(service, shard, &error))?;
+    Ok(AddShardReply {})
+}
+
+pub(in crate::service) async fn drain(
+    service: &QueueService,
+    call: DrainRequest,
+) -> ServiceResult<DrainReply> {
+    service.node().replica().drain(call.drained).await.map_err(ServiceError::not_applied)?;
+    Ok(DrainReply {})
+}
+
+pub(in crate::service) async fn accept_time(
+    service: &QueueService,
+) -> ServiceResult<AcceptTimeReply> {
+    let accepted = service.node().replica().accept_time().await;
+    let AcceptedTime { former_ms, time_ms } = accepted.map_err(ServiceError::not_applied)?;
+    Ok(AcceptTimeReply { former_ms, time_ms })
+}
+
+fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> ServiceError {
+    let hint = Hint::default();
+    match error {
+        MemberError::NotLeader => {
+            ServiceError::NotLeader { leader: service.node().replica().leader_address(shard) }
         }
-        let added = self.node().replica().add_shards(shard, &members).await;
-        added.map_err(|error| self.member_error(shard, &error))?;
-        Ok(AddShardReply {})
-    }
-
-    pub(in crate::service) async fn drain(&self, call: DrainRequest) -> ServiceResult<DrainReply> {
-        self.node().replica().drain(call.drained).await.map_err(ServiceError::not_applied)?;
-        Ok(DrainReply {})
-    }
-
-    pub(in crate::service) async fn accept_time(&self) -> ServiceResult<AcceptTimeReply> {
-        let accepted = self.node().replica().accept_time().await;
-        let AcceptedTime { former_ms, time_ms } = accepted.map_err(ServiceError::not_applied)?;
-        Ok(AcceptTimeReply { former_ms, time_ms })
-    }
-
-    fn member_error(&self, shard: ShardId, error: &MemberError) -> ServiceError {
-        let hint = Hint::default();
-        match error {
-            MemberError::NotLeader => {
-                ServiceError::NotLeader { leader: self.node().replica().leader_address(shard) }
-            }
-            MemberError::InProgress
-            | MemberError::Behind { .. }
-            | MemberError::NoMajority { .. }
-            | MemberError::StaleReplica { .. } => {
-                ServiceError::NotApplied { text: error.to_string(), hint }
-            }
-            MemberError::Unknown(_) => ServiceError::unknown(error),
-            _ => ServiceRefusal::MembershipChangeRefused.because(error),
+        MemberError::InProgress
+        | MemberError::Behind { .. }
+        | MemberError::NoMajority { .. }
+        | MemberError::StaleReplica { .. } => {
+            ServiceError::NotApplied { text: error.to_string(), hint }
         }
+        MemberError::Unknown(_) => ServiceError::unknown(error),
+        _ => ServiceRefusal::MembershipChangeRefused.because(error),
     }
 }
 
@@ -335,4 +347,47 @@ fn outbox_backlogs(shard: &RaftGroup<QueueMachine>) -> Vec<OutboxBacklog> {
         refused: backlog.refused.unwrap_or_default(),
     });
     backlogs.collect()
+}
+
+/// Any key pair may read the status, but the blocked messages name queues and topics.
+pub(in crate::service) fn status_for(
+    service: &QueueService,
+    caller: &Caller,
+) -> ServiceResult<StatusReply> {
+    let mut reply = status(service)?;
+    if !caller.may(Permission::Read, ALL) {
+        reply.blocked.clear();
+        reply.reached_limits.iter_mut().for_each(|limit| limit.names.clear());
+    }
+    Ok(reply)
+}
+
+/// Opens a session for the caller in a shard. The shard uses the session to recognise
+/// retried requests.
+///
+/// Errors: `NotLeader`.
+pub(in crate::service) async fn open_session(
+    service: &QueueService,
+    OpenSessionRequest { shard }: OpenSessionRequest,
+    caller: &Caller,
+) -> ServiceResult<OpenSessionReply> {
+    let (id, owner) = (ShardId(shard), caller.session_owner());
+    let session = if id == ShardId::DIRECTORY {
+        service.router().directory()?.open_session(owner).await
+    } else {
+        match service.router().existing_shard(id).await?.replica {
+            Some(shard) => shard.open_session(owner).await,
+            None => return Err(service.router().redirect(id).await),
+        }
+    };
+    Ok(OpenSessionReply { session: session?, shard })
+}
+
+/// Fetches the status of another node. Fails if that node does not respond in time.
+pub(crate) async fn status_of(
+    service: &QueueService,
+    node: &Leader,
+    time_limit: Duration,
+) -> ServiceResult<StatusReply> {
+    call_node(service.node().replica(), node, NODE_STATUS, &(), time_limit).await
 }

@@ -171,7 +171,10 @@ mod tests {
         let cursors = [
             SearchCursor::Position(7),
             SearchCursor::Delivery(DeliveryNumber(8)),
-            SearchCursor::Delayed { due: TimestampMs(9), id: MessageId(10) },
+            SearchCursor::Delayed(tercet_queue_core::DelayKey {
+                due: TimestampMs(9),
+                ..Default::default()
+            }),
             SearchCursor::Half(MessageId(11)),
         ];
         for cursor in cursors {

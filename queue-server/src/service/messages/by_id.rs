@@ -15,118 +15,115 @@ use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
 use tokio::time::timeout;
 
+use crate::service::Caller;
 use crate::service::access::permissions::{denial, is_in_scope};
 use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
 };
-use crate::service::{Caller, QueueService};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::queues::admin::address_of;
+use crate::service::queues::inspection::wait_texts;
+use crate::service::state::QueueService;
 
 /// How long the leader works on a call.
 pub(in crate::service) const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A message changes its place at most twice: when it is committed or due, and with a migration.
 const MAX_LOOKUPS: usize = 3;
 
-impl QueueService {
-    pub(in crate::service) async fn change_messages(
-        &self,
-        mut call: ChangeMessagesRequest,
-        caller: &Caller,
-    ) -> ServiceResult<ChangeMessagesReply> {
-        if !(1..=MAX_BATCH).contains(&call.ids.len()) {
-            return Err(Refusal::CountOutOfRange.into());
-        }
-        for id in &call.ids {
-            parse_message_id(id).map_err(|text| ServiceRefusal::ValueMissing.because(text))?;
-        }
-        let is_move = call.change() == MessageChange::Move;
-        ensure_honoured(
-            is_move != call.target.is_empty(),
-            "a move needs a target, and only a move",
-        )?;
-        ensure_honoured(
-            !is_fifo(&call.target) || is_fifo(&call.queue),
-            "only the messages of a FIFO queue can move to a FIFO queue",
-        )?;
-        if call.target == call.queue {
-            return Err(Refusal::RedriveToItself.into());
-        }
-        caller.set_scope(&mut call.scope, Permission::Send)?;
-        self.at_leader(call).await
+pub(in crate::service) async fn change_messages(
+    service: &QueueService,
+    mut call: ChangeMessagesRequest,
+    caller: &Caller,
+) -> ServiceResult<ChangeMessagesReply> {
+    if !(1..=MAX_BATCH).contains(&call.ids.len()) {
+        return Err(Refusal::CountOutOfRange.into());
     }
-
-    pub(in crate::service) async fn change_messages_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ChangeMessagesRequest,
-    ) -> ServiceResult<ChangeMessagesReply> {
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let action = match (call.change(), self.address_of(&call.target).await?) {
-            (MessageChange::Delete, _) => MessageAction::Delete,
-            (MessageChange::Retry, _) => MessageAction::Retry,
-            (MessageChange::Move, Some(to)) if to.shard.is_some() => MessageAction::Move(to),
-            (MessageChange::Move, _) => return Err(Refusal::RedriveTargetMissing.into()),
-            (MessageChange::Unspecified, _) => return Err(ServiceRefusal::ValueMissing.into()),
-        };
-        let mut results = Vec::new();
-        let change_all = async {
-            for id in call.ids.iter().cloned() {
-                let changed = self.change_one(shard, queue, &id, &action, call.scope.as_ref());
-                results.push(match changed.await {
-                    Ok(moved_to) => MessageResult { id, moved_to, ..MessageResult::default() },
-                    Err(ServiceError::Refused { number, text }) => {
-                        MessageResult { id, refusal: number.into(), text, moved_to: String::new() }
-                    }
-                    Err(error) if results.is_empty() => return Err(error),
-                    Err(error) => return Err(error.after_change()),
-                });
-            }
-            Ok(())
-        };
-        let late =
-            |_| ServiceError::unknown("not all messages were changed in time; repeat the call");
-        timeout(CHANGE_TIMEOUT, change_all).await.map_err(late)??;
-        Ok(ChangeMessagesReply { results })
+    for id in &call.ids {
+        parse_message_id(id).map_err(|text| ServiceRefusal::ValueMissing.because(text))?;
     }
+    let is_move = call.change() == MessageChange::Move;
+    ensure_honoured(is_move != call.target.is_empty(), "a move needs a target, and only a move")?;
+    ensure_honoured(
+        !is_fifo(&call.target) || is_fifo(&call.queue),
+        "only the messages of a FIFO queue can move to a FIFO queue",
+    )?;
+    if call.target == call.queue {
+        return Err(Refusal::RedriveToItself.into());
+    }
+    caller.set_scope(&mut call.scope, Permission::Send)?;
+    at_leader(service, call).await
+}
 
-    /// Returns the queue to which the message has moved, or an empty name.
-    async fn change_one(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        queue: QueueId,
-        text: &str,
-        action: &MessageAction,
-        scope: Option<&NameScope>,
-    ) -> ServiceResult<String> {
-        let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
-        let texts = self.wait_texts(shard, queue);
-        // The message of another cluster, or from before a restore, may have had the same number.
-        let is_meant = |found: &PreparedChange| {
-            parse_uuid(text).is_none()
-                || texts.message_id(id, found.sent).eq_ignore_ascii_case(text)
-        };
-        for _ in 0..MAX_LOOKUPS {
-            let found = shard.read(|view| {
-                view.machine.prepare_change(view.rows, (shard.id(), queue), id, action)
+pub(in crate::service) async fn change_messages_in(
+    leader: ShardLeader<'_>,
+    call: ChangeMessagesRequest,
+) -> ServiceResult<ChangeMessagesReply> {
+    let service = leader.service;
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let action = match (call.change(), address_of(service, &call.target).await?) {
+        (MessageChange::Delete, _) => MessageAction::Delete,
+        (MessageChange::Retry, _) => MessageAction::Retry,
+        (MessageChange::Move, Some(to)) if to.shard.is_some() => MessageAction::Move(to),
+        (MessageChange::Move, _) => return Err(Refusal::RedriveTargetMissing.into()),
+        (MessageChange::Unspecified, _) => return Err(ServiceRefusal::ValueMissing.into()),
+    };
+    let mut results = Vec::new();
+    let change_all = async {
+        for id in call.ids.iter().cloned() {
+            let changed = change_one(leader, queue, &id, &action, call.scope.as_ref());
+            results.push(match changed.await {
+                Ok(moved_to) => MessageResult { id, moved_to, ..MessageResult::default() },
+                Err(ServiceError::Refused { number, text }) => {
+                    MessageResult { id, refusal: number.into(), text, moved_to: String::new() }
+                }
+                Err(error) if results.is_empty() => return Err(error),
+                Err(error) => return Err(error.after_change()),
             });
-            let Some(found) = flatten(found.await)?.filter(is_meant) else { break };
-            let target = found.target.unwrap_or_default();
-            if !target.is_empty() && !is_in_scope(scope, &target) {
-                return Err(denial(Permission::Send, &target));
-            }
-            let command = Command::ChangeMessage { queue, change: found.change };
-            match self.propose(shard, RequestId::NONE, &command).await.map(|it| it.reply) {
-                Ok(Reply::InTransit) => wait_for_transfer(shard, queue, id).await?,
-                Ok(_) => {}
-                Err(error) if error == Refusal::MessageMissing.into() => continue,
-                Err(error) => return Err(error),
-            }
-            return Ok(target);
         }
-        let is_settled = shard.with_machine(|machine| {
-            machine.attributes(queue).is_some() && machine.incoming_migration(queue).is_none()
-        })?;
-        Err(if is_settled { Refusal::MessageMissing } else { Refusal::QueueMigrating }.into())
+        Ok(())
+    };
+    let late = |_| ServiceError::unknown("not all messages were changed in time; repeat the call");
+    timeout(CHANGE_TIMEOUT, change_all).await.map_err(late)??;
+    Ok(ChangeMessagesReply { results })
+}
+
+/// Returns the queue to which the message has moved, or an empty name.
+async fn change_one(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    text: &str,
+    action: &MessageAction,
+    scope: Option<&NameScope>,
+) -> ServiceResult<String> {
+    let shard = leader.shard;
+    let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
+    let texts = wait_texts(leader, queue);
+    // The message of another cluster, or from before a restore, may have had the same number.
+    let is_meant = |found: &PreparedChange| {
+        parse_uuid(text).is_none() || texts.message_id(id, found.sent).eq_ignore_ascii_case(text)
+    };
+    for _ in 0..MAX_LOOKUPS {
+        let found = shard
+            .read(|view| view.machine.prepare_change(view.rows, (shard.id(), queue), id, action));
+        let Some(found) = flatten(found.await)?.filter(is_meant) else { break };
+        let target = found.target.unwrap_or_default();
+        if !target.is_empty() && !is_in_scope(scope, &target) {
+            return Err(denial(Permission::Send, &target));
+        }
+        let command = Command::ChangeMessage { queue, change: found.change };
+        match leader.propose(RequestId::NONE, &command).await.map(|it| it.reply) {
+            Ok(Reply::InTransit) => wait_for_transfer(shard, queue, id).await?,
+            Ok(_) => {}
+            Err(error) if error == Refusal::MessageMissing.into() => continue,
+            Err(error) => return Err(error),
+        }
+        return Ok(target);
     }
+    let is_settled = shard.with_machine(|machine| {
+        machine.attributes(queue).is_some() && machine.incoming_migration(queue).is_none()
+    })?;
+    Err(if is_settled { Refusal::MessageMissing } else { Refusal::QueueMigrating }.into())
 }
 
 /// Waits until another shard has answered for a message. Refuses: `TargetFull`.

@@ -13,91 +13,89 @@ use tercet_queue_core::{
 use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
-use crate::service::QueueService;
 use crate::service::convert::stored_message;
 use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::receive::poll_until_closing;
 use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
+use crate::service::state::QueueService;
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl QueueService {
-    pub(in crate::service) async fn confirm_half_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ConfirmHalfRequest,
-    ) -> ServiceResult<ConfirmHalfReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let ids = call.ids.iter().copied().map(MessageId).collect();
-        let command = Command::Confirm { queue, ids, is_commit: call.commit };
-        let results = match self.propose(shard, request, &command).await?.reply {
-            Reply::Settled { results } => results,
-            other => return Err(other.into()),
-        };
-        let result = |(id, refusal): (&u64, Option<Refusal>)| HalfResult {
-            id: *id,
-            refusal: refusal.map_or(0, |refusal| refusal.number().into()),
-            text: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
-        };
-        Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
-    }
+pub(in crate::service) async fn confirm_half_in(
+    leader: ShardLeader<'_>,
+    call: ConfirmHalfRequest,
+) -> ServiceResult<ConfirmHalfReply> {
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let ids = call.ids.iter().copied().map(MessageId).collect();
+    let command = Command::Confirm { queue, ids, is_commit: call.commit };
+    let results = match leader.propose(request, &command).await?.reply {
+        Reply::Settled { results } => results,
+        other => return Err(other.into()),
+    };
+    let result = |(id, refusal): (&u64, Option<Refusal>)| HalfResult {
+        id: *id,
+        refusal: refusal.map_or(0, |refusal| refusal.number().into()),
+        text: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
+    };
+    Ok(ConfirmHalfReply { results: call.ids.iter().zip(results).map(result).collect() })
+}
 
-    /// Takes the transaction checks that are due. If none is due, waits up to `wait_ms` for one.
-    ///
-    /// Refuses: `WaitTooLong`.
-    pub(in crate::service) async fn take_transaction_checks(
-        &self,
-        call: TakeTransactionChecksRequest,
-    ) -> ServiceResult<TakeTransactionChecksReply> {
-        self.poll_until_closing(call.request, Box::pin(self.at_leader(call))).await
-    }
+/// Takes the transaction checks that are due. If none is due, waits up to `wait_ms` for one.
+///
+/// Refuses: `WaitTooLong`.
+pub(in crate::service) async fn take_transaction_checks(
+    service: &QueueService,
+    call: TakeTransactionChecksRequest,
+) -> ServiceResult<TakeTransactionChecksReply> {
+    poll_until_closing(service, call.request, Box::pin(at_leader(service, call))).await
+}
 
-    pub(in crate::service) async fn take_transaction_checks_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: TakeTransactionChecksRequest,
-    ) -> ServiceResult<TakeTransactionChecksReply> {
-        if call.wait_ms > MAX_WAIT_MS {
-            return Err(ServiceRefusal::WaitTooLong.into());
+pub(in crate::service) async fn take_transaction_checks_in(
+    leader: ShardLeader<'_>,
+    call: TakeTransactionChecksRequest,
+) -> ServiceResult<TakeTransactionChecksReply> {
+    let ShardLeader { service, shard } = leader;
+    if call.wait_ms > MAX_WAIT_MS {
+        return Err(ServiceRefusal::WaitTooLong.into());
+    }
+    let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let status = shard.with_machine(|machine| machine.status(queue))?;
+    // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
+    // are taken as fit into the reply.
+    let messages_per_reply =
+        status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
+    let command =
+        Command::TakeTransactionChecks { queue, count: call.max_messages.min(messages_per_reply) };
+    loop {
+        // An earlier attempt with the same request id may be applied while this one waits, so
+        // the cached reply is looked up at every poll.
+        if request != RequestId::NONE
+            && let Some(Reply::TransactionChecks { checks }) = shard.cached_reply(request)
+        {
+            return read_half_messages(shard, queue, &checks);
         }
-        let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let status = shard.with_machine(|machine| machine.status(queue))?;
-        // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
-        // are taken as fit into the reply.
-        let messages_per_reply =
-            status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
-        let command = Command::TakeTransactionChecks {
-            queue,
-            count: call.max_messages.min(messages_per_reply),
-        };
-        loop {
-            // An earlier attempt with the same request id may be applied while this one waits, so
-            // the cached reply is looked up at every poll.
-            if request != RequestId::NONE
-                && let Some(Reply::TransactionChecks { checks }) = shard.cached_reply(request)
-            {
-                return read_half_messages(shard, queue, &checks);
-            }
-            if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
-                match self.propose(shard, request, &command).await?.reply {
-                    Reply::TransactionChecks { checks } => {
-                        return read_half_messages(shard, queue, &checks);
-                    }
-                    // A call without a request id keeps waiting. A call with one ends here, because
-                    // any reply uses up the id.
-                    Reply::Empty if request == RequestId::NONE => {}
-                    Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
-                    other => return Err(other.into()),
+        if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
+            match leader.propose(request, &command).await?.reply {
+                Reply::TransactionChecks { checks } => {
+                    return read_half_messages(shard, queue, &checks);
                 }
+                // A call without a request id keeps waiting. A call with one ends here, because
+                // any reply uses up the id.
+                Reply::Empty if request == RequestId::NONE => {}
+                Reply::Empty => return Ok(TakeTransactionChecksReply::default()),
+                other => return Err(other.into()),
             }
-            if Instant::now() >= until || self.node().shutdown().is_closing() {
-                return Ok(TakeTransactionChecksReply::default());
-            }
-            sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
-            if !shard.is_leader() {
-                return Err(shard.leader().into());
-            }
+        }
+        if Instant::now() >= until || service.node().shutdown().is_closing() {
+            return Ok(TakeTransactionChecksReply::default());
+        }
+        sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+        if !shard.is_leader() {
+            return Err(shard.leader().into());
         }
     }
 }

@@ -4,8 +4,6 @@
 //! - An explain reports the state and the events of one message.
 //! - A rewind makes acknowledged messages visible again.
 //! - A redrive moves messages out of a dead-letter queue.
-//!
-//! A method with the suffix `_in` runs on the leader of one shard (see `forwarding.rs`).
 
 use bytes::Bytes;
 use tercet_machine::{Layout as _, RequestId, RowSource, StoreFailure, TimestampMs};
@@ -16,13 +14,19 @@ use tercet_queue_core::{
     Command, MessageId, QueueMachine, Refusal, Reply, RewindRound, SearchCandidates, TopicCommand,
 };
 use tercet_queue_directory::Permission;
-use tercet_replica::{RaftGroup, View};
+use tercet_replica::View;
 use tokio::time::{Instant, timeout_at};
 
-use crate::service::calls::forwarding::REWIND_TIMEOUT;
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
-use crate::service::{Caller, QueueService, RequiredPermission, convert};
+use crate::service::leader::forwarding::REWIND_TIMEOUT;
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::queues::admin::address_of;
+use crate::service::queues::inspection::wait_texts;
+use crate::service::queues::lists::dead_letter_sources;
+use crate::service::state::QueueService;
+use crate::service::{Caller, RequiredPermission, convert};
 
 const DEFAULT_MESSAGES_PER_PAGE: u32 = 20;
 const MAX_MESSAGES_PER_PAGE: u32 = 128;
@@ -54,250 +58,243 @@ fn check_filter(filter: Option<&tercet_proto::queue::v1::MessageFilter>) -> Serv
     ensure_honoured(filter.body_contains.len() <= MAX_SEARCH_TEXT_BYTES, &reason)
 }
 
-impl QueueService {
-    pub(in crate::service) async fn search(
-        &self,
-        call: SearchRequest,
-    ) -> ServiceResult<SearchReply> {
-        check_filter(call.filter.as_ref())?;
-        self.at_leader(call).await
-    }
+pub(in crate::service) async fn search(
+    service: &QueueService,
+    call: SearchRequest,
+) -> ServiceResult<SearchReply> {
+    check_filter(call.filter.as_ref())?;
+    at_leader(service, call).await
+}
 
-    /// A peek is a search without a filter.
-    pub(in crate::service) async fn peek(&self, call: PeekRequest) -> ServiceResult<PeekReply> {
-        let PeekRequest { queue, state, after, limit } = call;
-        let unfiltered = SearchRequest { queue, state, filter: None, after, limit };
-        let SearchReply { messages, next } = self.search(unfiltered).await?;
-        Ok(PeekReply { messages, next })
-    }
+/// A peek is a search without a filter.
+pub(in crate::service) async fn peek(
+    service: &QueueService,
+    call: PeekRequest,
+) -> ServiceResult<PeekReply> {
+    let PeekRequest { queue, state, after, limit } = call;
+    let unfiltered = SearchRequest { queue, state, filter: None, after, limit };
+    let SearchReply { messages, next } = search(service, unfiltered).await?;
+    Ok(PeekReply { messages, next })
+}
 
-    pub(in crate::service) async fn search_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: SearchRequest,
-    ) -> ServiceResult<SearchReply> {
-        let state = call.state();
-        let peek_state = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
-        let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
-        let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
-        let filter = convert::filter(&call.filter.unwrap_or_default());
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let scan_step = |view: &View<'_, QueueMachine>, earlier: &SearchCandidates| {
-            let (selection, mut found) = ((peek_state, &filter), earlier.clone());
-            let has_more =
-                view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut found);
-            has_more.map(|has_more| (found, has_more))
-        };
-        // The scan runs in steps, so that it does not delay writes. Log entries can be applied
-        // between two steps, and while the bodies are read.
-        let first_step = shard.read(|view| scan_step(view, &SearchCandidates::default()));
-        let (mut candidates, mut has_more) = flatten(first_step.await)?;
-        while has_more {
-            tokio::task::yield_now().await;
-            (candidates, has_more) =
-                flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
+pub(in crate::service) async fn search_in(
+    leader: ShardLeader<'_>,
+    call: SearchRequest,
+) -> ServiceResult<SearchReply> {
+    let shard = leader.shard;
+    let state = call.state();
+    let peek_state = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
+    let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
+    let after = convert::read_cursor(&call.after).map_err(|_| ServiceRefusal::BadPage)?;
+    let filter = convert::filter(&call.filter.unwrap_or_default());
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let scan_step = |view: &View<'_, QueueMachine>, earlier: &SearchCandidates| {
+        let (selection, mut found) = ((peek_state, &filter), earlier.clone());
+        let has_more =
+            view.machine.add_candidates(view.rows, queue, selection, after, limit, &mut found);
+        has_more.map(|has_more| (found, has_more))
+    };
+    // The scan runs in steps, so that it does not delay writes. Log entries can be applied
+    // between two steps, and while the bodies are read.
+    let first_step = shard.read(|view| scan_step(view, &SearchCandidates::default()));
+    let (mut candidates, mut has_more) = flatten(first_step.await)?;
+    while has_more {
+        tokio::task::yield_now().await;
+        (candidates, has_more) = flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
+    }
+    let page = shard.read_bodies(|rows| candidates.search(rows, &filter, limit))?;
+    let waits = |view: &View<'_, QueueMachine>| {
+        view.machine.waits(view.rows, queue, peek_state, &page.messages)
+    };
+    let (waits, texts) = (flatten(shard.read_stale(waits))?, wait_texts(leader, queue));
+    let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
+        let mut messages = Vec::with_capacity(page.messages.len());
+        for (peeked, wait) in page.messages.into_iter().zip(waits) {
+            if let Some(body) = rows.body(peeked.message.id.body())? {
+                messages.push(convert::peeked_message(
+                    peeked,
+                    (&call.queue, state),
+                    (texts, wait),
+                    body,
+                ));
+            }
         }
-        let page = shard.read_bodies(|rows| candidates.search(rows, &filter, limit))?;
-        let waits = |view: &View<'_, QueueMachine>| {
-            view.machine.waits(view.rows, queue, peek_state, &page.messages)
-        };
-        let (waits, texts) = (flatten(shard.read_stale(waits))?, self.wait_texts(shard, queue));
-        let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
-            let mut messages = Vec::with_capacity(page.messages.len());
-            for (peeked, wait) in page.messages.into_iter().zip(waits) {
-                if let Some(body) = rows.body(peeked.message.id.body())? {
-                    messages.push(convert::peeked_message(
-                        peeked,
-                        (&call.queue, state),
-                        (texts, wait),
-                        body,
-                    ));
-                }
-            }
-            let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
-            Ok(SearchReply { messages, next })
-        };
-        Ok(shard.read_bodies(read_bodies)?)
-    }
+        let next = page.next.map_or_else(Bytes::new, |cursor| cursor.to_bytes());
+        Ok(SearchReply { messages, next })
+    };
+    Ok(shard.read_bodies(read_bodies)?)
+}
 
-    pub(in crate::service) async fn explain_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ExplainRequest,
-    ) -> ServiceResult<ExplainReply> {
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let (id, location) = (MessageId(call.id), (shard.id(), queue));
-        let cluster_id = self.node().cluster_id().unwrap_or_default();
-        let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
-            let explained = view.machine.find_message(view.rows, id)?;
-            let trace = view.machine.message_trace(view.rows, id)?;
-            let complete = trace.is_complete;
-            // The permission covers only this queue, so messages of other queues are hidden.
-            if !explained.involves(view.machine, location, id, &trace.events) {
-                return Ok(ExplainReply { complete, ..ExplainReply::default() });
-            }
-            let mut message = None;
-            if let Some(found) = explained.found
-                && let Some(body) = view.rows.body(id.body())?
-            {
-                let (views, status) =
-                    (std::slice::from_ref(&found.message), view.machine.status(found.queue));
-                let wait =
-                    view.machine.waits(view.rows, found.queue, found.state, views)?.pop().flatten();
-                let has_consumers =
-                    self.node().consumers.count(view.machine, (shard.id(), found.queue)) > 0;
-                let name = status.map(|status| status.name).unwrap_or_default();
-                let place = (name.as_str(), convert::wire_state(found.state));
-                let texts = convert::WaitTexts { cluster_id, has_consumers };
-                message = Some(convert::peeked_message(found.message, place, (texts, wait), body));
-            }
-            let events = trace.events.iter().map(|event| convert::event(view.machine, event));
-            Ok(ExplainReply { message, events: events.collect(), complete })
-        };
-        flatten(shard.read(read).await)
-    }
-
-    pub(in crate::service) async fn list_events_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ListEventsRequest,
-    ) -> ServiceResult<ListEventsReply> {
-        let limit = checked_limit(call.limit, DEFAULT_EVENTS_PER_PAGE, MAX_EVENTS_PER_PAGE)?;
-        let after = match call.after.as_ref() {
-            [] => None,
-            number => {
-                let number = number.try_into().map_err(|_| ServiceRefusal::BadPage)?;
-                Some(u64::from_be_bytes(number))
-            }
-        };
-        let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
-        let time_range = (TimestampMs(call.from_ms), until);
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
-            let page = view.machine.events(view.rows, queue, time_range, after, limit)?;
-            let events = page.events.iter().map(|event| convert::event(view.machine, event));
-            let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
-            Ok(ListEventsReply { events: events.collect(), next })
-        };
-        flatten(shard.read(read).await)
-    }
-
-    /// Makes the messages sent since a given time visible again. It runs in rounds: a queue with
-    /// many lanes needs several commands, and a position is looked up again if its message was
-    /// erased meanwhile.
-    pub(in crate::service) async fn rewind_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: RewindRequest,
-    ) -> ServiceResult<RewindReply> {
-        let (queue, mut request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        // Only the last round carries the request id. So a cached reply means that the rewind is
-        // complete, and the retry of an interrupted rewind continues it.
-        if request != RequestId::NONE
-            && let Some(Reply::Rewound { messages }) = shard.cached_reply(request)
+pub(in crate::service) async fn explain_in(
+    leader: ShardLeader<'_>,
+    call: ExplainRequest,
+) -> ServiceResult<ExplainReply> {
+    let ShardLeader { service, shard } = leader;
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let (id, location) = (MessageId(call.id), (shard.id(), queue));
+    let cluster_id = service.node().cluster_id().unwrap_or_default();
+    let read = |view: &View<'_, QueueMachine>| -> Result<ExplainReply, StoreFailure> {
+        let explained = view.machine.find_message(view.rows, id)?;
+        let trace = view.machine.message_trace(view.rows, id)?;
+        let complete = trace.is_complete;
+        // The permission covers only this queue, so messages of other queues are hidden.
+        if !explained.involves(view.machine, location, id, &trace.events) {
+            return Ok(ExplainReply { complete, ..ExplainReply::default() });
+        }
+        let mut message = None;
+        if let Some(found) = explained.found
+            && let Some(body) = view.rows.body(id.body())?
         {
-            return Ok(RewindReply { messages });
+            let (views, status) =
+                (std::slice::from_ref(&found.message), view.machine.status(found.queue));
+            let wait =
+                view.machine.waits(view.rows, found.queue, found.state, views)?.pop().flatten();
+            let has_consumers =
+                service.node().consumers.count(view.machine, (shard.id(), found.queue)) > 0;
+            let name = status.map(|status| status.name).unwrap_or_default();
+            let place = (name.as_str(), convert::wire_state(found.state));
+            let texts = convert::WaitTexts { cluster_id, has_consumers };
+            message = Some(convert::peeked_message(found.message, place, (texts, wait), body));
         }
-        let (to, deadline) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
-        let (mut messages, mut from) = (0_u64, None);
-        let rounds = async {
-            for _ in 0..MAX_REWIND_ROUNDS {
-                let RewindRound { positions, next } = flatten(
-                    shard
-                        .read(|view| view.machine.rewind_positions(view.rows, queue, to, from))
-                        .await,
-                )?;
-                let is_last_round = next.is_none();
-                // An id that was used or has expired must be refused before anything is rewound.
-                let round_request = match is_last_round || !shard.is_new(request) {
-                    true => std::mem::replace(&mut request, RequestId::NONE),
-                    false => RequestId::NONE,
-                };
-                let command = Command::Rewind { queue, to, positions };
-                match self
-                    .propose(shard, round_request, &command)
-                    .await
-                    .map(|applied| applied.reply)
-                {
-                    Ok(Reply::Rewound { messages: count }) => {
-                        messages = messages.saturating_add(count);
-                    }
-                    Ok(other) => return Err(other.into()),
-                    Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
-                    Err(error) => return Err(error),
-                }
-                if is_last_round {
-                    return Ok(());
-                }
-                from = next;
-            }
-            Err(ServiceError::unknown("the rewind is incomplete; repeat it"))
-        };
-        let result: ServiceResult<()> = timeout_at(deadline, rounds)
-            .await
-            .unwrap_or_else(|_| Err(ServiceError::unknown("the rewind did not end in time")));
-        match result {
-            Ok(()) => Ok(RewindReply { messages }),
-            Err(error) if messages > 0 => Err(error.after_change()),
-            Err(error) => Err(error),
-        }
-    }
+        let events = trace.events.iter().map(|event| convert::event(view.machine, event));
+        Ok(ExplainReply { message, events: events.collect(), complete })
+    };
+    flatten(shard.read(read).await)
+}
 
-    pub(in crate::service) async fn start_redrive(
-        &self,
-        mut call: StartRedriveRequest,
-        caller: &Caller,
-    ) -> ServiceResult<StartRedriveReply> {
-        check_filter(call.filter.as_ref())?;
-        caller.set_scope(&mut call.scope, Permission::Send)?;
-        if call.target.is_empty() && call.scope.is_some() {
-            let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);
-            let sources = match origin {
-                "" => self.dead_letter_sources(&call.queue).await?,
-                origin => vec![origin.to_owned()],
+pub(in crate::service) async fn list_events_in(
+    leader: ShardLeader<'_>,
+    call: ListEventsRequest,
+) -> ServiceResult<ListEventsReply> {
+    let shard = leader.shard;
+    let limit = checked_limit(call.limit, DEFAULT_EVENTS_PER_PAGE, MAX_EVENTS_PER_PAGE)?;
+    let after = match call.after.as_ref() {
+        [] => None,
+        number => {
+            let number = number.try_into().map_err(|_| ServiceRefusal::BadPage)?;
+            Some(u64::from_be_bytes(number))
+        }
+    };
+    let until = TimestampMs(if call.until_ms == 0 { u64::MAX } else { call.until_ms });
+    let time_range = (TimestampMs(call.from_ms), until);
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let read = |view: &View<'_, QueueMachine>| -> Result<ListEventsReply, StoreFailure> {
+        let page = view.machine.events(view.rows, queue, time_range, after, limit)?;
+        let events = page.events.iter().map(|event| convert::event(view.machine, event));
+        let next = page.next.map_or_else(Bytes::new, |next| next.to_be_bytes().to_vec().into());
+        Ok(ListEventsReply { events: events.collect(), next })
+    };
+    flatten(shard.read(read).await)
+}
+
+/// Makes the messages sent since a given time visible again. It runs in rounds: a queue with
+/// many lanes needs several commands, and a position is looked up again if its message was
+/// erased meanwhile.
+pub(in crate::service) async fn rewind_in(
+    leader: ShardLeader<'_>,
+    call: RewindRequest,
+) -> ServiceResult<RewindReply> {
+    let shard = leader.shard;
+    let (queue, mut request) = leader.resolve_ids(&call.queue, call.request).await?;
+    // Only the last round carries the request id. So a cached reply means that the rewind is
+    // complete, and the retry of an interrupted rewind continues it.
+    if request != RequestId::NONE
+        && let Some(Reply::Rewound { messages }) = shard.cached_reply(request)
+    {
+        return Ok(RewindReply { messages });
+    }
+    let (to, deadline) = (TimestampMs(call.to_ms), Instant::now() + REWIND_TIMEOUT);
+    let (mut messages, mut from) = (0_u64, None);
+    let rounds = async {
+        for _ in 0..MAX_REWIND_ROUNDS {
+            let RewindRound { positions, next } = flatten(
+                shard.read(|view| view.machine.rewind_positions(view.rows, queue, to, from)).await,
+            )?;
+            let is_last_round = next.is_none();
+            // An id that was used or has expired must be refused before anything is rewound.
+            let round_request = match is_last_round || !shard.is_new(request) {
+                true => std::mem::replace(&mut request, RequestId::NONE),
+                false => RequestId::NONE,
             };
-            let needed = sources.iter().map(|source| (Permission::Send, source.as_str()));
-            caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
+            let command = Command::Rewind { queue, to, positions };
+            match leader.propose(round_request, &command).await.map(|applied| applied.reply) {
+                Ok(Reply::Rewound { messages: count }) => {
+                    messages = messages.saturating_add(count);
+                }
+                Ok(other) => return Err(other.into()),
+                Err(error) if error == Refusal::RewindPositionChanged.into() => continue,
+                Err(error) => return Err(error),
+            }
+            if is_last_round {
+                return Ok(());
+            }
+            from = next;
         }
-        self.at_leader(call).await
+        Err(ServiceError::unknown("the rewind is incomplete; repeat it"))
+    };
+    let result: ServiceResult<()> = timeout_at(deadline, rounds)
+        .await
+        .unwrap_or_else(|_| Err(ServiceError::unknown("the rewind did not end in time")));
+    match result {
+        Ok(()) => Ok(RewindReply { messages }),
+        Err(error) if messages > 0 => Err(error.after_change()),
+        Err(error) => Err(error),
     }
+}
 
-    pub(in crate::service) async fn start_redrive_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: StartRedriveRequest,
-    ) -> ServiceResult<StartRedriveReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let target = self.address_of(&call.target).await?;
-        let options = convert::redrive_options(&call, target)?;
-        let command = Command::Topic(TopicCommand::Redrive { queue, options });
-        self.propose_change(shard, request, &command).await?;
-        Ok(StartRedriveReply {})
+pub(in crate::service) async fn start_redrive(
+    service: &QueueService,
+    mut call: StartRedriveRequest,
+    caller: &Caller,
+) -> ServiceResult<StartRedriveReply> {
+    check_filter(call.filter.as_ref())?;
+    caller.set_scope(&mut call.scope, Permission::Send)?;
+    if call.target.is_empty() && call.scope.is_some() {
+        let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);
+        let sources = match origin {
+            "" => dead_letter_sources(service, &call.queue).await?,
+            origin => vec![origin.to_owned()],
+        };
+        let needed = sources.iter().map(|source| (Permission::Send, source.as_str()));
+        caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
     }
+    at_leader(service, call).await
+}
 
-    pub(in crate::service) async fn stop_redrive_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: StopRedriveRequest,
-    ) -> ServiceResult<StopRedriveReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
-        self.propose_change(shard, request, &command).await?;
-        Ok(StopRedriveReply {})
-    }
+pub(in crate::service) async fn start_redrive_in(
+    leader: ShardLeader<'_>,
+    call: StartRedriveRequest,
+) -> ServiceResult<StartRedriveReply> {
+    let service = leader.service;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let target = address_of(service, &call.target).await?;
+    let options = convert::redrive_options(&call, target)?;
+    let command = Command::Topic(TopicCommand::Redrive { queue, options });
+    leader.propose_change(request, &command).await?;
+    Ok(StartRedriveReply {})
+}
 
-    pub(in crate::service) async fn get_redrive_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: GetRedriveRequest,
-    ) -> ServiceResult<GetRedriveReply> {
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let jobs = shard
-            .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
-        let mut jobs = jobs.await?.into_iter();
-        Ok(match jobs.next() {
-            Some(newest) => GetRedriveReply { earlier: jobs.collect(), ..newest },
-            None => GetRedriveReply { none: true, ..GetRedriveReply::default() },
-        })
-    }
+pub(in crate::service) async fn stop_redrive_in(
+    leader: ShardLeader<'_>,
+    call: StopRedriveRequest,
+) -> ServiceResult<StopRedriveReply> {
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let command = Command::Topic(TopicCommand::StopRedrive { queue, id: call.id });
+    leader.propose_change(request, &command).await?;
+    Ok(StopRedriveReply {})
+}
+
+pub(in crate::service) async fn get_redrive_in(
+    leader: ShardLeader<'_>,
+    call: GetRedriveRequest,
+) -> ServiceResult<GetRedriveReply> {
+    let shard = leader.shard;
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let jobs = shard
+        .read(|view| view.machine.redrives_of(queue).map(convert::redrive).collect::<Vec<_>>());
+    let mut jobs = jobs.await?.into_iter();
+    Ok(match jobs.next() {
+        Some(newest) => GetRedriveReply { earlier: jobs.collect(), ..newest },
+        None => GetRedriveReply { none: true, ..GetRedriveReply::default() },
+    })
 }

@@ -1,10 +1,10 @@
 //! The calls that send, receive, settle and inspect messages.
 
 pub(super) mod by_id;
+mod cron;
 pub(super) mod half_messages;
 pub(super) mod history;
 pub(super) mod receive;
 pub(super) mod schedules;
 pub(super) mod send;
 pub(super) mod spans;
-pub(super) mod waiters;

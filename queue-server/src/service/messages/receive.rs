@@ -1,8 +1,7 @@
 //! Receives. A receive leases messages to a consumer, and may wait for them in a long poll.
 //!
 //! A long poll waits at the leader of the queue's shard, because the leader sees new messages
-//! first. A receive is a write, so one that would find nothing is not proposed to the log. A method
-//! with the suffix `_in` runs on the leader (see `forwarding.rs`).
+//! first. A receive is a write, so one that would find nothing is not proposed to the log.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -16,7 +15,8 @@ use tercet_proto::limits::{
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
 use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 use tercet_queue_core::{
-    Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Reply, SettleAction,
+    Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
+    SettleAction,
 };
 use tercet_replica::limits::MAX_WRITE_PAUSE;
 use tercet_replica::{Applied, Commit, ProposeError, RaftGroup, ReadError, View};
@@ -24,15 +24,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::service::QueueService;
-use crate::service::calls::forwarding::check_refusal;
 use crate::service::convert::delivered_message;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::leader::shard_leader::check_refusal;
 use crate::service::messages::spans::record_receives;
-use crate::service::messages::waiters::{
+use crate::service::metrics::request_counters::CountedRequest;
+use crate::service::parts::waiters::{
     MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult, receive_command,
 };
-use crate::service::metrics::request_counters::CountedRequest;
+use crate::service::state::QueueService;
 
 /// The number of messages that are read from the store at once. Adjacent messages share rows, and
 /// reading stops early when the reply is full.
@@ -42,6 +44,12 @@ const CLOSING_GRACE: Duration = Duration::from_millis(250);
 /// The shortest lease of a standing receive. Its first messages wait for its last command, which a
 /// write pause can delay. Their leases must not end meanwhile.
 const MIN_STANDING_LEASE: Duration = MAX_WRITE_PAUSE.saturating_mul(2);
+
+/// How often a long poll tries again while too many messages are in flight.
+const LIMIT_PAUSE: Duration = Duration::from_millis(200);
+
+/// How often a receive whose wait is over tries again, if messages seem ready and it has got none.
+const MAX_LATE_ATTEMPTS: u32 = 16;
 
 /// How long a receive waits for a tick. A tick is late only if very many leases end at once.
 const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
@@ -101,7 +109,7 @@ impl Drop for Undelivered {
         let service = self.service.clone();
         runtime.spawn(async move {
             // If this fails they are received again when their leases end.
-            let _ = service.at_leader(ReturnMessagesRequest { queue, receipts }).await;
+            let _ = at_leader(&service, ReturnMessagesRequest { queue, receipts }).await;
         });
     }
 }
@@ -158,57 +166,59 @@ impl MessageSource for QueueSource<'_> {
     }
 }
 
-impl QueueService {
-    pub(in crate::service) async fn receive(
-        &self,
-        call: ReceiveRequest,
-    ) -> ServiceResult<ReceiveReply> {
-        self.poll_until_closing(call.request, self.at_leader(call).boxed()).await
-    }
+pub(in crate::service) async fn receive(
+    service: &QueueService,
+    call: ReceiveRequest,
+) -> ServiceResult<ReceiveReply> {
+    poll_until_closing(service, call.request, at_leader(service, call).boxed()).await
+}
 
-    /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
-    /// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
-    /// a poll stay leased for its retry.
-    pub(in crate::service) async fn poll_until_closing<R: Default>(
-        &self,
-        request: Option<wire::RequestId>,
-        poll: impl Future<Output = ServiceResult<R>>,
-    ) -> ServiceResult<R> {
-        let closed = async {
-            self.node().shutdown().closing().await;
-            sleep(CLOSING_GRACE).await;
-        };
-        tokio::select! {
-            biased;
-            answer = poll => answer,
-            () = closed => match request.filter(|request| request.session != 0) {
-                Some(_) => Err(ServiceError::unknown("the node is stopping")),
-                None => Ok(R::default()),
-            },
-        }
+/// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
+/// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
+/// a poll stay leased for its retry.
+pub(in crate::service) async fn poll_until_closing<R: Default>(
+    service: &QueueService,
+    request: Option<wire::RequestId>,
+    poll: impl Future<Output = ServiceResult<R>>,
+) -> ServiceResult<R> {
+    let closed = async {
+        service.node().shutdown().closing().await;
+        sleep(CLOSING_GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        answer = poll => answer,
+        () = closed => match request.filter(|request| request.session != 0) {
+            Some(_) => Err(ServiceError::unknown("the node is stopping")),
+            None => Ok(R::default()),
+        },
     }
+}
 
-    /// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may
-    /// be busy with other calls.
-    pub(in crate::service) async fn receive_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ReceiveRequest,
-    ) -> ServiceResult<ReceiveReply> {
-        let (mut reply, replied) = oneshot::channel();
-        let (service, shard) = (self.clone(), shard.clone());
-        tercet_runtime::spawn(async move {
-            let is_repeatable = call.request.is_some_and(|request| request.session != 0)
-                || !call.idempotency_key.is_empty();
-            let return_to = (!is_repeatable).then(|| call.queue.clone());
-            let mut closing = std::pin::pin!(service.node().shutdown().closing());
-            let mut is_closing = false;
-            let cancelled = poll_fn(|context| {
-                is_closing = is_closing || closing.as_mut().poll(context).is_ready();
-                if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
-            });
-            let is_poll = call.wait_ms != Some(0);
-            let received = match service.take_messages(&shard, call, cancelled).await {
+/// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may
+/// be busy with other calls.
+pub(in crate::service) async fn receive_in(
+    leader: ShardLeader<'_>,
+    call: ReceiveRequest,
+) -> ServiceResult<ReceiveReply> {
+    let (mut reply, replied) = oneshot::channel();
+    let service = leader.service.clone();
+    let shard = leader.shard.clone();
+    tercet_runtime::spawn(async move {
+        let is_repeatable = call.request.is_some_and(|request| request.session != 0)
+            || !call.idempotency_key.is_empty();
+        let return_to = (!is_repeatable).then(|| call.queue.clone());
+        let mut closing = std::pin::pin!(service.node().shutdown().closing());
+        let mut is_closing = false;
+        let cancelled = poll_fn(|context| {
+            is_closing = is_closing || closing.as_mut().poll(context).is_ready();
+            if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
+        });
+        let is_poll = call.wait_ms != Some(0);
+        let received =
+            match take_messages(ShardLeader { service: &service, shard: &shard }, call, cancelled)
+                .await
+            {
                 // A stopping node has transferred its leadership.
                 Err(ServiceError::NotLeader { .. })
                     if is_poll && service.node().shutdown().is_announced() =>
@@ -217,125 +227,165 @@ impl QueueService {
                 }
                 received => received,
             };
-            // If the caller is gone, dropping the messages returns them to the queue.
-            let _ = reply.send(received.map(|messages| Undelivered {
-                service,
-                queue: return_to,
-                messages,
-            }));
-        });
-        let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
-        let received = replied.await.unwrap_or_else(|_| lost())?;
-        Ok(ReceiveReply { messages: received.deliver() })
-    }
+        // If the caller is gone, dropping the messages returns them to the queue.
+        let _ = reply.send(received.map(|messages| Undelivered {
+            service,
+            queue: return_to,
+            messages,
+        }));
+    });
+    let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
+    let received = replied.await.unwrap_or_else(|_| lost())?;
+    Ok(ReceiveReply { messages: received.deliver() })
+}
 
-    /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
-    /// completes. That future may be polled again afterwards, and must then stay ready.
-    async fn take_messages(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ReceiveRequest,
-        mut cancelled: impl Future<Output = ()> + Send + Unpin,
-    ) -> ServiceResult<Vec<Message>> {
-        if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
-            return Err(ServiceRefusal::WaitTooLong.into());
-        }
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let max_count = call.max_messages as usize;
-        let count_request =
-            |request| self.node().request_counters().count(shard.id(), queue.0, request);
-        count_request(CountedRequest::receive(max_count));
-        let consumers = &self.node().consumers;
-        consumers.record_receive((shard.id(), queue), &call.consumer);
-        if request != RequestId::NONE
-            && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
-        {
-            return read_messages(shard, queue, &deliveries).await;
-        }
-        // If the queue is gone, the state machine refuses the command.
-        let attributes =
-            shard.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
-        let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
-        let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
-        let is_valid =
-            (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
-        let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
-        let until = Instant::now() + wait;
-        // An invalid count stays, so that the command is refused.
-        let count = if is_valid {
-            messages_to_lease(shard, queue, &attributes, call.max_messages)?
+/// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
+/// completes. That future may be polled again afterwards, and must then stay ready.
+async fn take_messages(
+    leader: ShardLeader<'_>,
+    call: ReceiveRequest,
+    mut cancelled: impl Future<Output = ()> + Send + Unpin,
+) -> ServiceResult<Vec<Message>> {
+    let ShardLeader { service, shard } = leader;
+    if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
+        return Err(ServiceRefusal::WaitTooLong.into());
+    }
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let max_count = call.max_messages as usize;
+    let count_request =
+        |request| service.node().request_counters().count(shard.id(), queue.0, request);
+    count_request(CountedRequest::receive(max_count));
+    let consumers = &service.node().consumers;
+    consumers.record_receive((shard.id(), queue), &call.consumer);
+    if request != RequestId::NONE
+        && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
+    {
+        return read_messages(shard, queue, &deliveries).await;
+    }
+    // If the queue is gone, the state machine refuses the command.
+    let attributes =
+        shard.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
+    let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
+    let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
+    let is_valid =
+        (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
+    let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
+    let until = Instant::now() + wait;
+    let count = messages_to_lease(shard, queue, &attributes, call.max_messages, is_valid)?;
+    let mut is_repeat = !key.is_empty()
+        && !call.first_attempt
+        && is_repeated_receive(shard, queue, &key).boxed().await?;
+    let source = QueueSource {
+        shard,
+        queue,
+        request,
+        is_valid,
+        key: &key,
+        count,
+        lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
+    };
+    let command = receive_command(queue, key.clone(), count, lease_ms);
+    service.waiters().listen_to(shard);
+    let waiter = service.waiters().join(shard.id(), queue);
+    let mut ticks = 0..MAX_AWAITED_TICKS;
+    let mut attempts = Attempts::default();
+    loop {
+        // A repeated receive gets the messages of its first attempt again, so it does not wait
+        // for ready messages.
+        let wait_result = if std::mem::take(&mut is_repeat) {
+            WaitResult::Propose(None)
         } else {
-            call.max_messages
+            waiter.wait(&source, count, until, &mut cancelled).await?
         };
-        let mut is_repeat = !key.is_empty()
-            && !call.first_attempt
-            && is_repeated_receive(shard, queue, &key).boxed().await?;
-        let source = QueueSource {
-            shard,
-            queue,
-            request,
-            is_valid,
-            key: &key,
-            count,
-            lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
-        };
-        let command = receive_command(queue, key.clone(), count, lease_ms);
-        self.waiters().listen_to(shard);
-        let waiter = self.waiters().join(shard.id(), queue);
-        let mut ticks = 0..MAX_AWAITED_TICKS;
-        loop {
-            // A repeated receive gets the messages of its first attempt again, so it does not wait
-            // for ready messages.
-            let wait_result = if std::mem::take(&mut is_repeat) {
-                WaitResult::Propose(None)
-            } else {
-                waiter.wait(&source, count, until, &mut cancelled).await?
-            };
-            let (receives, reservation) = match wait_result {
-                WaitResult::NoMessages
-                    if ticks.next().is_some() && wait_for_tick(shard, queue).await =>
-                {
+        let leases = match wait_result {
+            WaitResult::NoMessages => {
+                if ticks.next().is_some() && wait_for_tick(shard, queue).await {
                     continue;
                 }
-                WaitResult::NoMessages => break,
-                WaitResult::Piggybacked(receives, reservation) => (receives, Some(reservation)),
-                WaitResult::Propose(reservation) => {
-                    let began = std::time::Instant::now();
-                    let reply = self.node().quotas.propose(shard, request, &command).await?.reply;
-                    (vec![ProposedReceive { reply, began }], reservation)
-                }
-            };
-            let leases = collect_leases(shard, queue, receives).await;
-            drop(reservation);
-            match leases? {
-                Some(GrantedLeases { deliveries, commit, began }) => {
-                    let messages = read_messages(shard, queue, &deliveries).await?;
-                    consumers.record_deliveries(shard, queue, &call.consumer, &deliveries);
-                    record_receives(self.node().replica(), &call.queue, &messages, commit, began);
-                    return Ok(messages);
-                }
-                // Another receive took the messages first, or the sends added no ready message. A
-                // call without a request id waits again. A call with one ends here, because any
-                // reply uses up the id.
-                None if request == RequestId::NONE => {}
-                None => {
-                    wait_for_tick(shard, queue).await;
+                if !shard.with_machine(|machine| machine.is_at_in_flight_limit(queue))? {
                     break;
                 }
+                Err(Refusal::TooManyLeased.into())
+            }
+            WaitResult::Piggybacked(receives, _reservation) => {
+                collect_leases(shard, queue, receives).await
+            }
+            WaitResult::Propose(_reservation) => {
+                propose_receive(leader, queue, request, &command).await
+            }
+        };
+        let leases = match leases {
+            Err(error) if error.is_refusal(Refusal::TooManyLeased) => {
+                leader.record_limit(&command, &error);
+                if wait.is_zero() {
+                    return Err(error);
+                }
+                // A long poll waits for room, unless a reply has used up its request id.
+                if shard.is_new(request) && pause(until, &mut cancelled).await {
+                    continue;
+                }
+                break;
+            }
+            leases => leases?,
+        };
+        match leases {
+            Some(GrantedLeases { deliveries, commit, began }) => {
+                let messages = read_messages(shard, queue, &deliveries).await?;
+                consumers.record_deliveries(shard, queue, &call.consumer, &deliveries);
+                record_receives(service.node().replica(), &call.queue, &messages, commit, began);
+                return Ok(messages);
+            }
+            // Another receive took the messages first, or the sends added no ready message. A
+            // call without a request id waits again. A call with one ends here, because any
+            // reply uses up the id.
+            None if request == RequestId::NONE && attempts.allow_another(until) => {}
+            None => {
+                wait_for_tick(shard, queue).await;
+                break;
             }
         }
-        count_request(CountedRequest::empty_receive(max_count));
-        Ok(Vec::new())
     }
+    count_request(CountedRequest::empty_receive(max_count));
+    Ok(Vec::new())
+}
 
-    pub(in crate::service) async fn return_messages_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
-    ) -> ServiceResult<()> {
-        let (queue, _) = self.resolve_ids(shard, &queue, None).await?;
-        return_messages(shard, queue, receipts.into_iter().map(DeliveryNumber)).await
+/// Counts the commands that a receive has proposed after the end of its wait.
+#[derive(Default)]
+struct Attempts {
+    late: u32,
+}
+
+impl Attempts {
+    fn allow_another(&mut self, until: Instant) -> bool {
+        self.late += u32::from(Instant::now() >= until);
+        self.late <= MAX_LATE_ATTEMPTS
     }
+}
+
+async fn propose_receive(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    request: RequestId,
+    command: &Command,
+) -> ServiceResult<Option<GrantedLeases>> {
+    let began = std::time::Instant::now();
+    let reply = leader.start_proposal(request, command).await?.reply;
+    collect_leases(leader.shard, queue, vec![ProposedReceive { reply, began }]).await
+}
+
+/// Waits for [`LIMIT_PAUSE`]. Returns whether the poll goes on.
+async fn pause(until: Instant, cancelled: impl Future<Output = ()>) -> bool {
+    let is_cancelled = timeout_at(until.min(Instant::now() + LIMIT_PAUSE), cancelled).await.is_ok();
+    !is_cancelled && Instant::now() < until
+}
+
+pub(in crate::service) async fn return_messages_in(
+    leader: ShardLeader<'_>,
+    ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
+) -> ServiceResult<()> {
+    let shard = leader.shard;
+    let (queue, _) = leader.resolve_ids(&queue, None).await?;
+    return_messages(shard, queue, receipts.into_iter().map(DeliveryNumber)).await
 }
 
 /// The messages that the commands of one receive have leased.
@@ -432,9 +482,11 @@ fn messages_to_lease(
     queue: QueueId,
     attributes: &Attributes,
     requested: u32,
+    is_valid: bool,
 ) -> ServiceResult<u32> {
     let guaranteed_count = messages_per_reply(attributes);
-    if requested <= guaranteed_count {
+    // An invalid count stays, so that the command is refused.
+    if requested <= guaranteed_count || !is_valid {
         return Ok(requested);
     }
     let totals = shard.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;

@@ -1,63 +1,39 @@
-//! Schedules: the calls that manage them, and the task that sends their messages. Only this file reads
-//! cron expressions and time zones.
+//! Schedules: the calls that manage them, and the tasks that send their messages.
+//!
+//! Each queue with a due schedule has a task of its own. So one that is refused or throttled delays no
+//! other, and they take turns as the calls of clients do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use croner::parser::{CronParser, FixedTimeRule, Year};
 use futures::future::join_all;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use tercet_machine::{RequestId, ShardId, TimestampMs};
+use tercet_machine::{RequestId, ServerBug, ShardId, TimestampMs};
 use tercet_proto::controls::DELIVER_AT;
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::{
     Command, NewMessage, QueueId, QueueMachine, Refusal, Schedule, ScheduleRun, is_fifo,
 };
 use tercet_replica::RaftGroup;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::service::QueueService;
 use crate::service::convert::{new_message, stored_body};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::cron::{due_after, timestamp};
+use crate::service::parts::matchers::run_on;
+use crate::service::state::QueueService;
 use crate::sns::uuid_of;
 
-const MAX_CRON_BYTES: usize = 256;
 /// Of the due times that are later than this, only the first is sent.
 const MAX_CATCH_UP_MS: u64 = 3_600_000;
-/// The schedules of one shard that run at once.
-const MAX_RUNS_PER_ROUND: usize = 256;
+/// The schedules of one queue that run at once.
+const MAX_RUNS_PER_ROUND: usize = 32;
+/// The pause after a round in which no message was sent.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a queue has refused the message of a schedule.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
-
-/// The first due time after `time`, if there is one. Refuses: `ScheduleInvalid`.
-fn due_after(cron: &str, time_zone: &str, time: TimestampMs) -> ServiceResult<Option<TimestampMs>> {
-    let invalid = |text: String| ServiceRefusal::ScheduleInvalid.because(text);
-    if cron.len() > MAX_CRON_BYTES {
-        return Err(invalid(format!("a cron expression has at most {MAX_CRON_BYTES} bytes")));
-    }
-    // As in Vixie cron, "30 2,14 * * *" names fixed times, which a change of the clock does not skip.
-    let parser =
-        CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
-    let parsed = parser.build().parse(cron).map_err(|error| {
-        invalid(format!("{cron:?} is not a cron expression such as \"30 6 * * MON-FRI\": {error}"))
-    })?;
-    let zone =
-        TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
-            invalid(format!(
-                "\"{time_zone:.60}\" is not a time zone; give one such as Europe/Berlin"
-            ))
-        })?;
-    let start = timestamp(TimestampMs(time.0 - time.0 % 1_000)).to_zoned_datetime(zone);
-    let next = parsed.find_next_occurrence(&start, false).ok();
-    Ok(next.and_then(|next| next.timestamp().as_millisecond().try_into().ok()).map(TimestampMs))
-}
-
-fn timestamp(time: TimestampMs) -> Timestamp {
-    let ms = i64::try_from(time.0).unwrap_or(i64::MAX);
-    Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX)
-}
 
 fn wire_schedule(schedule: &Schedule) -> wire::Schedule {
     let (body, attributes) = schedule.split_body();
@@ -92,194 +68,197 @@ fn message_for(
     Ok(new_message(message, is_fifo(queue))?)
 }
 
-impl QueueService {
-    pub(in crate::service) async fn put_schedule_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: PutScheduleRequest,
-    ) -> ServiceResult<PutScheduleReply> {
-        let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
-        let has_time = given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT);
-        ensure_honoured(!has_time, "a schedule cannot have the attribute tercet.deliver-at")?;
-        ensure_honoured(given.attributes.len() <= 10, "a schedule has at most 10 attributes")?;
-        if given.time_zone.is_empty() {
-            given.time_zone = "UTC".to_owned();
-        }
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let next = due_after(&given.cron, &given.time_zone, shard.read_stale(|view| view.now)?)?;
-        let never =
-            || ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", given.cron));
-        let next = next.ok_or_else(never)?;
-        let wire::Schedule { name, cron, time_zone, body, attributes, group } = given.clone();
-        let (body, attribute_bytes) = stored_body(body, attributes);
-        let schedule = Schedule {
-            name,
-            cron,
-            time_zone,
-            body,
-            attribute_bytes,
-            group,
-            next: Some(next),
-            last: None,
-            revision: 0,
-            is_held: false,
-            skips_next: false,
-        };
-        let command = Command::PutSchedule { queue, schedule };
-        command.check_sizes()?;
-        // The placeholders are shorter than what replaces them.
-        let message = message_for(&call.queue, given, next)?;
-        shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
-        self.propose_change(shard, RequestId::NONE, &command).await?;
-        Ok(PutScheduleReply { next_ms: next.0 })
+pub(in crate::service) async fn put_schedule_in(
+    leader: ShardLeader<'_>,
+    call: PutScheduleRequest,
+) -> ServiceResult<PutScheduleReply> {
+    let shard = leader.shard;
+    let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
+    let has_time = given.attributes.iter().any(|attribute| attribute.name == DELIVER_AT);
+    ensure_honoured(!has_time, "a schedule cannot have the attribute tercet.deliver-at")?;
+    ensure_honoured(given.attributes.len() <= 10, "a schedule has at most 10 attributes")?;
+    if given.time_zone.is_empty() {
+        given.time_zone = "UTC".to_owned();
     }
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let now = shard.read_stale(|view| view.now)?;
+    let next = find_due_time(leader.service, &call.queue, &given, now).await?;
+    let never =
+        || ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", given.cron));
+    let next = next.ok_or_else(never)?;
+    let wire::Schedule { name, cron, time_zone, body, attributes, group } = given.clone();
+    let (body, attribute_bytes) = stored_body(body, attributes);
+    let schedule = Schedule {
+        name,
+        cron,
+        time_zone,
+        body,
+        attribute_bytes,
+        group,
+        next: Some(next),
+        last: None,
+        revision: 0,
+        is_held: false,
+        skips_next: false,
+    };
+    let command = Command::PutSchedule { queue, schedule };
+    command.check_sizes()?;
+    // The placeholders are shorter than what replaces them.
+    let message = message_for(&call.queue, given, next)?;
+    shard.with_machine(|machine| machine.check_scheduled_size(queue, &message))??;
+    leader.propose_change(RequestId::NONE, &command).await?;
+    Ok(PutScheduleReply { next_ms: next.0 })
+}
 
-    pub(in crate::service) async fn list_schedules_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ListSchedulesRequest,
-    ) -> ServiceResult<ListSchedulesReply> {
-        let (queue, _) = self.resolve_ids(shard, &call.queue, None).await?;
-        let status = |schedule: &Schedule| ScheduleStatus {
-            schedule: Some(wire_schedule(schedule)),
-            next_ms: schedule.next.map_or(0, |time| time.0),
-            last_ms: schedule.last.map_or(0, |time| time.0),
-        };
-        let schedules =
-            shard.read(|view| view.machine.schedules(queue).map(status).collect()).await?;
-        Ok(ListSchedulesReply { schedules })
-    }
+pub(in crate::service) async fn list_schedules_in(
+    leader: ShardLeader<'_>,
+    call: ListSchedulesRequest,
+) -> ServiceResult<ListSchedulesReply> {
+    let shard = leader.shard;
+    let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
+    let status = |schedule: &Schedule| ScheduleStatus {
+        schedule: Some(wire_schedule(schedule)),
+        next_ms: schedule.next.map_or(0, |time| time.0),
+        last_ms: schedule.last.map_or(0, |time| time.0),
+    };
+    let schedules = shard.read(|view| view.machine.schedules(queue).map(status).collect()).await?;
+    Ok(ListSchedulesReply { schedules })
+}
 
-    pub(in crate::service) async fn delete_schedule_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        DeleteScheduleRequest { queue, name }: DeleteScheduleRequest,
-    ) -> ServiceResult<DeleteScheduleReply> {
-        let (queue, request) = self.resolve_ids(shard, &queue, None).await?;
-        self.propose_change(shard, request, &Command::DeleteSchedule { queue, name }).await?;
-        Ok(DeleteScheduleReply {})
-    }
+pub(in crate::service) async fn delete_schedule_in(
+    leader: ShardLeader<'_>,
+    DeleteScheduleRequest { queue, name }: DeleteScheduleRequest,
+) -> ServiceResult<DeleteScheduleReply> {
+    let (queue, request) = leader.resolve_ids(&queue, None).await?;
+    leader.propose_change(request, &Command::DeleteSchedule { queue, name }).await?;
+    Ok(DeleteScheduleReply {})
+}
 
-    /// Sends the messages of due schedules in the shards that this node leads. It never ends.
-    pub(crate) async fn run_schedules(self) {
-        let mut tasks: BTreeMap<ShardId, tokio::task::JoinHandle<()>> = BTreeMap::new();
-        loop {
-            tasks.retain(|_, task| !task.is_finished());
-            let mut wait_ms = 1_000;
-            for shard in self.node().shards().into_iter().filter(RaftGroup::is_leader) {
-                let read = shard
-                    .read_stale(|it| (it.now, it.machine.due_schedules(it.now).next().is_some()));
-                let Ok((now, is_due)) = read else { continue };
-                // Due times are whole seconds.
-                wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
-                if is_due {
-                    let start =
-                        || tercet_runtime::spawn(self.clone().run_due_schedules(shard.clone()));
-                    tasks.entry(shard.id()).or_insert_with(start);
-                }
-            }
-            sleep(Duration::from_millis(wait_ms)).await;
-        }
-    }
-
-    /// Runs the schedules of one shard for as long as any is due.
-    async fn run_due_schedules(self, shard: RaftGroup<QueueMachine>) {
-        let mut paused: BTreeMap<QueueId, BTreeMap<String, Instant>> = BTreeMap::new();
-        while shard.is_leader() {
-            paused.retain(|_, names| {
-                names.retain(|_, until| Instant::now() < *until);
-                !names.is_empty()
-            });
+/// Sends the messages of due schedules in the shards that this node leads. It never ends.
+pub(crate) async fn run_schedules(service: QueueService) {
+    let mut tasks: BTreeMap<(ShardId, QueueId), JoinHandle<()>> = BTreeMap::new();
+    loop {
+        tasks.retain(|_, task| !task.is_finished());
+        let mut wait_ms = 1_000;
+        for shard in service.node().shards().into_iter().filter(RaftGroup::is_leader) {
             let read = shard.read_stale(|view| {
-                let due = view.machine.due_schedules(view.now);
-                let mut due: Vec<_> = due
-                    .filter(|(id, _, it)| {
-                        paused.get(id).is_none_or(|names| !names.contains_key(&it.name))
-                    })
-                    .collect();
-                due.sort_by_key(|(.., schedule)| schedule.next);
-                let due = due.into_iter().take(MAX_RUNS_PER_ROUND);
-                (
-                    view.now,
-                    due.map(|(id, name, it)| (id, name.to_owned(), it.clone())).collect::<Vec<_>>(),
-                )
+                let queues = view.machine.queues_with_due_schedules(view.now);
+                (view.now, queues.map(|(id, name)| (id, name.to_owned())).collect::<Vec<_>>())
             });
-            let Ok((now, due)) = read else { return };
-            if due.is_empty() && paused.is_empty() {
-                return;
-            }
-            let runs =
-                due.iter().map(|(id, name, it)| self.run_schedule(&shard, (*id, name), it, now));
-            let mut has_sent = false;
-            for ((id, queue, schedule), result) in due.iter().zip(join_all(runs).await) {
-                match result {
-                    Ok(()) => has_sent = true,
-                    Err(error) if error == Refusal::ScheduleNotDue.into() => {}
-                    Err(error @ ServiceError::Refused { .. }) => {
-                        tracing::warn!(queue, schedule = schedule.name, %error, "a schedule is late");
-                        paused
-                            .entry(*id)
-                            .or_default()
-                            .insert(schedule.name.clone(), Instant::now() + REFUSAL_PAUSE);
-                    }
-                    Err(_) => {}
+            let Ok((now, queues)) = read else { continue };
+            // Due times are whole seconds.
+            wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
+            for (queue, name) in queues {
+                if ServerBug::SchedulesBlockEachOther.is_planted() && !tasks.is_empty() {
+                    break;
                 }
-            }
-            if !has_sent {
-                sleep(Duration::from_millis(250)).await;
+                tasks.entry((shard.id(), queue)).or_insert_with(|| {
+                    let runner = ScheduleRunner {
+                        service: service.clone(),
+                        shard: shard.clone(),
+                        queue,
+                        name,
+                    };
+                    tercet_runtime::spawn(runner.run())
+                });
             }
         }
-    }
-
-    async fn run_schedule(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        (queue, name): (QueueId, &str),
-        schedule: &Schedule,
-        now: TimestampMs,
-    ) -> ServiceResult<()> {
-        shard.check_disk_space().map_err(ServiceError::not_applied)?;
-        let due = schedule.next.ok_or(Refusal::ScheduleNotDue)?;
-        let after = due.max(TimestampMs(now.0.saturating_sub(MAX_CATCH_UP_MS)));
-        let run = ScheduleRun {
-            name: schedule.name.clone(),
-            revision: schedule.revision,
-            next: due_after(&schedule.cron, &schedule.time_zone, after)?,
-            message: message_for(name, wire_schedule(schedule), due)?,
-        };
-        self.propose(shard, RequestId::NONE, &Command::RunSchedule { queue, run }).await.map(drop)
+        sleep(Duration::from_millis(wait_ms)).await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The first due time of a schedule of `queue` after `time`. Its team pays for the search.
+async fn find_due_time(
+    service: &QueueService,
+    queue: &str,
+    schedule: &wire::Schedule,
+    time: TimestampMs,
+) -> ServiceResult<Option<TimestampMs>> {
+    let node = service.node();
+    let cron = schedule.cron.clone();
+    let time_zone = schedule.time_zone.clone();
+    let party = node.quotas.party_of(queue);
+    run_on(&node.pool, &party, move || due_after(&cron, &time_zone, time)).await?
+}
 
-    fn due_times(cron: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
-        let from = from.parse::<Timestamp>().expect("a time").as_millisecond().unsigned_abs();
-        let next = |time: &TimestampMs| due_after(cron, zone, *time).expect("a valid schedule");
-        let times = std::iter::successors(Some(TimestampMs(from)), next).skip(1).take(count);
-        times.map(|time| timestamp(time).to_string()).collect()
-    }
+/// Runs the schedules of one queue.
+struct ScheduleRunner {
+    service: QueueService,
+    shard: RaftGroup<QueueMachine>,
+    queue: QueueId,
+    name: String,
+}
 
-    #[test]
-    fn a_fixed_time_is_due_once_on_the_days_when_the_clock_changes() {
-        let berlin = |cron, from| due_times(cron, "Europe/Berlin", from, 2);
-        let spring = ["2027-03-28T01:00:00Z", "2027-03-29T00:30:00Z"];
-        assert_eq!(berlin("30 2 * * *", "2027-03-27T12:00:00Z"), spring);
-        let autumn = ["2027-10-31T00:30:00Z", "2027-11-01T01:30:00Z"];
-        assert_eq!(berlin("30 2 * * *", "2027-10-30T12:00:00Z"), autumn);
-        let hourly = ["2027-10-31T00:30:00Z", "2027-10-31T01:30:00Z"];
-        assert_eq!(berlin("30 * * * *", "2027-10-31T00:00:00.5Z"), hourly);
-    }
-
-    #[test]
-    fn invalid_schedules_are_refused() {
-        for (cron, zone) in
-            [("", "UTC"), ("61 * * * *", "UTC"), ("@daily", "Mars"), ("@daily", "../x")]
-        {
-            assert!(due_after(cron, zone, TimestampMs(0)).is_err(), "{cron} {zone}");
+impl ScheduleRunner {
+    /// Runs for as long as any schedule is due.
+    async fn run(self) {
+        let mut paused: BTreeMap<String, Instant> = BTreeMap::new();
+        let mut round_size = MAX_RUNS_PER_ROUND;
+        let mut has_reported_throttling = false;
+        while self.shard.is_leader() {
+            paused.retain(|_, until| Instant::now() < *until);
+            let Some((now, due)) = self.due_schedules(&paused, round_size) else { return };
+            if due.is_empty() && paused.is_empty() {
+                return;
+            }
+            let results = join_all(due.iter().map(|schedule| self.send(schedule, now))).await;
+            round_size = MAX_RUNS_PER_ROUND;
+            for (schedule, result) in due.iter().zip(&results) {
+                match result {
+                    Err(error) if error.is_refusal(Refusal::ScheduleNotDue) => {}
+                    Err(error @ ServiceError::Refused { .. }) => {
+                        self.report_late(schedule, error);
+                        paused.insert(schedule.name.clone(), Instant::now() + REFUSAL_PAUSE);
+                    }
+                    Err(error @ ServiceError::RateLimited { .. }) => {
+                        round_size = 1;
+                        if !std::mem::replace(&mut has_reported_throttling, true) {
+                            self.report_late(schedule, error);
+                        }
+                    }
+                    Ok(()) | Err(_) => {}
+                }
+            }
+            if !results.iter().any(Result::is_ok) {
+                sleep(RETRY_PAUSE).await;
+            }
         }
-        assert_eq!(due_after("0 0 30 2 *", "UTC", TimestampMs(0)), Ok(None));
+    }
+
+    /// The shard's time, and up to `count` schedules that are due and not paused, the earliest first.
+    fn due_schedules(
+        &self,
+        paused: &BTreeMap<String, Instant>,
+        count: usize,
+    ) -> Option<(TimestampMs, Vec<Schedule>)> {
+        let read = self.shard.read_stale(|view| {
+            let schedules = view.machine.schedules(self.queue);
+            let due = schedules.filter(|it| it.is_due(view.now) && !paused.contains_key(&it.name));
+            let mut due: Vec<_> = due.collect();
+            due.sort_by_key(|schedule| schedule.next);
+            let is_here = view.machine.queue_id(&self.name) == Some(self.queue);
+            is_here.then(|| (view.now, due.into_iter().take(count).cloned().collect()))
+        });
+        read.ok().flatten()
+    }
+
+    async fn send(&self, schedule: &Schedule, now: TimestampMs) -> ServiceResult<()> {
+        let Self { service, shard, queue, name } = self;
+        shard.check_disk_space().map_err(ServiceError::not_applied)?;
+        let due = schedule.next.ok_or(Refusal::ScheduleNotDue)?;
+        let after = due.max(TimestampMs(now.0.saturating_sub(MAX_CATCH_UP_MS)));
+        let definition = wire_schedule(schedule);
+        let run = ScheduleRun {
+            name: schedule.name.clone(),
+            revision: schedule.revision,
+            next: find_due_time(service, name, &definition, after).await?,
+            message: message_for(name, definition, due)?,
+        };
+        let command = Command::RunSchedule { queue: *queue, run };
+        ShardLeader { service, shard }.propose(RequestId::NONE, &command).await.map(drop)
+    }
+
+    fn report_late(&self, schedule: &Schedule, error: &ServiceError) {
+        tracing::warn!(queue = self.name, schedule = schedule.name, %error, "a schedule is late");
     }
 }

@@ -2,168 +2,156 @@
 //!
 //! A received message is leased to its consumer, and a receipt identifies the lease. To settle a
 //! message is to end or change its lease, with `Ack`, `Extend` or `Release`. The call `Settle` has
-//! a separate action for each message. A method with the suffix `_in` runs on the leader of one
-//! shard (see `forwarding.rs`).
+//! a separate action for each message.
 
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Command, DeliveryNumber, QueueMachine, Refusal, Reply, is_fifo};
-use tercet_replica::{Commit, RaftGroup};
+use tercet_queue_core::{Command, DeliveryNumber, Refusal, Reply, is_fifo};
+use tercet_replica::Commit;
 
-use crate::service::QueueService;
-use crate::service::calls::forwarding::check_refusal;
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
 
-impl QueueService {
-    pub(in crate::service) async fn send_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: SendRequest,
-    ) -> ServiceResult<SendReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        shard.check_disk_space().map_err(ServiceError::not_applied)?;
-        let message_count = call.messages.len();
-        self.node().request_counters().count(
-            shard.id(),
-            queue.0,
-            CountedRequest::send(message_count),
-        );
-        let is_fifo = is_fifo(&call.queue);
-        let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
-        let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
-        let spans = SendSpans::start(&call.queue, &mut messages);
-        let command = match call.idempotency_key {
-            key if key.is_empty() => Command::Send { queue, messages },
-            key => Command::SendWithKey { queue, key, messages },
-        };
-        let applied = async {
-            let proposed = self.node().quotas.propose(shard, request, &command).await?;
-            if proposed.may_receive {
-                self.waiters().piggyback_receive(shard, queue, message_count);
-            }
-            check_refusal(shard.wait_for_reply(proposed.reply).await?)
-        };
-        let applied = applied.await;
-        spans.end(
-            self.node().replica(),
-            shard.id(),
-            applied.as_ref().ok().map(|applied| applied.commit),
-        );
-        let applied = applied?;
-        match applied.reply {
-            Reply::Sent { ids, duplicates, sequences, sent, .. } => Ok(SendReply {
-                ids: ids.into_iter().map(|id| id.0).collect(),
-                durability: Some(durability(applied.commit)),
-                duplicates,
-                sequences,
-                sent_ms: sent.into_iter().map(|time| time.0).collect(),
-            }),
-            other => Err(other.into()),
+pub(in crate::service) async fn send_in(
+    leader: ShardLeader<'_>,
+    call: SendRequest,
+) -> ServiceResult<SendReply> {
+    let ShardLeader { service, shard } = leader;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    shard.check_disk_space().map_err(ServiceError::not_applied)?;
+    let message_count = call.messages.len();
+    service.node().request_counters().count(
+        shard.id(),
+        queue.0,
+        CountedRequest::send(message_count),
+    );
+    let is_fifo = is_fifo(&call.queue);
+    let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
+    let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
+    let spans = SendSpans::start(&call.queue, &mut messages);
+    let command = match call.idempotency_key {
+        key if key.is_empty() => Command::Send { queue, messages },
+        key => Command::SendWithKey { queue, key, messages },
+    };
+    let applied = async {
+        let proposed = leader.start_proposal(request, &command).await?;
+        if proposed.may_receive {
+            service.waiters().piggyback_receive(shard, queue, message_count);
         }
+        leader.wait_for_reply(proposed.reply, &command).await
+    };
+    let applied = applied.await;
+    spans.end(
+        service.node().replica(),
+        shard.id(),
+        applied.as_ref().ok().map(|applied| applied.commit),
+    );
+    let applied = applied?;
+    match applied.reply {
+        Reply::Sent { ids, duplicates, sequences, sent, .. } => Ok(SendReply {
+            ids: ids.into_iter().map(|id| id.0).collect(),
+            durability: Some(durability(applied.commit)),
+            duplicates,
+            sequences,
+            sent_ms: sent.into_iter().map(|time| time.0).collect(),
+        }),
+        other => Err(other.into()),
     }
+}
 
-    pub(in crate::service) async fn ack_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: AckRequest,
-    ) -> ServiceResult<AckReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        self.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
-        let command = Command::settle_each(
-            queue,
-            delivery_numbers(&call.receipts),
-            tercet_queue_core::SettleAction::Ack,
-        );
-        Ok(AckReply {
-            results: self.propose_settle(shard, request, command, &call.receipts).await?,
-        })
-    }
+pub(in crate::service) async fn ack_in(
+    leader: ShardLeader<'_>,
+    call: AckRequest,
+) -> ServiceResult<AckReply> {
+    let ShardLeader { service, shard } = leader;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    service.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
+    let command = Command::settle_each(
+        queue,
+        delivery_numbers(&call.receipts),
+        tercet_queue_core::SettleAction::Ack,
+    );
+    Ok(AckReply { results: propose_settle(leader, request, command, &call.receipts).await? })
+}
 
-    pub(in crate::service) async fn extend_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ExtendRequest,
-    ) -> ServiceResult<ExtendReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let lease_ms = match call.lease_ms {
-            0 => {
-                let status = shard.with_machine(|machine| machine.status(queue))?;
-                // If the queue is gone, the state machine refuses the command.
-                let attributes = status.map(|status| status.attributes).unwrap_or_default();
-                u64::from(attributes.visibility_timeout_s) * 1_000
-            }
-            lease_ms => lease_ms,
-        };
-        let command = Command::settle_each(
-            queue,
-            delivery_numbers(&call.receipts),
-            tercet_queue_core::SettleAction::Extend(lease_ms),
-        );
-        Ok(ExtendReply {
-            results: self.propose_settle(shard, request, command, &call.receipts).await?,
-        })
-    }
-
-    pub(in crate::service) async fn release_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ReleaseRequest,
-    ) -> ServiceResult<ReleaseReply> {
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        let (delay_ms, failed) = (call.delay_ms, call.failed);
-        let command = Command::settle_each(
-            queue,
-            delivery_numbers(&call.receipts),
-            tercet_queue_core::SettleAction::Release { delay_ms, failed },
-        );
-        Ok(ReleaseReply {
-            results: self.propose_settle(shard, request, command, &call.receipts).await?,
-        })
-    }
-
-    /// Refuses: `ValueMissing` if a settlement has no action.
-    pub(in crate::service) async fn settle_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: SettleRequest,
-    ) -> ServiceResult<SettleReply> {
-        let is_honoured = |one: &tercet_proto::queue::v1::Settlement| {
-            one.lease_ms == 0 || one.action() == tercet_proto::queue::v1::SettleAction::SetLease
-        };
-        ensure_honoured(call.settlements.iter().all(is_honoured), "lease_ms needs SET_LEASE")?;
-        let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
-        let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
-        let (queue, request) = self.resolve_ids(shard, &call.queue, call.request).await?;
-        if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
-            self.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
+pub(in crate::service) async fn extend_in(
+    leader: ShardLeader<'_>,
+    call: ExtendRequest,
+) -> ServiceResult<ExtendReply> {
+    let shard = leader.shard;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let lease_ms = match call.lease_ms {
+        0 => {
+            let status = shard.with_machine(|machine| machine.status(queue))?;
+            // If the queue is gone, the state machine refuses the command.
+            let attributes = status.map(|status| status.attributes).unwrap_or_default();
+            u64::from(attributes.visibility_timeout_s) * 1_000
         }
-        let receipts: Vec<u64> = call.settlements.iter().map(|entry| entry.receipt).collect();
-        let command = Command::Settle { queue, settlements };
-        Ok(SettleReply { results: self.propose_settle(shard, request, command, &receipts).await? })
-    }
+        lease_ms => lease_ms,
+    };
+    let command = Command::settle_each(
+        queue,
+        delivery_numbers(&call.receipts),
+        tercet_queue_core::SettleAction::Extend(lease_ms),
+    );
+    Ok(ExtendReply { results: propose_settle(leader, request, command, &call.receipts).await? })
+}
 
-    /// Proposes a command that settles messages, and returns a result for each receipt.
-    async fn propose_settle(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        request: RequestId,
-        command: Command,
-        receipts: &[u64],
-    ) -> ServiceResult<Vec<ReceiptResult>> {
-        let (results, deadline_ms) = match self.propose(shard, request, &command).await?.reply {
-            Reply::Settled { results } => (results, 0),
-            Reply::Extended { deadline, results } => (results, deadline.0),
-            other => return Err(other.into()),
-        };
-        let result = |(receipt, refusal): (&u64, Option<Refusal>)| {
-            receipt_result(*receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
-        };
-        Ok(receipts.iter().zip(results).map(result).collect())
+pub(in crate::service) async fn release_in(
+    leader: ShardLeader<'_>,
+    call: ReleaseRequest,
+) -> ServiceResult<ReleaseReply> {
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    let (delay_ms, failed) = (call.delay_ms, call.failed);
+    let command = Command::settle_each(
+        queue,
+        delivery_numbers(&call.receipts),
+        tercet_queue_core::SettleAction::Release { delay_ms, failed },
+    );
+    Ok(ReleaseReply { results: propose_settle(leader, request, command, &call.receipts).await? })
+}
+
+/// Refuses: `ValueMissing` if a settlement has no action.
+pub(in crate::service) async fn settle_in(
+    leader: ShardLeader<'_>,
+    call: SettleRequest,
+) -> ServiceResult<SettleReply> {
+    let ShardLeader { service, shard } = leader;
+    let is_honoured = |one: &tercet_proto::queue::v1::Settlement| {
+        one.lease_ms == 0 || one.action() == tercet_proto::queue::v1::SettleAction::SetLease
+    };
+    ensure_honoured(call.settlements.iter().all(is_honoured), "lease_ms needs SET_LEASE")?;
+    let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
+    let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
+    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+    if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
+        service.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
     }
+    let receipts: Vec<u64> = call.settlements.iter().map(|entry| entry.receipt).collect();
+    let command = Command::Settle { queue, settlements };
+    Ok(SettleReply { results: propose_settle(leader, request, command, &receipts).await? })
+}
+
+/// Proposes a command that settles messages, and returns a result for each receipt.
+async fn propose_settle(
+    leader: ShardLeader<'_>,
+    request: RequestId,
+    command: Command,
+    receipts: &[u64],
+) -> ServiceResult<Vec<ReceiptResult>> {
+    let (results, deadline_ms) = match leader.propose(request, &command).await?.reply {
+        Reply::Settled { results } => (results, 0),
+        Reply::Extended { deadline, results } => (results, deadline.0),
+        other => return Err(other.into()),
+    };
+    let result = |(receipt, refusal): (&u64, Option<Refusal>)| {
+        receipt_result(*receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
+    };
+    Ok(receipts.iter().zip(results).map(result).collect())
 }
 
 fn delivery_numbers(receipts: &[u64]) -> impl Iterator<Item = DeliveryNumber> {

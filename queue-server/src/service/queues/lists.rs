@@ -4,18 +4,18 @@
 //! The cursor is the last name of the previous page, so creations and deletions between two pages
 //! skip no other name. Each shard's leader returns one page, and these are merged.
 
-use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{NameKind, QueueId, QueueMachine, matches_search};
+use tercet_queue_core::{NameKind, QueueId, matches_search};
 use tercet_queue_directory::Permission;
-use tercet_replica::RaftGroup;
 
+use crate::service::Caller;
 use crate::service::access::permissions::is_in_scope;
-use crate::service::calls::leader_call::LeaderCall;
 use crate::service::convert::topic_summary;
 use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::{Caller, QueueService};
+use crate::service::leader::forwarding::in_all_shards;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::state::QueueService;
 
 const DEFAULT_PAGE_SIZE: usize = 20;
 const MAX_PAGE_SIZE: u32 = 1_000;
@@ -59,123 +59,115 @@ fn merge<T>(
     (items, last.unwrap_or(next))
 }
 
-impl QueueService {
-    /// Calls the leader of every shard of queues. Fails if any of these calls fails.
-    pub(in crate::service) async fn in_all_shards<C: LeaderCall>(
-        &self,
-        call: &C,
-    ) -> ServiceResult<Vec<C::Reply>> {
-        try_join_all(self.router().shard_ids()?.into_iter().map(|shard| self.in_shard(shard, call)))
-            .await
-    }
+pub(in crate::service) async fn list_queues(
+    service: &QueueService,
+    mut call: ListQueuesRequest,
+    caller: &Caller,
+) -> ServiceResult<ListQueuesReply> {
+    caller.set_scope(&mut call.scope, Permission::Read)?;
+    let limit = page_limit(call.limit)?;
+    let pages = in_all_shards(service, &call).await?;
+    let total = pages.iter().map(|page| page.total).sum();
+    let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
+    let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
+    Ok(ListQueuesReply { total, queues, next })
+}
 
-    pub(in crate::service) async fn list_queues(
-        &self,
-        mut call: ListQueuesRequest,
-        caller: &Caller,
-    ) -> ServiceResult<ListQueuesReply> {
-        caller.set_scope(&mut call.scope, Permission::Read)?;
-        let limit = page_limit(call.limit)?;
-        let pages = self.in_all_shards(&call).await?;
-        let total = pages.iter().map(|page| page.total).sum();
-        let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
-        let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
-        Ok(ListQueuesReply { total, queues, next })
-    }
-
-    pub(in crate::service) async fn list_queues_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ListQueuesRequest,
-    ) -> ServiceResult<ListQueuesReply> {
-        let limit = page_limit(call.limit)?;
-        let matching = shard.read(|view| {
-            let queues = view.machine.queue_names().filter(|(_, name)| {
-                name.starts_with(&call.prefix)
-                    && matches_search(name, &call.search)
-                    && is_in_scope(call.scope.as_ref(), name)
-            });
-            queues.map(|(queue, name)| (queue, name.to_owned())).collect()
+pub(in crate::service) async fn list_queues_in(
+    leader: ShardLeader<'_>,
+    call: ListQueuesRequest,
+) -> ServiceResult<ListQueuesReply> {
+    let shard = leader.shard;
+    let limit = page_limit(call.limit)?;
+    let matching = shard.read(|view| {
+        let queues = view.machine.queue_names().filter(|(_, name)| {
+            name.starts_with(&call.prefix)
+                && matches_search(name, &call.search)
+                && is_in_scope(call.scope.as_ref(), name)
         });
-        let names = queue_names(shard.id(), matching.await?);
-        let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
-        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
-        Ok(ListQueuesReply { total, queues, next })
-    }
+        queues.map(|(queue, name)| (queue, name.to_owned())).collect()
+    });
+    let names = queue_names(shard.id(), matching.await?);
+    let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
+    let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+    Ok(ListQueuesReply { total, queues, next })
+}
 
-    pub(in crate::service) async fn list_dead_letter_sources(
-        &self,
-        mut call: ListDeadLetterSourcesRequest,
-        caller: &Caller,
-    ) -> ServiceResult<ListDeadLetterSourcesReply> {
-        caller.set_scope(&mut call.scope, Permission::Read)?;
-        let limit = page_limit(call.limit)?;
-        let pages = self.in_all_shards(&call).await?.into_iter();
-        let pages = pages.map(|page| (page.queues, page.next)).collect();
-        let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
-        Ok(ListDeadLetterSourcesReply { queues, next })
-    }
+pub(in crate::service) async fn list_dead_letter_sources(
+    service: &QueueService,
+    mut call: ListDeadLetterSourcesRequest,
+    caller: &Caller,
+) -> ServiceResult<ListDeadLetterSourcesReply> {
+    caller.set_scope(&mut call.scope, Permission::Read)?;
+    let limit = page_limit(call.limit)?;
+    let pages = in_all_shards(service, &call).await?.into_iter();
+    let pages = pages.map(|page| (page.queues, page.next)).collect();
+    let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
+    Ok(ListDeadLetterSourcesReply { queues, next })
+}
 
-    /// Up to 1,000 queues of each shard that have `queue` as their dead-letter queue. Checks no
-    /// permission.
-    pub(crate) async fn dead_letter_sources(&self, queue: &str) -> ServiceResult<Vec<String>> {
-        let (queue, limit) = (queue.to_owned(), MAX_PAGE_SIZE);
-        let call = ListDeadLetterSourcesRequest { queue, limit, ..Default::default() };
-        let pages = self.in_all_shards(&call).await?;
-        Ok(pages.into_iter().flat_map(|page| page.queues).map(|name| name.queue).collect())
-    }
+/// Up to 1,000 queues of each shard that have `queue` as their dead-letter queue. Checks no
+/// permission.
+pub(crate) async fn dead_letter_sources(
+    service: &QueueService,
+    queue: &str,
+) -> ServiceResult<Vec<String>> {
+    let (queue, limit) = (queue.to_owned(), MAX_PAGE_SIZE);
+    let call = ListDeadLetterSourcesRequest { queue, limit, ..Default::default() };
+    let pages = in_all_shards(service, &call).await?;
+    Ok(pages.into_iter().flat_map(|page| page.queues).map(|name| name.queue).collect())
+}
 
-    pub(in crate::service) async fn list_sources_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ListDeadLetterSourcesRequest,
-    ) -> ServiceResult<ListDeadLetterSourcesReply> {
-        let limit = page_limit(call.limit)?;
-        self.router().resolve(NameKind::Queue, &call.queue).await?;
-        let read_sources = shard.read(|view| {
-            let sources = view.machine.dead_letter_sources(&call.queue);
-            let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
-            sources.into_iter().filter_map(with_name).collect()
+pub(in crate::service) async fn list_sources_in(
+    leader: ShardLeader<'_>,
+    call: ListDeadLetterSourcesRequest,
+) -> ServiceResult<ListDeadLetterSourcesReply> {
+    let ShardLeader { service, shard } = leader;
+    let limit = page_limit(call.limit)?;
+    service.router().resolve(NameKind::Queue, &call.queue).await?;
+    let read_sources = shard.read(|view| {
+        let sources = view.machine.dead_letter_sources(&call.queue);
+        let with_name = |queue| Some((queue, view.machine.status(queue)?.name));
+        sources.into_iter().filter_map(with_name).collect()
+    });
+    let mut names = queue_names(shard.id(), read_sources.await?);
+    names.retain(|name| is_in_scope(call.scope.as_ref(), &name.queue));
+    let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+    Ok(ListDeadLetterSourcesReply { queues, next })
+}
+
+pub(in crate::service) async fn list_topics(
+    service: &QueueService,
+    mut call: ListTopicsRequest,
+    caller: &Caller,
+) -> ServiceResult<ListTopicsReply> {
+    caller.set_scope(&mut call.scope, Permission::Read)?;
+    let limit = page_limit(call.limit)?;
+    let pages = in_all_shards(service, &call).await?;
+    let total = pages.iter().map(|page| page.total).sum();
+    let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
+    let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
+    Ok(ListTopicsReply { total, topics, next })
+}
+
+pub(in crate::service) async fn list_topics_in(
+    leader: ShardLeader<'_>,
+    call: ListTopicsRequest,
+) -> ServiceResult<ListTopicsReply> {
+    let shard = leader.shard;
+    let limit = page_limit(call.limit)?;
+    let statuses = shard.read(|view| {
+        let topics = view.machine.topic_names();
+        let matching = topics.filter(|(_, name)| {
+            matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
         });
-        let mut names = queue_names(shard.id(), read_sources.await?);
-        names.retain(|name| is_in_scope(call.scope.as_ref(), &name.queue));
-        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
-        Ok(ListDeadLetterSourcesReply { queues, next })
-    }
-
-    pub(in crate::service) async fn list_topics(
-        &self,
-        mut call: ListTopicsRequest,
-        caller: &Caller,
-    ) -> ServiceResult<ListTopicsReply> {
-        caller.set_scope(&mut call.scope, Permission::Read)?;
-        let limit = page_limit(call.limit)?;
-        let pages = self.in_all_shards(&call).await?;
-        let total = pages.iter().map(|page| page.total).sum();
-        let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
-        let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
-        Ok(ListTopicsReply { total, topics, next })
-    }
-
-    pub(in crate::service) async fn list_topics_in(
-        &self,
-        shard: &RaftGroup<QueueMachine>,
-        call: ListTopicsRequest,
-    ) -> ServiceResult<ListTopicsReply> {
-        let limit = page_limit(call.limit)?;
-        let statuses = shard.read(|view| {
-            let topics = view.machine.topic_names();
-            let matching = topics.filter(|(_, name)| {
-                matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
-            });
-            matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
-        });
-        let topics: Vec<TopicName> =
-            statuses.await?.into_iter().map(|topic| topic_summary(topic, shard.id())).collect();
-        let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
-        let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
-        Ok(ListTopicsReply { total, topics, next })
-    }
+        matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
+    });
+    let topics: Vec<TopicName> =
+        statuses.await?.into_iter().map(|topic| topic_summary(topic, shard.id())).collect();
+    let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
+    let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
+    Ok(ListTopicsReply { total, topics, next })
 }
 
 fn queue_names(shard: ShardId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {

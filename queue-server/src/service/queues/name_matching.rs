@@ -1,56 +1,65 @@
 //! Finds queues and topics for protocols with case-insensitive names.
 
+use tercet_proto::queue::v1::GetTopicRequest;
 use tercet_queue_core::{NameKind, QueueMachine, is_queue_name};
 use tercet_queue_directory::DirectoryMachine;
 
-use crate::service::QueueService;
-use crate::service::calls::router::DIRECTORY_TIMEOUT;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::parts::router::DIRECTORY_TIMEOUT;
+use crate::service::queues::admin::check_queue_exists;
+use crate::service::state::QueueService;
 
-impl QueueService {
-    /// Resolves the name of a queue or topic, ignoring case, by the rules of [`choose_spelling`].
-    /// Checks no permission.
-    ///
-    /// An exact name is found in this node's replicas, without waiting.
-    ///
-    /// Refuses: `NameAmbiguous`.
-    pub(crate) async fn match_name(&self, kind: NameKind, name: &str) -> ServiceResult<String> {
-        if !is_queue_name(name) {
-            return Ok(name.to_owned());
-        }
-        let directory = self.router().directory()?;
-        let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
-        let local_spellings =
-            directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
-        if local_spellings == [name] || self.exists_locally(kind, name)? {
-            return Ok(name.to_owned());
-        }
-        let current_spellings =
-            directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
-        // The directory keeps the names of deleted queues and topics for a minute.
-        let mut existing = Vec::new();
-        for spelling in current_spellings.map_err(ServiceError::not_applied)? {
-            let exists = match kind {
-                NameKind::Queue => self.check_queue_exists(&spelling).await,
-                NameKind::Topic => self.check_topic_exists(&spelling).await,
-            };
-            match exists {
-                Ok(()) => existing.push(spelling),
-                Err(error) if error.is(ServiceRefusal::QueueNotFound) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        choose_spelling(name, existing)
+/// Resolves the name of a queue or topic, ignoring case, by the rules of [`choose_spelling`].
+/// Checks no permission.
+///
+/// An exact name is found in this node's replicas, without waiting.
+///
+/// Refuses: `NameAmbiguous`.
+pub(crate) async fn match_name(
+    service: &QueueService,
+    kind: NameKind,
+    name: &str,
+) -> ServiceResult<String> {
+    if !is_queue_name(name) {
+        return Ok(name.to_owned());
     }
-
-    fn exists_locally(&self, kind: NameKind, name: &str) -> ServiceResult<bool> {
-        let exists = |machine: &QueueMachine| match kind {
-            NameKind::Queue => machine.queue_id(name).is_some(),
-            NameKind::Topic => machine.topic_id(name).is_some(),
+    let directory = service.router().directory()?;
+    let spellings = |directory: &DirectoryMachine| directory.spellings(kind, name);
+    let local_spellings = directory.with_machine(spellings).map_err(ServiceError::not_applied)?;
+    if local_spellings == [name] || exists_locally(service, kind, name)? {
+        return Ok(name.to_owned());
+    }
+    let current_spellings =
+        directory.read_via_leader(DIRECTORY_TIMEOUT, |view| spellings(view.machine)).await;
+    // The directory keeps the names of deleted queues and topics for a minute.
+    let mut existing = Vec::new();
+    for spelling in current_spellings.map_err(ServiceError::not_applied)? {
+        let exists = match kind {
+            NameKind::Queue => check_queue_exists(service, &spelling).await,
+            NameKind::Topic => check_topic_exists(service, &spelling).await,
         };
-        let route = self.router().resolve_locally(kind, name)?;
-        Ok(route.is_some_and(|route| route.shard.with_machine(exists).unwrap_or(false)))
+        match exists {
+            Ok(()) => existing.push(spelling),
+            Err(error) if error.is(ServiceRefusal::QueueNotFound) => {}
+            Err(error) => return Err(error),
+        }
     }
+    choose_spelling(name, existing)
+}
+
+/// Like [`check_queue_exists`], for a topic.
+pub(crate) async fn check_topic_exists(service: &QueueService, topic: &str) -> ServiceResult<()> {
+    at_leader(service, GetTopicRequest { topic: topic.to_owned() }).await.map(drop)
+}
+
+fn exists_locally(service: &QueueService, kind: NameKind, name: &str) -> ServiceResult<bool> {
+    let exists = |machine: &QueueMachine| match kind {
+        NameKind::Queue => machine.queue_id(name).is_some(),
+        NameKind::Topic => machine.topic_id(name).is_some(),
+    };
+    let route = service.router().resolve_locally(kind, name)?;
+    Ok(route.is_some_and(|route| route.shard.with_machine(exists).unwrap_or(false)))
 }
 
 /// Chooses the existing name that `name` refers to. An exact match wins. Otherwise it is the only

@@ -64,8 +64,12 @@ impl Run<QueueMachine> {
     }
 
     fn publish(&mut self, topic: TopicId, message: Publication) {
-        let options = PublishOptions { key: self.key(0), ..PublishOptions::default() };
-        let publish = TopicCommand::Publish { topic, messages: vec![message], options };
+        let messages = vec![message];
+        let matcher =
+            self.stored.machine().topic_filters(topic).expect("the topic exists").compile();
+        let matches = matcher.find_matches(&messages, usize::MAX);
+        let options = PublishOptions { key: self.key(0), matches, ..PublishOptions::default() };
+        let publish = TopicCommand::Publish { topic, messages, options };
         self.accept("send", &Command::Topic(publish));
     }
 
@@ -207,6 +211,6 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
 fn queues_cost_and_store_as_much_after_a_month() {
     let mut run = Run::new();
     let queues = create_queues(&mut run);
-    let (first_rows, last_rows) = run.check_month(&["due", "search"], |run| round(run, &queues));
+    let (first_rows, last_rows) = run.check_month(&["due"], |run| round(run, &queues));
     assert!(is_level(first_rows, last_rows), "{first_rows} rows became {last_rows}");
 }

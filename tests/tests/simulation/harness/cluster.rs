@@ -16,7 +16,7 @@ use super::http_client::check_ready;
 use super::nemesis::{Fault, Faults, Links};
 use super::node::{Node, Stop};
 use super::plan::ClusterPlan;
-use super::server::{CLIENT_HOST, Server};
+use super::server::CLIENT_HOST;
 use super::world::World;
 
 const RESTART_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,6 +38,8 @@ pub(crate) struct Cluster {
     faults: RefCell<Faults>,
     pub(super) joining: Cell<Joining>,
     may_have_time_jumps: Cell<bool>,
+    /// The most of [`Faults::possible_time_lag`] so far.
+    pub(crate) possible_time_lag: Cell<Duration>,
 }
 
 impl Cluster {
@@ -50,6 +52,7 @@ impl Cluster {
             faults: RefCell::default(),
             joining: Cell::new(Joining::Outside),
             may_have_time_jumps: Cell::new(false),
+            possible_time_lag: Cell::default(),
         });
         world.clusters.borrow_mut().push(Rc::clone(&cluster));
         world.clients.run(Rc::clone(&cluster).manage_services());
@@ -117,6 +120,7 @@ impl Cluster {
             _ => {}
         }
         self.faults.borrow_mut().push(fault);
+        self.possible_time_lag.update(|lag| lag.max(self.faults.borrow().possible_time_lag()));
         self.apply_faults();
     }
 
@@ -176,10 +180,6 @@ impl Cluster {
         let mut problems = self.status().await.health().reasons;
         let checks = self.members().into_iter().map(|node| self.check_ready(node));
         problems.extend(join_all(checks).await.into_iter().filter_map(Result::err));
-        // The payment server does not set its time back.
-        if self.plan.server == Server::App && self.may_have_time_jumps() {
-            problems.retain(|problem| !problem.contains("tenth slower"));
-        }
         problems
             .retain(|problem| !(self.may_have_time_jumps() && problem.contains("tenth slower")));
         problems

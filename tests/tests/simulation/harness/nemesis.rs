@@ -17,6 +17,7 @@ use super::server::GRPC_PORT;
 use super::system_calls::now;
 use super::world::pause;
 
+const SMALL_STEP_MS: i64 = 2_000;
 const MINUTE_MS: i64 = 60_000;
 pub(crate) const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 /// What fits into one packet of a link with too small an MTU.
@@ -164,6 +165,14 @@ impl Faults {
 
     pub(crate) fn has_other_time_than_clients(&self) -> bool {
         self.0.iter().any(|fault| matches!(fault, Fault::Clocks { .. }))
+    }
+
+    /// By how much the time of a shard may lag. A node follows a small step back. If another fault
+    /// leaves a leader with only this clock and one more, it cannot tell which is right.
+    pub(super) fn possible_time_lag(&self) -> Duration {
+        let is_small_step_back = |fault: &Fault| matches!(fault, Fault::Clocks { offset_ms, .. } if *offset_ms == -SMALL_STEP_MS);
+        let may_lag = self.0.len() > 1 && self.0.iter().any(is_small_step_back);
+        Duration::from_millis(if may_lag { SMALL_STEP_MS.unsigned_abs() } else { 0 })
     }
 
     pub(super) fn clock_offset_ms(&self, node: u64) -> i64 {
@@ -353,7 +362,7 @@ fn random_fault(plan: &ClusterPlan, kind: FaultKind, node: u64) -> Fault {
         }
         FaultKind::WrongClock => Fault::Clocks {
             nodes: vec![node],
-            offset_ms: one_of(&[-1, 1]) * one_of(&[2_000, 20 * MINUTE_MS, 300 * DAY_MS]),
+            offset_ms: one_of(&[-1, 1]) * one_of(&[SMALL_STEP_MS, 20 * MINUTE_MS, 300 * DAY_MS]),
         },
         FaultKind::BadTimeServer => Fault::Clocks {
             nodes: some_nodes(plan, plan.nodes / 2 + 1),

@@ -23,8 +23,8 @@ use super::thread::{simulate, take_panics};
 
 /// How long anything may take that must happen after the faults. TCP may pause for half of it.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The same in a run that has had no fault.
-const PATIENCE_WITHOUT_FAULTS: Duration = Duration::from_secs(25);
+/// The same in a run that has had no fault. Health reports a limit for 30 s.
+const PATIENCE_WITHOUT_FAULTS: Duration = Duration::from_secs(35);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A panic with this text is a fault that the cluster must survive.
 pub(crate) const EXPECTED_PANIC: &str = "an expected panic";
@@ -115,6 +115,10 @@ impl World {
         self.violations.borrow_mut().push(violation);
     }
 
+    pub(crate) fn has_had_faults(&self) -> bool {
+        self.fault_count.get() > 0
+    }
+
     /// Polls until there is a result, or for [`PATIENCE`].
     pub(crate) async fn wait_for<T>(&self, poll: impl AsyncFn() -> Option<T>) -> Option<T> {
         let result = async {
@@ -125,8 +129,9 @@ impl World {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let has_had_faults = self.fault_count.get() > 0;
-        timeout(if has_had_faults { PATIENCE } else { PATIENCE_WITHOUT_FAULTS }, result).await.ok()
+        timeout(if self.has_had_faults() { PATIENCE } else { PATIENCE_WITHOUT_FAULTS }, result)
+            .await
+            .ok()
     }
 
     fn end(&self) {

@@ -8,9 +8,10 @@
 //! ```
 //!
 //! A seed chooses a `plan`, and determines the whole `run`. `planted_bugs` shows that each invariant
-//! can fail.
+//! can fail. Before the faults, a `bystander` checks that nobody waits for the others.
 
 mod balancer;
+mod bystander;
 mod history;
 mod invariants;
 mod plan;

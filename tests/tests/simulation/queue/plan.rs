@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::bystander::Hog;
 use crate::harness::plan::ClusterPlan;
 use crate::harness::server::Server;
 
@@ -48,6 +49,8 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) cluster: ClusterPlan,
     pub(crate) features: Vec<Feature>,
+    /// What other teams do to the bystander.
+    pub(crate) hogs: Vec<Hog>,
     pub(crate) shrinks_limits: bool,
     /// The attempts that an SDK makes of one call.
     pub(crate) max_attempts: u32,
@@ -63,6 +66,7 @@ impl Plan {
             features: Feature::ALL.choose_multiple(&mut rng, feature_count).copied().collect(),
             shrinks_limits: rng.random_bool(0.7),
             max_attempts: if rng.random() { 3 } else { 10 },
+            hogs: Hog::ALL.into_iter().filter(|_| rng.random_bool(0.1)).collect(),
         }
     }
 
@@ -71,6 +75,7 @@ impl Plan {
         Self {
             cluster: ClusterPlan::quiet(Server::Queue, 1, Duration::from_secs(10)),
             features: vec![feature],
+            hogs: Vec::new(),
             shrinks_limits: false,
             ..Self::random(seed)
         }

@@ -13,6 +13,7 @@ use tercet_queue_core::{
 use tercet_runtime::simulation::Process;
 use tokio::time::sleep;
 
+use super::bystander::Hog;
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
@@ -39,6 +40,7 @@ enum Bug {
     /// Writes a row that differs between replicas.
     Diverges,
     IgnoresFilters,
+    KeepsOldFilters,
     /// Takes a repeated publish for a new one.
     ForgetsPublishes,
     ReversesPublishes,
@@ -46,6 +48,8 @@ enum Bug {
     RaisesRates,
     IgnoresPauses,
     IgnoresBackoff,
+    /// Delivers nothing from a queue while many of its messages wait.
+    CountsWaitingAsInFlight,
     RepeatsDueTimes,
     SkipsDueTimes,
     /// Delivers nothing from the queues that probe a node.
@@ -111,8 +115,17 @@ fn change_command(bug: Bug, context: &Context, command: &mut Command) {
         (Bug::IgnoresFilters, Command::Topic(TopicCommand::Subscribe { attributes, .. })) => {
             attributes.filter_policy.clear();
         }
-        (Bug::ReversesPublishes, Command::Topic(TopicCommand::Publish { messages, .. })) => {
+        (Bug::KeepsOldFilters, Command::Topic(TopicCommand::SetSubscription { changes, .. }))
+            if is_triggered =>
+        {
+            changes.filter_policy = None;
+        }
+        (
+            Bug::ReversesPublishes,
+            Command::Topic(TopicCommand::Publish { messages, options, .. }),
+        ) => {
             messages.reverse();
+            options.matches.recipients.reverse();
         }
         (Bug::ForgetsPublishes, Command::Topic(TopicCommand::Publish { messages, .. })) => {
             for message in messages {
@@ -151,6 +164,12 @@ impl MachineBug<QueueMachine> for Bug {
         let is_triggered = context.index.0.is_multiple_of(TRIGGER_INTERVAL);
         let extra = extra_command(*self, &command).filter(|_| is_triggered);
         change_command(*self, context, &mut command);
+        if let (Self::CountsWaitingAsInFlight, Command::ReceiveWithKey { queue, .. }) =
+            (self, &command)
+            && machine.status(*queue).is_some_and(|status| status.counts.delayed > 20)
+        {
+            return Reply::Refused(Refusal::TooManyLeased);
+        }
         let mut reply = machine.apply(context, command, rows);
         if let Some(extra) = extra {
             machine.apply(context, extra, rows);
@@ -212,6 +231,7 @@ detects! {
     duplicated_sends: DuplicatesSends, DeadLetters, "duplicate: jobs";
     diverging_replicas: Diverges, Migrations, "replicas";
     ignored_filters: IgnoresFilters, Topics, "unexpected: heavy";
+    an_outdated_filter: KeepsOldFilters, Topics, "lost: chosen";
     duplicated_publishes: ForgetsPublishes, FifoTopics, "duplicate: even.fifo";
     reordered_publishes: ReversesPublishes, FifoTopics, "order: even.fifo";
     too_many_in_flight: RaisesMaxInFlight, QueueLimits, "in flight: limited";
@@ -240,6 +260,47 @@ fn copies_and_dead_letters_that_do_not_flow_to_another_shard() {
         let mut plan = Plan::quiet(seed, Feature::Migrations);
         plan.cluster.units = 2;
         run_with_bug(Bug::DropsRecords, plan)
+    });
+}
+
+/// Three zones, so that a tick takes some time.
+fn plan_with(seed: u64, hog: Hog) -> Plan {
+    let mut plan =
+        Plan { hogs: vec![hog], shrinks_limits: true, ..Plan::quiet(seed, Feature::Fifo) };
+    plan.cluster.zones = 3;
+    plan.cluster.zone_latency = Duration::from_millis(15);
+    plan.cluster.fault_phase = Duration::ZERO;
+    plan
+}
+
+#[test]
+fn a_tenant_in_backoff_that_stops_its_queue() {
+    assert_reported(&["bystander's timer: a delay in hog-backoff"], |seed| {
+        run_with_bug(Bug::CountsWaitingAsInFlight, plan_with(seed, Hog::Backoff))
+    });
+}
+
+#[test]
+fn timers_that_wait_for_those_of_another_team() {
+    assert_reported(&["bystander's timer"], |seed| {
+        let plant = || ServerBug::TicksServeOneQueue.plant();
+        run_plan(plan_with(seed, Hog::Midnight), plant, inject_faults)
+    });
+}
+
+#[test]
+fn a_schedule_that_waits_for_those_of_another_team() {
+    assert_reported(&["bystander's timer: a schedule"], |seed| {
+        let plant = || ServerBug::SchedulesBlockEachOther.plant();
+        run_plan(plan_with(seed, Hog::Schedules), plant, inject_faults)
+    });
+}
+
+#[test]
+fn a_limit_that_health_does_not_report() {
+    assert_reported(&["hidden limit"], |seed| {
+        let plan = Plan { shrinks_limits: true, ..Plan::quiet(seed, Feature::Hoarding) };
+        run_plan(plan, || ServerBug::HidesLimits.plant(), inject_faults)
     });
 }
 

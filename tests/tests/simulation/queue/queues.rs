@@ -27,6 +27,8 @@ pub(crate) enum Queue {
     Hoard,
     /// Subscribes to [`Topic::Events`].
     Heavy,
+    /// So does this, with a filter that keeps changing.
+    Chosen,
     /// The HTTP subscriber of [`Topic::Events`], which is no queue of the cluster.
     Subscriber,
     /// Subscribes to [`Topic::News`].
@@ -37,7 +39,7 @@ pub(crate) enum Queue {
 
 impl Queue {
     /// In the order of their creation.
-    const IN_CLUSTER: [Self; 11] = [
+    const IN_CLUSTER: [Self; 12] = [
         Self::DeadJobs,
         Self::Jobs,
         Self::Ordered,
@@ -47,6 +49,7 @@ impl Queue {
         Self::Large,
         Self::Hoard,
         Self::Heavy,
+        Self::Chosen,
         Self::Even,
         Self::Light,
     ];
@@ -67,6 +70,7 @@ impl Queue {
             Self::Large => "large",
             Self::Hoard => "hoard",
             Self::Heavy => "heavy",
+            Self::Chosen => "chosen",
             Self::Subscriber => "subscriber",
             Self::Even => "even.fifo",
             Self::Light => "light",
@@ -82,7 +86,7 @@ impl Queue {
             Self::Scheduled => Feature::Schedules,
             Self::Large => Feature::LargeMessages,
             Self::Hoard => Feature::Hoarding,
-            Self::Heavy | Self::Subscriber => Feature::Topics,
+            Self::Heavy | Self::Chosen | Self::Subscriber => Feature::Topics,
             Self::Even | Self::Light => Feature::FifoTopics,
         }
     }
@@ -139,7 +143,7 @@ pub(crate) struct Subscription {
     pub(crate) wants: fn(u64) -> bool,
 }
 
-const BODY_SCOPE: (&str, &str) = ("FilterPolicyScope", "MessageBody");
+pub(crate) const BODY_SCOPE: (&str, &str) = ("FilterPolicyScope", "MessageBody");
 /// By default a subscription gives a message up after four attempts.
 const PATIENT_DELIVERY: &str =
     r#"{"healthyRetryPolicy":{"minDelayTarget":1,"maxDelayTarget":1,"numRetries":100}}"#;
@@ -210,13 +214,13 @@ pub(crate) async fn create_topic(run: &Run, name: &str) -> Result<(), String> {
     run.sdk().sns("CreateTopic", &parameters).await.result.map(drop)
 }
 
-/// Subscribes a queue or a URL, with raw delivery.
+/// Subscribes a queue or a URL, with raw delivery. Returns the ARN of the subscription.
 pub(crate) async fn subscribe(
     run: &Run,
     topic: &str,
     endpoint: String,
     attributes: &[(&str, &str)],
-) -> Result<(), String> {
+) -> Result<String, String> {
     let protocol = if endpoint.starts_with("http:") { "http" } else { "sqs" };
     let mut parameters = vec![
         parameter("TopicArn", topic_arn(topic)),
@@ -225,7 +229,9 @@ pub(crate) async fn subscribe(
     ];
     let attributes = [attributes, &[("RawMessageDelivery", "true")]].concat();
     parameters.extend(attribute_parameters(&attributes));
-    run.sdk().sns("Subscribe", &parameters).await.result.map(drop)
+    let reply = run.sdk().sns("Subscribe", &parameters).await.result?;
+    let arn = reply.split("<SubscriptionArn>").nth(1).and_then(|rest| rest.split('<').next());
+    Ok(arn.unwrap_or_default().to_owned())
 }
 
 /// Creates the queues and topics of the plan.

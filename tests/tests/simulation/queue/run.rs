@@ -12,7 +12,7 @@ use super::plan::{Feature, Plan};
 use super::probes::Probes;
 use super::queues::{self, Queue};
 use super::sdk::Sdk;
-use super::{invariants, subscriber, workload};
+use super::{bystander, invariants, subscriber, workload};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator;
 use crate::harness::seeds::Counts;
@@ -98,6 +98,7 @@ impl Run {
         };
         self.world.begin(Phase::Faults);
         let mut tasks = workload::start(self);
+        bystander::check(self).await;
         tasks.extend(operator::start(&self.cluster));
         nemesis(&self.cluster).await;
 
@@ -112,6 +113,7 @@ impl Run {
     fn check_history(&self) -> Summary {
         let mut history = self.history.take();
         history.may_have_time_jumps = self.cluster.may_have_time_jumps();
+        history.time_tolerance += self.cluster.possible_time_lag.get();
         invariants::check(&history).into_iter().for_each(|it| self.world.report(it));
         let count = |outcome| history.sent.iter().filter(|it| it.call.outcome == outcome).count();
         let counts = Counts {

@@ -81,6 +81,10 @@ impl<'a> Sdk<'a> {
         Self { key, ..self }
     }
 
+    pub(crate) fn without_retries(self) -> Self {
+        Self { max_attempts: 1, ..self }
+    }
+
     /// Calls an action of SQS on a queue.
     pub(crate) async fn sqs(&self, action: &str, queue: &str, mut parameters: Value) -> Reply {
         if action == "CreateQueue" {

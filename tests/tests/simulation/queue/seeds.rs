@@ -6,6 +6,7 @@ use tercet_replica::simulation::DiskFault;
 use tercet_runtime::simulation::LinkEffect;
 use tokio::time::sleep;
 
+use super::bystander::Hog;
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
@@ -29,6 +30,18 @@ fn a_seed_repeats_exactly() {
 #[test]
 fn random_seeds() {
     check_seeds("--queue", TIME_BUDGET, run_seed);
+}
+
+#[test]
+fn a_bystander_does_not_notice_any_hog() {
+    for seed in 1..=2 {
+        let mut plan = Plan { shrinks_limits: true, ..Plan::quiet(seed, Feature::DeadLetters) };
+        plan.hogs = Hog::ALL.to_vec();
+        plan.cluster.zones = 3;
+        plan.cluster.zone_latency = Duration::from_millis(15);
+        let report = run_plan(plan, || (), async |_: &Cluster| ());
+        assert!(report.violations.is_empty(), "{report}");
+    }
 }
 
 #[test]
@@ -70,6 +83,24 @@ fn calls_fail_quickly_and_no_node_is_ready_while_the_disks_of_a_majority_hang() 
         }
     };
     let report = run_plan(plan, || (), hang);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn a_node_without_replicas_does_not_stay_ready_on_old_lookups() {
+    let mut plan = Plan::quiet(1, Feature::Fifo);
+    plan.cluster.nodes = 4;
+    plan.cluster.units = 10;
+    plan.cluster.changes = vec![Change::NodeAddition];
+    let lose_majority = async |cluster: &Cluster| {
+        while cluster.members().len() < 4 {
+            sleep(Duration::from_millis(500)).await;
+        }
+        cluster.inject(Fault::Down { nodes: vec![1, 2], stop: Stop::Kill });
+        sleep(Duration::from_secs(6)).await;
+        assert!(cluster.check_ready(4).await.is_err(), "node 4 is ready");
+    };
+    let report = run_plan(plan, || (), lose_majority);
     assert!(report.violations.is_empty(), "{report}");
 }
 

@@ -9,14 +9,15 @@ use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
     DeleteScheduleRequest, MigrateQueueRequest, PutScheduleRequest, Schedule,
 };
+use tercet_queue_core::Refusal;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::history::{Call, Delivery, Outcome, Sent};
 use super::plan::Feature;
-use super::queues::{Queue, Topic, parameter};
+use super::queues::{BODY_SCOPE, Queue, Topic, parameter, subscribe};
 use super::run::Run;
-use super::sdk::{Reply, topic_arn};
+use super::sdk::{Reply, queue_arn, topic_arn};
 use crate::harness::operator::outcome;
 use crate::harness::system_calls::{WALL_TIME_AT_START, now};
 use crate::harness::world::{Phase, pause};
@@ -41,6 +42,9 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     }
     for topic in Topic::of(&run.plan) {
         sources.push(run.world.clients.run(publish(Rc::clone(run), topic)));
+    }
+    if run.plan.has(Feature::Topics) {
+        sources.push(run.world.clients.run(change_filters(Rc::clone(run))));
     }
     if run.plan.has(Feature::QueueLimits) {
         sources.push(run.world.clients.run(pause_queue(Rc::clone(run))));
@@ -206,24 +210,78 @@ async fn produce(run: Rc<Run>, queue: Queue) {
 
 async fn publish(run: Rc<Run>, topic: Topic) {
     while run.world.phase() < Phase::Healed {
-        let is_fifo = topic == Topic::News;
         let count = random_range(1..=4);
-        let messages: Vec<_> = (0..count).map(|_| NewMessage::random(&run, is_fifo)).collect();
-        let mut parameters = vec![parameter("TopicArn", topic_arn(topic.name()))];
-        for (position, message) in (1..).zip(&messages) {
-            parameters.extend(message.sns_parameters(position));
+        let messages: Vec<_> =
+            (0..count).map(|_| NewMessage::random(&run, topic == Topic::News)).collect();
+        publish_batch(&run, topic, &messages).await;
+        pause(200..2_000).await;
+    }
+}
+
+/// Publishes messages, and records them for the subscriptions whose filters never change.
+async fn publish_batch(run: &Run, topic: Topic, messages: &[NewMessage]) -> Call {
+    let mut parameters = vec![parameter("TopicArn", topic_arn(topic.name()))];
+    for (position, message) in (1..).zip(messages) {
+        parameters.extend(message.sns_parameters(position));
+    }
+    let attempt = async || {
+        let reply = check_entries(run, run.sdk().sns("PublishBatch", &parameters).await);
+        if let Err(error) = &reply.result
+            && error.contains(&Refusal::TopicChanged.to_string())
+        {
+            run.world.report(format!("unexpected: a publisher sees a change of filters: {error}"));
         }
-        let publish_batch =
-            async || check_entries(&run, run.sdk().sns("PublishBatch", &parameters).await);
-        let call = if is_fifo { repeat(publish_batch).await } else { publish_batch().await.call };
-        for subscription in topic.subscriptions() {
-            let wanted = messages.iter().filter(|message| (subscription.wants)(message.number));
-            run.history
-                .borrow_mut()
-                .sent
-                .extend(wanted.map(|it| it.sent(subscription.queue, call)));
+        reply
+    };
+    let call = if topic == Topic::News { repeat(attempt).await } else { attempt().await.call };
+    for subscription in topic.subscriptions() {
+        let wanted = messages.iter().filter(|message| (subscription.wants)(message.number));
+        run.history.borrow_mut().sent.extend(wanted.map(|it| it.sent(subscription.queue, call)));
+    }
+    call
+}
+
+/// A filter policy for the message with this number.
+fn only(number: u64) -> String {
+    json!({"number": [number]}).to_string()
+}
+
+/// Changes the filter of [`Queue::Chosen`], and publishes a message that only the new filter matches.
+/// A change with an unknown outcome may be applied much later, so the first one ends this.
+async fn change_filters(run: Rc<Run>) {
+    let attributes = [BODY_SCOPE, ("FilterPolicy", &only(0))];
+    let endpoint = queue_arn(Queue::Chosen.name());
+    let began = now();
+    let Ok(arn) = subscribe(&run, Topic::Events.name(), endpoint, &attributes).await else {
+        return;
+    };
+    while run.world.phase() < Phase::Healed && now() - began < Duration::from_secs(30) {
+        let messages = [NewMessage::random(&run, false), NewMessage::random(&run, false)];
+        let parameters = [
+            parameter("SubscriptionArn", &arn),
+            parameter("AttributeName", "FilterPolicy"),
+            parameter("AttributeValue", only(messages[0].number)),
+        ];
+        let change =
+            run.sdk().without_retries().sns("SetSubscriptionAttributes", &parameters).await;
+        match change.call.outcome {
+            Outcome::Applied => {
+                let call = publish_batch(&run, Topic::Events, &messages).await;
+                run.history.borrow_mut().sent.push(messages[0].sent(Queue::Chosen, call));
+            }
+            Outcome::NotApplied => {}
+            Outcome::Unknown => return,
         }
         pause(200..2_000).await;
+    }
+}
+
+/// A limit that refuses a call must show in health. A node that has restarted has forgotten it.
+async fn check_limit_is_reported(run: &Run, queue: Queue) {
+    let status = run.cluster.status().await;
+    let is_reported = status.health().warnings.iter().any(|it| it.starts_with(queue.name()));
+    if !is_reported && !run.world.has_had_faults() {
+        run.world.report(format!("hidden limit: {} refuses receives", queue.name()));
     }
 }
 
@@ -236,7 +294,7 @@ struct Received {
 }
 
 /// The number of a message. That of a schedule's message is its due time, in seconds of the run.
-fn number_in(body: &str) -> Option<u64> {
+pub(crate) fn number_in(body: &str) -> Option<u64> {
     let body: Value = body.parse().ok()?;
     let Some(due) = body["due"].as_str() else { return body["number"].as_u64() };
     let due = humantime::parse_rfc3339(due).ok()?;
@@ -244,12 +302,19 @@ fn number_in(body: &str) -> Option<u64> {
 }
 
 async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received> {
+    let wait_s = if random() { 0 } else { random_range(1..=3) };
     let parameters = json!({
         "MaxNumberOfMessages": random_range(1..=10),
         "VisibilityTimeout": visibility.as_secs(),
-        "WaitTimeSeconds": if random() { 0 } else { random_range(1..=3) },
+        "WaitTimeSeconds": wait_s,
     });
     let reply = run.sdk().sqs("ReceiveMessage", queue.name(), parameters).await;
+    if reply.result.as_ref().is_err_and(|error| error.contains("OverLimit")) {
+        if wait_s > 0 {
+            run.world.report(format!("unexpected: a long poll of {} is refused", queue.name()));
+        }
+        check_limit_is_reported(run, queue).await;
+    }
     let batch = run.history.borrow().deliveries.len();
     let mut received = Vec::new();
     for message in reply.json()["Messages"].as_array().into_iter().flatten() {

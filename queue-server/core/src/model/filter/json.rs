@@ -1,7 +1,7 @@
 //! The JSON that filters look at: policies, message bodies and arrays in attributes.
 //!
-//! Replicas must agree on every match, in every release. So this parser is our own, and numbers are
-//! exact decimals. Source: RFC 8259; the form of a number is checked less strictly.
+//! Numbers are exact decimals, and objects keep repeated keys, which is why this parser is our
+//! own. Source: RFC 8259; the form of a number is checked less strictly.
 
 use core::cmp::Ordering;
 

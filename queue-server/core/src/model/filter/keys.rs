@@ -110,7 +110,7 @@ mod tests {
         fn matches(self, filters: &[String], tags: &[String], routing_key: &str) -> bool {
             let body = Bytes::new();
             let input = FilterInput::new(tags, routing_key, &body, 0);
-            self.compile(filters).matches(&input, &FilterBudget::new())
+            self.compile(filters).matches(&input, &FilterBudget::new(usize::MAX))
         }
     }
 

@@ -22,7 +22,7 @@ use core::ops::{Bound, RangeBounds as _};
 use bytes::Bytes;
 
 use self::json::{Decimal, Json};
-use crate::limits::{FILTER_BYTES_PER_STEP, MAX_FILTER_STEPS};
+use crate::limits::FILTER_BYTES_PER_STEP;
 use crate::model::message_attributes::{MessageAttribute, split_stored};
 
 /// The messages that a subscription wants.
@@ -65,8 +65,8 @@ pub(crate) enum Rule {
 pub(crate) struct FilterBudget(Cell<Option<usize>>);
 
 impl FilterBudget {
-    pub(crate) const fn new() -> Self {
-        Self(Cell::new(Some(MAX_FILTER_STEPS)))
+    pub(crate) const fn new(steps: usize) -> Self {
+        Self(Cell::new(Some(steps)))
     }
 
     /// Counts a step that reads `bytes`. Returns false if it must not be made.
@@ -105,8 +105,9 @@ impl<'a> FilterInput<'a> {
     }
 
     /// As at AWS, a message without attributes matches no policy.
-    fn attributes(&self) -> Option<&Json> {
+    fn attributes(&self, budget: &FilterBudget) -> Option<&Json> {
         let parse = || {
+            budget.spend(self.attribute_bytes as usize).then_some(())?;
             let (_, attributes) = split_stored(self.stored.clone(), self.attribute_bytes);
             let members = attributes.iter().filter_map(attribute_member);
             (!attributes.is_empty()).then(|| Json::Object(members.collect()))
@@ -114,8 +115,9 @@ impl<'a> FilterInput<'a> {
         self.attributes.get_or_init(parse).as_ref()
     }
 
-    fn body(&self) -> Option<&Json> {
+    fn body(&self, budget: &FilterBudget) -> Option<&Json> {
         let parse = || {
+            budget.spend(self.stored.len()).then_some(())?;
             let (body, _) = split_stored(self.stored.clone(), self.attribute_bytes);
             Json::parse(&body).filter(|body| matches!(body, Json::Object(_)))
         };
@@ -152,8 +154,8 @@ impl Filter {
                         texts = text(input.routing_key);
                         (Some(&texts), None)
                     }
-                    Field::Attribute(name) => (input.attributes(), Some(name.as_str())),
-                    Field::Body(path) => (input.body(), Some(path.as_str())),
+                    Field::Attribute(name) => (input.attributes(budget), Some(name.as_str())),
+                    Field::Body(path) => (input.body(budget), Some(path.as_str())),
                 };
                 let Some(document) = document.filter(|_| budget.spend(0)) else { return false };
                 let mut values = Vec::new();

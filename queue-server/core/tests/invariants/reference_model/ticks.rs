@@ -3,7 +3,9 @@
 
 use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS, MIN_DEAD_LETTER_RETRY_MS};
-use tercet_queue_core::{DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId, QueueId};
+use tercet_queue_core::{
+    DelayKey, DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId, QueueId,
+};
 
 use super::{Message, Model, Queue, Role, State};
 
@@ -11,10 +13,11 @@ impl Model {
     /// Applies one item of a tick, if it is due.
     pub(crate) fn apply_due_work(&mut self, item: &DueWork, now: TimestampMs) {
         match item {
-            DueWork::Lease { queue, delivery, seq, .. } => {
-                self.end_lease(*queue, *delivery, *seq, now);
+            DueWork::Lease { queue, delivery, seq } => {
+                self.end_wait(*queue, Some(*delivery), *seq, now);
             }
-            DueWork::Delay { queue: id, due, id: message, .. } => {
+            DueWork::Wake { queue, seq } => self.end_wait(*queue, None, *seq, now),
+            DueWork::Delay { queue: id, key: DelayKey { due, id: message, .. } } => {
                 let (id, message) = (*id, *message);
                 let Some(queue) = self.live(id) else { return };
                 let is_wanted = |candidate: &Message| {
@@ -31,18 +34,7 @@ impl Model {
             }
             DueWork::Expire { queue, seq } => self.expire(*queue, *seq, now),
             DueWork::HalfMessage { queue, id } => self.expire_half_message(*queue, *id, now),
-            DueWork::DeadLetterByAge { queue: id, seq, .. } => {
-                let (id, seq) = (*id, *seq);
-                let Some(queue) = self.live(id) else { return };
-                let is_wanted =
-                    |message: &Message| message.seq == seq && message.state == State::Visible;
-                let Some(at) = queue.messages.iter().position(is_wanted) else { return };
-                if queue.age_retry_at <= now
-                    && queue.is_dead_letter_by_age(&queue.messages[at], now)
-                {
-                    self.move_dead_letter(id, at, now);
-                }
-            }
+            DueWork::DeadLetter { queue, seq, .. } => self.try_dead_letter(*queue, *seq, now),
             DueWork::ExpireRetained { queue, seq } => {
                 let Some(queue) = self.live(*queue) else { return };
                 let is_wanted =
@@ -64,8 +56,10 @@ impl Model {
             | DueWork::RateSlots { .. }
             | DueWork::CorrectDelays { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
-            DueWork::Migrate { .. } | DueWork::ResumeLanes { .. } => {
-                panic!("these histories have no migrations")
+            DueWork::Migrate { .. }
+            | DueWork::ResumeLanes { .. }
+            | DueWork::ForwardBatch { .. } => {
+                panic!("these histories have only one shard")
             }
             DueWork::EndSubscription { .. } => panic!("no step removes a subscription"),
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
@@ -121,13 +115,20 @@ impl Model {
         );
     }
 
-    fn end_lease(&mut self, id: QueueId, delivery: DeliveryNumber, seq: u64, now: TimestampMs) {
+    /// Ends a lease, or without `delivery` the wait of a parked message.
+    fn end_wait(
+        &mut self,
+        id: QueueId,
+        delivery: Option<DeliveryNumber>,
+        seq: u64,
+        now: TimestampMs,
+    ) {
         let Some(queue) = self.live(id) else { return };
         let is_wanted = |message: &Message| {
-            let (State::Leased { receipt, until } | State::Parked { receipt, until }) =
-                message.state
-            else {
-                return false;
+            let (receipt, until) = match message.state {
+                State::Leased { receipt, until } => (Some(receipt), until),
+                State::Parked { until } => (None, until),
+                _ => return false,
             };
             message.seq == seq && receipt == delivery && until <= now
         };
@@ -146,10 +147,26 @@ impl Model {
             && !(is_leased && queue.counts_receives()))
             || queue.is_dead_letter_by_age(&message, now)
         {
-            self.move_dead_letter(id, at, now);
+            queue.messages[at].state = State::DeadLetter;
+            self.try_dead_letter(id, seq, now);
         } else {
             queue.messages[at].state = State::Visible;
             self.log(id, message.id, &[EventKind::Visible]);
+        }
+    }
+
+    fn try_dead_letter(&mut self, id: QueueId, seq: u64, now: TimestampMs) {
+        let Some(queue) = self.live(id) else { return };
+        let Some(at) = queue.messages.iter().position(|message| message.seq == seq) else { return };
+        let message = queue.messages[at].clone();
+        let is_parked = message.state == State::DeadLetter;
+        let is_too_old =
+            message.state == State::Visible && queue.is_dead_letter_by_age(&message, now);
+        if is_parked && (message.is_expired || queue.is_past_retention(&message, now)) {
+            queue.drop_at(at);
+            self.log(id, message.id, &[EventKind::Expired]);
+        } else if (is_parked || is_too_old) && queue.dead_letter_retry_at <= now {
+            self.move_dead_letter(id, at, now);
         }
     }
 
@@ -166,19 +183,11 @@ impl Model {
             return;
         }
         let Some(target) = target else {
-            // These histories have too few leases to lengthen the delay.
             let blocked_ms = now.since(*queue.dead_letters_blocked_since.get_or_insert(now));
-            let retry_at =
+            queue.dead_letter_retry_at =
                 now.plus(blocked_ms.clamp(MIN_DEAD_LETTER_RETRY_MS, DEAD_LETTER_RETRY_MS));
-            if let State::Leased { receipt, .. } | State::Parked { receipt, .. } =
-                queue.messages[at].state
-            {
-                queue.messages[at].state = State::Parked { receipt, until: retry_at };
-                let id = queue.messages[at].id;
-                self.log(source, id, &[EventKind::DeadLetterBlocked]);
-            } else {
-                queue.age_retry_at = retry_at;
-            }
+            let id = queue.messages[at].id;
+            self.log(source, id, &[EventKind::DeadLetterBlocked]);
             return;
         };
         let message = Message { origin: Some((queue.id, queue.name.clone())), ..queue.remove(at) };
@@ -299,13 +308,15 @@ impl Model {
                 State::Visible => {
                     let is_forwarded = matches!(queue.role, Role::Forwarded { .. });
                     queue.is_past_retention(message, now)
-                        || (queue.is_dead_letter_by_age(message, now) && queue.age_retry_at <= now)
+                        || (queue.is_dead_letter_by_age(message, now)
+                            && queue.dead_letter_retry_at <= now)
                         || (is_forwarded && queue.forward_backoff.1 <= now)
                 }
+                State::DeadLetter => queue.dead_letter_retry_at <= now,
                 State::Half { .. } => queue.is_half_expired(message, now),
                 State::Retained => queue.is_too_old_for_rewind(message, now),
                 State::Leased { until, .. }
-                | State::Parked { until, .. }
+                | State::Parked { until }
                 | State::Delayed { until } => until <= now,
             };
             overdue.extend(

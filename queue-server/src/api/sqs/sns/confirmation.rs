@@ -12,7 +12,8 @@ use crate::api::sqs::request::{EncodedParams, FormPairs, query_tree};
 use crate::api::sqs::response::{EncodedResponse, SqsProtocol};
 use crate::api::sqs::{Exchange, Sqs};
 use crate::service::{
-    CallClass, Caller, DEV_CALLER, OVERLOADED, QueueService, ServiceRefusal, SubscriberRequest,
+    self, CallClass, Caller, DEV_CALLER, OVERLOADED, QueueService, ServiceRefusal,
+    SubscriberRequest,
 };
 use crate::sns::{DEFAULT_REGION, links, topic_arn};
 
@@ -73,7 +74,9 @@ impl Sqs {
             cancels: true,
             is_authenticated: false,
         };
-        match with_timeout(CALL_TIMEOUT, self.service.answer_subscriber(caller, request)).await {
+        match with_timeout(CALL_TIMEOUT, service::answer_subscriber(&self.service, caller, request))
+            .await
+        {
             Ok(_) => Ok(()),
             Err(error) if !error.is(ServiceRefusal::LinkInvalid) => Err(error.into()),
             Err(_) if self.keys.accepts_any_key() => {
@@ -105,7 +108,7 @@ async fn confirm(
         cancels: false,
         is_authenticated,
     };
-    match with_timeout(CALL_TIMEOUT, service.answer_subscriber(caller, request)).await {
+    match with_timeout(CALL_TIMEOUT, service::answer_subscriber(service, caller, request)).await {
         Ok(arn) => Ok(
             json!({"SubscriptionArn": format!("{}:{name}", topic_arn(&arn, DEFAULT_REGION, &topic))}),
         ),

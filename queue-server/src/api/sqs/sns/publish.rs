@@ -21,7 +21,7 @@ use crate::api::sqs::message_attributes::{
 use crate::api::sqs::params::{Entries, Text};
 use crate::api::sqs::request::decode_json;
 use crate::api::sqs::send::{StoredMessage, parse_token};
-use crate::service::{ServiceError, convert};
+use crate::service::{self, ServiceError, convert};
 use crate::sns::{SUBJECT, SnsNotification, topic_arn};
 
 const MAX_SUBJECT_CHARS: usize = 100;
@@ -54,7 +54,8 @@ impl SqsCall<'_> {
     pub(super) async fn publish_batch(&self, mut params: PublishParams) -> SqsResult<Value> {
         let (topic, mut entries) =
             (self.topic_to_publish(&params)?, params.entries.take().unwrap_or_default());
-        let max_bytes = with_timeout(CALL_TIMEOUT, self.service.topic_size_limit(&topic)).await?;
+        let max_bytes =
+            with_timeout(CALL_TIMEOUT, service::topic_size_limit(self.service, &topic)).await?;
         let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
         let entries = entries.into_iter().map(|entry| self.parse_publication(entry, &topic));
         let entries = entries.collect::<SqsResult<Vec<_>>>()?;

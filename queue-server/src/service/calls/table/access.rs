@@ -6,7 +6,10 @@ use tercet_queue_directory::Permission::Manage;
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::cluster::api_keys;
+use crate::service::cluster::quotas;
+use crate::service::leader::leader_call::ReplyFuture;
 
 impl ServiceOperation for CreateKeyRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -23,7 +26,7 @@ impl ServiceOperation for CreateKeyRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.create_key(self).boxed()
+        api_keys::create_key(context.service, self).boxed()
     }
 }
 
@@ -33,7 +36,7 @@ impl ServiceOperation for ListKeysRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_keys(self).boxed()
+        api_keys::list_keys(context.service, self).boxed()
     }
 }
 
@@ -47,7 +50,7 @@ impl ServiceOperation for RotateKeyRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.rotate_key(self).boxed()
+        api_keys::rotate_key(context.service, self).boxed()
     }
 }
 
@@ -61,7 +64,7 @@ impl ServiceOperation for GrantKeyRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.grant_key(self).boxed()
+        api_keys::grant_key(context.service, self).boxed()
     }
 }
 
@@ -75,7 +78,7 @@ impl ServiceOperation for UpdateKeyRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.update_key(self).boxed()
+        api_keys::update_key(context.service, self).boxed()
     }
 }
 
@@ -89,7 +92,7 @@ impl ServiceOperation for RevokeKeyRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.revoke_key(self).boxed()
+        api_keys::revoke_key(context.service, self).boxed()
     }
 }
 
@@ -104,7 +107,7 @@ impl ServiceOperation for SetQuotaRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.set_quota(self).boxed()
+        quotas::set_quota(context.service, self).boxed()
     }
 }
 
@@ -114,7 +117,7 @@ impl ServiceOperation for ListQuotasRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_quotas(self, context.caller).boxed()
+        quotas::list_quotas(context.service, self, context.caller).boxed()
     }
 }
 
@@ -128,6 +131,6 @@ impl ServiceOperation for DeleteQuotaRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.delete_quota(self).boxed()
+        quotas::delete_quota(context.service, self).boxed()
     }
 }

@@ -7,9 +7,13 @@ use tercet_queue_directory::Permission::{Manage, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
-use crate::service::calls::forwarding::MEMBER_CHANGE_TIMEOUT;
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::cluster::backups;
+use crate::service::cluster::nodes;
+use crate::service::leader::forwarding::MEMBER_CHANGE_TIMEOUT;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
 
 /// Any key suffices: a Kubernetes pod uses this request to check whether it can stop safely, and
 /// should not need a privileged key.
@@ -19,7 +23,7 @@ impl ServiceOperation for StatusRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        std::future::ready(context.service.status_for(context.caller)).boxed()
+        std::future::ready(nodes::status_for(context.service, context.caller)).boxed()
     }
 }
 
@@ -33,7 +37,7 @@ impl ServiceOperation for TransferLeaderRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.transfer_leader(self).boxed()
+        nodes::transfer_leader(context.service, self).boxed()
     }
 }
 
@@ -43,7 +47,7 @@ impl ServiceOperation for StateHashRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.state_hash(self).boxed()
+        nodes::state_hash(context.service, self).boxed()
     }
 }
 
@@ -53,13 +57,13 @@ impl ServiceOperation for OutboxStatusRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.outbox_status(self).boxed()
+        nodes::outbox_status(context.service, self).boxed()
     }
 }
 
 impl LeaderCall for OutboxStatusRequest {
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.outbox_status_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        nodes::outbox_status_in(leader, self).boxed()
     }
 }
 
@@ -69,13 +73,13 @@ impl ServiceOperation for QueuesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.queue_overview(self).boxed()
+        nodes::queue_overview(context.service, self).boxed()
     }
 }
 
 impl LeaderCall for QueuesRequest {
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.queue_overview_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        nodes::queue_overview_in(leader, self).boxed()
     }
 }
 
@@ -89,7 +93,7 @@ impl ServiceOperation for AddMemberRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.add_member(self).boxed()
+        nodes::add_member(context.service, self).boxed()
     }
 }
 
@@ -98,8 +102,8 @@ impl LeaderCall for AddMemberRequest {
         MEMBER_CHANGE_TIMEOUT
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.add_member_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        nodes::add_member_in(leader, self).boxed()
     }
 }
 
@@ -113,7 +117,7 @@ impl ServiceOperation for PromoteMemberRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.promote_member(self).boxed()
+        nodes::promote_member(context.service, self).boxed()
     }
 }
 
@@ -122,8 +126,8 @@ impl LeaderCall for PromoteMemberRequest {
         MEMBER_CHANGE_TIMEOUT
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.promote_member_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        nodes::promote_member_in(leader, self).boxed()
     }
 }
 
@@ -137,7 +141,7 @@ impl ServiceOperation for RemoveMemberRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.remove_member(self).boxed()
+        nodes::remove_member(context.service, self).boxed()
     }
 }
 
@@ -146,8 +150,8 @@ impl LeaderCall for RemoveMemberRequest {
         MEMBER_CHANGE_TIMEOUT
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.remove_member_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        nodes::remove_member_in(leader, self).boxed()
     }
 }
 
@@ -161,7 +165,7 @@ impl ServiceOperation for AddShardRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.add_shard(self).boxed()
+        nodes::add_shard(context.service, self).boxed()
     }
 }
 
@@ -175,7 +179,7 @@ impl ServiceOperation for DrainRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.drain(self).boxed()
+        nodes::drain(context.service, self).boxed()
     }
 }
 
@@ -189,7 +193,7 @@ impl ServiceOperation for AcceptTimeRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.accept_time().boxed()
+        nodes::accept_time(context.service).boxed()
     }
 }
 
@@ -203,7 +207,7 @@ impl ServiceOperation for PauseWritesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.pause_writes(self).boxed()
+        backups::pause_writes(context.service, self).boxed()
     }
 }
 
@@ -217,6 +221,6 @@ impl ServiceOperation for ResumeWritesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.resume_writes(self).boxed()
+        backups::resume_writes(context.service, self).boxed()
     }
 }

@@ -8,10 +8,17 @@ use tercet_queue_directory::Permission::{Manage, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
-use crate::service::calls::forwarding::REWIND_TIMEOUT;
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::leader::forwarding::REWIND_TIMEOUT;
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::by_id;
 use crate::service::messages::by_id::CHANGE_TIMEOUT;
+use crate::service::messages::history;
+use crate::service::queues::inspection;
+use crate::service::queues::lists;
 
 impl ServiceOperation for PeekRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -23,7 +30,7 @@ impl ServiceOperation for PeekRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.peek(self).boxed()
+        history::peek(context.service, self).boxed()
     }
 }
 
@@ -37,7 +44,7 @@ impl ServiceOperation for SearchRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.search(self).boxed()
+        history::search(context.service, self).boxed()
     }
 }
 
@@ -50,8 +57,8 @@ impl LeaderCall for SearchRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.search_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::search_in(leader, self).boxed()
     }
 }
 
@@ -65,7 +72,7 @@ impl ServiceOperation for ExplainRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -78,8 +85,8 @@ impl LeaderCall for ExplainRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.explain_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::explain_in(leader, self).boxed()
     }
 }
 
@@ -89,7 +96,7 @@ impl ServiceOperation for ListEventsRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -102,8 +109,8 @@ impl LeaderCall for ListEventsRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_events_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::list_events_in(leader, self).boxed()
     }
 }
 
@@ -113,7 +120,7 @@ impl ServiceOperation for InspectQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -126,8 +133,8 @@ impl LeaderCall for InspectQueueRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.inspect_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        inspection::inspect_queue_in(leader, self).boxed()
     }
 }
 
@@ -148,7 +155,7 @@ impl ServiceOperation for ChangeMessagesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.change_messages(self, context.caller).boxed()
+        by_id::change_messages(context.service, self, context.caller).boxed()
     }
 }
 
@@ -161,8 +168,8 @@ impl LeaderCall for ChangeMessagesRequest {
         CHANGE_TIMEOUT
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.change_messages_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        by_id::change_messages_in(leader, self).boxed()
     }
 }
 
@@ -176,7 +183,7 @@ impl ServiceOperation for RewindRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -189,8 +196,8 @@ impl LeaderCall for RewindRequest {
         REWIND_TIMEOUT
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.rewind_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::rewind_in(leader, self).boxed()
     }
 }
 
@@ -200,7 +207,7 @@ impl ServiceOperation for ListDeadLetterSourcesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_dead_letter_sources(self, context.caller).boxed()
+        lists::list_dead_letter_sources(context.service, self, context.caller).boxed()
     }
 }
 
@@ -209,8 +216,8 @@ impl LeaderCall for ListDeadLetterSourcesRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_sources_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        lists::list_sources_in(leader, self).boxed()
     }
 }
 
@@ -228,7 +235,7 @@ impl ServiceOperation for StartRedriveRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.start_redrive(self, context.caller).boxed()
+        history::start_redrive(context.service, self, context.caller).boxed()
     }
 }
 
@@ -237,8 +244,8 @@ impl LeaderCall for StartRedriveRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.start_redrive_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::start_redrive_in(leader, self).boxed()
     }
 }
 
@@ -252,7 +259,7 @@ impl ServiceOperation for StopRedriveRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -261,8 +268,8 @@ impl LeaderCall for StopRedriveRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.stop_redrive_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::stop_redrive_in(leader, self).boxed()
     }
 }
 
@@ -272,7 +279,7 @@ impl ServiceOperation for GetRedriveRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -285,7 +292,7 @@ impl LeaderCall for GetRedriveRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_redrive_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        history::get_redrive_in(leader, self).boxed()
     }
 }

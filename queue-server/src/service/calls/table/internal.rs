@@ -5,11 +5,17 @@ use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::NameKind;
 
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::ReplyFuture;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::receive;
 use crate::service::messages::receive::ReturnMessagesRequest;
+use crate::service::queues::admin;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
-use crate::service::topics::{FencedCreateTopic, SubscriberRequest};
+use crate::service::topics::admin::FencedCreateTopic;
+use crate::service::topics::admin::create_topic_in;
+use crate::service::topics::subscriptions;
+use crate::service::topics::subscriptions::SubscriberRequest;
 
 impl RequestMessage for FencedCreateQueue {
     type Reply = CreateQueueReply;
@@ -18,8 +24,8 @@ impl RequestMessage for FencedCreateQueue {
 }
 
 impl LeaderCall for FencedCreateQueue {
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.create_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::create_queue_in(leader, self).boxed()
     }
 }
 
@@ -38,8 +44,8 @@ impl LeaderCall for GetAttributesRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_attributes_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::get_attributes_in(leader, self).boxed()
     }
 }
 
@@ -54,8 +60,8 @@ impl LeaderCall for ReturnMessagesRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.return_messages_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        receive::return_messages_in(leader, self).boxed()
     }
 }
 
@@ -66,8 +72,8 @@ impl RequestMessage for FencedCreateTopic {
 }
 
 impl LeaderCall for FencedCreateTopic {
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.create_topic_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        create_topic_in(leader, self).boxed()
     }
 }
 
@@ -86,7 +92,7 @@ impl LeaderCall for SubscriberRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.answer_subscriber_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::answer_subscriber_in(leader, self).boxed()
     }
 }

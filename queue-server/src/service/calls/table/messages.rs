@@ -9,12 +9,21 @@ use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission::{Receive, Send};
 
 use crate::service::access::permissions::RequiredPermission;
-use crate::service::calls::forwarding::LEADER_TIMEOUT;
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::calls::request_ids::digest_input_of_messages;
+use crate::service::cluster::nodes;
+use crate::service::leader::forwarding::LEADER_TIMEOUT;
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::half_messages;
+use crate::service::messages::receive;
+use crate::service::messages::send;
 use crate::service::metrics::consumers::consumer_name;
-use crate::service::{Caller, QueueService, Undelivered};
+use crate::service::state::QueueService;
+use crate::service::topics::publish;
+use crate::service::{Caller, Undelivered};
 
 impl ServiceOperation for SendRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -26,7 +35,7 @@ impl ServiceOperation for SendRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -39,8 +48,8 @@ impl LeaderCall for SendRequest {
         !self.idempotency_key.is_empty()
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.send_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        send::send_in(leader, self).boxed()
     }
 }
 
@@ -67,7 +76,7 @@ impl ServiceOperation for ReceiveRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.receive(self).boxed()
+        receive::receive(context.service, self).boxed()
     }
 }
 
@@ -96,8 +105,8 @@ impl LeaderCall for ReceiveRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.receive_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        receive::receive_in(leader, self).boxed()
     }
 }
 
@@ -107,7 +116,7 @@ impl ServiceOperation for AckRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -116,8 +125,8 @@ impl LeaderCall for AckRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.ack_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        send::ack_in(leader, self).boxed()
     }
 }
 
@@ -127,7 +136,7 @@ impl ServiceOperation for ExtendRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -136,8 +145,8 @@ impl LeaderCall for ExtendRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.extend_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        send::extend_in(leader, self).boxed()
     }
 }
 
@@ -147,7 +156,7 @@ impl ServiceOperation for ReleaseRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -156,8 +165,8 @@ impl LeaderCall for ReleaseRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.release_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        send::release_in(leader, self).boxed()
     }
 }
 
@@ -167,7 +176,7 @@ impl ServiceOperation for SettleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -176,8 +185,8 @@ impl LeaderCall for SettleRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.settle_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        send::settle_in(leader, self).boxed()
     }
 }
 
@@ -191,7 +200,7 @@ impl ServiceOperation for PublishRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -204,8 +213,8 @@ impl LeaderCall for PublishRequest {
         !self.idempotency_key.is_empty()
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.publish_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        publish::publish_in(leader, self).boxed()
     }
 }
 
@@ -215,7 +224,7 @@ impl ServiceOperation for ConfirmHalfRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -224,8 +233,8 @@ impl LeaderCall for ConfirmHalfRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.confirm_half_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        half_messages::confirm_half_in(leader, self).boxed()
     }
 }
 
@@ -244,7 +253,7 @@ impl ServiceOperation for TakeTransactionChecksRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.take_transaction_checks(self).boxed()
+        half_messages::take_transaction_checks(context.service, self).boxed()
     }
 }
 
@@ -261,8 +270,8 @@ impl LeaderCall for TakeTransactionChecksRequest {
         self.wait_ms = remaining_ms(self.wait_ms, waited);
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.take_transaction_checks_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        half_messages::take_transaction_checks_in(leader, self).boxed()
     }
 }
 
@@ -273,7 +282,7 @@ impl ServiceOperation for OpenSessionRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.open_session(self, context.caller).boxed()
+        nodes::open_session(context.service, self, context.caller).boxed()
     }
 }
 

@@ -18,7 +18,8 @@ use tercet_proto::queue::v1::*;
 use super::forwarded_calls::{Handler, handler};
 use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
-use crate::service::topics::{FencedCreateTopic, SubscriberRequest};
+use crate::service::topics::admin::FencedCreateTopic;
+use crate::service::topics::subscriptions::SubscriberRequest;
 
 /// Each `LeaderCall`, so that a leader can decode it. The most frequent ones come first.
 pub(super) static LEADER_CALLS: &[Handler] = &[

@@ -7,8 +7,15 @@ use tercet_queue_directory::Permission::{Manage, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::schedules;
+use crate::service::queues::admin;
+use crate::service::queues::lists;
+use crate::service::queues::migrations;
 
 impl ServiceOperation for LocateRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -17,7 +24,7 @@ impl ServiceOperation for LocateRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.locate(self).boxed()
+        admin::locate(context.service, self).boxed()
     }
 }
 
@@ -31,7 +38,7 @@ impl ServiceOperation for CreateQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.create_queue(self).boxed()
+        admin::create_queue(context.service, self).boxed()
     }
 }
 
@@ -41,7 +48,7 @@ impl ServiceOperation for ListQueuesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_queues(self, context.caller).boxed()
+        lists::list_queues(context.service, self, context.caller).boxed()
     }
 }
 
@@ -50,8 +57,8 @@ impl LeaderCall for ListQueuesRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_queues_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        lists::list_queues_in(leader, self).boxed()
     }
 }
 
@@ -61,7 +68,7 @@ impl ServiceOperation for GetQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -74,8 +81,8 @@ impl LeaderCall for GetQueueRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::get_queue_in(leader, self).boxed()
     }
 }
 
@@ -89,7 +96,7 @@ impl ServiceOperation for SetQueueAttributesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -98,8 +105,8 @@ impl LeaderCall for SetQueueAttributesRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.set_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::set_queue_in(leader, self).boxed()
     }
 }
 
@@ -113,7 +120,7 @@ impl ServiceOperation for DeleteQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.delete_queue(self).boxed()
+        admin::delete_queue(context.service, self).boxed()
     }
 }
 
@@ -122,8 +129,8 @@ impl LeaderCall for DeleteQueueRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.delete_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::delete_queue_in(leader, self).boxed()
     }
 }
 
@@ -137,7 +144,7 @@ impl ServiceOperation for PurgeQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -146,8 +153,8 @@ impl LeaderCall for PurgeQueueRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.purge_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::purge_queue_in(leader, self).boxed()
     }
 }
 
@@ -162,7 +169,7 @@ impl ServiceOperation for PutScheduleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -175,8 +182,8 @@ impl LeaderCall for PutScheduleRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.put_schedule_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        schedules::put_schedule_in(leader, self).boxed()
     }
 }
 
@@ -186,7 +193,7 @@ impl ServiceOperation for ListSchedulesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -199,8 +206,8 @@ impl LeaderCall for ListSchedulesRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_schedules_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        schedules::list_schedules_in(leader, self).boxed()
     }
 }
 
@@ -214,7 +221,7 @@ impl ServiceOperation for DeleteScheduleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -223,8 +230,8 @@ impl LeaderCall for DeleteScheduleRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.delete_schedule_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        schedules::delete_schedule_in(leader, self).boxed()
     }
 }
 
@@ -238,7 +245,7 @@ impl ServiceOperation for MigrateQueueRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.migrate_queue(self).boxed()
+        migrations::migrate_queue(context.service, self).boxed()
     }
 }
 
@@ -247,8 +254,8 @@ impl LeaderCall for MigrateQueueRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.migrate_queue_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        migrations::migrate_queue_in(leader, self).boxed()
     }
 }
 
@@ -262,7 +269,7 @@ impl ServiceOperation for CancelMigrationRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -271,8 +278,8 @@ impl LeaderCall for CancelMigrationRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.cancel_migration_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        migrations::cancel_migration_in(leader, self).boxed()
     }
 }
 
@@ -282,7 +289,7 @@ impl ServiceOperation for GetMigrationRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.get_migration(self).boxed()
+        migrations::get_migration(context.service, self).boxed()
     }
 }
 
@@ -291,8 +298,8 @@ impl LeaderCall for GetMigrationRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_migration_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        migrations::get_migration_in(leader, self).boxed()
     }
 }
 

@@ -7,9 +7,15 @@ use tercet_queue_directory::Permission::{Manage, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
-use crate::service::calls::leader_call::{LeaderCall, LeaderContext};
-use crate::service::calls::operations::{CallContext, ReplyFuture, ServiceOperation};
+use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::convert::target_queues;
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::leader_call::LeaderCall;
+use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::queues::lists;
+use crate::service::topics::admin;
+use crate::service::topics::subscriptions;
 
 impl ServiceOperation for CreateTopicRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -21,7 +27,7 @@ impl ServiceOperation for CreateTopicRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.create_topic(self).boxed()
+        admin::create_topic(context.service, self).boxed()
     }
 }
 
@@ -31,7 +37,7 @@ impl ServiceOperation for ListTopicsRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_topics(self, context.caller).boxed()
+        lists::list_topics(context.service, self, context.caller).boxed()
     }
 }
 
@@ -40,8 +46,8 @@ impl LeaderCall for ListTopicsRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_topics_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        lists::list_topics_in(leader, self).boxed()
     }
 }
 
@@ -51,7 +57,7 @@ impl ServiceOperation for GetTopicRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -64,8 +70,8 @@ impl LeaderCall for GetTopicRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_topic_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::get_topic_in(leader, self).boxed()
     }
 }
 
@@ -79,7 +85,7 @@ impl ServiceOperation for SetTopicAttributesRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -88,8 +94,8 @@ impl LeaderCall for SetTopicAttributesRequest {
         Some((NameKind::Topic, &self.topic))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.set_topic_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::set_topic_in(leader, self).boxed()
     }
 }
 
@@ -103,7 +109,7 @@ impl ServiceOperation for DeleteTopicRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -112,8 +118,8 @@ impl LeaderCall for DeleteTopicRequest {
         Some((NameKind::Topic, &self.topic))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.delete_topic_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        admin::delete_topic_in(leader, self).boxed()
     }
 }
 
@@ -127,7 +133,7 @@ impl ServiceOperation for SubscribeRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -136,8 +142,8 @@ impl LeaderCall for SubscribeRequest {
         Some((NameKind::Topic, &self.topic))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.subscribe_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::subscribe_in(leader, self).boxed()
     }
 }
 
@@ -147,7 +153,7 @@ impl ServiceOperation for ListSubscriptionsRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.list_subscriptions(self, context.caller).boxed()
+        subscriptions::list_subscriptions(context.service, self, context.caller).boxed()
     }
 }
 
@@ -160,8 +166,8 @@ impl LeaderCall for ListSubscriptionsRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.list_subscriptions_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::list_subscriptions_in(leader, self).boxed()
     }
 }
 
@@ -171,7 +177,7 @@ impl ServiceOperation for GetSubscriptionRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.get_subscription(self, context.caller).boxed()
+        subscriptions::get_subscription(context.service, self, context.caller).boxed()
     }
 }
 
@@ -184,8 +190,8 @@ impl LeaderCall for GetSubscriptionRequest {
         true
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.get_subscription_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::get_subscription_in(leader, self).boxed()
     }
 }
 
@@ -199,7 +205,7 @@ impl ServiceOperation for SetSubscriptionRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -208,8 +214,8 @@ impl LeaderCall for SetSubscriptionRequest {
         Some((NameKind::Topic, &self.topic))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.set_subscription_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::set_subscription_in(leader, self).boxed()
     }
 }
 
@@ -223,7 +229,7 @@ impl ServiceOperation for UnsubscribeRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        context.service.at_leader(self).boxed()
+        at_leader(context.service, self).boxed()
     }
 }
 
@@ -232,7 +238,7 @@ impl LeaderCall for UnsubscribeRequest {
         Some((NameKind::Topic, &self.topic))
     }
 
-    fn run_at_leader(self, leader: LeaderContext<'_>) -> ReplyFuture<'_, Self> {
-        leader.service.unsubscribe_in(leader.shard, self).boxed()
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        subscriptions::unsubscribe_in(leader, self).boxed()
     }
 }

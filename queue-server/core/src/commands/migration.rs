@@ -1,0 +1,215 @@
+//! What the source and the target of a migration send each other. A migration moves a queue to
+//! another shard (see `migration`). The records go through the outbox, which delivers
+//! each exactly once. All records of one queue use the same outbox stream, so they arrive in order.
+//! In the records, `target` is the id of the queue at the target, and `number` identifies the
+//! migration at its source.
+//!
+//! ```text
+//!  source ─ create ───────────────────────────────────────────> target
+//!         <─────────────────────────── created, or rejected ─
+//!         ─ dedup ids… messages (leased, half) open ──────────> ── location ──> directory
+//!         ─ messages (ready, waiting) … done ─────────────────>
+//!         ─ cancel ───────────────────────────────────────────>
+//! ```
+
+use bytes::Bytes;
+use tercet_machine::{Key, TimestampMs};
+
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::attributes::Attributes;
+use crate::model::delay::DelayKey;
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::model::message::MessageRow;
+use crate::model::refusal::Refusal;
+use crate::model::schedule::Schedule;
+use crate::model::totals::QueueTotals;
+use crate::parts::dedup::DedupEntry;
+use crate::parts::dedup::store::DedupSummary;
+use crate::parts::throttle::windows::RateWindow;
+use crate::parts::waiting::parked::Parking;
+use crate::storage::keys;
+
+/// A record between the two shards. Tags 1 and 10 to 12 are used by
+/// [`crate::commands::outbox_record::OutboxRecord`].
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum MigrationMessage {
+    /// Requests that the target create the queue.
+    #[bilrost(2)]
+    Create(NewQueueRequest),
+    /// The target has created the queue.
+    #[bilrost(tag(3), message)]
+    Created { number: u64, name: String, target: QueueId },
+    /// The target cannot take the queue.
+    #[bilrost(tag(4), message)]
+    Rejected { number: u64, refusal: Refusal },
+    /// The migration was cancelled. The target deletes its copy, and the queue stays at the source.
+    #[bilrost(tag(5), message)]
+    Cancel { target: QueueId },
+    /// Deduplication ids and idempotency keys that the queue remembers.
+    #[bilrost(tag(6), message)]
+    DedupIds { target: QueueId, ids: Vec<DedupEntry> },
+    /// One message of the queue.
+    #[bilrost(7)]
+    Message(Box<MigratedMessage>),
+    /// From now on the target owns the queue.
+    #[bilrost(8)]
+    Open(OpenQueueRequest),
+    /// All messages were sent.
+    #[bilrost(tag(9), message)]
+    Done { target: QueueId },
+    /// Some of the queue's rate windows and schedules. The schedules arrive before the queue is
+    /// opened, and so do the windows unless there are very many.
+    #[bilrost(tag(13), message)]
+    Controls { target: QueueId, windows: Vec<RateWindow>, schedules: Vec<Schedule> },
+}
+
+tercet_machine::tagged_enum!(MigrationMessage::Cancel { target });
+
+/// The queue to create at the target.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct NewQueueRequest {
+    /// The number of the migration at its source.
+    pub(crate) number: u64,
+    pub(crate) name: String,
+    pub(crate) attributes: Attributes,
+    pub(crate) created: TimestampMs,
+    /// See [`crate::OutgoingMigration::revision`].
+    pub(crate) revision: u64,
+    /// The number of lanes (see `lanes`) that the target must have capacity for.
+    pub(crate) lanes: u64,
+    /// The messages in flight, and the half messages, that the target must have capacity for.
+    pub(crate) in_flight: u64,
+    pub(crate) half_messages: u64,
+    /// See [`crate::model::name_hash::NameHash`]. The rate windows have only the hashes of their tenants.
+    pub(crate) hash_key: u64,
+    /// The time of the source.
+    pub(crate) sent_at: TimestampMs,
+}
+
+/// The counters with which the target continues.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct OpenQueueRequest {
+    pub(crate) target: QueueId,
+    pub(crate) next_delivery: u64,
+    /// The number of messages that the source has not sent yet.
+    pub(crate) left: u64,
+    pub(crate) totals: QueueTotals,
+    pub(crate) dedup_ids: DedupSummary,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct MigratedMessage {
+    pub(crate) target: QueueId,
+    pub(crate) state: MigratedState,
+    pub(crate) row: MessageRow,
+    pub(crate) body: Bytes,
+    /// The time of the source.
+    pub(crate) sent_at: TimestampMs,
+}
+
+/// The state of a message that is migrated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum MigratedState {
+    #[bilrost(tag(1), message)]
+    Ready { attempts: DeliveryAttempts },
+    #[bilrost(tag(2), message)]
+    Delayed,
+    #[bilrost(tag(3), message)]
+    Leased {
+        delivery: DeliveryNumber,
+        deadline: TimestampMs,
+        attempts: DeliveryAttempts,
+        length_ms: u32,
+    },
+    /// An uncommitted transactional message. `next` is when it is checked next or rolled back.
+    #[bilrost(tag(4), message)]
+    Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
+    #[bilrost(tag(5), message)]
+    Parked { attempts: DeliveryAttempts, parking: Parking },
+}
+
+tercet_machine::tagged_enum!(MigratedState::Delayed);
+
+/// One step of a migration.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct MigrationBatch {
+    /// The number of earlier steps. The batch is ignored if the migration has advanced since.
+    pub step: u64,
+    /// Whether `packs` ends with the last one that has to be sent.
+    pub is_last_pack: bool,
+    /// Packs of deduplication ids, in order.
+    pub packs: Vec<(TimestampMs, u64)>,
+    /// Messages, in the order in which they are sent.
+    pub messages: Vec<MigratingMessage>,
+}
+
+/// A message of a migration batch, with its body.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum MigratingMessage {
+    /// A visible or parked message.
+    #[bilrost(tag(1), message)]
+    Unleased {
+        /// Its position.
+        seq: u64,
+        /// Its body.
+        body: Bytes,
+    },
+    /// A delayed message.
+    #[bilrost(tag(2), message)]
+    Delayed {
+        /// Its key.
+        key: DelayKey,
+        /// Its body.
+        body: Bytes,
+    },
+    /// A leased message.
+    #[bilrost(tag(3), message)]
+    Leased {
+        /// The delivery.
+        delivery: DeliveryNumber,
+        /// Its position.
+        seq: u64,
+        /// Its body.
+        body: Bytes,
+    },
+    /// A half message.
+    #[bilrost(tag(4), message)]
+    Half {
+        /// Its id.
+        id: MessageId,
+        /// Its body.
+        body: Bytes,
+    },
+}
+
+tercet_machine::tagged_enum!(MigratingMessage::Unleased { seq, body });
+
+impl MigratingMessage {
+    /// Adds the keys to prefetch for the message.
+    fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
+        match self {
+            Self::Unleased { seq, .. } | Self::Leased { seq, .. } => {
+                keys::prefetch_message(queue, *seq, prefetch);
+            }
+            Self::Delayed { key, .. } => prefetch.push(keys::delayed(queue, *key)),
+            Self::Half { id, .. } => prefetch.push(keys::half(queue, *id)),
+        }
+    }
+
+    pub(crate) const fn body(&self) -> &Bytes {
+        match self {
+            Self::Unleased { body, .. }
+            | Self::Delayed { body, .. }
+            | Self::Leased { body, .. }
+            | Self::Half { body, .. } => body,
+        }
+    }
+}
+
+impl MigrationBatch {
+    /// Adds the keys to prefetch: the rows that `apply` may read.
+    pub(crate) fn keys(&self, queue: QueueId, prefetch: &mut Vec<Key>) {
+        prefetch.extend(self.packs.iter().map(|pack| keys::dedup_pack(queue, *pack)));
+        self.messages.iter().for_each(|message| message.keys(queue, prefetch));
+    }
+}

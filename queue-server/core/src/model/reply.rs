@@ -1,0 +1,162 @@
+//! The replies of the queue state machine. A receive returns positions, not bodies: the API server
+//! reads the bodies afterwards, so they do not pass through the log a second time.
+
+use tercet_machine::{Tagged, TimestampMs};
+
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
+use crate::model::refusal::Refusal;
+
+/// The reply to a command.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum Reply {
+    /// The command was refused, and changed nothing.
+    #[bilrost(0)]
+    Refused(Refusal),
+    /// The queue was created.
+    #[bilrost(tag(1), message)]
+    Created {
+        /// Its id.
+        queue: QueueId,
+    },
+    /// The command was applied.
+    #[bilrost(tag(2), message)]
+    Done,
+    /// The messages were stored.
+    #[bilrost(tag(3), message)]
+    Sent {
+        /// Their ids, in the order of the send.
+        ids: Vec<MessageId>,
+        /// The position of the first message that became visible at once, or 0 if none did.
+        first_seq: u64,
+        /// Indexes of duplicates. They were not stored, and have the ids of the messages that they
+        /// repeat.
+        duplicates: Vec<u32>,
+        /// The FIFO sequence number of each message, see [`crate::MessageRow::sequence`]. Empty if
+        /// no message has one.
+        sequences: Vec<u64>,
+        /// When each message was first sent. One time stands for all.
+        sent: Vec<TimestampMs>,
+    },
+    /// Messages were leased; never empty.
+    #[bilrost(tag(4), message)]
+    Received {
+        /// The messages, in the order of delivery.
+        deliveries: Vec<LeasedMessage>,
+        /// Whether the receive has also passed over a dead letter.
+        has_passed_over: bool,
+    },
+    /// Nothing is ready.
+    #[bilrost(tag(5), message)]
+    Empty,
+    /// The result of an ack, release or commit for each receipt or id, in order: `None` for
+    /// success, or the refusal.
+    #[bilrost(tag(6), message)]
+    Settled {
+        /// The results.
+        #[bilrost(encoding(packed<tercet_machine::Nested>))]
+        results: Vec<Option<Refusal>>,
+    },
+    /// The result of an extension for each receipt, in order: `None` for success, or the refusal.
+    #[bilrost(tag(7), message)]
+    Extended {
+        /// The deadline that the last `Extend` sets.
+        deadline: TimestampMs,
+        /// The results.
+        #[bilrost(encoding(packed<tercet_machine::Nested>))]
+        results: Vec<Option<Refusal>>,
+    },
+    /// The messages were dropped.
+    #[bilrost(tag(8), message)]
+    Purged {
+        /// Their number.
+        messages: u64,
+    },
+    /// The tick was applied.
+    #[bilrost(tag(9), message)]
+    Ticked {
+        /// Number of items that were applied. The others were not due.
+        applied: u32,
+        /// Queues in which messages became ready.
+        readied: Vec<QueueId>,
+    },
+    /// Acked messages are visible again.
+    #[bilrost(tag(10), message)]
+    Rewound {
+        /// Their number.
+        messages: u64,
+    },
+    /// Half messages to check with their producers; never empty.
+    #[bilrost(tag(11), message)]
+    TransactionChecks {
+        /// The checks, in the order in which they became due.
+        checks: Vec<TransactionCheck>,
+    },
+    /// The topic was created.
+    #[bilrost(tag(12), message)]
+    TopicCreated {
+        /// Its id.
+        topic: TopicId,
+    },
+    /// The subscription was created.
+    #[bilrost(tag(13), message)]
+    Subscribed {
+        /// The id of the queue that buffers its messages, which also identifies the subscription.
+        queue: QueueId,
+    },
+    /// The messages wait in the queues of the subscriptions that they match.
+    #[bilrost(tag(14), message)]
+    Published {
+        /// Their ids, in the order of the publish.
+        ids: Vec<MessageId>,
+        /// The number of each message in a FIFO topic. Empty for other topics.
+        sequences: Vec<u64>,
+        /// As for `Sent`.
+        sent: Vec<TimestampMs>,
+    },
+    /// The message is on its way to another shard, which may still reject it.
+    #[bilrost(tag(15), message)]
+    InTransit,
+}
+
+tercet_machine::tagged_enum!(Reply::Done);
+impl Tagged for Reply {}
+
+/// A half message (an undecided transactional message) that its producer should now commit or roll
+/// back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct TransactionCheck {
+    /// The message.
+    pub id: MessageId,
+    /// When it was sent.
+    pub sent: TimestampMs,
+    /// Number of checks, including this one.
+    pub check_count: u32,
+    /// When the next check is due; after the last one, when the message is rolled back.
+    pub next: TimestampMs,
+}
+
+/// A message that was received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct LeasedMessage {
+    /// Its position in the queue, by which its row is read.
+    pub seq: u64,
+    /// Its id, by which its body is read.
+    pub id: MessageId,
+    /// The receipt, with which the consumer acks the message. Receipts only grow, so it can also
+    /// serve as a fencing token.
+    pub receipt: DeliveryNumber,
+    /// When the lease ends.
+    pub deadline: TimestampMs,
+    /// Its delivery attempts, including this one.
+    pub attempts: DeliveryAttempts,
+}
+
+/// What a producer learns about its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct Accepted {
+    pub(crate) id: MessageId,
+    /// See [`MessageRow::sequence`].
+    pub(crate) sequence: u64,
+    pub(crate) sent: TimestampMs,
+}

@@ -1,0 +1,99 @@
+//! Deduplication: within a window, a queue stores only one message with the same deduplication id,
+//! and applies only one send or receive with the same idempotency key.
+//!
+//! A *window* is the time for which one key is remembered. The number of keys has no limit of its
+//! own: it is the rate of requests times their window. `store` keeps them.
+//!
+//! Each key gets the next number of its queue. A purge stores the current number, and
+//! deduplication ids with lower numbers are ignored from then on. Idempotency keys survive a purge,
+//! because a repeated send must not bring back a purged message.
+
+pub(crate) mod store;
+
+use sha2::{Digest as _, Sha256};
+use tercet_machine::{Key, Layout, Tagged, TimestampMs};
+
+use crate::limits::{MAX_DEDUP_ID_BYTES, MAX_MESSAGE_GROUP_BYTES};
+use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::reply::{Accepted, Reply};
+use crate::storage::keys;
+
+/// Identifies a repeated message or request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
+pub(crate) enum DedupKey {
+    /// A deduplication id. It is compared within the message group `group`, or within the whole
+    /// queue if `group` is empty.
+    #[bilrost(tag(1), message)]
+    Message { group: String, id: String },
+    /// The idempotency key of a send or a publish.
+    #[bilrost(2)]
+    Send(String),
+    /// The idempotency key of a receive.
+    #[bilrost(3)]
+    Receive(String),
+}
+
+tercet_machine::tagged_enum!(DedupKey::Send(text));
+impl Tagged for DedupKey {}
+
+/// The original result, which is returned again for a repeated message or request.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum FirstResult {
+    #[bilrost(1)]
+    Message(Accepted),
+    /// The reply to a send or a publish.
+    #[bilrost(2)]
+    Send(Reply),
+    #[bilrost(tag(3), message)]
+    Receive { deadline: TimestampMs, receipts: Vec<DeliveryNumber> },
+}
+
+tercet_machine::tagged_enum!(FirstResult::Send(reply));
+
+/// A key that a queue remembers.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct DedupEntry {
+    pub(crate) key: DedupKey,
+    pub(crate) result: FirstResult,
+    /// When its window ends.
+    pub(crate) until: TimestampMs,
+    /// Its number in the queue.
+    pub(crate) number: u64,
+    /// Whether the index in memory has it, and not a lookup row.
+    pub(crate) is_indexed: bool,
+}
+
+impl Tagged for DedupEntry {}
+
+impl DedupKey {
+    pub(crate) fn message(group: &str, id: &str) -> Self {
+        Self::Message { group: group.to_owned(), id: id.to_owned() }
+    }
+
+    pub(crate) const fn is_valid(&self) -> bool {
+        match self {
+            Self::Message { group, id } => {
+                group.len() <= MAX_MESSAGE_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
+            }
+            Self::Send(key) | Self::Receive(key) => key.len() <= MAX_DEDUP_ID_BYTES,
+        }
+    }
+
+    /// A hash that is never 0. No client can find a key with the hash of a given one.
+    pub(crate) fn hash(&self) -> u64 {
+        let (kind, group, id) = match self {
+            Self::Message { group, id } => (0, group.as_str(), id),
+            Self::Send(key) => (1, "", key),
+            Self::Receive(key) => (2, "", key),
+        };
+        let prefix = [kind, u8::try_from(group.len()).unwrap_or(u8::MAX)];
+        let digest =
+            Sha256::new_with_prefix(prefix).chain_update(group).chain_update(id).finalize();
+        u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()).max(1)
+    }
+
+    /// The key of its lookup row, or `None` if it exceeds the length limit.
+    pub(crate) fn row_key(&self, queue: QueueId) -> Option<Key> {
+        self.is_valid().then(|| keys::dedup(queue, &self.to_bytes()))
+    }
+}

@@ -1,0 +1,364 @@
+//! Where a queue keeps the keys that it remembers for deduplication (see the parent module).
+//!
+//! ```text
+//!  pack row     queue, end, number ──> hash | entry | hash | entry | …   scanned by ticks
+//!  index        hash ────────────────> pack                   in memory, for a short window
+//!  lookup row   queue, key ──────────> pack, entry            on disk, for any other key
+//! ```
+//!
+//! Keys are random, so a row for each would be rewritten by every compaction. Instead, keys whose
+//! windows end at about the same time share a *pack*, which is appended and later deleted whole. An
+//! index in memory finds them, with about ten bytes for each key.
+//!
+//! That memory is limited only by the rate of requests, so the index takes only windows of up to
+//! five minutes. Any other key has a lookup row, and a pack of its own with the hash 0.
+//!
+//! Invariant: a hash other than 0 is in one pack only, and the index has that pack. If two keys have
+//! the same hash of 64 bits, the earlier one is forgotten; no key is ever taken for another.
+
+use bytes::Bytes;
+use tercet_machine::{
+    Count as _, DecodeError, Key, Layout, LoadError, Reader, RowSource, Rows, StoreFailure, Tagged,
+    TimestampMs, Writer, prefix_end,
+};
+
+use crate::collections::packed_map::PackedMap;
+use crate::limits::{DEDUP_EXPIRY_INTERVAL_MS, DEDUP_PACK_BYTES, MAX_INDEXED_WINDOW_S};
+use crate::model::ids::QueueId;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::dedup::{DedupEntry, DedupKey, FirstResult};
+use crate::storage::keys::{self, DedupPack};
+use crate::storage::scan::{row_error, scan_rows};
+
+/// The hash in the pack of a key that has a lookup row.
+const NOT_INDEXED: u64 = 0;
+const DECODES: &str = "the rows of remembered keys can be decoded";
+
+/// The packs of a queue's keys, by their hashes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct DedupIndex(PackedMap<1, 2>);
+
+impl DedupIndex {
+    fn get(&self, hash: u64) -> Option<DedupPack> {
+        let [interval, number] = self.0.get([hash])?;
+        Some((TimestampMs(interval.saturating_mul(DEDUP_EXPIRY_INTERVAL_MS)), number))
+    }
+
+    fn insert(&mut self, hash: u64, (end, number): DedupPack) {
+        self.0.insert([hash], [end.0 / DEDUP_EXPIRY_INTERVAL_MS, number]);
+    }
+}
+
+/// The row under a key that is not in the index.
+#[derive(Debug, PartialEq, Eq, bilrost::Message)]
+struct LookupRow {
+    pack: DedupPack,
+    entry: DedupEntry,
+}
+
+impl Tagged for LookupRow {}
+
+/// The hash and the encoded entry of each key in a pack.
+fn records(pack: &Bytes) -> Result<Vec<(u64, Bytes)>, DecodeError> {
+    let (mut input, mut records) = (Reader::new(pack.clone()), Vec::new());
+    while input.left() > 0 {
+        records.push((input.u64()?, input.bytes()?));
+    }
+    Ok(records)
+}
+
+/// The keys in a pack.
+pub(crate) fn entries(pack: &Bytes) -> Vec<DedupEntry> {
+    let records = records(pack).expect(DECODES).into_iter();
+    records.map(|(_, entry)| DedupEntry::from_bytes(&entry).expect(DECODES)).collect()
+}
+
+fn find_in_pack(pack: &Bytes, key: &DedupKey) -> Result<Option<DedupEntry>, DecodeError> {
+    let hash = key.hash();
+    let record = records(pack)?.into_iter().find(|(other, _)| *other == hash);
+    let entry = record.map(|(_, entry)| DedupEntry::from_bytes(&entry)).transpose()?;
+    Ok(entry.filter(|entry| entry.key == *key))
+}
+
+fn decode_lookup_row(row: &Bytes) -> LookupRow {
+    LookupRow::from_bytes(row).expect(DECODES)
+}
+
+/// Summary of the deduplication ids and idempotency keys that a queue remembers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct DedupSummary {
+    /// The number of packs.
+    packs: u64,
+    /// When a tick has to look for expired keys next. A key that was stored while the last tick
+    /// was on its way may expire earlier. Its rows then stay until this time, or the next key.
+    next_expiry: TimestampMs,
+    /// Keys are numbered in the order in which they are stored. This is the next number.
+    next_number: u64,
+    /// Deduplication ids with a lower number were purged.
+    purged_below: u64,
+    lookup_rows: u64,
+    /// The number of the newest pack.
+    last_pack: u64,
+    /// The pack that takes the next keys of the index, if they end when it does.
+    open_pack: Option<(TimestampMs, u64)>,
+    /// No key of the index is in a pack that ends later.
+    last_indexed_end: TimestampMs,
+}
+
+/// The keys that one queue remembers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Dedup {
+    queue: QueueId,
+    summary: DedupSummary,
+    index: DedupIndex,
+}
+
+impl Dedup {
+    pub(crate) fn new(queue: QueueId, summary: DedupSummary) -> Self {
+        Self { queue, summary, index: DedupIndex::default() }
+    }
+
+    pub(crate) const fn summary(&self) -> DedupSummary {
+        self.summary
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.summary.packs == 0
+    }
+
+    /// Ignores the deduplication ids that are stored so far. Idempotency keys stay.
+    pub(crate) const fn purge(&mut self) {
+        self.summary.purged_below = self.summary.next_number;
+    }
+
+    /// Continues the numbers of a queue that was migrated here.
+    pub(crate) const fn continue_numbers(&mut self, source: DedupSummary) {
+        self.summary.next_number = source.next_number;
+        self.summary.purged_below = source.purged_below;
+    }
+
+    /// The result that is remembered for a key. Invariant: the key was prefetched.
+    pub(crate) fn first_result(
+        &self,
+        key: &DedupKey,
+        now: TimestampMs,
+        rows: &Rows,
+    ) -> Option<FirstResult> {
+        let DedupEntry { until, number, result, .. } = self.find_entry(key, rows)?;
+        let is_purged =
+            matches!(key, DedupKey::Message { .. }) && number < self.summary.purged_below;
+        (now < until && !is_purged).then_some(result)
+    }
+
+    /// An entry for [`Self::put_entry`] with the next number, whose window begins at `now`.
+    pub(crate) fn new_entry(
+        &mut self,
+        key: DedupKey,
+        result: FirstResult,
+        now: TimestampMs,
+        window_s: u32,
+    ) -> DedupEntry {
+        let number = self.summary.next_number;
+        self.summary.next_number = number.saturating_add(1);
+        let until = now.plus(u64::from(window_s).saturating_mul(1_000));
+        DedupEntry { key, result, until, number, is_indexed: window_s <= MAX_INDEXED_WINDOW_S }
+    }
+
+    /// The packs from `from` on, each with the number of its keys, for as long as `visit` returns
+    /// true. Errors: the store failed, or a row is damaged.
+    pub(crate) fn scan_packs(
+        &self,
+        rows: &dyn RowSource,
+        from: DedupPack,
+        mut visit: impl FnMut(DedupPack, usize) -> bool,
+    ) -> Result<(), StoreFailure> {
+        let end = prefix_end(&keys::dedup_packs(self.queue));
+        scan_rows(rows, &keys::dedup_pack(self.queue, from), &end, |key, value| {
+            let count = records(&Bytes::copy_from_slice(value))?.len();
+            Ok(visit(keys::read_dedup_pack(key)?, count.max(1)))
+        })
+    }
+
+    /// Adds the keys of the rows that are read to find and to store `key`.
+    pub(crate) fn prefetch_entry(&self, key: &DedupKey, prefetch: &mut Vec<Key>) {
+        if !key.is_valid() {
+            return;
+        }
+        let summary = &self.summary;
+        let open_pack = summary.open_pack.map(|pack| keys::dedup_pack(self.queue, pack));
+        if open_pack.as_ref() != prefetch.last() {
+            prefetch.extend(open_pack);
+        }
+        prefetch.extend(self.indexed_pack_key(key));
+        prefetch.extend(self.lookup_row_key(key));
+    }
+
+    fn indexed_pack_key(&self, key: &DedupKey) -> Option<Key> {
+        self.index.get(key.hash()).map(|pack| keys::dedup_pack(self.queue, pack))
+    }
+
+    /// Returns `None` if `key` cannot have a lookup row.
+    fn lookup_row_key(&self, key: &DedupKey) -> Option<Key> {
+        let has_rows = self.summary.lookup_rows > 0;
+        let may_have_row = matches!(key, DedupKey::Message { .. });
+        (has_rows && may_have_row).then(|| key.row_key(self.queue)).flatten()
+    }
+
+    /// The lookup row of `key`. If it was not prefetched, the queue had no lookup rows before this
+    /// batch.
+    fn lookup_row(&self, key: &DedupKey, rows: &Rows) -> Option<LookupRow> {
+        rows.get_if_known(&self.lookup_row_key(key)?).map(decode_lookup_row)
+    }
+
+    /// The newest entry of a key, even if its window has ended. Invariant: it was prefetched.
+    fn find_entry(&self, key: &DedupKey, rows: &Rows) -> Option<DedupEntry> {
+        let pack = key.is_valid().then(|| rows.get(&self.indexed_pack_key(key)?)).flatten();
+        let indexed = pack.and_then(|pack| find_in_pack(pack, key).expect(DECODES));
+        let looked_up = self.lookup_row(key, rows).map(|row| row.entry);
+        indexed.into_iter().chain(looked_up).max_by_key(|entry| entry.number)
+    }
+
+    /// As [`Self::find_entry`], for a read of an idempotency key.
+    pub(crate) fn read_entry(
+        &self,
+        key: &DedupKey,
+        rows: &dyn RowSource,
+    ) -> Result<Option<DedupEntry>, StoreFailure> {
+        let Some(row_key) = self.indexed_pack_key(key) else { return Ok(None) };
+        let Some(pack) = rows.get(&row_key)? else { return Ok(None) };
+        find_in_pack(&pack, key).map_err(|error| row_error(&row_key, error))
+    }
+
+    /// Stores an entry in place of an earlier one with the same key. Invariant: the key was
+    /// prefetched.
+    pub(crate) fn put_entry(&mut self, entry: DedupEntry, rows: &mut Rows) {
+        if !entry.key.is_valid() {
+            return;
+        }
+        let rounded = entry.until.0.checked_next_multiple_of(DEDUP_EXPIRY_INTERVAL_MS);
+        let end = TimestampMs(rounded.expect("the time is far from its limit"));
+        if entry.is_indexed {
+            return self.put_indexed(end, &entry, rows);
+        }
+        if let Some(previous) = self.lookup_row(&entry.key, rows) {
+            rows.delete(keys::dedup_pack(self.queue, previous.pack));
+            self.summary.packs.decrease(1);
+            self.summary.lookup_rows.decrease(1);
+        }
+        let pack = self.new_pack(end);
+        rows.put(keys::dedup_pack(self.queue, pack), append_record(&[], NOT_INDEXED, &entry));
+        if let Some(key) = entry.key.row_key(self.queue) {
+            rows.put(key, LookupRow { pack, entry }.to_bytes());
+        }
+        let summary = &mut self.summary;
+        summary.lookup_rows = summary.lookup_rows.saturating_add(1);
+    }
+
+    fn put_indexed(&mut self, end: TimestampMs, entry: &DedupEntry, rows: &mut Rows) {
+        let hash = entry.key.hash();
+        if let Some(key) = self.index.get(hash).map(|pack| keys::dedup_pack(self.queue, pack)) {
+            let mut others = Writer::default();
+            let earlier = rows.get(&key).map(|pack| records(pack).expect(DECODES));
+            for (other, entry) in earlier.into_iter().flatten().filter(|record| record.0 != hash) {
+                others.u64(other);
+                others.bytes(&entry);
+            }
+            rows.put(key, others.finish());
+        }
+        let open = self.summary.open_pack.filter(|open| open.0 == end);
+        let open =
+            open.and_then(|open| Some((open, rows.get(&keys::dedup_pack(self.queue, open))?)));
+        let (pack, value) = match open.filter(|(_, value)| value.len() < DEDUP_PACK_BYTES) {
+            Some((open, value)) => (open, append_record(value, hash, entry)),
+            None => (self.new_pack(end), append_record(&[], hash, entry)),
+        };
+        rows.put(keys::dedup_pack(self.queue, pack), value);
+        self.index.insert(hash, pack);
+        let summary = &mut self.summary;
+        summary.open_pack = Some(pack);
+        summary.last_indexed_end = summary.last_indexed_end.max(end);
+    }
+
+    fn new_pack(&mut self, end: TimestampMs) -> DedupPack {
+        let summary = &mut self.summary;
+        summary.next_expiry = if summary.packs == 0 { end } else { summary.next_expiry.min(end) };
+        summary.packs = summary.packs.saturating_add(1);
+        summary.last_pack = summary.last_pack.saturating_add(1);
+        (end, summary.last_pack)
+    }
+
+    /// Builds the index from the packs.
+    pub(crate) fn load_index(&mut self, rows: &dyn RowSource) -> Result<(), LoadError> {
+        let summary = self.summary;
+        if summary.packs == summary.lookup_rows {
+            return Ok(());
+        }
+        let from = keys::dedup_packs(self.queue);
+        let to = keys::dedup_pack(self.queue, (summary.last_indexed_end, u64::MAX));
+        let mut loaded = Ok(());
+        let mut load = |key: &[u8], value: &[u8]| {
+            let pack = keys::read_dedup_pack(key)?;
+            let hashes = records(&Bytes::copy_from_slice(value))?.into_iter().map(|(hash, _)| hash);
+            hashes
+                .filter(|hash| *hash != NOT_INDEXED)
+                .for_each(|hash| self.index.insert(hash, pack));
+            Ok(())
+        };
+        rows.scan(&from, &to, &mut |key, value| {
+            loaded = load(key, value).map_err(|error| LoadError::row(key, error));
+            loaded.is_ok()
+        })?;
+        loaded
+    }
+
+    /// When a tick deletes ended packs next.
+    pub(crate) fn next_pack_end(&self) -> Option<TimestampMs> {
+        Some(self.summary).filter(|ids| ids.packs > 0).map(|ids| ids.next_expiry)
+    }
+
+    /// Deletes a pack that has ended by `now`. Otherwise stores its end as the time at which a tick
+    /// looks at the packs again.
+    pub(crate) fn end_pack(
+        &mut self,
+        pack: DedupPack,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        let (end, key) = (pack.0, keys::dedup_pack(self.queue, pack));
+        let Some(Ok(records)) = rows.get(&key).map(records) else { return WorkOutcome::NotDue };
+        let has_ended = end <= now;
+        let summary = &mut self.summary;
+        if !has_ended && summary.next_expiry == end {
+            return WorkOutcome::NotDue;
+        }
+        summary.next_expiry = end;
+        if !has_ended {
+            return WorkOutcome::Done;
+        }
+        rows.delete(key);
+        summary.packs.decrease(1);
+        summary.open_pack.take_if(|open| *open == pack);
+        for (hash, entry) in records {
+            if hash != NOT_INDEXED {
+                self.index.0.remove([hash]);
+            } else if let Some(key) =
+                DedupEntry::from_bytes(&entry).expect(DECODES).key.row_key(self.queue)
+            {
+                rows.delete(key);
+                summary.lookup_rows.decrease(1);
+            }
+        }
+        WorkOutcome::Done
+    }
+}
+
+fn append_record(pack: &[u8], hash: u64, entry: &DedupEntry) -> Bytes {
+    const HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
+    let entry = entry.to_bytes();
+    let mut out =
+        Writer::with_capacity(pack.len().saturating_add(HEADER_BYTES).saturating_add(entry.len()));
+    out.raw(pack);
+    out.u64(hash);
+    out.bytes(&entry);
+    out.finish()
+}

@@ -1,0 +1,408 @@
+//! The in-memory index of the messages of a queue. The index records which positions are ready, and
+//! the id of the message at each. It is stored in *pages* of consecutive positions.
+//!
+//! ```text
+//!  page 0 │ page 1 │ page 2 ...     4096 positions of one lane: a row of ready ranges, a row of ids
+//! ```
+//!
+//! A batch of log entries rewrites only the pages it changed, and a restart reads a few bytes for
+//! 4096 messages.
+//!
+//! Messages that have nothing but a body are *packed*: up to 32 neighbours share a row, called a
+//! pack (see `packed_messages`). An ack deletes the row of its message unless the message is
+//! packed, and an ack reads no rows. So the index records which messages are packed. In nearly all
+//! pages either all or none are, and one value is enough. Other pages have a bitmap.
+//!
+//! In this index, *ready* means neither leased, parked nor retained for a rewind. That includes messages
+//! that were purged or have expired, and so are not visible, until they are erased (see the floor
+//! in `lanes`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tercet_machine::{DecodeError, Key, Layout, Rows};
+
+use crate::collections::packed_map::{PackedMap, narrow};
+use crate::collections::range_set::RangeSet;
+use crate::collections::run_map::{MessageRun, RunMap};
+use crate::limits::{MAX_PAGE_PIECES, PAGE};
+use crate::model::ids::{MessageId, QueueId};
+use crate::model::position::split_position;
+use crate::storage::keys::{self, pack_of, pack_start};
+
+const WORD_BITS: usize = 64;
+
+/// Which messages of a page are packed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Packing {
+    #[default]
+    None = 0,
+    All = 1,
+    /// Only the messages that are marked in the bitmap of the page.
+    Some = 2,
+}
+
+tercet_machine::layout!(enum Packing {
+    0 => None,
+    1 => All,
+    2 => Some,
+});
+
+/// One bit for each position of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PackedBitmap(Vec<u64>);
+
+tercet_machine::layout!(struct PackedBitmap(list));
+
+/// The messages of a page: ready, leased and retained ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct PageSummary {
+    count: u16,
+    packing: Packing,
+}
+
+/// The summaries of the pages with messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Pages {
+    summaries: PackedMap<2, 2>,
+}
+
+impl Pages {
+    fn key(page: u64) -> [u64; 2] {
+        let [lane, number] = split_position(page_span(page).0);
+        [lane, page_of(number)]
+    }
+
+    /// The summary of a page. Its count is 0 if the page has no messages.
+    fn get(&self, page: u64) -> PageSummary {
+        let [count, packing] = self.summaries.get(Self::key(page)).unwrap_or_default();
+        let packing = match packing {
+            0 => Packing::None,
+            1 => Packing::All,
+            _ => Packing::Some,
+        };
+        PageSummary { count: narrow(count), packing }
+    }
+
+    fn put(&mut self, page: u64, PageSummary { count, packing }: PageSummary) {
+        self.summaries.insert(Self::key(page), [count.into(), packing as u64]);
+    }
+
+    fn remove(&mut self, page: u64) {
+        self.summaries.remove(Self::key(page));
+    }
+}
+
+/// A message that was removed from its position.
+pub(crate) struct RemovedMessage {
+    pub(crate) id: MessageId,
+    /// The packs whose rows the caller has to delete. Empty unless this was the last message of its
+    /// page.
+    pub(crate) packs: Vec<u64>,
+}
+
+/// The positions of one queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MessageIndex {
+    ready: RangeSet,
+    ids: RunMap,
+    pages: Pages,
+    /// The bitmaps of the pages with [`Packing::Some`].
+    bitmaps: BTreeMap<u64, PackedBitmap>,
+    /// Pages for which the row of ready ranges has changed.
+    dirty_ready: BTreeSet<u64>,
+    /// Pages for which the row of ids has changed.
+    dirty_ids: BTreeSet<u64>,
+}
+
+/// The index of the word that holds the bit for `offset`, and the mask of that bit.
+fn word_and_mask(offset: u16) -> (usize, u64) {
+    let offset = usize::from(offset);
+    (offset.wrapping_div(WORD_BITS), 1 << offset.wrapping_rem(WORD_BITS))
+}
+
+impl PackedBitmap {
+    /// A bitmap in which all bits before `offset` have the value `is_set`.
+    fn filled_before(offset: u16, is_set: bool) -> Self {
+        let mut bitmap = Self(vec![0; MAX_PAGE_PIECES / WORD_BITS]);
+        (0..offset).filter(|_| is_set).for_each(|before| bitmap.set(before));
+        bitmap
+    }
+
+    fn has(&self, offset: u16) -> bool {
+        let (word, mask) = word_and_mask(offset);
+        self.0.get(word).is_some_and(|word| word & mask != 0)
+    }
+
+    fn set(&mut self, offset: u16) {
+        let (word, mask) = word_and_mask(offset);
+        if let Some(word) = self.0.get_mut(word) {
+            *word |= mask;
+        }
+    }
+}
+
+impl MessageIndex {
+    /// The number of ready ranges and the number of id runs in memory.
+    pub(crate) const fn pieces(&self) -> (usize, usize) {
+        (self.ready.ranges(), self.ids.run_count())
+    }
+
+    /// The first ready position within `from..to`.
+    pub(crate) fn first_ready(&self, (from, to): (u64, u64)) -> Option<u64> {
+        self.ready.first_from(from).filter(|seq| *seq < to)
+    }
+
+    /// Up to `count` ready positions within `from..to`, in order.
+    pub(crate) fn list_ready(&self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
+        self.ready.list((from, to), count)
+    }
+
+    /// Number of ready positions within `from..to`.
+    pub(crate) fn count_ready(&self, (from, to): (u64, u64)) -> u64 {
+        self.ready.count_within(from, to)
+    }
+
+    pub(crate) fn is_ready(&self, seq: u64) -> bool {
+        self.ready.contains(seq)
+    }
+
+    /// The message at `seq`. Invariant: there is one.
+    pub(crate) fn id(&self, seq: u64) -> MessageId {
+        let id = self.ids.get(seq);
+        assert!(id.is_some(), "the position has a message");
+        id.unwrap_or_default()
+    }
+
+    /// The message that is or was at `seq`.
+    pub(crate) fn find_id(&self, seq: u64) -> Option<MessageId> {
+        self.ids.get(seq)
+    }
+
+    /// The present and former positions of `id`. May look at every run; former positions are forgotten
+    /// with their page.
+    pub(crate) fn positions_of(&self, id: MessageId) -> impl Iterator<Item = u64> {
+        self.ids.positions_of(id)
+    }
+
+    pub(crate) fn is_packed(&self, seq: u64) -> bool {
+        let page = page_of(seq);
+        match self.pages.get(page).packing {
+            Packing::None => false,
+            Packing::All => true,
+            Packing::Some => {
+                self.bitmaps.get(&page).is_some_and(|bitmap| bitmap.has(offset(page, seq)))
+            }
+        }
+    }
+
+    /// Adds a message at a new position and makes it ready.
+    pub(crate) fn append(&mut self, seq: u64, id: MessageId, is_packed: bool) {
+        self.ids.push(seq, MessageRun { id, count: 1 });
+        let page = page_of(seq);
+        self.dirty_ids.insert(page);
+        let packing = if is_packed { Packing::All } else { Packing::None };
+        let mut summary = self.pages.get(page);
+        if summary.count == 0 {
+            summary.packing = packing;
+        }
+        summary.count = summary.count.saturating_add(1);
+        if summary.packing != packing {
+            let were_packed = summary.packing == Packing::All;
+            summary.packing = Packing::Some;
+            let offset = offset(page, seq);
+            let bitmap = self
+                .bitmaps
+                .entry(page)
+                .or_insert_with(|| PackedBitmap::filled_before(offset, were_packed));
+            if is_packed {
+                bitmap.set(offset);
+            }
+        }
+        self.pages.put(page, summary);
+        self.make_ready(seq, seq.saturating_add(1));
+    }
+
+    /// Makes the positions `start..end` of messages that were leased or retained ready again.
+    pub(crate) fn make_ready(&mut self, start: u64, end: u64) {
+        self.ready.insert(start, end);
+        self.dirty_ready.extend(page_of(start)..=page_of(end.saturating_sub(1)));
+    }
+
+    /// Takes the first `count` positions within `from..to` out of the ready set.
+    pub(crate) fn take_ready(&mut self, (from, to): (u64, u64), count: usize) -> Vec<u64> {
+        let seqs = self.ready.take(from, to, count);
+        self.dirty_ready.extend(seqs.iter().map(|seq| page_of(*seq)));
+        seqs
+    }
+
+    /// Removes a message that is not ready.
+    pub(crate) fn remove(&mut self, seq: u64) -> RemovedMessage {
+        let (id, page) = (self.id(seq), page_of(seq));
+        let PageSummary { count, packing } = self.pages.get(page);
+        if count > 1 {
+            self.pages.put(page, PageSummary { count: count.saturating_sub(1), packing });
+            return RemovedMessage { id, packs: Vec::new() };
+        }
+        self.pages.remove(page);
+        let packs = self.remove_page(page, packing);
+        RemovedMessage { id, packs }
+    }
+
+    /// Forgets a page without messages. Returns its packs that have rows.
+    fn remove_page(&mut self, page: u64, packing: Packing) -> Vec<u64> {
+        let (from, to) = page_span(page);
+        let (bitmap, ends) = (self.bitmaps.remove(&page), self.ids.first_and_last(from, to));
+        self.ids.remove_range(from, to);
+        self.dirty_ids.insert(page);
+        let Some((first, last)) = ends.filter(|_| packing != Packing::None) else {
+            return Vec::new();
+        };
+        let has_row = |pack: &u64| {
+            let (start, end) = (pack_start(*pack), pack_start(pack.saturating_add(1)));
+            bitmap.as_ref().is_none_or(|bitmap| {
+                (offset(page, start)..offset(page, end)).any(|offset| bitmap.has(offset))
+            })
+        };
+        (pack_of(first)..=pack_of(last)).filter(has_row).collect()
+    }
+
+    /// Writes the changed pages.
+    pub(crate) fn write(&mut self, queue: QueueId, rows: &mut Rows) {
+        for page in std::mem::take(&mut self.dirty_ready) {
+            write_ranges(&self.ready, page, keys::ready(queue, page), rows);
+        }
+        for page in std::mem::take(&mut self.dirty_ids) {
+            let (from, to) = page_span(page);
+            let run = |(seq, run): (u64, MessageRun)| IdRun {
+                start: offset(page, seq),
+                count: u16::try_from(run.count).unwrap_or(u16::MAX),
+                first: run.id,
+            };
+            let packing = self.pages.get(page).packing;
+            let bitmap = self.bitmaps.get(&page).cloned();
+            let row =
+                IdsRow { packing, bitmap, runs: self.ids.within(from, to).map(run).collect() };
+            let key = keys::ids(queue, page);
+            if row.runs.is_empty() { rows.delete(key) } else { rows.put(key, row.to_bytes()) }
+        }
+    }
+
+    /// Loads a row of ready ranges. Returns the ranges as positions.
+    pub(crate) fn load_ready(
+        &mut self,
+        page: u64,
+        row: &RangesRow,
+    ) -> Result<Vec<(u64, u64)>, DecodeError> {
+        let ranges = row.positions(page)?;
+        for (start, end) in &ranges {
+            self.ready.insert(*start, *end);
+            self.count_loaded_messages(page, end.saturating_sub(*start));
+        }
+        Ok(ranges)
+    }
+
+    /// Loads a row of ids.
+    pub(crate) fn load_ids(&mut self, page: u64, row: IdsRow) -> Result<(), DecodeError> {
+        if row.bitmap.as_ref().is_some_and(|bitmap| bitmap.0.len() > MAX_PAGE_PIECES / WORD_BITS) {
+            return Err(DecodeError::Invalid("bitmap"));
+        }
+        let page_start = page_span(page).0;
+        let mut previous_end = 0;
+        self.pages.put(page, PageSummary { packing: row.packing, ..self.pages.get(page) });
+        self.bitmaps.extend(row.bitmap.map(|bitmap| (page, bitmap)));
+        for IdRun { start, count, first } in row.runs {
+            let (start, count) = (u64::from(start), u64::from(count));
+            let end = start.saturating_add(count);
+            if start < previous_end || count == 0 || end > PAGE {
+                return Err(DecodeError::Invalid("run of ids"));
+            }
+            previous_end = end;
+            self.ids.push(page_start.saturating_add(start), MessageRun { id: first, count });
+        }
+        Ok(())
+    }
+
+    /// Loads a leased or parked message. Returns false if the row is damaged: the position has no message, or
+    /// is ready.
+    pub(crate) fn load_leased(&mut self, seq: u64) -> bool {
+        self.count_loaded_messages(page_of(seq), 1);
+        self.ids.get(seq).is_some() && !self.ready.contains(seq)
+    }
+
+    /// Adds `count` loaded messages to the message count of a page.
+    pub(crate) fn count_loaded_messages(&mut self, page: u64, count: u64) {
+        let mut summary = self.pages.get(page);
+        summary.count = summary.count.saturating_add(u16::try_from(count).unwrap_or(u16::MAX));
+        self.pages.put(page, summary);
+    }
+}
+
+/// The page of a position.
+pub(crate) const fn page_of(seq: u64) -> u64 {
+    seq.wrapping_div(PAGE)
+}
+
+/// The first position of a page, and the first position after it.
+pub(crate) const fn page_span(page: u64) -> (u64, u64) {
+    let from = page.saturating_mul(PAGE);
+    (from, from.saturating_add(PAGE))
+}
+
+/// The offset of `seq`, which is in `page` or directly after it.
+fn offset(page: u64, seq: u64) -> u16 {
+    u16::try_from(seq.saturating_sub(page_span(page).0)).unwrap_or(u16::MAX)
+}
+
+/// The ranges of positions of one page, as offsets: start, end.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RangesRow(Vec<(u16, u16)>);
+
+tercet_machine::layout!(struct RangesRow(list), version = 1);
+
+impl RangesRow {
+    /// The ranges as positions. Errors: they are not in order, or not within `page`.
+    pub(crate) fn positions(&self, page: u64) -> Result<Vec<(u64, u64)>, DecodeError> {
+        let page_start = page_span(page).0;
+        let mut previous_end = None;
+        let mut ranges = Vec::with_capacity(self.0.len());
+        for (start, end) in &self.0 {
+            let is_in_order = previous_end.is_none_or(|previous_end| previous_end < start);
+            if !is_in_order || start >= end || u64::from(*end) > PAGE {
+                return Err(DecodeError::Invalid("range of positions"));
+            }
+            previous_end = Some(end);
+            let position = |offset: u16| page_start.saturating_add(u64::from(offset));
+            ranges.push((position(*start), position(*end)));
+        }
+        Ok(ranges)
+    }
+}
+
+/// Writes the ranges of a page, or deletes its row if there are none.
+pub(crate) fn write_ranges(set: &RangeSet, page: u64, key: Key, rows: &mut Rows) {
+    let (from, to) = page_span(page);
+    let offsets = |(start, end)| (offset(page, start), offset(page, end));
+    let row = RangesRow(set.within(from, to).map(offsets).collect());
+    if row.0.is_empty() { rows.delete(key) } else { rows.put(key, row.to_bytes()) }
+}
+
+/// Consecutive positions with consecutive ids.
+#[derive(Debug, PartialEq, Eq)]
+struct IdRun {
+    /// Offset in the page.
+    start: u16,
+    count: u16,
+    first: MessageId,
+}
+
+tercet_machine::layout!(struct IdRun { start, count, first });
+
+/// The ids of the messages of one page.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct IdsRow {
+    packing: Packing,
+    bitmap: Option<PackedBitmap>,
+    runs: Vec<IdRun>,
+}
+
+tercet_machine::layout!(struct IdsRow { packing, bitmap, runs }, version = 1);

@@ -1,0 +1,285 @@
+//! The limits on messages in flight and on the rate of deliveries, and pauses.
+//!
+//! A limit has a *subject*: the queue, or one tenant. The tenant of a message without one is its
+//! message group, because SQS's `MessageGroupId` names either. A tenant that may not get another
+//! message is *throttled*: the scheduler leaves it out, so it costs the other tenants nothing.
+
+pub(crate) mod windows;
+
+use std::collections::BTreeMap;
+
+use tercet_machine::{Count as _, Rows, TimestampMs};
+
+use crate::limits::max_lanes_per_step;
+use crate::model::attributes::Attributes;
+use crate::model::controls::Rate;
+use crate::model::ids::QueueId;
+use crate::model::name_hash::NameHash;
+use crate::parts::throttle::windows::{RateWindow, RateWindows};
+
+/// The subject that stands for the whole queue: the hash of the empty name.
+pub(crate) const WHOLE_QUEUE: NameHash = NameHash { high: 0, low: 0 };
+
+/// The limit that allows no further delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReachedLimit {
+    /// A pause.
+    Paused,
+    /// This many messages are in flight.
+    InFlight(u32),
+    /// This rate is used up until this time.
+    Rate(Rate, TimestampMs),
+}
+
+/// The limits of one subject. A count of 0 is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct SubjectLimits {
+    max_in_flight: u32,
+    rate: Rate,
+    is_paused: bool,
+}
+
+/// What [`Throttle`] keeps in the row of counters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct ThrottleSummary {
+    set_back_ms: u64,
+    outdated_from: Option<NameHash>,
+}
+
+/// The limits of one queue, and how far they are used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Throttle {
+    has_tenant_limits: bool,
+    /// The limits of the tenants that are not in `own_limits`.
+    tenant_limits: SubjectLimits,
+    /// Those of the whole queue, and of [`crate::Attributes::tenants`].
+    own_limits: BTreeMap<NameHash, SubjectLimits>,
+    /// The leases that consumers hold, by subject. Tenants count only if they have limits.
+    in_flight: BTreeMap<NameHash, u64>,
+    windows: RateWindows,
+    /// The windows from this subject on may still have a former rate of the tenants.
+    outdated_from: Option<NameHash>,
+}
+
+impl Throttle {
+    pub(crate) fn new(queue: QueueId, summary: ThrottleSummary) -> Self {
+        Self {
+            has_tenant_limits: false,
+            tenant_limits: SubjectLimits::default(),
+            own_limits: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            windows: RateWindows::new(queue, summary.set_back_ms),
+            outdated_from: summary.outdated_from,
+        }
+    }
+
+    pub(crate) const fn summary(&self) -> ThrottleSummary {
+        let set_back_ms = self.windows.set_back_ms();
+        ThrottleSummary { set_back_ms, outdated_from: self.outdated_from }
+    }
+
+    /// Whether any tenant may be throttled. After its limit was removed, that lasts until a tick has
+    /// updated its window.
+    pub(crate) const fn may_hold_back_tenants(&self) -> bool {
+        self.has_tenant_limits || self.outdated_from.is_some()
+    }
+
+    pub(crate) const fn has_tenant_limits(&self) -> bool {
+        self.has_tenant_limits
+    }
+
+    /// The number of rate windows.
+    pub(crate) const fn windows(&self) -> u64 {
+        self.windows.len()
+    }
+
+    /// When [`Self::step`] has work next.
+    pub(crate) fn next_due(&self) -> Option<TimestampMs> {
+        self.outdated_from.map(|_| TimestampMs(0)).or_else(|| self.windows.next_due())
+    }
+
+    /// How many more messages a subject may get now.
+    pub(crate) fn headroom(&self, subject: NameHash) -> u64 {
+        self.tightest_limit(subject).map_or(u64::MAX, |(room, _)| room)
+    }
+
+    /// The limit of a subject that allows no further delivery, if there is one.
+    pub(crate) fn reached_limit(&self, subject: NameHash) -> Option<ReachedLimit> {
+        self.tightest_limit(subject).filter(|(room, _)| *room == 0).map(|(_, limit)| limit)
+    }
+
+    /// All subjects that may have reached a limit. Some occur twice.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = NameHash> {
+        let counted = self.own_limits.keys().chain(self.in_flight.keys()).copied();
+        counted.chain(self.windows.subjects_from(WHOLE_QUEUE))
+    }
+
+    /// Takes over the limits of a queue. `held` has the tenant of each message that a consumer holds.
+    pub(crate) fn load_limits(
+        &mut self,
+        attributes: &Attributes,
+        hash_key: u64,
+        held: impl Iterator<Item = NameHash>,
+    ) {
+        self.has_tenant_limits = attributes.has_tenant_limits();
+        self.tenant_limits = SubjectLimits {
+            max_in_flight: attributes.tenant_max_in_flight,
+            rate: attributes.tenant_max_rate,
+            is_paused: false,
+        };
+        self.own_limits.clear();
+        for (name, own) in &attributes.tenants {
+            let limits = SubjectLimits {
+                max_in_flight: own.max_in_flight.unwrap_or(attributes.tenant_max_in_flight),
+                rate: own.max_rate.unwrap_or(attributes.tenant_max_rate),
+                is_paused: own.is_paused,
+            };
+            self.own_limits.insert(NameHash::new(hash_key, name), limits);
+        }
+        let of_queue = SubjectLimits {
+            max_in_flight: attributes.max_in_flight,
+            rate: attributes.max_rate,
+            is_paused: attributes.is_paused,
+        };
+        self.own_limits.insert(WHOLE_QUEUE, of_queue);
+        self.in_flight.clear();
+        for tenant in held {
+            for subject in self.subjects_of(tenant) {
+                self.count_in_flight(subject, true);
+            }
+        }
+    }
+
+    /// As [`Self::load_limits`], for a change. Returns the subjects whose headroom may have changed.
+    /// Of the windows it updates a limited number, and [`Self::step`] the rest.
+    pub(crate) fn set_limits(
+        &mut self,
+        attributes: &Attributes,
+        hash_key: u64,
+        held: impl Iterator<Item = NameHash>,
+    ) -> Vec<NameHash> {
+        let former_rate = self.tenant_limits.rate;
+        let mut changed: Vec<NameHash> = self.own_limits.keys().copied().collect();
+        changed.extend(self.in_flight.keys());
+        self.load_limits(attributes, hash_key, held);
+        changed.extend(self.own_limits.keys().chain(self.in_flight.keys()));
+        changed.iter().for_each(|subject| self.change_window(*subject, |_| {}));
+        if self.tenant_limits.rate != former_rate {
+            self.outdated_from = Some(WHOLE_QUEUE);
+            changed.append(&mut self.update_outdated_windows());
+        }
+        changed
+    }
+
+    /// The subjects whose limits apply to a message of `tenant`, which may be the empty name.
+    pub(crate) fn subjects_of(&self, tenant: NameHash) -> impl Iterator<Item = NameHash> + use<> {
+        let is_limited = self.has_tenant_limits && tenant != WHOLE_QUEUE;
+        is_limited.then_some(tenant).into_iter().chain([WHOLE_QUEUE])
+    }
+
+    /// Counts a message as held by a consumer, or as no longer held.
+    pub(crate) fn count_in_flight(&mut self, subject: NameHash, is_held: bool) {
+        let count = self.in_flight.entry(subject).or_default();
+        if is_held {
+            *count = count.saturating_add(1);
+        } else {
+            count.decrease(1);
+        }
+        if *count == 0 {
+            self.in_flight.remove(&subject);
+        }
+    }
+
+    /// Counts a delivery towards the rate of a subject.
+    pub(crate) fn count_delivery(&mut self, subject: NameHash, now: TimestampMs) {
+        if self.limits_of(subject).rate.count > 0 {
+            self.change_window(subject, |window| window.add_delivery(now));
+        }
+    }
+
+    /// Removes the slots of a subject that have ended by `now`.
+    pub(crate) fn end_slots(&mut self, subject: NameHash, now: TimestampMs) {
+        if self.windows() > 0 {
+            self.change_window(subject, |window| window.end_slots(now));
+        }
+    }
+
+    /// Visits a limited number of the windows that are due or outdated. Returns their subjects, or
+    /// `None` if nothing was due.
+    pub(crate) fn step(&mut self, now: TimestampMs) -> Option<Vec<NameHash>> {
+        self.next_due().filter(|due| *due <= now)?;
+        let mut subjects = self.windows.list_due(now, max_lanes_per_step());
+        subjects.iter().for_each(|subject| self.end_slots(*subject, now));
+        subjects.append(&mut self.update_outdated_windows());
+        Some(subjects)
+    }
+
+    /// Makes all slots end earlier, because the time was set back.
+    pub(crate) const fn set_back(&mut self, by_ms: u64) {
+        self.windows.set_back(by_ms);
+    }
+
+    /// Removes a limited number of windows, because the queue is migrated or deleted.
+    pub(crate) fn take_windows(&mut self) -> Vec<RateWindow> {
+        let subjects = self.windows.subjects_from(WHOLE_QUEUE).take(max_lanes_per_step());
+        let taken: Vec<RateWindow> = subjects.filter_map(|it| self.windows.get(it)).collect();
+        for window in &taken {
+            self.windows.put(RateWindow::new(window.subject(), window.rate()));
+        }
+        taken
+    }
+
+    /// Adds a window that a migration has brought.
+    pub(crate) fn add_window(&mut self, migrated: RateWindow) {
+        self.change_window(migrated.subject(), |window| window.merge(migrated));
+    }
+
+    /// Loads a row.
+    pub(crate) fn load_window(&mut self, window: &RateWindow) {
+        self.windows.load(window);
+    }
+
+    pub(crate) fn write(&mut self, rows: &mut Rows) {
+        self.windows.write(rows);
+    }
+
+    fn limits_of(&self, subject: NameHash) -> SubjectLimits {
+        self.own_limits.get(&subject).copied().unwrap_or(self.tenant_limits)
+    }
+
+    /// The limit that leaves a subject the least room, and that room.
+    fn tightest_limit(&self, subject: NameHash) -> Option<(u64, ReachedLimit)> {
+        let SubjectLimits { max_in_flight, rate, is_paused } = self.limits_of(subject);
+        let by_pause = is_paused.then_some((0, ReachedLimit::Paused));
+        let by_count = (max_in_flight > 0).then(|| {
+            let in_flight = self.in_flight.get(&subject).copied().unwrap_or(0);
+            let room = u64::from(max_in_flight).saturating_sub(in_flight);
+            (room, ReachedLimit::InFlight(max_in_flight))
+        });
+        let window = self.windows.get(subject).unwrap_or_else(|| RateWindow::new(subject, rate));
+        let by_rate = (window.rate().count > 0).then(|| {
+            let room = u64::from(window.rate().count).saturating_sub(window.count());
+            (room, ReachedLimit::Rate(window.rate(), window.due().unwrap_or_default()))
+        });
+        [by_pause, by_count, by_rate].into_iter().flatten().min_by_key(|(room, _)| *room)
+    }
+
+    /// Changes the window of a subject, and gives it the present rate.
+    fn change_window(&mut self, subject: NameHash, change: impl FnOnce(&mut RateWindow)) {
+        let rate = self.limits_of(subject).rate;
+        let mut window =
+            self.windows.get(subject).unwrap_or_else(|| RateWindow::new(subject, rate));
+        window.set_rate(rate);
+        change(&mut window);
+        self.windows.put(window);
+    }
+
+    fn update_outdated_windows(&mut self) -> Vec<NameHash> {
+        let Some(from) = self.outdated_from else { return Vec::new() };
+        let mut outdated = self.windows.subjects_from(from);
+        let subjects: Vec<NameHash> = outdated.by_ref().take(max_lanes_per_step()).collect();
+        self.outdated_from = { outdated }.next();
+        subjects.iter().for_each(|subject| self.change_window(*subject, |_| {}));
+        subjects
+    }
+}

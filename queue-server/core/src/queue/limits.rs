@@ -1,0 +1,124 @@
+//! Enforces the limits of a queue and of its tenants: `throttle` counts, and the scheduler of the
+//! lanes leaves out the tenants that have reached a limit.
+
+use tercet_machine::TimestampMs;
+
+use crate::limits::{READY_LANES_COUNTED, max_in_flight_per_queue};
+use crate::model::name_hash::NameHash;
+use crate::model::position::lane_of;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::in_flight::Leases;
+use crate::parts::ready::lanes::Lanes;
+use crate::parts::throttle::WHOLE_QUEUE;
+use crate::parts::throttle::windows::RateWindow;
+use crate::queue::state::Queue;
+
+impl Queue {
+    /// The tenant of a lane, if tenants have limits.
+    pub(crate) fn limited_tenant(&self, lane: u32) -> Option<NameHash> {
+        let lane = self.throttle.has_tenant_limits().then(|| self.lanes.get(lane)).flatten()?;
+        Some(lane.name.tenant_or_group()).filter(|tenant| *tenant != WHOLE_QUEUE)
+    }
+
+    /// How many more messages may be in flight, whatever the attributes of the queue say.
+    pub(crate) fn in_flight_capacity(&self) -> u64 {
+        max_in_flight_per_queue().saturating_sub(self.leases.held_by_consumers())
+    }
+
+    /// How many messages the attributes let one receive take now. With limits for tenants it is an
+    /// estimate, which is 0 only if there is none.
+    pub(crate) fn ready(&self) -> u64 {
+        let ready = if self.throttle.may_hold_back_tenants() {
+            let lanes = self.lanes.in_service_order().take(READY_LANES_COUNTED);
+            lanes.map(|lane| self.ready_in(lane)).sum()
+        } else {
+            self.lanes.ready()
+        };
+        ready.min(self.throttle.headroom(WHOLE_QUEUE))
+    }
+
+    fn ready_in(&self, lane: u32) -> u64 {
+        let ready = self.lanes.get(lane).map_or(0, |it| it.ready(self.lanes.has_batches()));
+        self.limited_tenant(lane).map_or(ready, |tenant| ready.min(self.throttle.headroom(tenant)))
+    }
+
+    /// How many of `wanted` messages the limits allow from a lane at `now`.
+    pub(super) fn allowed(&mut self, lane: u32, wanted: usize, now: TimestampMs) -> usize {
+        let mut allowed = wanted;
+        for subject in self.subjects_of(lane) {
+            self.throttle.end_slots(subject, now);
+            self.update_throttled(subject);
+            allowed = allowed.min(self.throttle.headroom(subject).try_into().unwrap_or(usize::MAX));
+        }
+        allowed
+    }
+
+    /// Counts a delivery of the message at `seq` towards the rates.
+    pub(super) fn count_delivery(&mut self, seq: u64, now: TimestampMs) {
+        for subject in self.subjects_of(lane_of(seq)) {
+            self.throttle.count_delivery(subject, now);
+            self.update_throttled(subject);
+        }
+    }
+
+    /// Counts the message at `seq` as held by a consumer, or as no longer held.
+    pub(super) fn count_in_flight(&mut self, seq: u64, is_held: bool) {
+        for subject in self.subjects_of(lane_of(seq)) {
+            self.throttle.count_in_flight(subject, is_held);
+            self.update_throttled(subject);
+        }
+    }
+
+    /// Visits a limited number of the windows that are due.
+    pub(crate) fn end_due_slots(&mut self, now: TimestampMs) -> WorkOutcome {
+        let Some(subjects) = self.throttle.step(now) else { return WorkOutcome::NotDue };
+        subjects.into_iter().for_each(|subject| self.update_throttled(subject));
+        WorkOutcome::Readied(self.id)
+    }
+
+    /// Removes a limited number of windows, because the queue is migrated or deleted.
+    pub(crate) fn take_windows(&mut self) -> Vec<RateWindow> {
+        let taken = self.throttle.take_windows();
+        taken.iter().for_each(|window| self.update_throttled(window.subject()));
+        taken
+    }
+
+    /// Adds a window that a migration has brought.
+    pub(crate) fn add_window(&mut self, window: RateWindow) {
+        let subject = window.subject();
+        self.throttle.add_window(window);
+        self.update_throttled(subject);
+    }
+
+    /// Updates the state after the limits were set. It visits every lease.
+    pub(crate) fn apply_limits(&mut self) {
+        let held = tenants_in_flight(&self.leases, &self.lanes);
+        let changed =
+            self.throttle.set_limits(&self.definition.attributes, self.lanes.hash_key(), held);
+        changed.into_iter().for_each(|subject| self.update_throttled(subject));
+    }
+
+    /// Call this after the leases and windows are loaded, and before the lanes are put in order.
+    pub(crate) fn load_limits(&mut self) {
+        let held = tenants_in_flight(&self.leases, &self.lanes);
+        self.throttle.load_limits(&self.definition.attributes, self.lanes.hash_key(), held);
+        let tenants = self.throttle.subjects().filter(|subject| *subject != WHOLE_QUEUE);
+        self.lanes.load_throttled(tenants.filter(|tenant| self.throttle.headroom(*tenant) == 0));
+    }
+
+    fn subjects_of(&self, lane: u32) -> impl Iterator<Item = NameHash> + use<> {
+        self.throttle.subjects_of(self.limited_tenant(lane).unwrap_or(WHOLE_QUEUE))
+    }
+
+    fn update_throttled(&mut self, subject: NameHash) {
+        if subject != WHOLE_QUEUE {
+            self.lanes.set_throttled(subject, self.throttle.headroom(subject) == 0);
+        }
+    }
+}
+
+/// The tenant of each message that a consumer holds.
+fn tenants_in_flight(leases: &Leases, lanes: &Lanes) -> impl Iterator<Item = NameHash> {
+    let held = leases.iter().filter(|(_, lease)| !lease.is_in_transit);
+    held.filter_map(|(_, lease)| Some(lanes.get(lane_of(lease.seq))?.name.tenant_or_group()))
+}

@@ -1,0 +1,198 @@
+//! Applies a receive: takes ready messages and gives the consumer a lease on each.
+//!
+//! The messages of a queue are in *lanes*, one for each priority, tenant and message group (see
+//! `lanes`), and `fair_scheduler` decides which lane is served next, within the limits of
+//! `throttle`.
+
+use tercet_machine::{Context, Rows};
+
+use crate::collections::packed_map::narrow;
+use crate::limits::{MAX_BATCH, MAX_LEASE_MS};
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::DeliveryNumber;
+use crate::model::refusal::Refusal;
+use crate::model::reply::{LeasedMessage, Reply};
+use crate::parts::dedup::{DedupKey, FirstResult};
+use crate::parts::in_flight::Lease;
+use crate::parts::throttle::WHOLE_QUEUE;
+use crate::parts::waiting::parked::Parking;
+use crate::queue::state::Queue;
+
+/// The parameters of a receive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReceiveOptions {
+    /// Maximum number of messages to return.
+    pub(crate) count: usize,
+    /// See [`crate::Command::Receive`].
+    pub(crate) lease_ms: Option<u64>,
+    /// How many more messages of the shard may be in flight.
+    pub(crate) shard_capacity: u64,
+}
+
+impl Queue {
+    /// For the refusals, see [`crate::Command::Receive`].
+    pub(crate) fn receive(
+        &mut self,
+        context: &Context,
+        options: ReceiveOptions,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let lease_ms = self.lease_ms(options)?;
+        let capacity = options.shard_capacity.min(self.in_flight_capacity());
+        Refusal::TooManyLeased.unless(capacity > 0 || self.ready() == 0)?;
+        let count = options.count.min(capacity.try_into().unwrap_or(usize::MAX));
+        let mut deliveries = Vec::new();
+        let mut passed_over = 0_usize;
+        let mut throttled = 0_usize;
+        while deliveries.len() < count && passed_over.saturating_add(throttled) < MAX_BATCH {
+            let Some((lane, is_only)) = self.lanes.next_to_serve() else { break };
+            let wanted = self.allowed(lane, count.saturating_sub(deliveries.len()), context.now);
+            if self.throttle.headroom(WHOLE_QUEUE) == 0 {
+                break;
+            }
+            // The window of its tenant had a former rate.
+            if wanted == 0 {
+                throttled = throttled.saturating_add(1);
+                continue;
+            }
+            let seqs = match self.take_positions(lane, is_only, wanted) {
+                Ok(seqs) => seqs,
+                // Return what was received so far. The next call is refused.
+                Err(_) if !deliveries.is_empty() || passed_over > 0 => break,
+                Err(refusal) => return Err(refusal),
+            };
+            for seq in seqs {
+                match self.deliver(context, seq, lease_ms, rows)? {
+                    Some(delivery) => deliveries.push(delivery),
+                    None => passed_over = passed_over.saturating_add(1),
+                }
+            }
+        }
+        if lease_ms == 0 {
+            // Leases of zero duration end now, not at a tick: the next receive must find the
+            // messages.
+            deliveries
+                .iter()
+                .for_each(|delivery| self.expire_at_once(context, delivery.receipt, rows));
+        }
+        if deliveries.is_empty() {
+            return Ok(Reply::Empty);
+        }
+        Ok(Reply::Received { deliveries, has_passed_over: passed_over > 0 })
+    }
+
+    /// For the refusals, see [`crate::Command::ReceiveWithKey`].
+    pub(crate) fn receive_with_key(
+        &mut self,
+        context: &Context,
+        key: DedupKey,
+        options: ReceiveOptions,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let (now, lease_ms) = (context.now, self.lease_ms(options)?);
+        Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
+        let first_result = self.dedup.first_result(&key, now, rows);
+        let leases = first_result.and_then(|first_result| self.unchanged_leases(&first_result));
+        let reply =
+            match leases.filter(|leases| leases.iter().all(|(_, lease)| now < lease.deadline)) {
+                None => self.receive(context, options, rows)?,
+                Some(leases) => {
+                    let restart = |(receipt, lease): (DeliveryNumber, Lease)| {
+                        let lease = Lease::new(lease.seq, lease.attempts, now, lease_ms);
+                        self.set_lease(context, receipt, lease, rows);
+                        self.leased_message(receipt, lease)
+                    };
+                    let deliveries = leases.into_iter().map(restart).collect();
+                    Reply::Received { deliveries, has_passed_over: false }
+                }
+            };
+        if let Reply::Received { deliveries, .. } = &reply {
+            let receipts = deliveries.iter().map(|delivery| delivery.receipt).collect();
+            let result = FirstResult::Receive { deadline: now.plus(lease_ms), receipts };
+            self.remember_result(key, result, now, rows);
+        }
+        Ok(reply)
+    }
+
+    /// The leases of an earlier receive with the same idempotency key. Returns `None` if one of
+    /// them was ended or changed since, or if its message was purged or has expired.
+    pub(crate) fn unchanged_leases(
+        &self,
+        first_result: &FirstResult,
+    ) -> Option<Vec<(DeliveryNumber, Lease)>> {
+        let FirstResult::Receive { deadline, receipts } = first_result else { return None };
+        let is_unchanged = |lease: &&Lease| {
+            lease.deadline == *deadline && !lease.is_in_transit && !self.is_dropped(lease.seq)
+        };
+        let find_lease = |receipt: &DeliveryNumber| {
+            Some((*receipt, *self.leases.get(*receipt).filter(is_unchanged)?))
+        };
+        receipts.iter().map(find_lease).collect()
+    }
+
+    /// The duration of the leases of a receive. Refuses: `LeaseOutOfRange`.
+    fn lease_ms(&self, options: ReceiveOptions) -> Result<u64, Refusal> {
+        let default_ms = self.definition.attributes.visibility_timeout_ms();
+        let lease_ms = options.lease_ms.unwrap_or(default_ms);
+        Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS).map(|()| lease_ms)
+    }
+
+    /// Takes the next messages of a lane out of the ready set. Lanes take turns, so this is one
+    /// message, or up to `wanted` if no other lane can be served (`is_only`). A message group
+    /// delivers one message, or several if the queue has group batches.
+    ///
+    /// Refuses: `NumbersExhausted`.
+    fn take_positions(
+        &mut self,
+        lane: u32,
+        is_only: bool,
+        wanted: usize,
+    ) -> Result<Vec<u64>, Refusal> {
+        let state = self.lanes.get(lane).expect("the lane is ready");
+        let limit = if is_only || state.name.has_group() { wanted } else { 1 };
+        let count = state.ready(self.lanes.has_batches()).min(limit as u64);
+        let next_delivery = self.counters.next_delivery.saturating_add(count);
+        let last_receipt = DeliveryNumber::from_count(self.id, next_delivery.saturating_sub(1));
+        Refusal::NumbersExhausted.unless(last_receipt.is_some())?;
+        self.lanes.deliver(lane, count, next_delivery);
+        Ok(self.index.take_ready(self.visible_span(lane, 0), narrow(count)))
+    }
+
+    /// Leases a message. Returns `None` for one that was received too often: it is parked until the
+    /// next tick moves it to the dead-letter queue.
+    fn deliver(
+        &mut self,
+        context: &Context,
+        seq: u64,
+        lease_ms: u64,
+        rows: &mut Rows,
+    ) -> Result<Option<LeasedMessage>, Refusal> {
+        let receipt = DeliveryNumber::from_count(self.id, self.counters.next_delivery)
+            .ok_or(Refusal::NumbersExhausted)?;
+        self.counters.next_delivery = self.counters.next_delivery.saturating_add(1);
+        let attempts = self.take_attempts(seq, rows);
+        if self.definition.attributes.counts_receives() && self.has_exhausted_attempts(&attempts) {
+            self.lanes.end_lease(seq);
+            self.park(seq, attempts, Parking::dead_letter(context.now), context.now, rows);
+            return Ok(None);
+        }
+        let attempts = attempts.received_at(context.now);
+        let totals = &mut self.counters.totals;
+        totals.received = totals.received.saturating_add(1);
+        totals.redelivered = totals.redelivered.saturating_add(u64::from(attempts.received > 1));
+        let lease = Lease::new(seq, attempts, context.now, lease_ms);
+        self.start_lease(receipt, lease);
+        self.count_delivery(seq, context.now);
+        let message = self.leased_message(receipt, lease);
+        self.record_event(
+            NewEvent::new(context.now, message.id, EventKind::Received, receipt.0),
+            rows,
+        );
+        Ok(Some(message))
+    }
+
+    fn leased_message(&self, receipt: DeliveryNumber, lease: Lease) -> LeasedMessage {
+        let Lease { seq, deadline, attempts, .. } = lease;
+        LeasedMessage { seq, id: self.index.id(seq), receipt, deadline, attempts }
+    }
+}

@@ -1,0 +1,79 @@
+//! The rows that describe a queue: its definition and its counters. Other rows are defined where
+//! they are used.
+
+use tercet_machine::{Tagged, TimestampMs};
+
+use crate::model::address::BlockedReason;
+use crate::model::attributes::Attributes;
+use crate::model::subscription::DeliveryFailure;
+use crate::model::totals::QueueTotals;
+use crate::parts::dedup::store::DedupSummary;
+use crate::parts::ready::lanes::LanesSummary;
+use crate::parts::throttle::ThrottleSummary;
+use crate::parts::waiting::WaitingSummary;
+
+/// The state of a queue that only management commands change.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct QueueDefinition {
+    pub(crate) name: String,
+    pub(crate) attributes: Attributes,
+    pub(crate) created: TimestampMs,
+    pub(crate) modified: TimestampMs,
+    /// Whether the queue was deleted. Its rows stay until all its messages are erased.
+    pub(crate) is_deleted: bool,
+}
+
+impl Tagged for QueueDefinition {}
+
+/// The row that changes with almost every command: the counters, and a summary of each part.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct CountersRow {
+    pub(crate) counters: QueueCounters,
+    pub(crate) lanes: LanesSummary,
+    pub(crate) waiting: WaitingSummary,
+    pub(crate) throttle: ThrottleSummary,
+    pub(crate) dedup: DedupSummary,
+    /// See `retained`.
+    pub(crate) retained_generation: u32,
+}
+
+impl Tagged for CountersRow {}
+
+/// Counters over all lanes of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub(crate) struct QueueCounters {
+    /// The counter from which the next message id is built.
+    pub(crate) next_message: u64,
+    /// The counter from which the next receipt is built.
+    pub(crate) next_delivery: u64,
+    /// When to try again to move dead letters, after an attempt was blocked.
+    pub(crate) dead_letter_retry_at: TimestampMs,
+    /// Set if the dead-letter queue was missing or full at the last attempt.
+    pub(crate) dead_letter_blocked: Option<BlockedReason>,
+    /// Since when dead letters cannot move.
+    pub(crate) dead_letter_blocked_since: TimestampMs,
+    /// For the queue of a subscription: its failed deliveries since the last successful one.
+    pub(crate) failing: Option<DeliveryFailure>,
+    pub(crate) totals: QueueTotals,
+    /// Messages from before this time do not expire. It is a copy of that of the shard.
+    pub(crate) held_before: TimestampMs,
+    /// The time was set back to this, and the queue has not been empty since. So its messages may
+    /// have times in the future.
+    pub(crate) set_back_to: Option<TimestampMs>,
+}
+
+impl Default for QueueCounters {
+    fn default() -> Self {
+        Self {
+            next_message: 1,
+            next_delivery: 1,
+            dead_letter_retry_at: TimestampMs(0),
+            dead_letter_blocked: None,
+            dead_letter_blocked_since: TimestampMs(0),
+            failing: None,
+            totals: QueueTotals::default(),
+            held_before: TimestampMs(0),
+            set_back_to: None,
+        }
+    }
+}

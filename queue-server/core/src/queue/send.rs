@@ -1,0 +1,289 @@
+//! Applies a send. All checks run before the first change, so either all messages of a batch are
+//! stored or none.
+//!
+//! A stored message becomes visible at once, or is delayed, or is a *half message*, which stays
+//! invisible until its transaction is committed. It belongs to the *lane* for its priority, tenant
+//! and message group (see `lanes`). A duplicate is not stored (see `dedup`).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tercet_machine::{Context, Rows, TimestampMs};
+
+use crate::commands::command::NewMessage;
+use crate::limits::{MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE};
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::MessageId;
+use crate::model::message::MessageRow;
+use crate::model::message_attributes::check_body;
+use crate::model::queue_kind::QueueKind;
+use crate::model::refusal::Refusal;
+use crate::model::reply::{Accepted, Reply};
+use crate::parts::dedup::{DedupKey, FirstResult};
+use crate::parts::ready::lane::LaneName;
+use crate::queue::duplicates::Duplicate;
+use crate::queue::state::{Queue, Usage};
+
+/// The messages of one send or publish, in order.
+#[derive(Default)]
+pub(crate) struct Acceptances(Vec<Accepted>);
+
+impl Acceptances {
+    pub(crate) fn push(&mut self, accepted: Accepted) {
+        self.0.push(accepted);
+    }
+
+    /// The message that a duplicate repeats.
+    pub(crate) fn original(&self, duplicate: Duplicate) -> Option<Accepted> {
+        match duplicate {
+            Duplicate::No => None,
+            Duplicate::OfMessage(original) => Some(original),
+            Duplicate::InBatch(index) => self.0.get(index).copied(),
+        }
+    }
+
+    /// The ids, the sequence numbers and the times, as [`Reply::Sent`] has them.
+    pub(crate) fn finish(self) -> (Vec<MessageId>, Vec<u64>, Vec<TimestampMs>) {
+        let all = || self.0.iter();
+        let has_sequences = all().any(|message| message.sequence > 0);
+        let has_one_time = all().zip(all().skip(1)).all(|(one, next)| one.sent == next.sent);
+        let times = if has_one_time { 1 } else { usize::MAX };
+        (
+            all().map(|message| message.id).collect(),
+            all().filter(|_| has_sequences).map(|message| message.sequence).collect(),
+            all().take(times).map(|message| message.sent).collect(),
+        )
+    }
+}
+
+impl Queue {
+    /// For the refusals, see [`crate::Command::Send`] and [`crate::Command::SendWithKey`]. `capacity`
+    /// is what is left of the limits of the shard.
+    pub(crate) fn send(
+        &mut self,
+        context: &Context,
+        key: Option<DedupKey>,
+        messages: Vec<NewMessage>,
+        capacity: Usage,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        if let Some(reply) = self.first_reply(key.as_ref(), messages.len(), context.now, rows) {
+            return reply;
+        }
+        let keys = messages.iter().map(|message| self.dedup_key(&message.group, &message.dedup_id));
+        let mut duplicate_checks = self.find_duplicates(context.now, keys, rows);
+        self.find_taken_keys(&messages, &mut duplicate_checks);
+        let is_new = |index: &usize| {
+            duplicate_checks.get(*index).is_none_or(|check| *check == Duplicate::No)
+        };
+        let new_messages = messages.iter().enumerate().filter(|(index, _)| is_new(index));
+        let new_messages: Vec<&NewMessage> = new_messages.map(|(_, message)| message).collect();
+        self.check_send(context, &messages, &new_messages)?;
+        self.check_lanes(&new_messages, capacity.lanes)?;
+        self.check_half_messages(&new_messages, capacity.half_messages)?;
+        let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
+        if let Some(key) = key {
+            let result = FirstResult::Send(reply.clone());
+            self.remember_result(key, result, context.now, rows);
+        }
+        Ok(reply)
+    }
+
+    /// Stores the messages that are not duplicates.
+    fn store_all(
+        &mut self,
+        context: &Context,
+        messages: Vec<NewMessage>,
+        duplicate_checks: &[Duplicate],
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let mut all = Acceptances(Vec::with_capacity(messages.len()));
+        let (mut first_seq, mut duplicates) = (0, Vec::new());
+        for ((index, message), duplicate) in (0..).zip(messages).zip(duplicate_checks) {
+            if let Some(original) = all.original(*duplicate) {
+                let event = NewEvent::new(context.now, original.id, EventKind::Duplicate, 0);
+                self.record_event(event, rows);
+                duplicates.push(index);
+                all.push(original);
+                continue;
+            }
+            let accepted = self.accept(context, &message.group, &message.dedup_id, rows)?;
+            let seq = self.store(message, accepted, rows);
+            first_seq = if first_seq == 0 { seq } else { first_seq };
+            all.push(accepted);
+        }
+        let (ids, sequences, sent) = all.finish();
+        Ok(Reply::Sent { ids, first_seq, duplicates, sequences, sent })
+    }
+
+    /// Counts a new message, assigns its numbers and remembers its deduplication id. Refuses:
+    /// `NumbersExhausted`.
+    pub(crate) fn accept(
+        &mut self,
+        context: &Context,
+        group: &str,
+        dedup_id: &str,
+        rows: &mut Rows,
+    ) -> Result<Accepted, Refusal> {
+        let id = MessageId::new(context.shard, self.id, self.counters.next_message);
+        let id = id.ok_or(Refusal::NumbersExhausted)?;
+        self.counters.next_message = self.counters.next_message.saturating_add(1);
+        self.counters.totals.sent = self.counters.totals.sent.saturating_add(1);
+        let accepted = Accepted { id, sequence: self.last_sequence(group), sent: context.now };
+        if let Some(key) = self.dedup_key(group, dedup_id) {
+            self.remember_result(key, FirstResult::Message(accepted), context.now, rows);
+        }
+        Ok(accepted)
+    }
+
+    /// The FIFO sequence number of the message that was counted last. It comes from the totals,
+    /// which a migration carries over. The counter for message ids starts again in the new shard.
+    pub(crate) const fn last_sequence(&self, group: &str) -> u64 {
+        let totals = &self.counters.totals;
+        if group.is_empty() { 0 } else { totals.sent.saturating_add(totals.arrived) }
+    }
+
+    /// Counts the bytes of a new message, and returns them.
+    pub(crate) fn count_sent_bytes(&mut self, body: &Bytes) -> u32 {
+        let bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        let totals = &mut self.counters.totals;
+        totals.sent_bytes = totals.sent_bytes.saturating_add(bytes.into());
+        bytes
+    }
+
+    /// Stores a message of a send. Returns its position, or 0 if it has none yet.
+    fn store(&mut self, message: NewMessage, accepted: Accepted, rows: &mut Rows) -> u64 {
+        let Accepted { id, sequence, sent } = accepted;
+        let row = MessageRow {
+            attribute_bytes: message.attribute_bytes,
+            headers: message.headers,
+            priority: message.priority,
+            tenant: message.tenant,
+            dedup_id: if message.group.is_empty() { String::new() } else { message.dedup_id },
+            group: message.group,
+            sequence,
+            deliver_at: message.deliver_at,
+            unique_key: message.unique_key,
+            ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body))
+        };
+        rows.keep_body(id.body(), message.body);
+        if message.is_half {
+            self.claim_unique_key(&row, rows);
+            self.add_half_message(&row, rows);
+            return 0;
+        }
+        self.enqueue(row, message.delay_ms, NewEvent::new(sent, id, EventKind::Sent, 0), rows)
+    }
+
+    /// Adds a message that was sent, published, dead-lettered or redriven, at the time of `event`.
+    /// Without `delay_ms` it gets the delay of the queue. Returns its position, or 0 if it is
+    /// delayed.
+    ///
+    /// Invariant: the caller has checked the limits on lanes.
+    pub(crate) fn enqueue(
+        &mut self,
+        mut row: MessageRow,
+        delay_ms: Option<u64>,
+        event: NewEvent,
+        rows: &mut Rows,
+    ) -> u64 {
+        row.enqueued = event.time;
+        let mut delay_ms = self.delay_ms(delay_ms);
+        // What a subscription only forwards takes effect in its endpoint.
+        if self.kind != QueueKind::Forwarded {
+            self.claim_unique_key(&row, rows);
+            if row.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none()) {
+                delay_ms = delay_ms.max(row.deliver_at.since(event.time));
+            }
+        }
+        if let Some(due) = self.due_time(&row, delay_ms) {
+            self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
+            self.record_event(event, rows);
+            self.record_event(NewEvent::new(event.time, event.id, EventKind::Delayed, due.0), rows);
+            return 0;
+        }
+        let seq =
+            if row.is_plain() { self.append_packed(&row, rows) } else { self.append(&row, rows) };
+        self.record_event(NewEvent { detail: seq, ..event }, rows);
+        seq
+    }
+
+    fn delay_ms(&self, own_ms: Option<u64>) -> u64 {
+        let default_ms = u64::from(self.definition.attributes.delay_s).saturating_mul(1_000);
+        own_ms.unwrap_or(default_ms)
+    }
+
+    /// When a new message becomes visible. Returns `None` if it is visible at once. With group
+    /// batches it does not overtake a delayed message of its message group, even if its own delay
+    /// is shorter.
+    fn due_time(&mut self, row: &MessageRow, delay_ms: u64) -> Option<TimestampMs> {
+        let mut last_due = TimestampMs(0);
+        if self.lanes.has_batches() && !row.group.is_empty() {
+            let lane = self.get_or_create_lane_for(row);
+            last_due = self.lanes.get(lane).map_or(last_due, |lane| lane.last_due);
+            last_due = self.waiting.delays.corrected(lane, last_due);
+        }
+        (delay_ms > 0 || last_due.0 > 0).then(|| row.enqueued.plus(delay_ms).max(last_due))
+    }
+
+    /// Checks the sizes of the messages and the capacity of the queue. `new_messages` are those of
+    /// `messages` that are not duplicates.
+    fn check_send(
+        &self,
+        context: &Context,
+        messages: &[NewMessage],
+        new_messages: &[&NewMessage],
+    ) -> Result<(), Refusal> {
+        let refusals =
+            messages.iter().filter_map(|message| self.check_message(context.now, message).err());
+        refusals.min().map_or(Ok(()), Err)?;
+        // The key may belong to a message that has not arrived yet.
+        let needs_keys = new_messages.iter().any(|message| !message.unique_key.is_empty());
+        Refusal::QueueMigrating.unless(!(needs_keys && self.lanes.is_arriving()))?;
+        let count = u64::try_from(new_messages.len()).unwrap_or(u64::MAX);
+        let total = self.count().saturating_add(count);
+        Refusal::QueueFull
+            .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
+        self.check_ids(context, new_messages.len())
+    }
+
+    /// Checks that the queue has ids for `count` messages. Refuses: `NumbersExhausted`.
+    pub(crate) fn check_ids(&self, context: &Context, count: usize) -> Result<(), Refusal> {
+        let last_count = self.counters.next_message.saturating_add(count.saturating_sub(1) as u64);
+        Refusal::NumbersExhausted
+            .unless(count == 0 || MessageId::new(context.shard, self.id, last_count).is_some())
+    }
+
+    /// Checks the room for new lanes. `new_messages` are those
+    /// that are not duplicates, and `free_lanes` is how many lanes the state machine may still
+    /// create.
+    fn check_lanes(&self, new_messages: &[&NewMessage], free_lanes: u64) -> Result<(), Refusal> {
+        let names = new_messages.iter().filter(|message| message.needs_own_lane()).map(|message| {
+            let name = self.lanes.name(message.priority, &message.tenant, &message.group);
+            self.lanes.lane_for_new(name)
+        });
+        let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
+        let new_keys = new_messages.iter().filter(|message| !message.unique_key.is_empty());
+        let count = new_lanes.len().saturating_add(new_keys.count());
+        Refusal::TooManyLanes.unless(count == 0 || self.has_lane_capacity(count, free_lanes))
+    }
+
+    fn check_half_messages(&self, messages: &[&NewMessage], capacity: u64) -> Result<(), Refusal> {
+        let is_transactional = self.definition.attributes.transaction.is_some();
+        let half_count = messages.iter().filter(|message| message.is_half).count();
+        let half_count = u64::try_from(half_count).unwrap_or(u64::MAX);
+        let is_prompt = |it: &&NewMessage| self.delay_ms(it.delay_ms) == 0 && it.deliver_at.0 == 0;
+        Refusal::DelayInTransaction.unless(!is_transactional || messages.iter().all(is_prompt))?;
+        Refusal::NotTransactional.unless(half_count == 0 || is_transactional)?;
+        let capacity =
+            capacity.min(MAX_HALF_MESSAGES_PER_QUEUE.saturating_sub(self.half_messages.len()));
+        Refusal::TooManyHalfMessages.unless(half_count <= capacity)
+    }
+
+    fn check_message(&self, now: TimestampMs, message: &NewMessage) -> Result<(), Refusal> {
+        let max_bytes = self.definition.attributes.max_message_bytes;
+        let delay_ms = self.delay_ms(message.delay_ms).max(message.deliver_at.since(now));
+        Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
+        check_body(&message.body, message.attribute_bytes, max_bytes)
+    }
+}

@@ -1,0 +1,252 @@
+//! Applies the command with which a consumer *settles* a delivery: it acks the message, extends
+//! its lease, or releases it. The server also returns messages here that never reached a client.
+//!
+//! A receipt is valid while the timestamp of the log entry is before the deadline of its lease,
+//! regardless of ticks. After the deadline, only `SettleAction::AckLate` can still ack the message,
+//! because it can find the message by its id.
+
+use tercet_machine::{Context, Rows};
+
+use crate::commands::command::{SettleAction, Settlement};
+use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
+use crate::model::attempts::DeliveryAttempts;
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::DeliveryNumber;
+use crate::model::position::lane_of;
+use crate::model::queue_kind::QueueKind;
+use crate::model::refusal::Refusal;
+use crate::model::reply::Reply;
+use crate::parts::in_flight::Lease;
+use crate::parts::waiting::parked::Parking;
+use crate::queue::state::Queue;
+
+impl Queue {
+    /// Retains or erases an acked message, which is neither ready nor leased any more.
+    fn finish_ack(&mut self, context: &Context, seq: u64, rows: &mut Rows) {
+        let id = self.index.id(seq);
+        let is_retained = self.try_retain(seq);
+        if is_retained {
+            self.release_unique_key(id, rows);
+        } else {
+            self.erase(seq, rows);
+        }
+        let event = NewEvent::new(context.now, id, EventKind::Acked, u64::from(is_retained));
+        self.record_event(event, rows);
+        if matches!(self.kind, QueueKind::Pushed { .. }) {
+            self.counters.failing = None;
+        }
+        self.counters.totals.acked = self.counters.totals.acked.saturating_add(1);
+    }
+
+    /// Keeps an acked message for a rewind. Returns false if it has to be erased.
+    fn try_retain(&mut self, seq: u64) -> bool {
+        let lane = lane_of(seq);
+        self.definition.attributes.rewind_s > 0
+            && !self.lanes.blocks_deferred_lane(lane)
+            && self.retained.add(seq, self.lanes.floor(lane))
+    }
+
+    /// Replaces a lease by one with another deadline.
+    pub(crate) fn set_lease(
+        &mut self,
+        context: &Context,
+        receipt: DeliveryNumber,
+        lease: Lease,
+        rows: &mut Rows,
+    ) {
+        self.put_lease(receipt, lease);
+        let id = self.index.id(lease.seq);
+        self.record_event(
+            NewEvent::new(context.now, id, EventKind::Extended, lease.deadline.0),
+            rows,
+        );
+    }
+
+    fn release(
+        &mut self,
+        context: &Context,
+        (receipt, lease): (DeliveryNumber, Lease),
+        delay_ms: u64,
+        failed: bool,
+        rows: &mut Rows,
+    ) {
+        let attempts = if failed { lease.attempts.fail() } else { lease.attempts };
+        if failed {
+            self.record_push_failure(context.now);
+        }
+        let lease = Lease { attempts, ..lease };
+        // A consumer's own delay takes precedence.
+        let delay_ms =
+            if failed && delay_ms == 0 { self.backoff_ms(context, &lease) } else { delay_ms };
+        let kind = if failed { EventKind::Failed } else { EventKind::Released };
+        self.record_event(
+            NewEvent::new(context.now, self.index.id(lease.seq), kind, delay_ms),
+            rows,
+        );
+        self.requeue(context, receipt, lease, delay_ms, rows);
+    }
+
+    /// How long the message of a failed delivery waits. One that has used up its attempts does not.
+    /// Units: milliseconds.
+    pub(crate) fn backoff_ms(&self, context: &Context, lease: &Lease) -> u64 {
+        if self.has_exhausted_attempts(&lease.attempts) {
+            return 0;
+        }
+        self.definition.attributes.backoff.wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
+    }
+
+    /// Ends a lease of zero duration, as a tick would.
+    pub(crate) fn expire_at_once(
+        &mut self,
+        context: &Context,
+        receipt: DeliveryNumber,
+        rows: &mut Rows,
+    ) {
+        let Some(lease) = self.leases.get(receipt).copied() else { return };
+        let id = self.index.id(lease.seq);
+        self.record_event(NewEvent::new(context.now, id, EventKind::LeaseEnded, receipt.0), rows);
+        let lease = Lease { attempts: lease.attempts.fail(), ..lease };
+        let wait_ms = self.backoff_ms(context, &lease);
+        if wait_ms == 0 && !self.moves_after_lease(&lease.attempts) {
+            return self.requeue(context, receipt, lease, 0, rows);
+        }
+        // A dead letter has to stay until the leader has read it for the reply to the receive.
+        let until = context.now.plus(wait_ms.max(MIN_LAST_LEASE_MS));
+        self.end_lease(receipt);
+        self.park(lease.seq, lease.attempts, Parking::until(until), context.now, rows);
+    }
+
+    /// Ends a lease, and makes its message visible after `delay_ms`.
+    ///
+    /// A message that has used up its attempts is a dead letter instead. Moving it needs its row,
+    /// which this command has not prefetched. So it is parked, and the next tick moves it.
+    fn requeue(
+        &mut self,
+        context: &Context,
+        receipt: DeliveryNumber,
+        Lease { seq, attempts, .. }: Lease,
+        delay_ms: u64,
+        rows: &mut Rows,
+    ) {
+        let now = context.now;
+        self.end_lease(receipt);
+        if self.moves_after_lease(&attempts) {
+            self.park(seq, attempts, Parking::dead_letter(now), now, rows);
+        } else if delay_ms > 0 {
+            self.park(seq, attempts, Parking::until(now.plus(delay_ms)), now, rows);
+        } else {
+            self.make_visible(seq, attempts, None, now, rows);
+        }
+    }
+
+    /// See [`crate::Command::Settle`]. Each settlement has its own result.
+    pub(crate) fn settle(
+        &mut self,
+        context: &Context,
+        settlements: &[Settlement],
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let mut extended_to = None;
+        for settlement in settlements {
+            match settlement.action {
+                SettleAction::Extend(lease_ms) => {
+                    Refusal::LeaseOutOfRange.unless((1..=MAX_LEASE_MS).contains(&lease_ms))?;
+                    extended_to = Some(context.now.plus(lease_ms));
+                }
+                SettleAction::Release { delay_ms, .. } => {
+                    Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
+                }
+                _ => {}
+            }
+        }
+        let results =
+            settlements.iter().map(|settlement| self.settle_one(context, *settlement, rows).err());
+        let results = results.collect();
+        Ok(match extended_to {
+            Some(deadline) => Reply::Extended { deadline, results },
+            None => Reply::Settled { results },
+        })
+    }
+
+    fn settle_one(
+        &mut self,
+        context: &Context,
+        settlement: Settlement,
+        rows: &mut Rows,
+    ) -> Result<(), Refusal> {
+        let Settlement { receipt, message, action } = settlement;
+        if let SettleAction::SetLease(lease_ms) = action {
+            Refusal::LeaseOutOfRange.unless(lease_ms <= MAX_LEASE_MS)?;
+        }
+        let is_of_message = |lease: &Lease| message.is_none_or(|id| self.index.id(lease.seq) == id);
+        let lease = self.leases.get_valid(receipt, context.now).copied();
+        let Some(lease) = lease.filter(is_of_message) else {
+            return self.settle_late(context, settlement, rows);
+        };
+        match action {
+            SettleAction::Ack | SettleAction::AckLate => {
+                self.end_lease(receipt);
+                self.finish_ack(context, lease.seq, rows);
+            }
+            SettleAction::SetLease(0) => self.release(context, (receipt, lease), 0, false, rows),
+            SettleAction::SetLease(lease_ms) | SettleAction::Extend(lease_ms) => {
+                let lease = lease.with_deadline(context.now.plus(lease_ms));
+                let is_unlimited = matches!(action, SettleAction::Extend(_));
+                Refusal::LeaseTooLong
+                    .unless(is_unlimited || u64::from(lease.length_ms) <= MAX_LEASE_MS)?;
+                self.set_lease(context, receipt, lease, rows);
+            }
+            SettleAction::Release { delay_ms, failed } => {
+                self.release(context, (receipt, lease), delay_ms, failed, rows);
+            }
+            SettleAction::Reject => {
+                let attempts = DeliveryAttempts {
+                    is_rejected: self.kind != QueueKind::Named,
+                    ..lease.attempts
+                };
+                self.release(context, (receipt, Lease { attempts, ..lease }), 0, true, rows);
+            }
+            SettleAction::Return => {
+                let id = self.index.id(lease.seq);
+                self.record_event(NewEvent::new(context.now, id, EventKind::Released, 0), rows);
+                self.end_lease(receipt);
+                // No dead-letter check is needed: the message returns to the attempts that it had
+                // while it was visible.
+                let attempts = lease.attempts.undo_receive();
+                self.make_visible(lease.seq, attempts, None, context.now, rows);
+            }
+        }
+        Ok(())
+    }
+
+    /// Settles a delivery after its lease has ended.
+    ///
+    /// Refuses: `StaleReceipt`, `LeaseExpired`, `ReceivedAgain`, `MessageMissing`.
+    fn settle_late(
+        &mut self,
+        context: &Context,
+        Settlement { receipt, message, action }: Settlement,
+        rows: &mut Rows,
+    ) -> Result<(), Refusal> {
+        let message = message.ok_or(Refusal::StaleReceipt)?;
+        // The lease still exists if no tick has ended it yet.
+        let receipt_seq = self.leases.get(receipt).map(|lease| lease.seq);
+        let receipt_seq = receipt_seq.filter(|seq| self.index.id(*seq) == message);
+        let redeliveries = self.attempts.positions_of(message);
+        let is_in_queue = |seq: &u64| !self.is_dropped(*seq) && !self.leases.is_in_transit(*seq);
+        let seq = receipt_seq
+            .into_iter()
+            .chain(redeliveries)
+            .find(is_in_queue)
+            .ok_or(Refusal::MessageMissing)?;
+        Refusal::ReceivedAgain.unless(receipt_seq == Some(seq) || self.is_unleased(seq))?;
+        Refusal::LeaseExpired.unless(action == SettleAction::AckLate)?;
+        if receipt_seq == Some(seq) {
+            self.end_lease(receipt);
+        } else {
+            self.take_unleased(seq, rows);
+        }
+        self.finish_ack(context, seq, rows);
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! The ages of messages, and what a queue does when the time of its shard jumps (see `time_jumps`).
+
+use tercet_machine::{Rows, TimestampMs};
+
+use crate::model::delay::SetBack;
+use crate::model::event::{EventKind, NewEvent};
+use crate::model::ids::MessageId;
+use crate::model::position::lane_of;
+use crate::model::schedule::Schedule;
+use crate::model::work_outcome::WorkOutcome;
+use crate::parts::half_messages::HalfMessage;
+use crate::parts::in_flight::Lease;
+use crate::parts::ready::lane::OldestMessage;
+use crate::queue::state::Queue;
+
+/// Far later than any real time, and far from an overflow.
+const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
+
+impl Queue {
+    /// When a message that is there since `since` reaches an age. A held one never does.
+    pub(crate) fn time_of_age(&self, since: TimestampMs, age_ms: u64) -> TimestampMs {
+        if since < self.counters.held_before { NEVER } else { since.plus(age_ms) }
+    }
+
+    /// When the retention of a message ends.
+    pub(crate) fn expiry(&self, enqueued: TimestampMs) -> TimestampMs {
+        self.time_of_age(enqueued, self.definition.attributes.retention_ms())
+    }
+
+    /// Whether the message at `seq` was dropped, or has outlived the retention at `now`.
+    pub(crate) fn has_expired(&self, seq: u64, enqueued: TimestampMs, now: TimestampMs) -> bool {
+        self.is_dropped(seq) || self.expiry(enqueued) <= now
+    }
+
+    /// When an acked message can no longer be rewound to.
+    pub(crate) fn rewind_end(&self, enqueued: TimestampMs) -> TimestampMs {
+        self.time_of_age(enqueued, self.definition.attributes.rewind_ms())
+    }
+
+    /// Whether a message is a dead letter at `now` because of its age.
+    pub(crate) fn is_too_old(&self, enqueued: TimestampMs, now: TimestampMs) -> bool {
+        let age_ms = self.definition.attributes.dead_letter_age_ms();
+        age_ms.is_some_and(|age_ms| self.time_of_age(enqueued, age_ms) <= now)
+    }
+
+    pub(crate) fn has_held_work(&self) -> bool {
+        let oldest = [self.lanes.oldest(), self.retained.oldest(), self.half_messages.oldest()];
+        !self.definition.is_deleted
+            && (oldest.into_iter().flatten().any(|time| time < self.counters.held_before)
+                || self.schedules.iter().any(|schedule| schedule.is_held))
+    }
+
+    pub(crate) fn hold_schedules(&mut self, jumped_to: TimestampMs, rows: &mut Rows) {
+        let is_overdue = |schedule: &&Schedule| schedule.next.is_some_and(|next| next < jumped_to);
+        for schedule in self.schedules.iter().filter(is_overdue).cloned().collect::<Vec<_>>() {
+            self.schedules.put(Schedule { is_held: true, ..schedule }, rows);
+        }
+    }
+
+    pub(crate) fn accept_time(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
+        for mut schedule in self.schedules.iter().cloned().collect::<Vec<_>>() {
+            if set_back_ms > 0 && !schedule.is_held {
+                // Only the leader can compute the next due time.
+                schedule.next = Some(now);
+                schedule.skips_next = true;
+                schedule.revision = schedule.revision.saturating_add(1);
+            }
+            self.schedules.put(Schedule { is_held: false, ..schedule }, rows);
+        }
+        if set_back_ms > 0 {
+            self.set_timers_back(now, set_back_ms, rows);
+        }
+    }
+
+    fn set_timers_back(&mut self, now: TimestampMs, set_back_ms: u64, rows: &mut Rows) {
+        let set_back = SetBack::new(now, set_back_ms);
+        // The deadline of a message in transit is the end of its retention.
+        let leases = self.leases.iter().filter(|(_, lease)| !lease.is_in_transit);
+        for (delivery, lease) in leases.map(|(it, lease)| (it, *lease)).collect::<Vec<_>>() {
+            self.put_lease(delivery, Lease { deadline: set_back.correct(lease.deadline), ..lease });
+        }
+        let half_messages = self.half_messages.iter_from(MessageId(0));
+        for (id, half) in half_messages.map(|(id, half)| (id, *half)).collect::<Vec<_>>() {
+            let deadline = half.deadline.min(set_back.correct(half.deadline).max(now));
+            self.put_half(id, HalfMessage { deadline, ..half }, rows);
+        }
+        self.throttle.set_back(set_back_ms);
+        self.waiting.parked.set_back(set_back_ms);
+        self.waiting.delays.begin_correction(set_back);
+        // Their windows would last for the whole difference, and drop new messages.
+        self.dedup.purge();
+        let has_messages = self.count() > 0;
+        let counters = &mut self.counters;
+        counters.dead_letter_retry_at = counters.dead_letter_retry_at.min(now);
+        if let Some(failure) = &mut counters.failing {
+            failure.since = failure.since.min(now);
+            failure.retry = failure.retry.min(now);
+        }
+        counters.set_back_to = has_messages.then_some(now);
+    }
+
+    /// Expires the visible message at `seq` and all before it in its lane. If the message has not
+    /// expired yet, nothing is dropped. But if such a message is the first visible one of its lane
+    /// (see `lanes`), its enqueue time is stored, and determines when a tick visits the lane next.
+    pub(crate) fn expire(
+        &mut self,
+        seq: u64,
+        enqueued: TimestampMs,
+        now: TimestampMs,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
+        if !self.is_visible(seq) {
+            return WorkOutcome::NotDue;
+        }
+        let is_expired = self.expiry(enqueued) <= now;
+        let lane = lane_of(seq);
+        if !is_expired && self.first_visible(lane, 0) != Some(seq) {
+            return WorkOutcome::NotDue;
+        }
+        self.lanes.set_oldest(OldestMessage { seq, enqueued });
+        if is_expired {
+            let floor = seq.saturating_add(1);
+            let expired = self.index.count_ready((self.lanes.floor(lane), floor));
+            self.lanes.raise_floor(lane, expired, |watermarks| watermarks.expired_below = floor);
+            self.retained.raise_floor(lane, floor);
+            self.counters.totals.expired = self.counters.totals.expired.saturating_add(expired);
+            self.record_event(NewEvent::of_queue(now, EventKind::Expired, floor), rows);
+        }
+        WorkOutcome::Done
+    }
+}

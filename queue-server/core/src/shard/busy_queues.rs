@@ -1,0 +1,31 @@
+//! The queues that may keep their changed lanes unpacked. That limits the memory which a shard spends
+//! on them. It is a cache, and has no effect on any reply or row.
+
+use std::collections::VecDeque;
+
+use crate::model::ids::QueueId;
+
+const MAX_BUSY_QUEUES: usize = 16;
+
+/// The queues whose lanes have changed last, the latest at the back. All values are equal.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BusyQueues {
+    queues: VecDeque<QueueId>,
+}
+
+impl BusyQueues {
+    /// Adds a queue. Returns the one that makes room for it, which must be packed.
+    pub(crate) fn add(&mut self, queue: QueueId) -> Option<QueueId> {
+        self.queues.retain(|other| *other != queue);
+        self.queues.push_back(queue);
+        if self.queues.len() > MAX_BUSY_QUEUES { self.queues.pop_front() } else { None }
+    }
+}
+
+impl PartialEq for BusyQueues {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for BusyQueues {}

@@ -1,0 +1,122 @@
+//! The state of a queue's migration to another shard, as its source and its target
+//! store it.
+//!
+//! ```text
+//!  source   Requested ──accepted──> DedupIds ──cutover──> Leases ──open──> Backlog ──> Done
+//!             ├── rejected ──> Rejected     │ from the cutover on, the target owns the queue
+//!             └── cancelled ─> Cancelled <──┘ until the cutover
+//!  target           created ────────────────────────────> open ──────────────────> complete
+//! ```
+//!
+//! The *cutover* is the point at which the source stops serving the queue and the migration can no
+//! longer be cancelled. A finished migration stays as a redirect to the new shard, until a queue
+//! with this name is migrated back, or the name is freed.
+
+use tercet_machine::{ShardId, Tagged, TimestampMs};
+
+use crate::model::ids::QueueId;
+use crate::model::refusal::Refusal;
+use crate::storage::keys::DedupPack;
+
+/// The progress of a migration at its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum MigrationPhase {
+    /// Waiting for the target to create the queue. The source still serves clients.
+    #[bilrost(tag(1), message)]
+    Requested,
+    /// Deduplication ids are being sent. The source still serves clients.
+    #[bilrost(tag(2), message)]
+    DedupIds,
+    /// After the cutover, the messages that clients may settle are sent: received and half ones.
+    /// Clients cannot use the queue until the target opens it.
+    #[bilrost(tag(3), message)]
+    Leases,
+    /// The target serves clients; the remaining messages are being sent.
+    #[bilrost(tag(4), message)]
+    Backlog,
+    /// The target has all messages.
+    #[bilrost(tag(5), message)]
+    Done,
+    /// The target cannot take the queue, which stayed here.
+    #[bilrost(6)]
+    Rejected(Refusal),
+    /// The migration was cancelled, or the queue was deleted.
+    #[bilrost(tag(7), message)]
+    Cancelled,
+}
+
+tercet_machine::tagged_enum!(MigrationPhase::Requested);
+
+impl MigrationPhase {
+    /// Whether the migration has not ended.
+    #[must_use]
+    pub const fn is_running(self) -> bool {
+        matches!(self, Self::Requested) || self.is_sending()
+    }
+
+    /// Whether the target owns the queue.
+    #[must_use]
+    pub const fn is_cut_over(self) -> bool {
+        matches!(self, Self::Leases | Self::Backlog | Self::Done)
+    }
+
+    /// Whether the source is sending the contents of the queue, at most one batch in each tick.
+    pub(crate) const fn is_sending(self) -> bool {
+        matches!(self, Self::DedupIds | Self::Leases | Self::Backlog)
+    }
+}
+
+/// A migration to another shard, and its row.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct OutgoingMigration {
+    /// The id of the queue in this shard.
+    pub queue: QueueId,
+    /// The queue's name.
+    pub name: String,
+    /// The target shard.
+    pub to: ShardId,
+    /// Its progress.
+    pub phase: MigrationPhase,
+    /// When it was requested.
+    pub started: TimestampMs,
+    /// When the last batch was sent, or the phase changed.
+    pub changed: TimestampMs,
+    /// Messages that were sent.
+    pub sent_messages: u64,
+    /// The id of the queue in the target shard, or 0 until the target has created it.
+    pub(crate) target: QueueId,
+    /// Identifies this migration in its shard.
+    pub(crate) number: u64,
+    /// Number of batches that were sent. A proposed batch contains this number, and is ignored if
+    /// the number has changed since.
+    pub(crate) step: u64,
+    /// The sort key of the last deduplication id that was sent. The ids are sent in the order in
+    /// which they expire.
+    pub(crate) cursor: DedupPack,
+    /// At least the revision of the queue's location here, and less than that at the target.
+    pub revision: u64,
+    /// Whether the queue was deleted and its name freed. The row is then deleted when the migration
+    /// ends.
+    pub(crate) is_name_freed: bool,
+}
+
+impl Tagged for OutgoingMigration {}
+
+/// A migration from another shard, and its row. It is deleted when all messages have
+/// arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct IncomingMigration {
+    /// The source shard.
+    pub from: ShardId,
+    /// Whether the queue can be used here.
+    pub is_open: bool,
+    /// Messages that have not arrived yet. Known once the queue is open.
+    pub left: u64,
+    /// See [`OutgoingMigration::revision`].
+    pub(crate) revision: u64,
+    /// Whether the queue was purged during the migration. If so, messages that still arrive are
+    /// dropped.
+    pub(crate) is_purged: bool,
+}
+
+impl Tagged for IncomingMigration {}

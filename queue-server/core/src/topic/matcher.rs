@@ -1,0 +1,136 @@
+//! Finds the subscriptions that messages match. Only the leader does that, outside the state machine,
+//! and puts the result into the command. So a costly filter delays no replica, and no restart.
+//!
+//! ```text
+//!  QueueMachine ──copy──> TopicFilters ──compile──> TopicMatcher ──messages──> Matches
+//! ```
+
+use std::collections::BTreeMap;
+
+use crate::commands::topic_command::{Matches, Publication, Recipients};
+use crate::model::filter::keys::FilterKind;
+use crate::model::filter::policy::FilterScope;
+use crate::model::filter::{Filter, FilterBudget, FilterInput};
+use crate::model::ids::{QueueId, TopicId};
+use crate::model::topic::Topic;
+use crate::shard::state::QueueMachine;
+
+/// A copy of the filters of a topic's confirmed subscriptions.
+#[derive(Clone, Debug)]
+pub struct TopicFilters {
+    revision: u64,
+    kind: FilterKind,
+    subscriptions: Vec<SubscriptionFilter>,
+}
+
+#[derive(Clone, Debug)]
+struct SubscriptionFilter {
+    queue: QueueId,
+    protocol: &'static str,
+    /// Tags or binding keys.
+    keys: Vec<String>,
+    scope: FilterScope,
+    policy: String,
+}
+
+/// The compiled filters of one revision of a topic.
+#[derive(Clone, Debug)]
+pub struct TopicMatcher {
+    revision: u64,
+    subscriptions: Vec<CompiledFilter>,
+}
+
+#[derive(Clone, Debug)]
+struct CompiledFilter {
+    queue: QueueId,
+    protocol: &'static str,
+    filter: Filter,
+}
+
+impl QueueMachine {
+    /// The revision of a topic, which rises with each change of its subscriptions.
+    #[must_use]
+    pub fn topic_revision(&self, topic: TopicId) -> Option<u64> {
+        Some(self.topics.by_id.get(&topic)?.definition.revision)
+    }
+
+    /// The filters of a topic, or `None` if it does not exist.
+    #[must_use]
+    pub fn topic_filters(&self, topic: TopicId) -> Option<TopicFilters> {
+        let Topic { definition, subscriptions } = self.topics.by_id.get(&topic)?;
+        let subscriptions = subscriptions.values().filter_map(|queue| {
+            let subscription =
+                self.topics.subscriptions.get(queue).filter(|it| it.is_confirmed())?;
+            let attributes = &subscription.attributes;
+            Some(SubscriptionFilter {
+                queue: *queue,
+                protocol: attributes.endpoint.protocol(),
+                keys: attributes.filters.clone(),
+                scope: attributes.filter_scope,
+                policy: attributes.filter_policy.clone(),
+            })
+        });
+        Some(TopicFilters {
+            revision: definition.revision,
+            kind: definition.attributes.filter,
+            subscriptions: subscriptions.collect(),
+        })
+    }
+}
+
+impl TopicFilters {
+    /// The size of all filter policies. The time for [`Self::compile`] is proportional to it.
+    #[must_use]
+    pub fn policy_bytes(&self) -> usize {
+        self.subscriptions.iter().map(|it| it.policy.len()).sum()
+    }
+
+    /// Compiles the filters. The leader stores no invalid policy; one would match nothing.
+    #[must_use]
+    pub fn compile(self) -> TopicMatcher {
+        let compiled = self.subscriptions.into_iter().filter_map(|it| {
+            let policy = it.scope.compile(&it.policy).ok()?;
+            let filter = Filter::All(vec![self.kind.compile(&it.keys), policy]);
+            Some(CompiledFilter { queue: it.queue, protocol: it.protocol, filter })
+        });
+        TopicMatcher { revision: self.revision, subscriptions: compiled.collect() }
+    }
+}
+
+impl TopicMatcher {
+    /// See [`QueueMachine::topic_revision`].
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Matches messages, unless that takes more than `max_steps`. A step visits one value, or reads
+    /// [`crate::limits::FILTER_BYTES_PER_STEP`] of it.
+    #[must_use]
+    pub fn find_matches(&self, messages: &[Publication], max_steps: usize) -> Matches {
+        let budget = FilterBudget::new(max_steps);
+        let mut recipients: Vec<_> =
+            messages.iter().map(|it| self.recipients(it, &budget)).collect();
+        if budget.is_exceeded() {
+            recipients.clear();
+        }
+        Matches { revision: self.revision, recipients, is_too_costly: budget.is_exceeded() }
+    }
+
+    fn recipients(&self, message: &Publication, budget: &FilterBudget) -> Recipients {
+        let Publication { tags, routing_key, attribute_bytes, .. } = message;
+        // Each body is parsed once.
+        let mut inputs: BTreeMap<Option<&str>, FilterInput> = BTreeMap::new();
+        let mut queues = Vec::new();
+        for CompiledFilter { queue, protocol, filter } in &self.subscriptions {
+            let own_body = message.protocol_bodies.contains_key(*protocol).then_some(*protocol);
+            let input = inputs.entry(own_body).or_insert_with(|| {
+                FilterInput::new(tags, routing_key, message.body_for(protocol), *attribute_bytes)
+            });
+            if filter.matches(input, budget) {
+                queues.push(*queue);
+            }
+        }
+        Recipients { queues }
+    }
+}

@@ -1,0 +1,62 @@
+//! Reads the bodies that a tick sends to other shards, because `apply` cannot read any.
+
+use bytes::Bytes;
+use tercet_machine::{RowSource, StoreFailure};
+
+use crate::limits::MAX_TICK_BYTES;
+use crate::model::ids::MessageId;
+
+/// The result of reading a body.
+pub(crate) enum BodyForTick<T> {
+    Found(T),
+    /// The tick has reached its byte limit. A later tick takes the message.
+    TickFull,
+    /// The body is missing, which should not happen. The message is skipped, because an error here
+    /// would stop all ticks.
+    Missing,
+}
+
+/// The store, and how many bytes of bodies one tick may still read from it.
+pub(crate) struct BodyReader<'a> {
+    rows: &'a dyn RowSource,
+    bytes_left: usize,
+}
+
+impl<'a> BodyReader<'a> {
+    pub(crate) const fn new(rows: &'a dyn RowSource) -> Self {
+        Self { rows, bytes_left: MAX_TICK_BYTES }
+    }
+
+    pub(crate) const fn rows(&self) -> &'a dyn RowSource {
+        self.rows
+    }
+
+    pub(crate) const fn is_exhausted(&self) -> bool {
+        self.bytes_left == 0
+    }
+
+    pub(crate) fn read(&mut self, id: MessageId) -> Result<BodyForTick<Bytes>, StoreFailure> {
+        if self.is_exhausted() {
+            return Ok(BodyForTick::TickFull);
+        }
+        let Some(body) = self.rows.body(id.body())? else { return Ok(BodyForTick::Missing) };
+        self.bytes_left = self.bytes_left.saturating_sub(body.len());
+        Ok(BodyForTick::Found(body))
+    }
+
+    /// Reads the body of a message only if it goes to another shard.
+    pub(crate) fn read_if(
+        &mut self,
+        is_remote: bool,
+        id: MessageId,
+    ) -> Result<BodyForTick<Option<Bytes>>, StoreFailure> {
+        if !is_remote {
+            return Ok(BodyForTick::Found(None));
+        }
+        Ok(match self.read(id)? {
+            BodyForTick::Found(body) => BodyForTick::Found(Some(body)),
+            BodyForTick::TickFull => BodyForTick::TickFull,
+            BodyForTick::Missing => BodyForTick::Missing,
+        })
+    }
+}

@@ -1,0 +1,130 @@
+//! What the service does before and after each call: it checks the permission, writes the audit log,
+//! and measures the duration.
+
+use std::time::Instant;
+
+use tercet_net::InFlight;
+use tercet_queue_directory::Permission;
+use tercet_telemetry::AuditKind;
+
+use crate::service::access::audit_log::Audit;
+use crate::service::access::permissions::RequiredPermission;
+use crate::service::state::QueueService;
+use crate::service::{
+    AuditEntry, Caller, ServiceError, ServiceOperation, ServiceRefusal, ServiceResult,
+};
+
+/// A running call whose caller has the permission for it.
+pub(in crate::service) struct AdmittedCall<'a> {
+    service: &'a QueueService,
+    caller: &'a Caller,
+    /// The name of the request's type.
+    operation: &'static str,
+    started: Instant,
+    /// `None` if any key pair may make the call.
+    access: Option<Access>,
+    /// Boxed, because the frequent calls have none.
+    audit: Option<Box<AuditEntry>>,
+    /// A node that stops waits for the call.
+    _in_flight: InFlight,
+}
+
+/// The permission that a call has used. It is kept because the call consumes its request.
+struct Access {
+    permission: Permission,
+    name: String,
+}
+
+impl Access {
+    fn of(needed: &RequiredPermission<'_>) -> Option<Self> {
+        let RequiredPermission::All(permissions) = needed else { return None };
+        let (permission, _) = permissions.first()?;
+        Some(Self { permission: *permission, name: needed.shown_name().to_owned() })
+    }
+}
+
+impl<'a> AdmittedCall<'a> {
+    /// Refuses: `KeyWrong` or `PermissionDenied`.
+    pub(in crate::service) fn admit(
+        service: &'a QueueService,
+        caller: &'a Caller,
+        operation: &'static str,
+        needed: &RequiredPermission<'_>,
+    ) -> ServiceResult<Self> {
+        let call = Self {
+            service,
+            caller,
+            operation,
+            started: Instant::now(),
+            access: Access::of(needed),
+            audit: None,
+            _in_flight: service.node().shutdown().track(),
+        };
+        match caller.authorize(operation, needed) {
+            Ok(()) => Ok(call),
+            Err(denial) => {
+                call.finish(Some(&denial));
+                Err(denial)
+            }
+        }
+    }
+
+    /// Makes the call appear in the audit log, even if it is cancelled.
+    pub(in crate::service) fn audit(&mut self, audit: Audit) {
+        let (subject, kind) = match audit {
+            Audit::Change(subject) => (subject, AuditKind::Change),
+            Audit::Read(subject) => (subject, AuditKind::Read),
+        };
+        self.audit = Some(Box::new(AuditEntry::new(self.caller, self.operation, &subject, kind)));
+    }
+
+    /// Ends the call, and returns the result that the caller gets.
+    pub(in crate::service) fn conclude<O: ServiceOperation>(
+        mut self,
+        result: ServiceResult<O::Reply>,
+    ) -> ServiceResult<O::Reply> {
+        let result = match result {
+            Ok(reply) if O::IS_POLL => self.authorize_again::<O>(reply),
+            result => result,
+        };
+        if let (Some(audit), Ok(reply)) = (&mut self.audit, &result)
+            && let Some(subject) = O::audit_subject_from_reply(reply)
+        {
+            audit.set_subject(subject);
+        }
+        self.finish(result.as_ref().err());
+        result
+    }
+
+    /// A key pair may be revoked, expire or lose its grant while a poll waits, and must not get the
+    /// messages that were sent after that.
+    fn authorize_again<O: ServiceOperation>(&self, reply: O::Reply) -> ServiceResult<O::Reply> {
+        let Some(Access { permission, name }) = &self.access else { return Ok(reply) };
+        match self.caller.authorize(self.operation, &RequiredPermission::one(*permission, name)) {
+            Err(denial @ ServiceError::Refused { .. }) => {
+                O::take_back(reply, self.service, name.clone());
+                Err(denial)
+            }
+            _ => Ok(reply),
+        }
+    }
+
+    /// Records the end of the call. A denial by a quota goes to the audit log, whatever the call.
+    pub(in crate::service) fn finish(self, failure: Option<&ServiceError>) {
+        if let Some(audit) = self.audit {
+            audit.finish(failure);
+        } else if let Some(access) = &self.access
+            && failure.is_some_and(is_over_quota)
+        {
+            AuditEntry::new(self.caller, self.operation, &access.name, AuditKind::Failure)
+                .finish(failure);
+        }
+        self.service.request_durations().record(self.caller, self.operation, self.started, failure);
+    }
+}
+
+/// The rate limit of a key pair applies before the service is called, so this one is a quota's.
+fn is_over_quota(error: &ServiceError) -> bool {
+    matches!(error, ServiceError::RateLimited { .. })
+        || error.is(ServiceRefusal::StorageQuotaExceeded)
+}

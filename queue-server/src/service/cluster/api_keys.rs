@@ -1,0 +1,149 @@
+//! The calls that create, list, rotate and revoke key pairs, and set their permissions.
+//!
+//! A key pair is an id and a secret with which a client authenticates. Key pairs are stored in the
+//! directory, the shard that every node has a copy of.
+//!
+//! A secret is returned only once, in the reply to the call that generated it.
+
+use rand::Rng as _;
+use rand::distr::Alphanumeric;
+use tercet_machine::TimestampMs;
+use tercet_proto::admin::v1::*;
+use tercet_proto::admin::v1::{UpdateKeyReply, UpdateKeyRequest};
+use tercet_queue_directory::{
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission,
+};
+
+use crate::service::access::cluster_key::ClusterKeys;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::parts::router::{DIRECTORY_TIMEOUT, unexpected_reply};
+use crate::service::queues::lists::{page, page_limit};
+use crate::service::state::QueueService;
+
+/// The length of a secret, and of an id after its prefix `AKID`. Tencent Cloud uses the same
+/// length.
+const RANDOM_CHARS: usize = 32;
+
+pub(in crate::service) async fn create_key(
+    service: &QueueService,
+    call: CreateKeyRequest,
+) -> ServiceResult<CreateKeyReply> {
+    let (id, secret) = (format!("AKID{}", random_text()), random_text());
+    change_key(
+        service,
+        KeyCommand::Create {
+            id: id.clone(),
+            secret: service.node().cluster_keys.encrypt(&secret)?,
+            grants: from_wire_grants(call.grants),
+            name: call.name,
+            expires: (call.expires_ms > 0).then_some(TimestampMs(call.expires_ms)),
+        },
+    )
+    .await?;
+    Ok(CreateKeyReply { id, secret })
+}
+
+pub(in crate::service) async fn list_keys(
+    service: &QueueService,
+    call: ListKeysRequest,
+) -> ServiceResult<ListKeysReply> {
+    let limit = page_limit(call.limit)?;
+    let directory = service.router().directory()?;
+    let keys = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
+        view.machine
+            .key_pairs()
+            .map(|pair| to_wire_key(pair, &service.node().cluster_keys))
+            .collect()
+    });
+    let keys: Vec<Key> = keys.await.map_err(ServiceError::not_applied)?;
+    let (keys, next) = page(keys, |key| &key.id, (&call.after, limit));
+    Ok(ListKeysReply { keys, next })
+}
+
+pub(in crate::service) async fn rotate_key(
+    service: &QueueService,
+    call: RotateKeyRequest,
+) -> ServiceResult<RotateKeyReply> {
+    let RotateKeyRequest { id, overlap_ms } = call;
+    let secret = random_text();
+    let stored_secret = service.node().cluster_keys.encrypt(&secret)?;
+    change_key(service, KeyCommand::Rotate { id, secret: stored_secret, overlap_ms }).await?;
+    Ok(RotateKeyReply { secret })
+}
+
+pub(in crate::service) async fn grant_key(
+    service: &QueueService,
+    call: GrantKeyRequest,
+) -> ServiceResult<GrantKeyReply> {
+    change_key(service, KeyCommand::Grant { id: call.id, grants: from_wire_grants(call.grants) })
+        .await?;
+    Ok(GrantKeyReply {})
+}
+
+pub(in crate::service) async fn update_key(
+    service: &QueueService,
+    UpdateKeyRequest { id, name, expires_ms }: UpdateKeyRequest,
+) -> ServiceResult<UpdateKeyReply> {
+    change_key(service, KeyCommand::Update { id, name, expires: expires_ms.map(TimestampMs) })
+        .await?;
+    Ok(UpdateKeyReply {})
+}
+
+pub(in crate::service) async fn revoke_key(
+    service: &QueueService,
+    call: RevokeKeyRequest,
+) -> ServiceResult<RevokeKeyReply> {
+    change_key(service, KeyCommand::Revoke { id: call.id }).await?;
+    Ok(RevokeKeyReply {})
+}
+
+async fn change_key(service: &QueueService, command: KeyCommand) -> ServiceResult<()> {
+    match service.router().propose(DirectoryCommand::Key(command)).await? {
+        DirectoryReply::KeyDone(result) => Ok(result?),
+        other => Err(unexpected_reply(&other)),
+    }
+}
+
+fn random_text() -> String {
+    rand::rng().sample_iter(Alphanumeric).take(RANDOM_CHARS).map(char::from).collect()
+}
+
+fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
+    let permission_bits = |grant: &KeyGrant| {
+        let flags = [
+            (grant.send, Permission::Send),
+            (grant.receive, Permission::Receive),
+            (grant.manage, Permission::Manage),
+            (grant.read, Permission::Read),
+        ];
+        flags
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+            .map(|(_, permission)| permission as u8)
+            .sum()
+    };
+    grants
+        .into_iter()
+        .map(|grant| Grant { permissions: permission_bits(&grant), pattern: grant.pattern })
+        .collect()
+}
+
+fn to_wire_key(pair: &KeyPair, cluster_keys: &ClusterKeys) -> Key {
+    let grant = |grant: &Grant| KeyGrant {
+        pattern: grant.pattern.clone(),
+        send: grant.permissions & Permission::Send as u8 != 0,
+        receive: grant.permissions & Permission::Receive as u8 != 0,
+        manage: grant.permissions & Permission::Manage as u8 != 0,
+        read: grant.permissions & Permission::Read as u8 != 0,
+    };
+    Key {
+        id: pair.id.clone(),
+        grants: pair.grants.iter().map(grant).collect(),
+        created_ms: pair.created.0,
+        rotated_ms: pair.rotated.0,
+        name: pair.name.clone(),
+        expires_ms: pair.expires.map_or(0, |expires| expires.0),
+        last_used_ms: pair.last_used.map_or(0, |used| used.0),
+        undecryptable: !cluster_keys.can_decrypt(&pair.secret),
+    }
+}

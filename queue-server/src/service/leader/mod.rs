@@ -1,0 +1,5 @@
+//! The way of a call to the leader of its shard, and what it can do there.
+
+pub(super) mod forwarding;
+pub(super) mod leader_call;
+pub(super) mod shard_leader;

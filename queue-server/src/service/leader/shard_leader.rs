@@ -1,0 +1,160 @@
+//! What an operation can do on the leader of a shard: look up names, and propose commands.
+
+use futures::FutureExt as _;
+use tercet_machine::{RequestId, ShardId};
+use tercet_proto::queue::v1 as wire;
+use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
+use tercet_replica::{Applied, PendingReply, RaftGroup};
+
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::parts::quotas::Proposed;
+use crate::service::state::QueueService;
+
+/// This node, as the leader of a shard.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardLeader<'a> {
+    pub(in crate::service) service: &'a QueueService,
+    pub(in crate::service) shard: &'a RaftGroup<QueueMachine>,
+}
+
+impl ShardLeader<'_> {
+    /// Proposes a command to a shard that this node leads. A refusal of the state machine becomes an
+    /// error.
+    pub(in crate::service) async fn propose(
+        self,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<Applied<Reply>> {
+        let proposed = self.start_proposal(request, command).await?;
+        self.wait_for_reply(proposed.reply, command).await
+    }
+
+    /// The first half of [`Self::propose`].
+    pub(in crate::service) async fn start_proposal(
+        self,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<Proposed> {
+        let proposed = self.service.node().quotas.propose(self.shard, request, command).await;
+        proposed.inspect_err(|error| self.record_limit(command, error))
+    }
+
+    /// The second half of [`Self::propose`].
+    pub(in crate::service) async fn wait_for_reply(
+        self,
+        reply: PendingReply,
+        command: &Command,
+    ) -> ServiceResult<Applied<Reply>> {
+        let applied = check_refusal(self.shard.wait_for_reply(reply).await?);
+        applied.inspect_err(|error| self.record_limit(command, error))
+    }
+
+    /// Tells operators about the error of a command, if it means that a limit is reached.
+    pub(in crate::service) fn record_limit(self, command: &Command, error: &ServiceError) {
+        // Other commands get this refusal for a reason of their own.
+        let is_receive =
+            matches!(command, Command::Receive { .. } | Command::ReceiveWithKey { .. });
+        if !is_receive && error.is_refusal(Refusal::TooManyLeased) {
+            return;
+        }
+        self.service.reached_limits().record(self.shard.id(), error, || {
+            let name = self.shard.with_machine(|it| it.subject_of(command).map(str::to_owned));
+            name.ok().flatten().unwrap_or_default()
+        });
+    }
+
+    /// As [`Self::propose`], for commands with an empty reply.
+    pub(in crate::service) async fn propose_change(
+        self,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<()> {
+        match self.propose(request, command).await?.reply {
+            Reply::Done => Ok(()),
+            other => Err(other.into()),
+        }
+    }
+
+    /// Looks up a queue's id in a shard that this node leads, and converts the call's request id to
+    /// the state machine's form.
+    ///
+    /// Refuses: `QueueNotFound`, after a linearizable read.
+    pub(in crate::service) async fn resolve_ids(
+        self,
+        name: &str,
+        request: Option<wire::RequestId>,
+    ) -> ServiceResult<(QueueId, RequestId)> {
+        let request = request_id(request, self.shard.id())?;
+        let find = |machine: &QueueMachine| {
+            let migrated_id =
+                || machine.migrated_queue_id(name).filter(|_| request != RequestId::NONE);
+            machine.queue_id(name).or_else(migrated_id)
+        };
+        if let Some(queue) = self.shard.with_machine(find)? {
+            return Ok((queue, request));
+        }
+        // A new leader may not have applied the creation of the queue yet.
+        let read_again = async {
+            match self.shard.read(|view| find(view.machine)).await? {
+                Some(queue) => Ok((queue, request)),
+                None => Err(self.missing_queue_error(name, request).await),
+            }
+        };
+        read_again.boxed().await
+    }
+
+    /// The error for a queue that is not in this shard: it has moved or does not exist.
+    pub(in crate::service) async fn missing_queue_error(
+        self,
+        name: &str,
+        request: RequestId,
+    ) -> ServiceError {
+        let migration = self.shard.with_machine(|machine| {
+            (machine.migrated_to(name), machine.incoming_queue_id(name).is_some())
+        });
+        match migration {
+            Err(error) => return error.into(),
+            Ok((Some(to), _)) => return ServiceError::Migrated { shard: Some(to.0) },
+            Ok((None, true)) => return ServiceError::Migrated { shard: None },
+            Ok((None, false)) => {}
+        }
+        match self.service.router().resolve_fresh(NameKind::Queue, name).await {
+            Ok(route) if route.shard.id() == self.shard.id() => {
+                ServiceRefusal::QueueNotFound.into()
+            }
+            Ok(route) => moved_to(route.shard.id(), request != RequestId::NONE),
+            Err(error) => error,
+        }
+    }
+}
+
+/// Converts a request id to the state machine's form. Fails if the id belongs to another shard.
+pub(in crate::service) fn request_id(
+    request: Option<wire::RequestId>,
+    shard: ShardId,
+) -> ServiceResult<RequestId> {
+    match request.filter(|id| id.session != 0) {
+        None => Ok(RequestId::NONE),
+        Some(id) if id.shard != shard.0 => Err(ServiceError::other_shard(shard.0)),
+        Some(wire::RequestId { session, sequence, owner, digest, .. }) => {
+            Ok(RequestId { session, sequence, owner, digest })
+        }
+    }
+}
+
+/// Turns a refusal by the state machine into an error.
+pub(in crate::service) fn check_refusal(applied: Applied<Reply>) -> ServiceResult<Applied<Reply>> {
+    match applied.reply {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(applied),
+    }
+}
+
+/// The error for a call that belongs in `shard`. A call with a request id needs a new id there.
+pub(super) fn moved_to(shard: ShardId, has_request_id: bool) -> ServiceError {
+    if has_request_id {
+        ServiceError::other_shard(shard.0)
+    } else {
+        ServiceError::Migrated { shard: Some(shard.0) }
+    }
+}

@@ -1,0 +1,10 @@
+//! The parts of the service. Each has private state, and knows nothing of the operations.
+
+pub(super) mod load_shedding;
+pub(super) mod matchers;
+pub(super) mod peer_calls;
+pub(super) mod quotas;
+pub(super) mod reached_limits;
+pub(super) mod router;
+pub(super) mod tick_turns;
+pub(super) mod waiters;

@@ -1,0 +1,176 @@
+//! The calls that nodes forward to each other: their encoding.
+//!
+//! ```text
+//!  call:   length, ForwardedCall,  request
+//!  answer: length, ForwardedReply, reply (none after an error)
+//! ```
+//! Nodes authenticate each other by their certificates. The forwarding node has already authorized
+//! the caller, and the request id identifies the caller to the shard.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_machine::ShardId;
+use tercet_proto::outcome::{Outcome, failure_of, outcome_of, status_of};
+use tercet_proto::queue::v1::Failure;
+use tercet_proto::{Message, traces};
+use tercet_replica::{Leader, NoResponse, RaftNode};
+
+use crate::service::error::{ServiceError, ServiceResult};
+
+/// The name of the forwarded call for a node's status.
+pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
+
+/// Encodes a call for the leader of `shard`. `name` is that of the request's type.
+pub(in crate::service) fn encode_call(name: &str, shard: ShardId, request: &impl Message) -> Bytes {
+    let header = ForwardedCall {
+        name: name.to_owned(),
+        shard: shard.0,
+        traceparent: traces::traceparent().unwrap_or_default(),
+    };
+    with_header(&header, request)
+}
+
+/// Encodes the answer to a call that has failed.
+pub(in crate::service) fn encode_error(error: ServiceError) -> Bytes {
+    with_header(&ForwardedReply::from(error), &())
+}
+
+/// Encodes a message behind its header, which has a length prefix.
+fn with_header(header: &impl Message, message: &impl Message) -> Bytes {
+    const PREFIX_BYTES: usize = 4;
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + header.encoded_len() + message.encoded_len());
+    let encoded = header.encode_length_delimited(&mut bytes).and(message.encode(&mut bytes));
+    encoded.expect("a vector grows");
+    bytes.into()
+}
+
+/// Encodes the answer to a call that has succeeded.
+pub(in crate::service) fn encode_answer(reply: &impl Message) -> Bytes {
+    with_header(&ForwardedReply::default(), reply)
+}
+
+/// Returns the encoded reply in an answer, or the error that the other node has sent instead.
+pub(in crate::service) fn decode_answer(mut answer: Bytes) -> ServiceResult<Bytes> {
+    let header = ForwardedReply::decode_length_delimited(&mut answer);
+    match header.map_err(ServiceError::unknown)?.error() {
+        Some(error) => Err(error),
+        None => Ok(answer),
+    }
+}
+
+/// The error of a forwarded call that has no answer.
+pub(in crate::service) fn unanswered(reason: NoResponse) -> ServiceError {
+    if reason.is_lost() {
+        ServiceError::unknown(reason)
+    } else {
+        ServiceError::NotLeader { leader: None }
+    }
+}
+
+/// Makes a call that is for a node and not for a shard.
+pub(in crate::service) async fn call_node<R: Message + Default>(
+    replica: &RaftNode,
+    node: &Leader,
+    name: &str,
+    request: &impl Message,
+    time_limit: Duration,
+) -> ServiceResult<R> {
+    let header = ForwardedCall { name: name.to_owned(), ..ForwardedCall::default() };
+    let call = with_header(&header, request);
+    let answer = replica.forward_call(node, call, time_limit).await;
+    let answer = answer.map_err(|error| unanswered(error.into()))?;
+    R::decode(decode_answer(answer)?).map_err(ServiceError::unknown)
+}
+
+/// The header of a request that is forwarded to the leader.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct ForwardedCall {
+    /// Name of the request's type.
+    #[prost(string, tag = "1")]
+    pub(in crate::service) name: String,
+    #[prost(uint32, tag = "2")]
+    pub(in crate::service) shard: u32,
+    /// The W3C trace context. It is empty if the call is not traced.
+    #[prost(string, tag = "4")]
+    pub(in crate::service) traceparent: String,
+}
+
+/// The header of the reply to a forwarded request. After an error no reply follows.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ForwardedReply {
+    #[prost(message, optional, tag = "2")]
+    failure: Option<Failure>,
+    #[prost(bool, tag = "3")]
+    is_not_leader: bool,
+    #[prost(bool, tag = "4")]
+    has_migrated: bool,
+    #[prost(uint32, optional, tag = "5")]
+    migrated_to: Option<u32>,
+    #[prost(bool, tag = "6")]
+    is_rate_limited: bool,
+}
+
+impl From<ServiceError> for ForwardedReply {
+    fn from(error: ServiceError) -> Self {
+        let migrated_to = if let ServiceError::Migrated { shard } = error { shard } else { None };
+        Self {
+            is_not_leader: matches!(error, ServiceError::NotLeader { .. }),
+            has_migrated: matches!(error, ServiceError::Migrated { .. }),
+            migrated_to,
+            is_rate_limited: matches!(error, ServiceError::RateLimited { .. }),
+            failure: Some(failure_of(&error.into())),
+        }
+    }
+}
+
+impl ForwardedReply {
+    fn error(&self) -> Option<ServiceError> {
+        let status = status_of(self.failure.as_ref()?);
+        let text = status.message().to_owned();
+        Some(match outcome_of(&status) {
+            Outcome::NotApplied(hint) if self.is_not_leader => {
+                ServiceError::NotLeader { leader: hint.leader }
+            }
+            Outcome::NotApplied(_) if self.has_migrated => {
+                ServiceError::Migrated { shard: self.migrated_to }
+            }
+            Outcome::NotApplied(hint) if self.is_rate_limited => ServiceError::RateLimited {
+                text,
+                retry_after: hint.retry_after.unwrap_or_default(),
+            },
+            Outcome::Refused { number } => ServiceError::Refused { number, text },
+            Outcome::NotApplied(hint) => ServiceError::NotApplied { text, hint },
+            Outcome::Unknown(hint) => ServiceError::Unknown { text, hint },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::outcome::Hint;
+    use tercet_queue_core::Refusal;
+
+    use super::*;
+    use crate::service::ServiceRefusal;
+
+    #[test]
+    fn the_answer_of_a_leader_reaches_the_caller_unchanged() {
+        let hint = Hint { shard: Some(3), ..Hint::default() };
+        let leader = Some("b:1".to_owned());
+        for error in [
+            ServiceError::from(Refusal::QueueFull),
+            ServiceRefusal::QueueNotFound.into(),
+            ServiceError::NotLeader { leader },
+            ServiceError::NotLeader { leader: None },
+            ServiceError::Migrated { shard: None },
+            ServiceError::Migrated { shard: Some(2) },
+            ServiceError::NotApplied { text: "busy".to_owned(), hint },
+            ServiceError::unknown("no answer"),
+        ] {
+            let bytes = ForwardedReply::from(error.clone()).encode_to_vec();
+            let reply = ForwardedReply::decode(&bytes[..]).expect("the reply decodes");
+            assert_eq!(reply.error(), Some(error));
+        }
+    }
+}

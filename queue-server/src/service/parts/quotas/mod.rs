@@ -1,0 +1,264 @@
+//! Quotas, and the shares of teams: what keeps one team from harming another.
+//!
+//! ```text
+//!  command ─> sizes ─> the team's share of the shard ─> quotas ─> the team's turn ─> Raft's queue
+//!                                                         ^
+//!  monitor ─> stored bytes and sends of all shards ───────┘
+//! ```
+//!
+//! The leader of a shard makes these checks before it proposes a command of a client, so a refused
+//! command costs the other replicas nothing. The directory limits the number of queues.
+
+pub(in crate::service) mod monitor;
+mod stored_bytes;
+mod turns;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tercet_machine::{RequestId, ShardId};
+use tercet_queue_core::TopicCommand;
+use tercet_queue_core::limits::MAX_BATCH;
+use tercet_queue_core::{Command, MessageVolume, QueueMachine, Refusal, matches_pattern};
+use tercet_queue_directory::{Quota, Teams};
+use tercet_replica::{PendingReply, RaftGroup};
+use tokio::time::Instant;
+
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::parts::quotas::turns::Turns;
+
+/// The quotas and teams of the cluster, as this node enforces them.
+#[derive(Default)]
+pub(crate) struct Quotas {
+    teams: RwLock<Arc<Teams>>,
+    /// By the patterns of the quotas.
+    meters: Mutex<BTreeMap<String, Meter>>,
+    turns: Turns,
+}
+
+/// What the queues and topics of a quota use, in the whole cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::service) struct QuotaUse {
+    pub(in crate::service) stored_bytes: u64,
+    pub(in crate::service) sends_per_s: u64,
+}
+
+/// A quota and its use.
+struct Meter {
+    quota: Quota,
+    /// The stored bytes of each shard that this node leads, when they were last measured.
+    stored_bytes: BTreeMap<ShardId, u64>,
+    /// Those of all other shards.
+    other_bytes: u64,
+    /// The bytes that this node has admitted since.
+    admitted_bytes: u64,
+    /// The messages that this node has admitted since its last report.
+    own_sends: u64,
+    /// The leader of the directory that answered the last report, and its sum of all sends.
+    last_total: Option<(u64, u64)>,
+    /// What the nodes have reported to this one as the leader of the directory.
+    reported: monitor::Usage,
+    /// A token bucket for one second of sends. Those of other nodes are taken out when they are
+    /// reported, so it may be in debt.
+    tokens: f64,
+    refilled: Instant,
+    /// The sends of all nodes since `rate_since`, and their rate before that.
+    recent_sends: u64,
+    rate_since: Instant,
+    sends_per_s: u64,
+}
+
+/// A command that is queued for the log.
+pub(crate) struct Proposed {
+    pub(crate) reply: PendingReply,
+    /// Whether its team has room for the leases of another receive.
+    pub(crate) may_receive: bool,
+    /// Keep the value until the reply has come; see `Turn::begin_creation`.
+    _creating: Option<tokio::sync::OwnedMutexGuard<()>>,
+}
+
+impl Meter {
+    fn new(quota: Quota) -> Self {
+        Self {
+            tokens: quota.max_sends_per_s.unwrap_or(0) as f64,
+            quota,
+            stored_bytes: BTreeMap::new(),
+            admitted_bytes: 0,
+            own_sends: 0,
+            other_bytes: 0,
+            last_total: None,
+            reported: monitor::Usage::default(),
+            refilled: Instant::now(),
+            recent_sends: 0,
+            rate_since: Instant::now(),
+            sends_per_s: 0,
+        }
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.stored_bytes.values().sum::<u64>() + self.other_bytes + self.admitted_bytes
+    }
+
+    fn refill(&mut self) {
+        let (now, rate) = (Instant::now(), self.quota.max_sends_per_s.unwrap_or(0) as f64);
+        self.tokens = rate.min(self.tokens + rate * (now - self.refilled).as_secs_f64());
+        self.refilled = now;
+    }
+
+    /// Counts messages that any node has admitted.
+    fn count_sends(&mut self, count: u64) {
+        self.recent_sends += count;
+        if self.quota.max_sends_per_s.is_some() {
+            self.tokens -= count as f64;
+        }
+    }
+
+    /// A batch needs only one token, because it may be larger than the bucket.
+    fn check(&mut self, volume: MessageVolume) -> ServiceResult<()> {
+        self.refill();
+        let Quota { pattern, max_stored_bytes, max_sends_per_s, .. } = &self.quota;
+        let stored = self.stored_bytes();
+        if let Some(max) = max_stored_bytes.filter(|max| stored + volume.bytes > *max) {
+            // The text has no changing number, so that the audit log can count its repeats.
+            return Err(ServiceRefusal::StorageQuotaExceeded.because(format!(
+                "the quota {pattern} allows {max} stored bytes, and these messages do not fit; \
+                 consume messages, or have it raised; see: tercet quota list"
+            )));
+        }
+        match max_sends_per_s.filter(|_| self.tokens < 1.0) {
+            Some(max) => Err(ServiceError::RateLimited {
+                text: format!("the quota {pattern} allows {max} sends per second; retry later"),
+                retry_after: Duration::from_secs_f64((1.0 - self.tokens) / max.max(1) as f64),
+            }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Quotas {
+    /// The teams, as this node knows them.
+    pub(crate) fn teams(&self) -> Arc<Teams> {
+        Arc::clone(&self.teams.read())
+    }
+
+    /// Who pays for the work on a queue or topic: its team, or else the queue or topic itself.
+    pub(crate) fn party_of(&self, name: &str) -> String {
+        self.teams.read().of(name).unwrap_or(name).to_owned()
+    }
+
+    /// The use of the quota with this pattern.
+    pub(in crate::service) fn use_of(&self, pattern: &str) -> QuotaUse {
+        let meters = self.meters.lock();
+        meters.get(pattern).map_or_else(QuotaUse::default, |meter| QuotaUse {
+            stored_bytes: meter.stored_bytes(),
+            sends_per_s: meter.sends_per_s,
+        })
+    }
+
+    /// Fails if a quota of `name` would refuse any message. A publish asks before it runs its filters.
+    pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
+        self.admit(name, MessageVolume::default())
+    }
+
+    /// Forgets the turns that nobody uses.
+    pub(crate) fn prune(&self) {
+        self.turns.prune();
+    }
+
+    /// Checks a command, and queues it for the log of a shard that this node leads.
+    pub(crate) async fn propose(
+        &self,
+        shard: &RaftGroup<QueueMachine>,
+        request: RequestId,
+        command: &Command,
+    ) -> ServiceResult<Proposed> {
+        command.check_sizes()?;
+        let (name, work) = shard.with_machine(|machine| {
+            (machine.subject_of(command).unwrap_or_default().to_owned(), machine.work_of(command))
+        })?;
+        let teams = self.teams();
+        let team = teams.of(&name);
+        let turn = self.turns.of(shard.id(), team.unwrap_or(&name));
+        let _creating = match team.is_some() && is_creation(command) {
+            true => Some(turn.begin_creation().await),
+            false => None,
+        };
+        let mut may_receive = true;
+        // A retry gets the reply of its first attempt, whatever the limits say now.
+        if shard.is_new(request) {
+            if let Some(team) = team {
+                let checked = shard.with_machine(|machine| {
+                    may_receive = machine.has_in_flight_share(team, MAX_BATCH as u64);
+                    machine.check_share(team, command)
+                });
+                checked?.map_err(|refusal| share_error(team, refusal))?;
+            }
+            if self.has_quota(&name)
+                && let Some(volume) = command.volume()
+            {
+                self.admit(&name, volume)?;
+            }
+        }
+        let reply = turn.propose(shard, request, command, work).await?;
+        Ok(Proposed { reply, may_receive, _creating })
+    }
+
+    fn has_quota(&self, name: &str) -> bool {
+        self.meters.lock().keys().any(|pattern| matches_pattern(pattern, name))
+    }
+
+    /// Counts a send against all quotas that match `name`, unless one of them refuses it.
+    fn admit(&self, name: &str, volume: MessageVolume) -> ServiceResult<()> {
+        let mut meters = self.meters.lock();
+        let matching =
+            meters.values_mut().filter(|meter| matches_pattern(&meter.quota.pattern, name));
+        let mut matching: Vec<&mut Meter> = matching.collect();
+        matching.iter_mut().try_for_each(|meter| meter.check(volume))?;
+        for meter in matching {
+            meter.admitted_bytes += volume.bytes;
+            meter.own_sends += volume.count;
+            meter.count_sends(volume.count);
+        }
+        Ok(())
+    }
+
+    /// Takes over what the directory has now.
+    fn replace(&self, teams: Teams, quotas: Vec<Quota>) {
+        *self.teams.write() = Arc::new(teams);
+        let mut meters = self.meters.lock();
+        let mut old = std::mem::take(&mut *meters);
+        for quota in quotas {
+            let meter = match old.remove(&quota.pattern) {
+                Some(meter) if meter.quota == quota => meter,
+                Some(meter) => {
+                    Meter { tokens: quota.max_sends_per_s.unwrap_or(0) as f64, quota, ..meter }
+                }
+                None => Meter::new(quota),
+            };
+            meters.insert(meter.quota.pattern.clone(), meter);
+        }
+    }
+}
+
+/// Whether a command may take a lasting part of a small limit.
+const fn is_creation(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateQueue { .. }
+            | Command::SetQueueAttributes { .. }
+            | Command::Topic(
+                TopicCommand::Create { .. }
+                    | TopicCommand::Set { .. }
+                    | TopicCommand::Subscribe { .. }
+                    | TopicCommand::SetSubscription { .. }
+            )
+    )
+}
+
+fn share_error(team: &str, refusal: Refusal) -> ServiceError {
+    let text =
+        format!("{refusal}; {team} has its share of this limit, and the rest is kept for others");
+    ServiceError::Refused { number: refusal.number(), text }
+}

@@ -1,0 +1,107 @@
+//! The state of the service: its parts. The operations in the modules above combine them.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::node::Node;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::metrics::request_durations::RequestDurations;
+use crate::service::parts::load_shedding::LoadShedder;
+use crate::service::parts::matchers::Matchers;
+use crate::service::parts::reached_limits::ReachedLimits;
+use crate::service::parts::router::Router;
+use crate::service::parts::waiters::Waiters;
+
+/// How often the parts forget deleted queues and topics.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The service of this node.
+#[derive(Clone)]
+pub(crate) struct QueueService {
+    parts: Arc<Parts>,
+}
+
+/// A [`QueueService`] that is not kept alive.
+pub(super) struct WeakService {
+    parts: Weak<Parts>,
+}
+
+struct Parts {
+    router: Router,
+    waiters: Arc<Waiters>,
+    matchers: Matchers,
+    reached_limits: ReachedLimits,
+    request_durations: RequestDurations,
+    load_shedder: LoadShedder,
+}
+
+impl QueueService {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
+        let parts = Parts {
+            waiters: Arc::default(),
+            matchers: Matchers::new(Arc::clone(&node.pool)),
+            reached_limits: ReachedLimits::default(),
+            request_durations: RequestDurations::default(),
+            load_shedder: LoadShedder::new(Arc::clone(&node.quotas)),
+            router: Router::new(node),
+        };
+        Self { parts: Arc::new(parts) }
+    }
+
+    pub(crate) fn node(&self) -> &Arc<Node> {
+        self.parts.router.node()
+    }
+
+    pub(crate) fn request_durations(&self) -> &RequestDurations {
+        &self.parts.request_durations
+    }
+
+    pub(crate) fn load_shedder(&self) -> &LoadShedder {
+        &self.parts.load_shedder
+    }
+
+    /// Fails as not applied if the node is ending its waits and connections.
+    pub(crate) fn check_not_closing(&self) -> ServiceResult<()> {
+        let is_closing = self.node().shutdown().is_closing();
+        if is_closing { Err(ServiceError::not_applied("the node is stopping")) } else { Ok(()) }
+    }
+
+    /// Periodically forgets what belongs to deleted queues and topics, or is unused. It never ends.
+    pub(crate) async fn prune(self) {
+        loop {
+            sleep(PRUNE_INTERVAL).await;
+            self.node().prune();
+            self.load_shedder().prune();
+            self.reached_limits().prune();
+            self.matchers().prune(|shard| self.node().shard(shard));
+        }
+    }
+
+    pub(super) fn downgrade(&self) -> WeakService {
+        WeakService { parts: Arc::downgrade(&self.parts) }
+    }
+
+    pub(super) fn router(&self) -> &Router {
+        &self.parts.router
+    }
+
+    pub(super) fn waiters(&self) -> &Arc<Waiters> {
+        &self.parts.waiters
+    }
+
+    pub(super) fn matchers(&self) -> &Matchers {
+        &self.parts.matchers
+    }
+
+    pub(super) fn reached_limits(&self) -> &ReachedLimits {
+        &self.parts.reached_limits
+    }
+}
+
+impl WeakService {
+    pub(super) fn upgrade(&self) -> Option<QueueService> {
+        Some(QueueService { parts: self.parts.upgrade()? })
+    }
+}

@@ -1,0 +1,138 @@
+//! The calls that create, read, change and delete topics.
+
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::{
+    Command, NameKind, QueueMachine, Refusal, Reply, TopicAttributes as Attributes, TopicChanges,
+    TopicCommand, is_topic_name,
+};
+use tercet_queue_directory::Assignment;
+
+use crate::service::convert::{self};
+use crate::service::ensure_honoured;
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::forwarding::in_shard;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::leader::shard_leader::request_id;
+use crate::service::state::QueueService;
+use crate::sns::delivery_policy;
+
+/// Creates a topic in the shard that the directory has assigned. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::service) struct FencedCreateTopic {
+    #[prost(message, required, tag = "1")]
+    call: CreateTopicRequest,
+    /// See [`tercet_queue_directory::Assignment::token`].
+    #[prost(uint64, tag = "2")]
+    token: u64,
+}
+
+pub(in crate::service) async fn create_topic(
+    service: &QueueService,
+    call: CreateTopicRequest,
+) -> ServiceResult<CreateTopicReply> {
+    if !is_topic_name(&call.topic) {
+        return Err(Refusal::NameInvalid.into());
+    }
+    ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
+    check_topic(call.attributes.as_ref())?;
+    requested_attributes(&call).check(&call.topic)?;
+    let Assignment { location, token } =
+        service.router().place(NameKind::Topic, &call.topic, "").await?;
+    // Fails early if the request id belongs to another shard.
+    request_id(call.request, location.shard)?;
+    in_shard(service, location.shard, &FencedCreateTopic { call, token }).await
+}
+
+pub(in crate::service) async fn create_topic_in(
+    leader: ShardLeader<'_>,
+    FencedCreateTopic { call, token }: FencedCreateTopic,
+) -> ServiceResult<CreateTopicReply> {
+    let shard = leader.shard;
+    let request = request_id(call.request, shard.id())?;
+    let attributes = requested_attributes(&call);
+    let command = TopicCommand::Create { name: call.topic, attributes, token };
+    match leader.propose(request, &Command::Topic(command)).await?.reply {
+        Reply::TopicCreated { topic } => {
+            Ok(CreateTopicReply { topic_id: topic.0, shard: shard.id().0 })
+        }
+        other => Err(other.into()),
+    }
+}
+
+pub(in crate::service) async fn get_topic_in(
+    leader: ShardLeader<'_>,
+    call: GetTopicRequest,
+) -> ServiceResult<GetTopicReply> {
+    let shard = leader.shard;
+    let lookup = shard.read(|view| view.machine.topic_status(view.machine.topic_id(&call.topic)?));
+    let status = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
+    Ok(convert::topic(status, shard.id()))
+}
+
+pub(in crate::service) async fn set_topic_in(
+    leader: ShardLeader<'_>,
+    call: SetTopicAttributesRequest,
+) -> ServiceResult<SetTopicAttributesReply> {
+    check_topic(call.attributes.as_ref())?;
+    let changes = convert::topic_changes(call.attributes.unwrap_or_default(), call.remove_metadata);
+    let changes = TopicChanges { expected_metadata: call.expected_metadata, ..changes };
+    let command = TopicCommand::Set { name: call.topic, changes };
+    change_topic(leader, call.request, command).await?;
+    Ok(SetTopicAttributesReply {})
+}
+
+pub(in crate::service) async fn delete_topic_in(
+    leader: ShardLeader<'_>,
+    call: DeleteTopicRequest,
+) -> ServiceResult<DeleteTopicReply> {
+    change_topic(leader, call.request, TopicCommand::Delete { name: call.topic }).await?;
+    Ok(DeleteTopicReply {})
+}
+
+/// The size limit of a topic, by this node's replica if it has one. It checks no permission.
+pub(crate) async fn topic_size_limit(service: &QueueService, topic: &str) -> ServiceResult<u32> {
+    let limit = |machine: &QueueMachine| {
+        Some(machine.topic_attributes(machine.topic_id(topic)?)?.max_message_bytes)
+    };
+    let route = service.router().resolve(NameKind::Topic, topic).await?;
+    if let Some(limit) = route.shard.with_machine(limit).flatten() {
+        return Ok(limit);
+    }
+    let reply = at_leader(service, GetTopicRequest { topic: topic.to_owned() }).await?;
+    Ok(reply.attributes.unwrap_or_default().max_message_bytes())
+}
+
+pub(super) async fn change_topic(
+    leader: ShardLeader<'_>,
+    request: Option<RequestId>,
+    command: TopicCommand,
+) -> ServiceResult<()> {
+    let shard = leader.shard;
+    let request = request_id(request, shard.id())?;
+    leader.propose_change(request, &Command::Topic(command)).await.map_err(unify_topic_not_found)
+}
+
+fn check_topic(attributes: Option<&TopicAttributes>) -> ServiceResult<()> {
+    let Some(wire) = attributes else { return Ok(()) };
+    let is_known = wire.signature.is_none() || convert::signature(wire.signature()).is_some();
+    ensure_honoured(is_known, "signature has an unknown value")?;
+    delivery_policy::of_topic(&wire.metadata).map(drop).map_err(invalid_delivery_policy)
+}
+
+pub(super) fn invalid_delivery_policy(reason: String) -> ServiceError {
+    ServiceRefusal::FieldUnusable
+        .because("the delivery policy is invalid: ".to_owned() + &{ reason })
+}
+
+fn requested_attributes(call: &CreateTopicRequest) -> Attributes {
+    let changes = convert::topic_changes(call.attributes.clone().unwrap_or_default(), Vec::new());
+    let filter = convert::filter_kind(call.filter());
+    Attributes { filter, ..Attributes::default() }.changed(changes)
+}
+
+/// Replaces the state machine's `TopicMissing` by the error that routing returns for an unknown
+/// topic, so that clients see one error number for both.
+pub(super) fn unify_topic_not_found(error: ServiceError) -> ServiceError {
+    if error == Refusal::TopicMissing.into() { ServiceError::topic_not_found() } else { error }
+}

@@ -1,0 +1,149 @@
+//! Publishes messages to a topic.
+
+use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
+use tercet_queue_core::{
+    Command, NameKind, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
+};
+use tercet_replica::Applied;
+
+use crate::service::convert::{self};
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::leader::forwarding::confirm_missing;
+use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::leader::shard_leader::request_id;
+use crate::service::messages::send::durability;
+use crate::service::metrics::request_counters::CountedRequest;
+use crate::service::queues::admin::find_shard;
+
+/// Copies messages to every subscription with a matching filter, atomically.
+pub(in crate::service) async fn publish_in(
+    leader: ShardLeader<'_>,
+    call: PublishRequest,
+) -> ServiceResult<PublishReply> {
+    let ShardLeader { service, shard } = leader;
+    let request = request_id(call.request, shard.id())?;
+    let topic = find_topic(leader, &call.topic, request).await?;
+    shard.check_disk_space().map_err(ServiceError::not_applied)?;
+    let bytes = call.messages.iter().map(|message| message.body.len() as u64).sum();
+    let counters = service.node().request_counters();
+    counters.count(shard.id(), topic.0, CountedRequest::publish(call.messages.len()));
+    counters.add(shard.id(), topic.0, CountedRequest::PublishBytes, bytes);
+    let content_dedup = shard.with_machine(|machine| {
+        machine.topic_attributes(topic).is_some_and(|topic| topic.content_dedup)
+    })?;
+    let options = PublishOptions {
+        key: call.idempotency_key,
+        allows_unmatched: call.allow_unmatched,
+        ..publish_options(leader, topic, call.messages.len()).await?
+    };
+    let is_fifo = is_fifo(&call.topic);
+    let messages = call
+        .messages
+        .into_iter()
+        .map(|message| convert::publication(message, content_dedup, is_fifo));
+    let command =
+        TopicCommand::Publish { topic, messages: messages.collect::<Result<_, _>>()?, options };
+    let applied = match_and_propose(leader, request, &call.topic, Command::Topic(command)).await?;
+    match applied.reply {
+        Reply::Published { ids, sequences, sent } => Ok(PublishReply {
+            ids: ids.into_iter().map(|id| id.0).collect(),
+            durability: Some(durability(applied.commit)),
+            sequences,
+            sent_ms: sent.into_iter().map(|time| time.0).collect(),
+        }),
+        other => Err(other.into()),
+    }
+}
+
+async fn find_topic(
+    leader: ShardLeader<'_>,
+    name: &str,
+    request: tercet_machine::RequestId,
+) -> ServiceResult<TopicId> {
+    let ShardLeader { service, shard } = leader;
+    if let Some(topic) = shard.with_machine(|machine| machine.topic_id(name))? {
+        return Ok(topic);
+    }
+    // A new leader may not have applied the creation of the topic yet.
+    if let Some(topic) = shard.read(|view| view.machine.topic_id(name)).await? {
+        return Ok(topic);
+    }
+    let missing = ServiceError::topic_not_found();
+    let has_request_id = request != tercet_machine::RequestId::NONE;
+    Err(confirm_missing(service, shard.id(), (NameKind::Topic, name), has_request_id, missing)
+        .await)
+}
+
+/// Runs the filters for a publish, and proposes it with their result. If the subscriptions have
+/// changed meanwhile, the state machine refuses it, and it is matched again.
+async fn match_and_propose(
+    leader: ShardLeader<'_>,
+    request: tercet_machine::RequestId,
+    name: &str,
+    mut command: Command,
+) -> ServiceResult<Applied<Reply>> {
+    let ShardLeader { service, shard } = leader;
+    let quotas = &service.node().quotas;
+    command.check_sizes()?;
+    // A retry gets the reply of its first attempt, whatever the quotas and the filters say now.
+    if !shard.is_new(request) {
+        return leader.propose(request, &command).await;
+    }
+    quotas.check_not_exhausted(name)?;
+    let party = quotas.party_of(name);
+    let mut held = None;
+    loop {
+        let Command::Topic(TopicCommand::Publish { topic, messages, options }) = &mut command
+        else {
+            unreachable!("the command is a publish");
+        };
+        let topic = *topic;
+        match service.matchers().find_matches(shard, topic, &party, messages).await {
+            Ok(matches) => options.matches = matches,
+            // The state machine refuses it, or has the reply of an earlier attempt.
+            Err(error) if error.is_refusal(Refusal::TopicMissing) => {}
+            Err(error) => return Err(error),
+        }
+        match leader.propose(request, &command).await {
+            Err(error) if error.is_refusal(Refusal::TopicChanged) => {}
+            result => return result,
+        }
+        if held.is_none() {
+            held = Some(service.matchers().hold_subscriptions(shard.id(), topic).await);
+        }
+    }
+}
+
+/// Looks up the queues that a publish of `count` messages may reach.
+async fn publish_options(
+    leader: ShardLeader<'_>,
+    topic: TopicId,
+    count: usize,
+) -> ServiceResult<PublishOptions> {
+    let ShardLeader { service, shard } = leader;
+    let (mut options, mut elsewhere) = (PublishOptions::default(), Vec::new());
+    shard.with_machine(|machine| {
+        for queue in machine.endpoint_queues(topic) {
+            match queue.local {
+                Some(id) if is_fifo(queue.name) => options.deduplicating.push(id),
+                None if queue.is_optional => {
+                    elsewhere.push((queue.subscription, queue.name.to_owned()));
+                }
+                _ => {}
+            }
+        }
+    })?;
+    options.deduplicating.truncate(MAX_PREFETCHED_COPIES / count.max(1));
+    if !elsewhere.is_empty() {
+        service.router().directory()?.with_machine(|directory| {
+            elsewhere.retain(|(_, name)| !directory.is_queue_expected(name));
+        })?;
+    }
+    // The local directory may lag. In doubt the message waits for its queue.
+    let lookups = elsewhere.iter().map(|(subscription, name)| async move {
+        matches!(find_shard(service, name).await, Ok(None)).then_some(*subscription)
+    });
+    options.missing = futures::future::join_all(lookups).await.into_iter().flatten().collect();
+    Ok(options)
+}
