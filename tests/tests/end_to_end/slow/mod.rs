@@ -4,6 +4,7 @@
 mod backups;
 mod chaos_scripts;
 mod client_memory;
+mod costly_calls;
 mod demo;
 mod install_guide;
 mod kept_data;
