@@ -96,6 +96,8 @@ pub(crate) struct BacklogBenchmark {
 enum GroupedQueue {
     /// A group keeps its order. Each message also has a deduplication id.
     Fifo,
+    /// The same with a single group for all messages, for comparison.
+    OneFifo,
     /// A group is a tenant, and tenants are served in turn.
     Fair,
 }
@@ -143,7 +145,11 @@ impl BacklogBenchmark {
     }
 
     fn queue_name(&self) -> &'static str {
-        if self.groups == Some(GroupedQueue::Fifo) { "backlog.fifo" } else { "backlog" }
+        if matches!(self.groups, Some(GroupedQueue::Fifo | GroupedQueue::OneFifo)) {
+            "backlog.fifo"
+        } else {
+            "backlog"
+        }
     }
 
     /// Creates both queues, and returns their loads.
@@ -358,6 +364,9 @@ impl BacklogClient {
         match self.settings.groups {
             None => message,
             Some(GroupedQueue::Fifo) => NewMessage { group: id(), dedup_id: id(), ..message },
+            Some(GroupedQueue::OneFifo) => {
+                NewMessage { group: "one".to_owned(), dedup_id: id(), ..message }
+            }
             Some(GroupedQueue::Fair) => NewMessage { tenant: id(), ..message },
         }
     }

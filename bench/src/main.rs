@@ -9,11 +9,13 @@
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
+//!  bystander       one team does its worst; the sends and timers of another are measured
 //!  fault, volume   the fault injector, for the scripts in cluster/chaos
 //!  simulate        seeds of the deterministic simulation
 //! ```
 
 mod backlog;
+mod bystander;
 mod check;
 mod demo;
 mod faults;
@@ -80,6 +82,8 @@ enum BenchCommand {
     Soak(soak::Soak),
     /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
     Backlog(backlog::BacklogBenchmark),
+    /// Let one team do its worst, and measure the sends and the timers of another.
+    Bystander(bystander::BystanderBenchmark),
     /// Inject a fault into nodes of a local cluster, and heal it when stdin is closed.
     Fault(faults::FaultCommand),
     /// Manage the file system of its own that a node needs for disk faults. Needs root.
@@ -105,6 +109,7 @@ impl BenchCommand {
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
+            Self::Bystander(benchmark) => Box::pin(benchmark.run()).await,
             Self::Fault(fault) => Box::pin(fault.run()).await,
             Self::Volume(volume) => volume.run(),
             Self::Simulate(simulate) => simulate.run(),
@@ -155,6 +160,7 @@ mod tests {
             ("soak --payments --users 100 --app-flag --linger-ms=2", true),
             ("soak --payments --size 200", false),
             ("backlog --messages 1000 --groups fifo --delay 20m -o json", true),
+            ("bystander --hogs midnight,filters --messages 10000 -o json", true),
             ("fault hanging-disk 1 a2 --dir D", true),
             ("fault kill", false),
             ("volume create 1 --mib 512 --dir D", true),

@@ -1,4 +1,4 @@
-//! `tercet-bench soak`, `backlog`, `overload` and `growth` in very short runs. They account for
+//! `tercet-bench soak`, `backlog`, `bystander`, `overload` and `growth` in very short runs. They account for
 //! everything, and leave no process and no mount behind.
 //!
 //! Goals about time are not asserted, because they depend on the machine.
@@ -117,6 +117,24 @@ fn backlog_comes_out_of_its_copy_after_a_restart() {
     let (summary, phases) = lines.split_last().expect("a summary");
     assert_eq!((summary["messages"].as_u64(), phases.len()), (Some(2048), 7), "{text}");
     assert!(phases.iter().all(|phase| phase["peak_memory_mib"].as_u64() > Some(0)), "{text}");
+}
+
+#[test]
+fn bystander_is_measured_during_each_hog() {
+    let dir = temp_dir();
+    let line =
+        "bystander --messages 2048 --secs 1 --hogs backoff,daily-rates,midnight,fifo-topic -o json";
+    let output = bench(dir.path(), line).output().expect("run it");
+    assert_nothing_is_left(dir.path());
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines: Vec<Value> =
+        text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert_eq!(lines.len(), 4, "{}", output_text(&output));
+    assert!(
+        lines.iter().all(|it| it["bystander"]["longest_timer_ms"].as_u64() > Some(500)),
+        "{text}"
+    );
+    assert!(!text.contains("is not served"), "{text}");
 }
 
 /// Runs `overload` or `growth` without caps. Returns the rows of its tables.
