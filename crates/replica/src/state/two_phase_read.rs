@@ -14,6 +14,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use tercet_machine::{BodyRef, Host, Key, Machine, RowSource, RowVisitor, ScanRange, StoreFailure};
@@ -31,6 +32,9 @@ const BODIES_AT_ONCE: usize = 8;
 const MIN_PREFETCH_ROWS: usize = 32;
 const MAX_PREFETCH_ROWS: usize = 65_536;
 
+/// The reads of this process that have given up. They come in bursts, so only some are logged.
+static READS_UNDER_LOCK: AtomicU64 = AtomicU64::new(0);
+
 impl<M: Machine> AppliedState<M> {
     /// Runs `read` with the host and its rows at one index. It may be run several times.
     pub(crate) fn read<T>(&self, read: impl Fn(&Host<M>, &dyn RowSource) -> T) -> T {
@@ -45,7 +49,15 @@ impl<M: Machine> AppliedState<M> {
                 break;
             }
         }
-        tracing::warn!(shard = self.shard.0, "a read uses the disk under the shard's lock");
+        let reads = READS_UNDER_LOCK.fetch_add(1, Ordering::Relaxed) + 1;
+        if reads.is_power_of_two() {
+            tracing::warn!(
+                shard = self.shard.0,
+                reads,
+                "the cache is full, so reads use the disk under the shard's lock; if this goes on, \
+                 raise --row-store-mib"
+            );
+        }
         run_in_place(|| read(&self.read_host(), &*self.rows))
     }
 }
@@ -82,20 +94,20 @@ impl<'a> RowsInMemory<'a> {
         Ok(())
     }
 
-    /// Also fails if the cache has not kept what was loaded, as while write buffers fill it. Further
-    /// attempts would then be in vain, and take seconds.
+    /// Also fails if the cache has not kept all that was loaded, as while write buffers fill some of
+    /// its shards. Further attempts would then be in vain, and take seconds.
     fn load_misses(&mut self) -> Result<(), StoreFailure> {
         let (mut bodies, mut has_scans) = (Vec::new(), false);
         for miss in self.misses.take() {
             match miss {
                 Miss::Rows(keys) => {
                     self.engine.get_many(&keys)?;
-                    memory_only::run(|| self.engine.get_many(&keys[..keys.len().min(1)]))?;
+                    memory_only::run(|| self.engine.get_many(&keys))?;
                 }
                 Miss::Scan { range: (from, to), is_descending } => {
                     let range = ScanRange { from: &from, to: &to, is_descending };
                     self.engine.prefetch(range, self.prefetch_rows)?;
-                    memory_only::run(|| self.engine.prefetch(range, 1))?;
+                    memory_only::run(|| self.engine.prefetch(range, self.prefetch_rows))?;
                     has_scans = true;
                 }
                 Miss::Bodies(missed) => bodies.extend(missed),
