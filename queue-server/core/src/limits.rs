@@ -344,7 +344,7 @@ pub const MAX_TICK_LANE_STEPS: usize = 4;
 /// Items of one tick that erase messages.
 pub const MAX_TICK_ERASES: usize = 4;
 /// Messages that one item of a tick erases.
-pub const MAX_ERASED_MESSAGES: usize = 4_096;
+pub const MAX_ERASED_MESSAGES: usize = 1_024;
 /// Bytes of the bodies that one tick sends to other shards. The last body may exceed
 /// the limit.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
