@@ -380,12 +380,15 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::SubscriptionMissing
         | Refusal::EndpointQueueMissing
         | Refusal::RedriveTargetMissing
+        | Refusal::ScheduleMissing
+        | Refusal::MessageMissing
         | Refusal::HalfUnknown => Code::NotFound,
         Refusal::QueueExists | Refusal::TopicExists | Refusal::SubscriptionExists => {
             Code::AlreadyExists
         }
         Refusal::TooManyQueues
         | Refusal::QueueFull
+        | Refusal::TargetFull
         | Refusal::TooManyLeased
         | Refusal::NumbersExhausted
         | Refusal::TooManyLanes
@@ -395,6 +398,11 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::TooManyFilterPolicies
         | Refusal::TooManySubscriptions => Code::ResourceExhausted,
         Refusal::StaleReceipt
+        | Refusal::LeaseExpired
+        | Refusal::ReceivedAgain
+        | Refusal::MessageInTransit
+        | Refusal::MessageUncommitted
+        | Refusal::TopicChanged
         | Refusal::MetadataChanged
         | Refusal::HalfSettled
         | Refusal::RewindOff
@@ -437,6 +445,10 @@ mod tests {
                 Code::ResourceExhausted,
             ),
             (ServiceError::unknown("no answer"), Code::Unknown),
+            (Refusal::ScheduleMissing.into(), Code::NotFound),
+            (Refusal::MessageMissing.into(), Code::NotFound),
+            (Refusal::MessageInTransit.into(), Code::FailedPrecondition),
+            (Refusal::TargetFull.into(), Code::ResourceExhausted),
         ];
         for (error, code) in table {
             let status = Status::from(error.clone());
