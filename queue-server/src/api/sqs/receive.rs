@@ -145,8 +145,8 @@ impl SqsCall<'_> {
                 Err(_) => {}
             }
             sleep(RETRY_PAUSE).await;
-            // Another long poll could exceed the client's timeout.
-            request.wait_ms = Some(0);
+            // Another full wait could exceed the client's timeout. A limit refuses a short poll.
+            request.wait_ms = Some(request.wait_ms.unwrap_or(1).min(1));
             request.first_attempt = false;
         }
     }

@@ -315,9 +315,10 @@ mod tests {
         // The wait of the request, the time that it has waited, and the wait of its next attempt.
         for (wait_ms, waited_ms, expected) in [
             (Some(20_000), 8_000, Some(12_000)),
-            (Some(4_000), 8_000, Some(0)),
+            (Some(4_000), 8_000, Some(1)),
+            (Some(0), 8_000, Some(0)),
             (None, 10, None),
-            (None, 8_000, Some(0)),
+            (None, 8_000, Some(1)),
         ] {
             let mut call = ReceiveRequest { wait_ms, ..ReceiveRequest::default() };
             AnyCall::shorten_wait(&mut call, Duration::from_millis(waited_ms));

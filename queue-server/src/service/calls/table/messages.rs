@@ -94,7 +94,7 @@ impl LeaderCall for ReceiveRequest {
         self.wait_ms = match self.wait_ms {
             Some(wait_ms) => Some(remaining_ms(wait_ms, waited)),
             // Only the leader knows the default wait. A poll that has used much of it waits no more.
-            None => (waited > LEADER_TIMEOUT).then_some(0),
+            None => (waited > LEADER_TIMEOUT).then_some(1),
         };
         self.first_attempt = false;
     }
@@ -286,7 +286,8 @@ impl ServiceOperation for OpenSessionRequest {
     }
 }
 
-/// What is left of a wait.
+/// What is left of a wait. A long poll stays one, because a limit refuses only short polls.
 fn remaining_ms(wait_ms: u32, waited: Duration) -> u32 {
-    wait_ms.saturating_sub(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX))
+    let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+    wait_ms.saturating_sub(waited_ms).max(wait_ms.min(1))
 }
