@@ -114,7 +114,7 @@ impl BudgetPermit {
     }
 
     /// Releases everything above `bytes`.
-    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+    pub fn shrink_to(&mut self, bytes: usize) {
         let excess = self.bytes.saturating_sub(bytes);
         if excess > 0 {
             self.budget.release(excess);

@@ -9,8 +9,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
-use http::{HeaderValue, Request, Uri};
+use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioTimer;
 use percent_encoding::percent_decode_str;
@@ -38,7 +39,9 @@ const MAX_KEPT_CONNECTIONS: usize = 512;
 /// The HTTP client of a node. Clones share its connections.
 #[derive(Clone)]
 pub(super) struct PushClient {
-    client: Client<Connector, Full<Bytes>>,
+    pooled: Client<Connector, Full<Bytes>>,
+    /// Opens a connection for each request.
+    unpooled: Client<Connector, Full<Bytes>>,
     connector: Connector,
 }
 
@@ -55,12 +58,14 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Execut
 impl PushClient {
     pub(super) fn new(filter: AddressFilter, tls: TlsClient, resolver: Resolver) -> Self {
         let connector = Connector::new(filter, tls, resolver);
-        let client = Client::builder(Executor)
+        let mut builder = Client::builder(Executor);
+        builder
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
-            .http1_max_buf_size(MAX_RESPONSE_BYTES)
-            .build(connector.clone());
-        Self { client, connector }
+            .http1_max_buf_size(MAX_RESPONSE_BYTES);
+        let pooled = builder.build(connector.clone());
+        let unpooled = builder.pool_max_idle_per_host(0).build(connector.clone());
+        Self { pooled, unpooled, connector }
     }
 
     /// Succeeds if the subscriber responds with 2xx.
@@ -70,13 +75,31 @@ impl PushClient {
         if self.connector.open_connections() > MAX_KEPT_CONNECTIONS {
             request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let response = timeout(POST_TIMEOUT, self.client.request(request)).await;
+        let response = timeout(POST_TIMEOUT, self.send(request)).await;
         let response = response.map_err(|_| PostError::TimedOut)?.map_err(|it| post_error(&it))?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         let _ = timeout(BODY_TIMEOUT, body.collect()).await;
         if status.is_success() { Ok(()) } else { Err(PostError::Status(status.as_u16())) }
     }
+
+    /// A subscriber may close a kept connection at any time. That is no failure of a push, so the
+    /// request is repeated once, on a new connection.
+    async fn send(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, legacy::Error> {
+        match self.pooled.request(request.clone()).await {
+            Err(error) if is_closed_connection(&error) => self.unpooled.request(request).await,
+            result => result,
+        }
+    }
+}
+
+/// Whether a connection was open, and has ended without a response.
+fn is_closed_connection(error: &legacy::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
+    !error.is_connect() && cause.is_none_or(|cause| !cause.is_parse())
 }
 
 fn post_error(error: &legacy::Error) -> PostError {
@@ -153,6 +176,26 @@ mod tests {
         }
         // A connection returns to the pool a moment after its response.
         assert!(connections.load(Ordering::Relaxed) <= 5, "{connections:?}");
+    }
+
+    #[tokio::test]
+    async fn a_subscriber_that_closes_its_connections_unannounced_gets_each_push() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}/", listener.local_addr().expect("it has an address"));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    let _ = stream.read(&mut [0; 4096]).await;
+                    let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await;
+                    // It closes just when the next request arrives.
+                    let _ = stream.read(&mut [0; 4096]).await;
+                });
+            }
+        });
+        let client = client(Resolver::default());
+        for _ in 0..20 {
+            client.post(&url, Post::default()).await.expect("the subscriber accepts it");
+        }
     }
 
     #[tokio::test]

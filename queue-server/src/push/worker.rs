@@ -25,7 +25,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_machine::RequestId;
-use tercet_net::{BudgetPermit, SharedBudget};
+use tercet_net::{Budget, BudgetPermit, SharedBudget};
 use tercet_queue_core::{
     Command, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
     SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
@@ -53,7 +53,11 @@ const MAX_CONCURRENCY: usize = 16;
 const BURSTS_PER_SECOND: u32 = 10;
 /// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
 const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
-/// A request counts with the largest message that its topic allows, but at least with this.
+/// A party that uses this much gets one request at a time for each subscription. So its slow
+/// subscribers leave room for the others.
+const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
+/// A request counts with its message, but at least with this. Until the message is read, it counts
+/// with the largest one that its topic allows.
 const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
@@ -308,6 +312,15 @@ impl Push {
     }
 }
 
+/// Reserves `bytes` of a party's share for each of up to `count` requests of one subscription.
+fn reserve(share: &Budget, bytes: usize, count: usize, is_idle: bool) -> Vec<BudgetPermit> {
+    let hold = |index: usize| {
+        let is_allowed = (is_idle && index == 0) || share.used_bytes() < CROWDED_BYTES;
+        is_allowed.then(|| share.hold(bytes))?
+    };
+    (0..count).map_while(hold).collect()
+}
+
 impl Pusher {
     /// Posts messages until none is visible. A message that cannot be read, acknowledged or
     /// released is delivered again when its lease expires.
@@ -329,7 +342,10 @@ impl Pusher {
                 let count = rate.map_or(free_slots, |rate| {
                     free_slots.min(rate.div_ceil(BURSTS_PER_SECOND) as usize)
                 });
-                let pushes = self.receive(&Arc::new(subscriber), count).await;
+                let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
+                let bytes = subscriber.bytes_per_push as usize;
+                let permits = reserve(&share, bytes, count, in_flight.is_empty());
+                let pushes = self.receive(&Arc::new(subscriber), permits).await;
                 if let Some(rate) = rate {
                     paused_until = Instant::now()
                         + Duration::from_secs_f64(pushes.len() as f64 / f64::from(rate));
@@ -360,11 +376,8 @@ impl Pusher {
         self.shard.read_stale(|view| view.machine.has_ready(queue)).unwrap_or(false)
     }
 
-    /// Leases and reads up to `count` messages.
-    async fn receive(&self, subscriber: &Arc<Subscriber>, count: usize) -> Vec<Push> {
-        let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
-        let acquire = || share.hold(subscriber.bytes_per_push as usize);
-        let permits: Vec<_> = std::iter::from_fn(acquire).take(count).collect();
+    /// Leases and reads up to one message for each permit.
+    async fn receive(&self, subscriber: &Arc<Subscriber>, permits: Vec<BudgetPermit>) -> Vec<Push> {
         let count = u32::try_from(permits.len()).unwrap_or(0);
         let lease_ms = u64::try_from(LEASE.as_millis()).ok();
         if count == 0 {
@@ -389,10 +402,18 @@ impl Pusher {
             Err(_) => return Vec::new(),
         };
         // Messages that were deleted meanwhile are omitted.
-        let push = |((delivery, stored), permit): ((LeasedMessage, Option<_>), _)| {
-            let (row, body) = stored?;
-            Some(Push { subscriber: Arc::clone(subscriber), delivery, row, body, _permit: permit })
-        };
+        let push =
+            |((delivery, stored), mut permit): ((LeasedMessage, Option<_>), BudgetPermit)| {
+                let (row, body): (MessageRow, Bytes) = stored?;
+                permit.shrink_to(body.len().max(MIN_BYTES_PER_PUSH as usize));
+                Some(Push {
+                    subscriber: Arc::clone(subscriber),
+                    delivery,
+                    row,
+                    body,
+                    _permit: permit,
+                })
+            };
         deliveries.into_iter().zip(stored).zip(permits).filter_map(push).collect()
     }
 
@@ -522,6 +543,16 @@ mod tests {
             assert!(!filter.allows(address));
         });
         check.await.expect("the address of the node is rejected");
+    }
+
+    #[test]
+    fn slow_subscribers_leave_room_for_another_one_of_their_team() {
+        const MIB: usize = 1 << 20;
+        let share = SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2).of("team");
+        let slow: Vec<_> = (0..50).map(|_| reserve(&share, MIB, MAX_CONCURRENCY, true)).collect();
+        assert!(slow.iter().all(|permits| !permits.is_empty()));
+        assert_eq!(reserve(&share, MIB, MAX_CONCURRENCY, false).len(), 0);
+        assert_eq!(reserve(&share, MIB, MAX_CONCURRENCY, true).len(), 1);
     }
 
     #[tokio::test]
