@@ -39,6 +39,14 @@ impl Queue {
         self.has_exhausted_attempts(attempts) && !self.definition.attributes.counts_receives()
     }
 
+    /// Whether any message may be waiting for the dead-letter queue.
+    pub(crate) fn may_have_dead_letters(&self) -> bool {
+        let counts_age = self.definition.attributes.dead_letter_age_ms().is_some();
+        self.waiting.parked.dead_letters() > 0
+            || self.leases.in_transit() > 0
+            || (counts_age && self.lanes.visible() > 0)
+    }
+
     /// Lets the next tick try the dead letters, for example because they have another queue now.
     pub(crate) const fn unblock_dead_letters(&mut self) {
         self.counters.dead_letter_blocked = None;

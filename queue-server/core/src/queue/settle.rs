@@ -5,7 +5,7 @@
 //! regardless of ticks. After the deadline, only `SettleAction::AckLate` can still ack the message,
 //! because it can find the message by its id.
 
-use tercet_machine::{Context, Rows};
+use tercet_machine::{Context, Rows, TimestampMs};
 
 use crate::commands::command::{SettleAction, Settlement};
 use crate::limits::{MAX_DELAY_MS, MAX_LEASE_MS, MIN_LAST_LEASE_MS};
@@ -95,6 +95,17 @@ impl Queue {
         self.definition.attributes.backoff.wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
     }
 
+    /// When a parked message is looked at again. One that has expired must not block its group. Its
+    /// row is not read here, but its retention began before its first receive.
+    fn end_of_wait(
+        &self,
+        attempts: &DeliveryAttempts,
+        now: TimestampMs,
+        wait_ms: u64,
+    ) -> TimestampMs {
+        now.plus(wait_ms).min(self.expiry(attempts.first_received))
+    }
+
     /// Ends a lease of zero duration, as a tick would.
     pub(crate) fn expire_at_once(
         &mut self,
@@ -111,7 +122,8 @@ impl Queue {
             return self.requeue(context, receipt, lease, 0, rows);
         }
         // A dead letter has to stay until the leader has read it for the reply to the receive.
-        let until = context.now.plus(wait_ms.max(MIN_LAST_LEASE_MS));
+        let until = self.end_of_wait(&lease.attempts, context.now, wait_ms);
+        let until = until.max(context.now.plus(MIN_LAST_LEASE_MS));
         self.end_lease(receipt);
         self.park(lease.seq, lease.attempts, Parking::until(until), context.now, rows);
     }
@@ -133,7 +145,8 @@ impl Queue {
         if self.moves_after_lease(&attempts) {
             self.park(seq, attempts, Parking::dead_letter(now), now, rows);
         } else if delay_ms > 0 {
-            self.park(seq, attempts, Parking::until(now.plus(delay_ms)), now, rows);
+            let until = self.end_of_wait(&attempts, now, delay_ms);
+            self.park(seq, attempts, Parking::until(until), now, rows);
         } else {
             self.make_visible(seq, attempts, None, now, rows);
         }

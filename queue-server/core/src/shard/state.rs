@@ -161,6 +161,9 @@ impl QueueMachine {
         if queue.counters.set_back_to.is_some() && queue.count() == 0 {
             queue.counters.set_back_to = None;
         }
+        if queue.counters.dead_letter_blocked.is_some() && !queue.may_have_dead_letters() {
+            queue.unblock_dead_letters();
+        }
         queue.update_group_batches();
         self.usage.replace(used_before, queue.usage());
         self.dirty.insert(id);

@@ -98,7 +98,7 @@ fn purge_takes_effect_at_once_and_erases_in_steps() {
     assert_eq!(test.counts(queue), (0, 0, 0));
     assert!(!test.machine().has_ready(queue));
     test.send(queue, &[("new", 0)]);
-    assert_eq!(test.tick(), 3, "each item erases 4096 messages");
+    assert_eq!(test.tick(), 10, "each item erases 1024 messages");
     assert_eq!(test.receive_bodies(queue, 10, 1_000), ["new"]);
     assert_eq!(test.status(queue).counts.stale, 0);
 }

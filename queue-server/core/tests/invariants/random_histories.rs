@@ -113,6 +113,7 @@ impl History {
     }
 
     fn step(&mut self, step: &Step) {
+        self.model.end_blockages();
         let now = self.test.now;
         match step {
             Step::Create(name) => self.create(*name),

@@ -823,7 +823,9 @@ impl Model {
             queue.messages[at].state = State::DeadLetter;
             None
         } else if delay_ms > 0 {
-            queue.messages[at].state = State::Parked { until: now.plus(delay_ms) };
+            let retention_ms = u64::from(queue.attributes.retention_s) * 1_000;
+            let until = now.plus(delay_ms).min(message.attempts.first_received.plus(retention_ms));
+            queue.messages[at].state = State::Parked { until };
             None
         } else {
             queue.messages[at].state = State::Visible;

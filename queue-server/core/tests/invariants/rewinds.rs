@@ -218,7 +218,7 @@ fn switching_rewinds_off_drops_all_retained_messages() {
     set_rewind_s(&mut test, 0);
     assert_eq!((rewindable(&test, queue), test.status(queue).counts.stale), (0, 3 * PAGE));
     assert_eq!(test.run(&rewind_command(&test, queue, START)), Reply::Refused(Refusal::RewindOff));
-    assert_eq!(test.tick(), 3, "each item erases 4096 messages");
+    assert_eq!(test.tick(), 12, "each item erases 1024 messages");
     assert_eq!(test.store.bodies().count(), 2);
     set_rewind_s(&mut test, 3_600);
     test.ack(queue, &[leased[1].receipt]);

@@ -66,6 +66,7 @@ fn blocked_dead_letters_expire() {
     test.advance_ms(60_000);
     test.tick();
     assert_eq!((test.status(queue).totals.expired, test.leftover_rows()), (1_280, 0));
+    assert_eq!((test.machine().blocked(), test.status(queue).dead_letter_blocked), (vec![], None));
 }
 
 #[test]

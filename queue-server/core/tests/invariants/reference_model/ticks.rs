@@ -4,14 +4,32 @@
 use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS, MIN_DEAD_LETTER_RETRY_MS};
 use tercet_queue_core::{
-    DelayKey, DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId, QueueId,
+    DeadLetterCount, DelayKey, DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId,
+    QueueId,
 };
 
 use super::{Message, Model, Queue, Role, State};
 
 impl Model {
+    /// A queue in which no message can be a dead letter is no longer blocked.
+    pub(crate) fn end_blockages(&mut self) {
+        for queue in self.queues.iter_mut().filter(|it| it.dead_letters_blocked_since.is_some()) {
+            let policy = queue.attributes.dead_letter.as_ref();
+            let counts_age = policy.is_some_and(|policy| policy.count == DeadLetterCount::Age);
+            let may_move = |message: &Message| {
+                message.state == State::DeadLetter
+                    || (counts_age && message.state == State::Visible)
+            };
+            if !queue.messages.iter().any(may_move) {
+                queue.dead_letter_retry_at = TimestampMs(0);
+                queue.dead_letters_blocked_since = None;
+            }
+        }
+    }
+
     /// Applies one item of a tick, if it is due.
     pub(crate) fn apply_due_work(&mut self, item: &DueWork, now: TimestampMs) {
+        self.end_blockages();
         match item {
             DueWork::Lease { queue, delivery, seq } => {
                 self.end_wait(*queue, Some(*delivery), *seq, now);
