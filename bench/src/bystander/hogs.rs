@@ -304,7 +304,7 @@ impl<'a> Hogs<'a> {
         self.client.unsubscribe(NAME, "all").await?;
         self.delete_topic(NAME, 1).await?;
         self.client.delete_queue(NAME).await?;
-        Ok(Goal::new("", count > 0, format!("{count} publishes were matched")))
+        Ok(Goal::new("", count > 0, format!("{count} costly publishes were matched")))
     }
 
     async fn search_cron(&self) -> Result<Goal, CallError> {
@@ -315,7 +315,7 @@ impl<'a> Hogs<'a> {
         let put = async || self.client.put_schedule(QUEUE, never.clone()).await.err().ok_or(());
         let count = self.repeat(WINDOW, put).await;
         self.client.delete_queue(QUEUE).await?;
-        Ok(done(format!("{count} schedules were refused")))
+        Ok(done(format!("{count} schedules that are never due were refused, as they must be")))
     }
 
     async fn push_to_nobody(&self) -> Result<Goal, Box<dyn std::error::Error>> {
@@ -385,7 +385,11 @@ impl<'a> Hogs<'a> {
         let per_s = arrived * 1_000 / u64::try_from(began.elapsed().as_millis())?;
         self.delete_topic(NAME, 1).await?;
         self.client.delete_queue(NAME).await?;
-        Ok(Goal::new("", per_s >= MIN_FIFO_RATE, format!("{per_s} copies a second arrived")))
+        Ok(Goal::new(
+            "",
+            per_s >= MIN_FIFO_RATE,
+            format!("{per_s} copies a second arrived (goal {MIN_FIFO_RATE})"),
+        ))
     }
 }
 

@@ -105,7 +105,8 @@ fn goal(name: &str, work: &Goal, seen: &Observations) -> Goal {
         && *longest_timer_ms <= MAX_TIMER_MS;
     let errors = sends.last_error.as_ref().map(|it| format!(", {} errors: {it}", sends.errors));
     let detail = format!(
-        "{}; bystander: p99 of sends {p99_ms} ms, longest timer {longest_timer_ms} ms{}",
+        "{}; bystander: p99 of sends {p99_ms} ms (goal {MAX_SEND_P99_MS}), longest timer \
+         {longest_timer_ms} ms (goal {MAX_TIMER_MS}){}",
         work.detail,
         errors.unwrap_or_default()
     );
