@@ -51,7 +51,8 @@ const blockedColumns = (queue) => [
   countColumn("Behind it", "waiting"),
 ];
 
-export function Waits({ queue, inspection: { waits, blocked_groups: groups, now_ms: now } }) {
+export function Waits({ queue, inspection }) {
+  const { waits, blocked_groups: groups, reached_limits: limits, now_ms: now } = inspection;
   // The table says the same.
   const others = waits
     .filter(({ behind }) => groups.every((group) => group.id !== behind))
@@ -73,6 +74,7 @@ export function Waits({ queue, inspection: { waits, blocked_groups: groups, now_
     />
   `;
   return html`<${Card} title="Why messages wait">
+    ${limits.map((text) => html`<p class="note bad">In the last 30 seconds: ${text}</p>`)}
     ${groups.length > 0 && blocked}
     ${
       others.length > 0 &&
@@ -131,6 +133,7 @@ export function Tenants({ queue, limits, inspection: { tenants, tenants_sampled:
     textColumn("Tenant or group", (row) => row.tenant),
     count("Visible", "visible"),
     count("In flight", "in_flight"),
+    count("Retrying", "retrying"),
     {
       title: "Limit",
       cell: ({ tenant, wait }) =>

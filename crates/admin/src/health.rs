@@ -99,10 +99,12 @@ impl HealthReport {
                 self.add(&format!("node {node} "), problem);
             }
         }
-        for ReachedLimit { shard, text, names } in
+        for ReachedLimit { shard, text, names, chosen } in
             responding.iter().flat_map(|(_, status)| &status.reached_limits)
         {
-            self.add(&format!("{kind}shard {shard} "), Problem::LimitReached { text });
+            if !chosen {
+                self.add(&format!("{kind}shard {shard} "), Problem::LimitReached { text });
+            }
             self.warnings.extend(names.iter().map(|name| format!("{name}: {text}")));
         }
         let times = responding.iter().map(|(_, status)| cluster_time_ms(status));

@@ -39,10 +39,11 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
     }
     output.details(&summary);
     for limit in &reply.reached_limits {
-        out(&format!("\nA limit is reached: {}", printable(limit)));
+        out(&format!("\nA limit was reached in the last 30 seconds: {}", printable(limit)));
     }
     let waits: Vec<String> = reply.waits.iter().map(|wait| printable(&wait.text)).collect();
-    let of_sample = if reply.tenants_sampled { " of a sample" } else { "" };
+    let of_sample =
+        if reply.tenants_sampled { " (of a sample, so the counts may be too low)" } else { "" };
     for (title, text) in [
         ("Why messages wait", waits.join("\n")),
         ("Blocked message groups", output.table(&groups)),
@@ -85,7 +86,8 @@ fn tables(queue: &str, reply: &InspectQueueReply) -> [Vec<Record>; 3] {
         let record = Record::default()
             .with("tenant", tenant.tenant.as_str())
             .with("visible", tenant.visible)
-            .with("in_flight", tenant.in_flight);
+            .with("in_flight", tenant.in_flight)
+            .with("retrying", tenant.retrying);
         with_wait(record, tenant.wait.as_ref())
     });
     [groups.collect(), consumers.collect(), tenants.collect()].map(without_empty_columns)

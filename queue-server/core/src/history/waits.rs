@@ -60,6 +60,8 @@ pub struct TenantLoad {
     pub visible: u64,
     /// Its messages that consumers hold.
     pub in_flight: u64,
+    /// Its messages that were received before, and wait: usually in backoff.
+    pub retrying: u64,
     /// The limit that it has reached, if any.
     pub limit: Option<ReachedLimit>,
 }
@@ -82,6 +84,7 @@ pub struct QueueInspection {
 struct TenantSums {
     visible: u64,
     in_flight: u64,
+    retrying: u64,
     seq: u64,
 }
 
@@ -169,8 +172,16 @@ impl Queue {
             let sum = sums.entry(state.name.tenant_or_group()).or_default();
             (sum.in_flight, sum.seq) = (sum.in_flight.saturating_add(1), lease.seq);
         }
+        let mut parked_lanes = self.waiting.parked.lanes();
+        for lane in parked_lanes.by_ref().take(MAX_INSPECTED_LANES) {
+            let first = self.waiting.parked.within(self.visible_span(lane, 0)).next();
+            let Some((state, first)) = self.lanes.get(lane).zip(first) else { continue };
+            let sum = sums.entry(state.name.tenant_or_group()).or_default();
+            sum.retrying = sum.retrying.saturating_add(state.parked);
+            sum.seq = first;
+        }
         sums.remove(&WHOLE_QUEUE);
-        (sums, lanes.next().is_none() && held.next().is_none())
+        (sums, lanes.next().is_none() && held.next().is_none() && parked_lanes.next().is_none())
     }
 }
 
@@ -272,9 +283,11 @@ impl QueueMachine {
         let of_tenant =
             waiting.filter_map(|(tenant, _)| queue.throttle.reached_limit(*tenant)).next();
         let mut sums: Vec<_> = sums.into_iter().collect();
-        sums.sort_by_key(|(_, sums)| Reverse(sums.visible.saturating_add(sums.in_flight)));
+        sums.sort_by_key(|(_, sums)| {
+            Reverse(sums.visible.saturating_add(sums.in_flight).saturating_add(sums.retrying))
+        });
         let mut tenants = Vec::new();
-        for (tenant, TenantSums { visible, in_flight, seq }) in
+        for (tenant, TenantSums { visible, in_flight, retrying, seq }) in
             sums.into_iter().take(MAX_INSPECTION_ITEMS)
         {
             let Some(row) = self.message(rows, id, seq)? else { continue };
@@ -283,6 +296,7 @@ impl QueueMachine {
                 name,
                 visible,
                 in_flight,
+                retrying,
                 limit: queue.throttle.reached_limit(tenant),
             });
         }

@@ -86,7 +86,7 @@ tercet_machine::refusals! {
     ArnInvalid = 90, "the ARN of a topic must have the form arn:PARTITION:sns:REGION:ACCOUNT:NAME, with its own name";
     FilterPolicyInvalid = 91, "the filter policy is invalid";
     TooManyFilterPolicies = 92, "a topic has at most 200 filter policies";
-    FiltersTooCostly = 93, "the messages have too many values for the filter policies of the topic: publish fewer at once";
+    FiltersTooCostly = 93, "the messages have too many values for the filter policies of the topic: publish fewer or smaller ones, or simplify the policies";
     EndpointNotFifo = 94, "a FIFO topic delivers only to queues, and a FIFO queue takes only FIFO topics and the dead letters of FIFO queues";
     MessageGroupMissing = 95, "a message of a FIFO topic needs a message group";
     DedupIdMissing = 96, "a message of a FIFO topic needs a deduplication id, unless the topic derives it from the body";

@@ -49,7 +49,12 @@ impl Schedule {
     /// Whether it has a message to send at `now`.
     #[must_use]
     pub fn is_due(&self, now: TimestampMs) -> bool {
-        !self.is_held && self.next.is_some_and(|next| next <= now)
+        self.due().is_some_and(|due| due <= now)
+    }
+
+    /// When it sends next, unless it waits for an operator.
+    pub(crate) fn due(&self) -> Option<TimestampMs> {
+        self.next.filter(|_| !self.is_held)
     }
 
     /// What it counts towards the metadata of its shard.

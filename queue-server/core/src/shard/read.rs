@@ -16,6 +16,7 @@ use crate::model::message::MessageRow;
 use crate::model::position::lane_of;
 use crate::model::redrive::RedriveJob;
 use crate::model::reply::LeasedMessage;
+use crate::model::schedule::Schedule;
 use crate::model::totals::QueueTotals;
 use crate::parts::dedup::DedupKey;
 use crate::parts::waiting::Waiting;
@@ -184,7 +185,7 @@ impl QueueMachine {
         self.ready(queue).is_some_and(|ready| ready > 0)
     }
 
-    /// How long the earliest lease, delay or backoff of each queue has been over at `now`, in
+    /// How long the earliest lease, delay, backoff or schedule of each queue has been over at `now`, in
     /// milliseconds. Subscriptions count towards their topic.
     #[must_use]
     pub fn timer_lags(&self, now: TimestampMs) -> BTreeMap<String, u64> {
@@ -389,7 +390,8 @@ impl Queue {
     fn next_timer(&self) -> Option<TimestampMs> {
         let Waiting { delays, parked } = &self.waiting;
         let timers = [self.leases.first_deadline(), delays.next_due(), parked.next_due()];
-        timers.into_iter().flatten().min()
+        let schedules = self.schedules.iter().map(Schedule::due);
+        timers.into_iter().chain(schedules).flatten().min()
     }
 
     fn message_counts(&self) -> MessageCounts {

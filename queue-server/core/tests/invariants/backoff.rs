@@ -123,11 +123,26 @@ fn dead_letter_does_not_back_off() {
 #[test]
 fn backoff_ends_with_the_retention() {
     let backoff = Backoff { min_ms: 3_600_000, max_ms: 3_600_000 };
-    let (mut test, queue) =
-        TestShard::with_queue(Attributes { backoff, retention_s: 60, ..Attributes::default() });
-    test.send(queue, &[("x", 0)]);
-    test.receive(queue, 1, 100);
-    wait(&mut test, 100);
-    wait(&mut test, 59_900);
-    assert_eq!((test.status(queue).totals.expired, test.leftover_rows()), (1, 0));
+    let release = |delay_ms| Some(SettleAction::Release { delay_ms, failed: true });
+    for (lease_ms, action) in [(100, None), (0, None), (100, release(0)), (100, release(90_000))] {
+        let (mut test, queue) =
+            TestShard::with_queue(Attributes { backoff, retention_s: 60, ..Attributes::default() });
+        test.send(queue, &[("x", 0)]);
+        let delivery = test.receive(queue, 1, lease_ms)[0];
+        assert_eq!(action.and_then(|action| settle(&mut test, queue, delivery, action)), None);
+        wait(&mut test, 100);
+        wait(&mut test, 59_900);
+        let left = (test.status(queue).totals.expired, test.leftover_rows());
+        assert_eq!(left, (1, 0), "{lease_ms} {action:?}");
+    }
+}
+
+#[test]
+fn inspection_names_the_tenant_whose_messages_are_in_backoff() {
+    let (mut test, queue) = TestShard::with_queue(with_backoff());
+    test.send_messages(queue, vec![in_lane("x", (4, "acme", "")); 3]);
+    test.receive(queue, 3, 0);
+    let tenants = test.machine().inspect(&test.store, queue).expect("the rows are intact").tenants;
+    let loads: Vec<_> = tenants.iter().map(|load| (load.name.as_str(), load.retrying)).collect();
+    assert_eq!(loads, [("acme", 3)]);
 }

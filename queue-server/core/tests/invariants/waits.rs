@@ -136,6 +136,7 @@ fn busiest_tenants_come_first() {
         name: name.to_owned(),
         visible,
         in_flight,
+        retrying: 0,
         limit,
     };
     let QueueInspection { tenants, is_sampled, .. } = inspect(&test, queue);

@@ -61,6 +61,7 @@ fn tenant(tenant: &TenantLoad) -> Value {
         "tenant": tenant.tenant,
         "visible": tenant.visible,
         "in_flight": tenant.in_flight,
+        "retrying": tenant.retrying,
         "wait": tenant.wait.as_ref().map(convert::wait),
     })
 }

@@ -103,14 +103,18 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
         "Messages that were received and are not deleted yet",
         |queue| queue.counts.leased,
     );
-    gauge("queue_messages_delayed", "Messages that wait for a delay", |queue| queue.counts.delayed);
+    gauge(
+        "queue_messages_delayed",
+        "Messages with a delay, in backoff, or waiting for the dead-letter queue",
+        |queue| queue.counts.delayed,
+    );
     gauge("queue_messages_half", "Half messages that wait for a commit", |queue| queue.counts.half);
     gauge("queue_messages_rewindable", "Messages kept for a rewind", |queue| {
         queue.counts.rewindable
     });
     page.gauges(
         "queue_oldest_message_age_seconds",
-        "Age of the oldest message that is visible or in flight",
+        "Age of the oldest message that is visible, in flight or in backoff",
         series(queues, |(_, age_ms)| seconds(*age_ms)),
     );
     let mut counter = |name, help, value: fn(&QueueStatus) -> u64| {
@@ -180,7 +184,7 @@ fn add_timer_lag(page: &mut MetricsPage, shards: &[RaftGroup<QueueMachine>]) {
         });
         lags.extend(labelled);
     }
-    let help = "How long the earliest timer of a queue or topic has been due";
+    let help = "How long the earliest delay, visibility timeout, backoff or schedule of a queue or topic has been overdue";
     page.gauges("timer_lag_seconds", help, lags);
 }
 

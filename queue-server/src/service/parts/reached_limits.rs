@@ -10,7 +10,7 @@ use tercet_proto::admin::v1::ReachedLimit;
 use tercet_queue_core::Refusal;
 use tokio::time::Instant;
 
-use crate::service::error::ServiceError;
+use crate::service::error::{ServiceError, ServiceRefusal};
 
 /// A limit counts as reached for this long after a refusal. It is longer than a long poll.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
@@ -20,12 +20,12 @@ const MAX_REPORTED_NAMES: usize = 10;
 const MAX_ENTRIES: usize = 10_000;
 
 /// The refusals that mean a limit of the server, with the cause and the next step.
-const LIMITS: [(Refusal, &str); 8] = [
+const LIMITS: [(Refusal, &str); 7] = [
     (
         Refusal::TooManyLeased,
-        "too many messages are in flight, so receives get none; delete the received messages",
+        "too many messages are in flight, so receives get none; delete the received messages, and \
+         keep one tenant from taking all with --tenant-max-in-flight",
     ),
-    (Refusal::QueueFull, "a queue is full, so sends are refused; consume its messages"),
     (
         Refusal::TooManyLanes,
         "there are too many message groups, tenants and unique keys, so sends with new ones are \
@@ -44,10 +44,34 @@ const LIMITS: [(Refusal, &str); 8] = [
     ),
 ];
 
+/// The same for an error that means a limit which users or operators have chosen.
+fn chosen_limit(error: &ServiceError) -> Option<&'static str> {
+    Some(match error {
+        ServiceError::RateLimited { .. } => {
+            "a quota of sends per second is used up, so sends and schedules are late; see: tercet \
+             quota list"
+        }
+        _ if error.is(ServiceRefusal::StorageQuotaExceeded) => {
+            "a quota of stored bytes is used up, so sends and schedules are refused; see: tercet \
+             quota list"
+        }
+        _ if error.is_refusal(Refusal::QueueFull) => {
+            "the queue is full, so sends and schedules are refused; consume or delete messages, or \
+             raise its --max-messages"
+        }
+        _ if error.is_refusal(Refusal::FiltersTooCostly) => {
+            "the filter policies take too many steps for some messages, so these are refused; \
+             simplify the policies"
+        }
+        _ => return None,
+    })
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     shard: ShardId,
     text: &'static str,
+    is_chosen: bool,
     /// Of the queue or topic.
     name: String,
 }
@@ -66,13 +90,14 @@ impl ReachedLimits {
         error: &ServiceError,
         name: impl FnOnce() -> String,
     ) {
-        let Some((_, text)) = LIMITS.iter().find(|(limit, _)| error.is_refusal(*limit)) else {
+        let of_server = LIMITS.iter().find(|(limit, _)| error.is_refusal(*limit));
+        let Some(text) = of_server.map(|(_, text)| *text).or_else(|| chosen_limit(error)) else {
             return;
         };
         if ServerBug::HidesLimits.is_planted() {
             return;
         }
-        let key = Key { shard, text, name: name() };
+        let key = Key { shard, text, is_chosen: of_server.is_none(), name: name() };
         let mut refused = self.refused.lock();
         match refused.get(&key) {
             Some(last) if last.elapsed() < REPORTED_FOR => {}
@@ -95,9 +120,15 @@ impl ReachedLimits {
         let reports = limits.map(|keys| ReachedLimit {
             shard: keys[0].shard.0,
             text: keys[0].text.to_owned(),
+            chosen: keys[0].is_chosen,
             names: keys.iter().take(MAX_REPORTED_NAMES).map(|key| key.name.clone()).collect(),
         });
         reports.collect()
+    }
+
+    /// Forgets the limits of a queue that was purged or deleted.
+    pub(in crate::service) fn forget(&self, name: &str) {
+        self.refused.lock().retain(|key, _| key.name != name);
     }
 
     /// Forgets the limits that have caused no refusal for a while.
@@ -127,5 +158,21 @@ mod tests {
         assert_eq!([limits.of("q19").len(), limits.of("missing").len()], [1, 0]);
         tokio::time::advance(REPORTED_FOR).await;
         assert_eq!(limits.list(), []);
+    }
+
+    #[tokio::test]
+    async fn a_chosen_limit_is_told_apart_from_one_of_the_server() {
+        for (error, is_chosen) in [
+            (ServiceError::from(Refusal::TooManyLeased), false),
+            (Refusal::QueueFull.into(), true),
+            (ServiceRefusal::StorageQuotaExceeded.into(), true),
+            (ServiceError::RateLimited { text: String::new(), retry_after: REPORTED_FOR }, true),
+        ] {
+            let limits = ReachedLimits::default();
+            limits.record(ShardId(1), &error, || "jobs".to_owned());
+            assert_eq!(limits.list().pop().map(|limit| limit.chosen), Some(is_chosen), "{error}");
+            limits.forget("jobs");
+            assert_eq!(limits.list(), []);
+        }
     }
 }

@@ -236,7 +236,10 @@ pub(in crate::service) async fn purge_queue_in(
 ) -> ServiceResult<PurgeQueueReply> {
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     match leader.propose(request, &Command::Purge { queue }).await?.reply {
-        Reply::Purged { messages } => Ok(PurgeQueueReply { purged: messages }),
+        Reply::Purged { messages } => {
+            leader.service.reached_limits().forget(&call.queue);
+            Ok(PurgeQueueReply { purged: messages })
+        }
         other => Err(other.into()),
     }
 }
@@ -263,7 +266,8 @@ pub(in crate::service) async fn delete_queue_in(
 ) -> ServiceResult<DeleteQueueReply> {
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
-    leader.propose_change(request, &Command::DeleteQueue { name: call.queue }).await?;
+    leader.propose_change(request, &Command::DeleteQueue { name: call.queue.clone() }).await?;
+    leader.service.reached_limits().forget(&call.queue);
     Ok(DeleteQueueReply {})
 }
 

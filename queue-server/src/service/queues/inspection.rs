@@ -37,6 +37,7 @@ pub(in crate::service) async fn inspect_queue_in(
         tenant: it.name,
         visible: it.visible,
         in_flight: it.in_flight,
+        retrying: it.retrying,
         wait: it.limit.map(|limit| texts.describe(tercet_queue_core::Wait::TenantLimit(limit))),
     });
     Ok(InspectQueueReply {

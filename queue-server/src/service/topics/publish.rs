@@ -90,7 +90,7 @@ async fn match_and_propose(
     if !shard.is_new(request) {
         return leader.propose(request, &command).await;
     }
-    quotas.check_not_exhausted(name)?;
+    quotas.check_not_exhausted(name).inspect_err(|error| leader.record_limit(&command, error))?;
     let party = quotas.party_of(name);
     let mut held = None;
     loop {
