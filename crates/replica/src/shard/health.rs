@@ -335,13 +335,10 @@ async fn check<M: Machine>(shard: &RaftGroup<M>) -> DiskHealth {
         Vec::new()
     };
     let majority = status.voters.len() / 2 + 1;
-    let has_stable_link = |peer: u64| {
-        let mut members = status.members.iter();
-        members
-            .any(|(node, address, _)| *node == peer && !shard.0.transport.is_link_unstable(address))
-    };
     let agreeing = peers.iter().filter(|(node, peer)| {
-        peer.cannot_reach_leader && peer.term == status.term && has_stable_link(*node)
+        peer.cannot_reach_leader
+            && peer.term == status.term
+            && is_better_linked(shard, &status, *node)
     });
     let shuns = is_leader_unreachable && agreeing.count() + 1 >= majority;
     if shard.0.leadership.set_shunned_term(shuns.then_some(status.term)) && shuns {
@@ -407,6 +404,20 @@ fn cannot_reach_leader<M: Machine>(shard: &RaftGroup<M>) -> bool {
     is_too_far
         || shard.0.transport.is_link_broken(&address)
         || shard.0.transport.is_link_unstable(&address)
+}
+
+/// Whether the link to a peer is better than the faulty one to the leader. Otherwise the peer would be no
+/// better leader, and the voters would keep replacing each other. A link that is unstable, perhaps from
+/// a fault that has just ended, is still better than one that stays broken.
+fn is_better_linked<M: Machine>(shard: &RaftGroup<M>, status: &ShardStatus, peer: u64) -> bool {
+    let transport = &shard.0.transport;
+    let Some((_, address, _)) = status.members.iter().find(|member| member.0 == peer) else {
+        return false;
+    };
+    let is_leader_link_stable =
+        shard.leader().is_some_and(|leader| !transport.is_link_unstable(&leader.address));
+    !transport.is_link_broken(address)
+        && (is_leader_link_stable || !transport.is_link_unstable(address))
 }
 
 /// Whether this node leads, makes no progress, and has no route to a majority.

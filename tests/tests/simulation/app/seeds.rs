@@ -27,6 +27,13 @@ fn a_seed_repeats_exactly() {
     assert_repeatable(run_seed);
 }
 
+/// A partition has just made the link between the followers unstable, when their leader's port is blocked.
+#[test]
+fn a_leader_that_is_not_reached_is_replaced_right_after_another_fault() {
+    let report = run_seed(6259);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 #[test]
 fn random_seeds() {
     check_seeds("--app", TIME_BUDGET, run_seed);
