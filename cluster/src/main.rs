@@ -65,19 +65,20 @@ fn run() -> Result<ExitCode, clap::Error> {
             let mut options = DevOptions::from_arg_matches(dev)?;
             options.json = dev.get_one("output") == Some(&Output::Json);
             let file = options.init.clone();
-            let init = async move |address| match file {
-                Some(file) => tercet_cli::init_dev_server(&file, address)
-                    .await
-                    .map_err(|error| error.to_string()),
-                None => Ok(()),
-            };
-            Ok(tercet_queue_server::run_dev(options, Box::new(|address| Box::pin(init(address)))))
+            let init = Box::new(move |address| Box::pin(init_dev(file.clone(), address)) as _);
+            Ok(tercet_queue_server::run_dev(options, init))
         }
         Some((name, _)) if HelpCommand::has_subcommand(name) => {
             Ok(write_help(HelpCommand::from_arg_matches(&matches)?))
         }
         _ => tercet_cli::run(&matches),
     }
+}
+
+/// Applies the file of `tercet dev --init`, if there is one.
+async fn init_dev(file: Option<PathBuf>, address: String) -> Result<(), String> {
+    let Some(file) = file else { return Ok(()) };
+    tercet_cli::init_dev_server(&file, address).await.map_err(|error| error.to_string())
 }
 
 fn write_help(command: HelpCommand) -> ExitCode {

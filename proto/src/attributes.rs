@@ -91,7 +91,7 @@ pub static ATTRIBUTES: &[Attribute] = &[
         name: "retention",
         json_name: "retention_s",
         label: "Retention",
-        help: "Messages older than this are deleted",
+        help: "Messages older than this are deleted; at most 15d",
         default: "4d",
         is_tag: false,
         field: Field::Seconds(|queue| &mut queue.retention_s),
@@ -217,13 +217,10 @@ pub static ATTRIBUTES: &[Attribute] = &[
         name: "paused",
         json_name: "paused",
         label: "Paused",
-        help: "Deliver no messages, as after `tercet queue pause`",
+        help: "Deliver no messages. During an incident, use `tercet queue pause` instead",
         default: "false",
         is_tag: true,
-        field: Field::Switch {
-            select: |queue| &mut queue.paused,
-            off_help: "Deliver messages, as after `tercet queue resume`",
-        },
+        field: Field::Switch { select: |queue| &mut queue.paused, off_help: "Deliver messages" },
     },
 ];
 

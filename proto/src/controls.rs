@@ -10,12 +10,13 @@
 //!
 //! Each error is a sentence that names the text and the expected form.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
 
 use crate::attributes::tag_attributes;
-use crate::queue::v1::{Backoff, Rate, TenantLimits};
+use crate::queue::v1::{Backoff, GetQueueReply, Override, Rate, TenantLimits};
 
 /// The message attribute with the priority, 0 to 9.
 pub const PRIORITY: &str = "tercet.priority";
@@ -23,11 +24,14 @@ pub const PRIORITY: &str = "tercet.priority";
 pub const DELIVER_AT: &str = "tercet.deliver-at";
 /// The message attribute with a key that only one message of a queue can have.
 pub const UNIQUE_KEY: &str = "tercet.unique-key";
+/// The message attribute with the meaning of that key: `until-delivered`, `until-deleted` or `replace`.
+pub const UNIQUE_MODE: &str = "tercet.unique-mode";
 
 /// Metadata with this prefix is the server's own. It has the spelling of a tag of SQS.
 pub const SPELLING_PREFIX: &str = "spelling:";
 
 const NONE: &str = "none";
+const PAUSED: &str = "paused";
 const UNITS_MS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
@@ -98,6 +102,44 @@ fn parse_ms(text: &str) -> Option<u32> {
 fn split_unit(ms: u64) -> (u64, &'static str) {
     let whole = UNITS_MS.into_iter().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms));
     whole.map_or((ms, "ms"), |(unit, unit_ms)| (ms / unit_ms, unit))
+}
+
+impl GetQueueReply {
+    /// Whether a tenant is paused, by its attributes or by an override. An empty name stands for the
+    /// whole queue.
+    #[must_use]
+    pub fn is_paused(&self, tenant: &str) -> bool {
+        let overridden = self.overrides.iter().find(|it| it.tenant == tenant && it.name == PAUSED);
+        overridden.map_or_else(|| self.is_declared_paused(tenant), |it| it.value == "true")
+    }
+
+    /// The tenants that are paused.
+    #[must_use]
+    pub fn paused_tenants(&self) -> BTreeSet<&str> {
+        let declared = self.attributes.iter().flat_map(|attributes| attributes.tenants.keys());
+        let tenants = declared.chain(self.overrides.iter().map(|it| &it.tenant));
+        tenants.map(String::as_str).filter(|it| !it.is_empty() && self.is_paused(it)).collect()
+    }
+
+    /// The change of overrides with which an operator pauses or resumes a tenant, or the whole queue.
+    /// Resuming leaves an override only if the attributes have a pause.
+    #[must_use]
+    pub fn pause_change(&self, tenant: &str, is_paused: bool) -> Override {
+        let needs_override = is_paused || self.is_declared_paused(tenant);
+        Override {
+            tenant: tenant.to_owned(),
+            name: PAUSED.to_owned(),
+            value: if needs_override { is_paused.to_string() } else { String::new() },
+            ..Override::default()
+        }
+    }
+
+    fn is_declared_paused(&self, tenant: &str) -> bool {
+        self.attributes.as_ref().is_some_and(|attributes| match tenant {
+            "" => attributes.paused(),
+            tenant => attributes.tenants.get(tenant).is_some_and(|limits| limits.paused),
+        })
+    }
 }
 
 impl FromStr for Rate {

@@ -46,7 +46,7 @@ pub fn parse_message_id(text: &str) -> Result<u64, String> {
 }
 
 /// Mixes all bits. Source: the final steps of SplitMix64.
-const fn mix_bits(bits: u64) -> u64 {
+pub(crate) const fn mix_bits(bits: u64) -> u64 {
     let bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ bits >> 31

@@ -12,6 +12,7 @@ pub mod ids;
 pub mod limits;
 pub mod outcome;
 pub mod rpc;
+pub mod sqs;
 pub mod traces;
 
 /// The trait that encodes and decodes protobuf messages.

@@ -51,11 +51,20 @@ pub struct Receive {
     /// were already leased are still returned, if a node answers within
     /// [`ClientConfig::attempt_timeout`].
     pub cancel: Option<watch::Receiver<bool>>,
+    /// Whether a message from a subscription with the format of SNS gets SNS's JSON notification as
+    /// its body. `max_messages` must then be at most 10.
+    pub as_notifications: bool,
 }
 
 impl Default for Receive {
     fn default() -> Self {
-        Self { max_messages: MAX_RECEIVE_MESSAGES, wait: Duration::ZERO, lease: None, cancel: None }
+        Self {
+            max_messages: MAX_RECEIVE_MESSAGES,
+            wait: Duration::ZERO,
+            lease: None,
+            cancel: None,
+            as_notifications: false,
+        }
     }
 }
 
@@ -258,6 +267,7 @@ fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest {
         max_messages: u32::try_from(receive.max_messages).unwrap_or(u32::MAX),
         wait_ms: Some(millis(receive.wait).try_into().unwrap_or(MAX_WAIT_MS)),
         lease_ms: receive.lease.map(millis),
+        as_notifications: receive.as_notifications,
         ..ReceiveRequest::default()
     }
 }

@@ -185,9 +185,9 @@ impl Consumer {
         stop: watch::Receiver<bool>,
     ) -> Result<Vec<Message>, Error> {
         let (wait, lease) = (self.config.wait.max(MIN_CONSUMER_WAIT), Some(self.config.lease));
-        self.client
-            .receive(&self.queue, Receive { max_messages, wait, lease, cancel: Some(stop) })
-            .await
+        let receive =
+            Receive { max_messages, wait, lease, cancel: Some(stop), ..Receive::default() };
+        self.client.receive(&self.queue, receive).await
     }
 
     /// Releases messages that arrived while stopping, without counting a failure.

@@ -4,7 +4,7 @@
 use tercet_proto::queue::v1::{
     CancelMigrationRequest, CreateQueueReply, CreateQueueRequest, DeleteQueueRequest,
     GetMigrationReply, GetMigrationRequest, GetQueueReply, GetQueueRequest, ListQueuesReply,
-    ListQueuesRequest, MigrateQueueRequest, PurgeQueueRequest, QueueAttributes,
+    ListQueuesRequest, MigrateQueueRequest, Override, PurgeQueueRequest, QueueAttributes,
     SetQueueAttributesRequest,
 };
 
@@ -75,6 +75,21 @@ impl Client {
             ..SetQueueAttributesRequest::default()
         };
         Ok(Box::pin(self.run(call, CallTarget::Queue(queue))).await?.attributes.unwrap_or_default())
+    }
+
+    /// Sets overrides, and removes those with an empty value. An override takes precedence over its
+    /// attribute, also when that is set again. [`Self::get_queue`] lists them.
+    pub async fn change_overrides(
+        &self,
+        queue: &str,
+        overrides: Vec<Override>,
+    ) -> Result<(), Error> {
+        let call = SetQueueAttributesRequest {
+            queue: queue.to_owned(),
+            overrides,
+            ..SetQueueAttributesRequest::default()
+        };
+        Box::pin(self.run(call, CallTarget::Queue(queue))).await.map(drop)
     }
 
     /// Deletes a queue with all its messages.

@@ -148,6 +148,14 @@ impl RetryableRequest for DeleteScheduleRequest {
     const IS_WRITE: bool = true;
 }
 
+impl RetryableRequest for PauseScheduleRequest {
+    const IS_WRITE: bool = true;
+}
+
+impl RetryableRequest for RunScheduleRequest {
+    const IS_WRITE: bool = true;
+}
+
 impl RetryableRequest for ReceiveRequest {
     const SESSION: Option<SessionKind> = Some(SessionKind::Poll);
 

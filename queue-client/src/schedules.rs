@@ -1,7 +1,8 @@
 //! Schedules, which send a message to a queue at the times of a cron expression.
 
 use tercet_proto::queue::v1::{
-    DeleteScheduleRequest, ListSchedulesRequest, PutScheduleRequest, Schedule, ScheduleStatus,
+    DeleteScheduleRequest, ListSchedulesRequest, PauseScheduleRequest, PutScheduleRequest,
+    RunScheduleReply, RunScheduleRequest, Schedule, ScheduleStatus,
 };
 
 use crate::client::Client;
@@ -20,6 +21,28 @@ impl Client {
     pub async fn list_schedules(&self, queue: &str) -> Result<Vec<ScheduleStatus>, Error> {
         let request = ListSchedulesRequest { queue: queue.to_owned() };
         Ok(self.run(request, CallTarget::Queue(queue)).await?.schedules)
+    }
+
+    /// Pauses a schedule, or resumes it. The due times during a pause are skipped.
+    pub async fn set_schedule_paused(
+        &self,
+        queue: &str,
+        name: &str,
+        paused: bool,
+    ) -> Result<(), Error> {
+        let request =
+            PauseScheduleRequest { queue: queue.to_owned(), name: name.to_owned(), paused };
+        self.run(request, CallTarget::Queue(queue)).await.map(drop)
+    }
+
+    /// Sends the message of a schedule now, once. Its due times stay.
+    pub async fn run_schedule(&self, queue: &str, name: &str) -> Result<RunScheduleReply, Error> {
+        let request = RunScheduleRequest {
+            queue: queue.to_owned(),
+            name: name.to_owned(),
+            idempotency_key: format!("{:x}", rand::random::<u128>()),
+        };
+        self.run(request, CallTarget::Queue(queue)).await
     }
 
     /// Deletes a schedule. Messages that it has sent stay.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use tercet_admin::backup::check_before_restore;
@@ -17,8 +18,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::api::{
-    CallAuthentication, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs, http_router,
-    serve_grpc, serve_tcp,
+    CallAuthentication, Chaos, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs,
+    http_router, serve_grpc, serve_tcp,
 };
 use crate::config::Config;
 use crate::node::Node;
@@ -117,9 +118,8 @@ fn run_until(
         let bind =
             |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
         let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
-        let listeners =
-            Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()?, http_opened: None };
-        serve(config, listeners, Box::new(|_| stop)).await
+        let listeners = Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()? };
+        serve(config, listeners, DevHooks::default(), Box::new(|_| stop)).await
     })
 }
 
@@ -128,8 +128,15 @@ pub(crate) struct Listeners {
     pub(crate) grpc: TcpListener,
     pub(crate) http: TcpListener,
     pub(crate) tcp: Option<TcpListener>,
+}
+
+/// What `tercet dev` adds to a node. The default is nothing.
+#[derive(Default)]
+pub(crate) struct DevHooks {
     /// If there is one, HTTP connections wait until it completes.
     pub(crate) http_opened: Option<oneshot::Receiver<()>>,
+    pub(crate) routes: Router,
+    pub(crate) chaos: Option<Arc<Chaos>>,
 }
 
 /// Called when the shards are open. The node stops when the returned future ends.
@@ -138,6 +145,7 @@ type RunUntil = Box<dyn FnOnce(QueueService) -> LocalBoxFuture<'static, Result<(
 pub(crate) async fn serve(
     config: Config,
     listeners: Listeners,
+    DevHooks { http_opened, routes, chaos }: DevHooks,
     run_until: RunUntil,
 ) -> Result<(), RunError> {
     let operator_key_pair = config.operator_key.as_deref().map(read_operator_key).transpose()?;
@@ -147,7 +155,7 @@ pub(crate) async fn serve(
     let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    let Listeners { grpc, http, tcp, http_opened } = listeners;
+    let Listeners { grpc, http, tcp } = listeners;
     if let Some(backup) = &config.restore {
         check_before_restore(backup, &config.data)
             .map_err(|error| StartError::Backup(error.to_string()))?;
@@ -197,8 +205,9 @@ pub(crate) async fn serve(
             keys,
         ));
     }
-    let others = http_router(service.clone(), metrics_access).merge(cmq_http).merge(console);
-    let http_api = HttpApi { guard: Guard::new(&config), sqs, others };
+    let others =
+        http_router(service.clone(), metrics_access).merge(cmq_http).merge(console).merge(routes);
+    let http_api = HttpApi { guard: Guard::new(&config), sqs: sqs.with_chaos(chaos), others };
     let http_served =
         http_api.serve((http, tls_listeners.http.clone()), limiter, node.shutdown().clone());
     tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));

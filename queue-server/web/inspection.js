@@ -106,22 +106,20 @@ export function Consumers({ inspection: { consumers, now_ms: now } }) {
 }
 
 /** Pauses or resumes a tenant, and keeps its other limits. */
-function PauseTenant({ queue, tenant, limits = "" }) {
-  const words = limits.split(" ").filter(Boolean);
-  const isPaused = words.includes("paused");
-  const changed = isPaused ? words.filter((word) => word !== "paused") : ["paused", ...words];
-  const attributes = { tenants: { [tenant]: changed.join(" ") || "default" } };
+function PauseTenant({ queue, tenant, isPaused }) {
   const label = isPaused ? "Resume" : "Pause";
   return html`<${ActionButton}
     label=${label}
     description="${label} tenant ${tenant}"
-    action=${() => post("queue/update", { queue, attributes })}
+    action=${() => post("queue/pause", { queue, tenant, paused: !isPaused })}
   />`;
 }
 
-/** `limits` has the limits of single tenants. Those are listed even without messages. */
-export function Tenants({ queue, limits, inspection: { tenants, tenants_sampled: isSampled } }) {
-  const byName = new Map(Object.entries(limits));
+/** Tenants that have limits of their own or are paused are listed even without messages. */
+export function Tenants({ queue, details, inspection: { tenants, tenants_sampled: isSampled } }) {
+  const paused = new Set(details.paused_tenants);
+  const byName = new Map(Object.entries(details.attributes.tenants));
+  for (const tenant of paused) byName.set(tenant, "paused");
   const others = [...byName.keys()].filter((name) => tenants.every((row) => row.tenant !== name));
   const count = (title, field) =>
     numberColumn(
@@ -142,7 +140,7 @@ export function Tenants({ queue, limits, inspection: { tenants, tenants_sampled:
     {
       title: "Actions",
       cell: ({ tenant }) =>
-        html`<${PauseTenant} queue=${queue} tenant=${tenant} limits=${byName.get(tenant)} />`,
+        html`<${PauseTenant} queue=${queue} tenant=${tenant} isPaused=${paused.has(tenant)} />`,
     },
   ];
   return html`<${Card} title="Busiest tenants">
@@ -176,7 +174,7 @@ export function Schedules({ inspection: { schedules, now_ms: now } }) {
       cell: ({ body }) => html`<span class="excerpt">${formatBody(body)}</span>`,
     },
     countColumn("Last", "last_ms", formatMinute),
-    countColumn("Next", "next_ms", next),
+    { title: "Next", cell: (row) => (row.paused ? "paused" : next(row.next_ms)) },
   ];
   return html`<${Card} title="Schedules">
     <${Table} label="Schedules" columns=${columns} rows=${schedules} rowKey=${(row) => row.name} />

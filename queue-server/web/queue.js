@@ -33,13 +33,34 @@ function Counters({ details: { counters, now_ms: now, oldest_unconsumed_ms: olde
   return html`<${Properties} class="counters" pairs=${pairs} />`;
 }
 
+/** An operator's value, which takes precedence over the queue's setting. */
+function OverrideNote({ queue, details, override: { tenant, name, value, until_ms: until } }) {
+  const subject = tenant ? `${name} of tenant ${tenant}` : name;
+  const end = until
+    ? `for ${formatDuration(Math.max(until - details.now_ms, 0))} more`
+    : "until it is removed";
+  const remove = () => post("queue/override/remove", { queue, tenant, name });
+  return html`<div class="note toolbar">
+    <span class="grow">${`Override: ${subject} is ${value}, ${end}.`}</span>
+    ${
+      details.may_manage &&
+      html`<${ActionButton}
+        label="Remove"
+        description="Remove the override of ${subject}"
+        action=${remove}
+      />`
+    }
+  </div>`;
+}
+
 /** States of the whole queue that an operator must not overlook. */
 function Notes({ queue, details }) {
-  const { attributes, redrive, dead_letter_blocked: blocked } = details;
+  const { paused, overrides, redrive, dead_letter_blocked: blocked } = details;
   const stop = () => post("redrive/stop", { queue });
   const waiting = plural(details.dead_letters_waiting, "dead letter");
   return html`
-    ${attributes.paused && html`<p class="note info">The queue is paused: sends go on, and receives return nothing.</p>`}
+    ${paused && html`<p class="note info">The queue is paused: sends go on, and receives return nothing.</p>`}
+    ${overrides.map((override) => html`<${OverrideNote} ...${{ queue, details, override }} />`)}
     ${blocked && html`<p class="note bad">${`${waiting} cannot be moved: ${blocked}`}</p>`}
     ${
       redrive?.is_ended === false &&
@@ -57,9 +78,9 @@ function Buttons({ queue, details }) {
     html`<${DialogButton} ...${{ label, dialog, queue, attributes, fields }} class=${className} />`;
   const tests = [button("Send", SendDialog), button("Receive", ReceiveDialog)];
   if (!mayManage) return tests;
-  const toggle = () => post("queue/update", { queue, attributes: { paused: !attributes.paused } });
+  const toggle = () => post("queue/pause", { queue, paused: !details.paused });
   return [
-    html`<${ActionButton} label=${attributes.paused ? "Resume" : "Pause"} action=${toggle} />`,
+    html`<${ActionButton} label=${details.paused ? "Resume" : "Pause"} action=${toggle} />`,
     button("Edit", EditQueueDialog),
     ...tests,
     button("Redrive", RedriveDialog),
@@ -78,7 +99,7 @@ function Inspection({ queue, details }) {
       data &&
       html`<div class="columns even">
         <${Consumers} inspection=${data} />
-        <${Tenants} queue=${queue} limits=${details.attributes.tenants} inspection=${data} />
+        <${Tenants} queue=${queue} details=${details} inspection=${data} />
       </div>`
     }
     <${MessageList} queue=${queue} />

@@ -18,6 +18,7 @@ use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
 use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, RecoverCommand};
+use crate::run::{self, RunOptions};
 use crate::schedule::{self, ScheduleCommand};
 use crate::status;
 use crate::support_bundle;
@@ -64,6 +65,14 @@ pub(crate) enum TercetCommand {
     /// Schedules, which send messages at the times of cron expressions.
     #[command(subcommand)]
     Schedule(ScheduleCommand),
+    /// Run an AWS Lambda handler on the messages of a queue, or post them to an HTTP service.
+    #[command(override_usage = "tercet run [OPTIONS] <QUEUE> -- <COMMAND>...
+       tercet run [OPTIONS] <QUEUE> --url <URL>")]
+    #[command(after_help = "Examples:
+  tercet run orders -- python -m awslambdaric app.handler
+  tercet run orders --concurrency 4 --batch-size 100 --batch-window 2s -- npx aws-lambda-ric app.handler
+  tercet run orders --url http://localhost:8080/events")]
+    Run(RunOptions),
     /// Topics.
     #[command(subcommand)]
     Topic(TopicCommand),
@@ -110,13 +119,14 @@ pub(crate) enum TercetCommand {
     /// Saved names for clusters.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands run
-    /// a replicated cluster on this machine.
+    /// Run a server for tests: one process with SQS on port 9324, until Ctrl-C. Its subcommands move
+    /// its clock, empty it, or run a replicated cluster on this machine.
     #[command(
         subcommand,
         after_help = "Examples:
   tercet dev --queue orders --queue jobs.fifo
   tercet dev --init queues.toml
+  tercet dev --chaos 1
   tercet dev --host 0.0.0.0 --data /var/tmp/queues
   tercet dev --port 0 -o json"
     )]
@@ -174,6 +184,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
     let options = &options;
     match command {
         TercetCommand::Queue(command) => Box::pin(queue::run(options, command)).await,
+        TercetCommand::Run(run) => Box::pin(run::run(options, run)).await,
         TercetCommand::Topic(command) => Box::pin(topic::run(options, command)).await,
         TercetCommand::Subscription(command) => topic::run_subscription(options, command).await,
         TercetCommand::Apply(apply) => Box::pin(definitions::apply(options, apply)).await,

@@ -1,21 +1,53 @@
-//! The subcommands of `tercet dev`. They manage a replicated cluster of several processes on this
-//! machine, see [`crate::local`].
+//! The subcommands of `tercet dev`. They control a running test server, or manage a replicated cluster
+//! of several processes on this machine, see [`crate::local`].
 
+use std::time::Duration;
+
+use axum::http::{StatusCode, Uri};
+use bytes::Bytes;
 use clap::Subcommand;
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::cert;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use crate::error::Error;
+use crate::http_client::{HttpTarget, parse_url};
 use crate::key;
 use crate::local::{self, LocalClusterOptions, NodeSelector};
-use crate::output::{self, Record};
+use crate::output::{self, Output, Record};
 use crate::status::ClusterView;
 use crate::target::CommonOptions;
+use crate::units;
 
-/// Commands for a local cluster of several processes.
+const DEFAULT_TEST_SERVER: &str = "http://127.0.0.1:9324";
+
+/// Where a test server listens.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TestServer {
+    /// The test server's address for SQS [default: AWS_ENDPOINT_URL_SQS, AWS_ENDPOINT_URL, or
+    /// http://127.0.0.1:9324].
+    #[arg(long, value_name = "URL", value_parser = parse_url)]
+    endpoint_url: Option<Uri>,
+}
+
+/// Commands for the test server, and for a local cluster of several processes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
+    /// Move the clock of a running `tercet dev` ahead. Returns when everything has happened that
+    /// became due on the way.
+    #[command(after_help = "Example: tercet dev advance 3d")]
+    Advance {
+        /// How far, such as 90s or 3d.
+        #[arg(value_name = "DURATION", value_parser = units::duration)]
+        by: Duration,
+        #[command(flatten)]
+        server: TestServer,
+    },
+    /// Empty a running `tercet dev`, set its clock back, and create the queues of --queue and --init
+    /// again.
+    #[command(after_help = "Example: tercet dev reset")]
+    Reset(TestServer),
     /// Start a replicated cluster in the background: a new one, or the stopped one in the
     /// directory. Returns when all nodes are ready.
     #[command(after_help = "Examples:
@@ -57,11 +89,21 @@ pub(crate) enum DevCommand {
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<bool, Error> {
     if !options.cluster.server.is_empty() || options.cluster.context.is_some() {
-        let reason = "`tercet dev` is for a local cluster; use --dir, not --server or --context";
+        let reason = match command {
+            DevCommand::Advance { .. } | DevCommand::Reset(_) => {
+                "name the test server with --endpoint-url, not --server or --context"
+            }
+            _ => "`tercet dev` is for a local cluster; use --dir, not --server or --context",
+        };
         return Err(Error::InvalidArgument(reason.to_owned()));
     }
     let (path, output) = (options.cluster.directory(), options.output);
     match command {
+        DevCommand::Advance { by, server } => {
+            let route = format!("clock/advance?by={}s{}ms", by.as_secs(), by.subsec_millis());
+            server.control(&route, output).await?;
+        }
+        DevCommand::Reset(server) => server.control("reset", output).await?,
         DevCommand::Up { layout, tls, keys } => {
             let directory = ClusterDir::create(&path)?;
             if tls {
@@ -92,6 +134,38 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
         }
     }
     Ok(true)
+}
+
+impl TestServer {
+    /// The server that an AWS SDK in this environment calls.
+    fn url(&self) -> String {
+        let variables = ["AWS_ENDPOINT_URL_SQS", "AWS_ENDPOINT_URL"];
+        let from_variables = variables.iter().filter_map(|name| std::env::var(name).ok());
+        let mut urls = self.endpoint_url.iter().map(Uri::to_string).chain(from_variables);
+        urls.find(|url| !url.is_empty()).unwrap_or_else(|| DEFAULT_TEST_SERVER.to_owned())
+    }
+
+    /// Posts to one of the server's routes for tests, and prints its time.
+    async fn control(&self, route: &str, output: Output) -> Result<(), Error> {
+        let server = self.url();
+        let server = server.trim_end_matches('/');
+        let url = parse_url(&format!("{server}/_tercet/{route}")).map_err(Error::call(server))?;
+        let target = HttpTarget::new(url, Vec::new(), &[]).map_err(Error::Other)?;
+        let (status, body) = target.post(Bytes::new()).await.map_err(|reason| {
+            Error::Other(format!("{server} does not answer: {reason}; start it with: tercet dev"))
+        })?;
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match (answer["now"].as_str(), answer["error"].as_str()) {
+            (Some(now), _) if status == StatusCode::OK => {
+                output.result(&format!("the time is {now}"), &Record::default().with("now", now));
+                Ok(())
+            }
+            (_, Some(reason)) => Err(Error::Other(reason.to_owned())),
+            _ => {
+                Err(Error::Other(format!("{server} is no `tercet dev`: it has answered {status}")))
+            }
+        }
+    }
 }
 
 fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {

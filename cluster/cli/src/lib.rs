@@ -4,6 +4,7 @@
 //! ```text
 //!  args ──> queue, topic, schedule           queues, topics, subscriptions, schedules
 //!      ├──> message                          single messages: find, show, delete, retry, move
+//!      ├──> run                              Lambda handlers as consumers
 //!      ├──> definitions                      apply, export
 //!      ├──> status, top, node                health, nodes, shards
 //!      ├──> backup, recover, check           operation
@@ -25,6 +26,7 @@ mod definitions;
 mod dev;
 pub mod error;
 mod help;
+mod http_client;
 pub mod interrupt;
 mod key;
 pub mod limits;
@@ -35,6 +37,7 @@ pub mod output;
 mod queue;
 mod quota;
 mod recover;
+mod run;
 mod schedule;
 mod status;
 mod support_bundle;

@@ -77,6 +77,19 @@ pub const AUDIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time of a call with all attempts.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// `tercet run` adds no further receive to a batch whose bodies have this size, Lambda's limit.
+pub(crate) const MAX_BATCH_BYTES: usize = 6 * 1024 * 1024;
+/// The largest response of a handler, as at Lambda.
+pub(crate) const MAX_HANDLER_RESPONSE_BYTES: usize = 6 * 1024 * 1024;
+/// `tercet run` extends leases by the queue's visibility timeout, but within these bounds. So the
+/// messages of a process that was killed return soon.
+pub(crate) const RUN_LEASE: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(5)..=Duration::from_secs(30);
+/// Maximum time from the start of a handler's process until it asks for an event.
+pub(crate) const HANDLER_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A handler's process that has not ended this long after SIGTERM gets SIGKILL.
+pub(crate) const HANDLER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
 const _: () = assert!(MIN_PORT < MAX_PORT);
 // A SHA-256 takes less than 40 bytes on the wire.
 const _: () = assert!(MAX_KNOWN_CHUNKS * 40 < tercet_proto::limits::MAX_WIRE_BYTES);

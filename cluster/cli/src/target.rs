@@ -45,6 +45,7 @@ pub struct CommonOptions {
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterOptions {
     /// gRPC address of a node; the other nodes are discovered through it. Repeatable.
+    /// [env: TERCET_SERVER, with commas]
     #[arg(long, value_name = "HOST:PORT", global = true)]
     pub(crate) server: Vec<String>,
     /// Cluster saved with `tercet context set` [env: TERCET_CONTEXT].
@@ -77,7 +78,7 @@ impl ClusterOptions {
 
     fn location(
         &self,
-        environment_context: Option<String>,
+        from_environment: Option<Location>,
         current_context: Option<String>,
     ) -> Result<Location, Error> {
         let mut given = Vec::new();
@@ -90,7 +91,7 @@ impl ClusterOptions {
             let reason = "--server, --context and --dir each name a cluster: use only one of them";
             return Err(Error::Other(reason.to_owned()));
         }
-        if let Some(location) = given.pop().or(environment_context.map(Location::Context)) {
+        if let Some(location) = given.pop().or(from_environment) {
             return Ok(location);
         }
         let directory = self.directory();
@@ -103,8 +104,11 @@ impl ClusterOptions {
     }
 
     fn resolve(&self) -> Result<Location, Error> {
-        let variable = std::env::var("TERCET_CONTEXT").ok().filter(|name| !name.is_empty());
-        self.location(variable, Contexts::read()?.current)
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let servers =
+            variable("TERCET_SERVER").map(|it| it.split(',').map(str::to_owned).collect());
+        let context = variable("TERCET_CONTEXT").map(Location::Context);
+        self.location(servers.map(Location::Servers).or(context), Contexts::read()?.current)
     }
 
     /// The directory of the selected local cluster. Fails if the selected cluster is remote or does
@@ -378,7 +382,9 @@ mod tests {
         let server = ClusterOptions { server: vec!["h:1".to_owned()], ..ClusterOptions::default() };
         let context = ClusterOptions { context: name("a"), ..ClusterOptions::default() };
         let dir = ClusterOptions { dir: Some(empty.path().into()), ..ClusterOptions::default() };
-        let locate = |options: &ClusterOptions| options.location(name("env"), name("current"));
+        let locate = |options: &ClusterOptions| {
+            options.location(name("env").map(Location::Context), name("current"))
+        };
         assert_eq!(locate(&server).ok(), Some(Location::Servers(vec!["h:1".to_owned()])));
         assert_eq!(locate(&context).ok(), Some(Location::Context("a".to_owned())));
         assert_eq!(locate(&dir).ok(), Some(Location::Directory(empty.path().into())));

@@ -74,15 +74,17 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The time since `time_ms`, by the clock of this machine.
-pub(crate) fn age_ms(time_ms: u64) -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis).saturating_sub(time_ms)
-}
-
 /// Formats a duration; above one second it is rounded down to seconds.
 pub(crate) fn format_duration_ms(duration_ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
     let rounded_ms = if duration_ms < 1000 { duration_ms } else { duration_ms / 1000 * 1000 };
-    humantime::format_duration(Duration::from_millis(rounded_ms)).to_string()
+    // humantime would count months of 30.44 days.
+    let rest = humantime::format_duration(Duration::from_millis(rounded_ms % DAY_MS));
+    match (rounded_ms / DAY_MS, rounded_ms % DAY_MS) {
+        (0, _) => rest.to_string(),
+        (days, 0) => format!("{days}d"),
+        (days, _) => format!("{days}d {rest}"),
+    }
 }
 
 /// Formats a time as RFC 3339.

@@ -29,6 +29,8 @@ use crate::limits::{MAX_CLOCK_STEP_MS, MAX_UNMEASURED_JUMP_MS};
 const TOLERANCE_MS: u64 = 50;
 /// A machine time that is ahead loses the elapsed time divided by this.
 const SLEW_DIVISOR: u64 = 10;
+/// A test server that is further ahead is set back, because its tests cannot wait.
+const MAX_TEST_SLEW_MS: u64 = 500;
 const NANOS_PER_MS: u64 = 1_000_000;
 
 /// What the log of a shard says about its time.
@@ -224,8 +226,10 @@ impl MachineClock {
         let before_ms = state.nanos / NANOS_PER_MS;
         let earliest_now_ms = earliest_ms.saturating_add(age_ms);
         let latest_now_ms = latest_ms.saturating_add(age_ms);
-        let is_far_ahead = before_ms > latest_now_ms.saturating_add(MAX_CLOCK_STEP_MS);
-        if is_far_ahead && self.cluster_clock.follows_all_steps() {
+        let follows_all_steps = self.cluster_clock.follows_all_steps();
+        let max_ahead_ms = if follows_all_steps { MAX_TEST_SLEW_MS } else { MAX_CLOCK_STEP_MS };
+        let is_far_ahead = before_ms > latest_now_ms.saturating_add(max_ahead_ms);
+        if is_far_ahead && follows_all_steps {
             self.cluster_clock.accept(latest_now_ms, shard.epoch);
         } else if !are_far_apart(earliest_ms, latest_ms) {
             // After a start with clocks that are far behind, the log has the better time.

@@ -111,6 +111,8 @@ struct State {
     /// The part of the machine's suspended time that is counted already.
     suspended_ms: u64,
     follows_all_steps: bool,
+    /// How far a test has moved the time ahead of the system clock.
+    advance_ms: u64,
     /// How far the time of some peer was ahead of the system clock. It counts while neither is
     /// confirmed, because nobody knows which one is right.
     disputed_offset_ms: i64,
@@ -122,7 +124,8 @@ impl State {
     fn set_time(&mut self, time_ms: u64) {
         let system_ms = self.report.system_ms;
         let is_offset = are_far_apart(time_ms, system_ms) && !self.follows_all_steps;
-        self.report.time_ms = if is_offset { time_ms } else { system_ms };
+        self.report.time_ms =
+            if is_offset { time_ms } else { system_ms.saturating_add(self.advance_ms) };
     }
 }
 
@@ -148,6 +151,7 @@ impl ClusterClock {
             read_at: Instant::now(),
             suspended_ms: suspended_ms(),
             follows_all_steps: ServerBug::FollowsClockSteps.is_planted(),
+            advance_ms: 0,
             disputed_offset_ms: 0,
             refusals: None,
         };
@@ -157,6 +161,25 @@ impl ClusterClock {
     /// Makes the cluster time the system clock, whatever that does. It is for a test server.
     pub fn follow_all_steps(&self) {
         self.state.lock().follows_all_steps = true;
+    }
+
+    /// How far [`Self::set_advance_ms`] has moved the time.
+    #[must_use]
+    pub fn advance_ms(&self) -> u64 {
+        self.state.lock().advance_ms
+    }
+
+    /// Keeps the cluster time this far ahead of the system clock. It is for a test server that
+    /// follows all steps. Signatures with the time of the system clock stay valid.
+    pub fn set_advance_ms(&self, advance_ms: u64) {
+        self.state.lock().advance_ms = advance_ms;
+    }
+
+    /// The cluster time without the advance of a test: what other programs take for the time.
+    #[must_use]
+    pub fn real_time_ms(&self) -> u64 {
+        let state = self.read();
+        state.report.time_ms.saturating_sub(state.advance_ms)
     }
 
     pub(crate) fn follows_all_steps(&self) -> bool {
@@ -172,8 +195,9 @@ impl ClusterClock {
     /// How far the system clock is ahead of the cluster time. It is 0, or more than a minute.
     #[must_use]
     pub fn system_offset_ms(&self) -> i64 {
-        let ClockReport { time_ms, system_ms, .. } = self.report();
-        system_ms.wrapping_sub(time_ms).cast_signed()
+        let state = self.read();
+        let ClockReport { time_ms, system_ms, .. } = state.report;
+        system_ms.wrapping_add(state.advance_ms).wrapping_sub(time_ms).cast_signed()
     }
 
     /// Checks the time of a signature that is verified already. `signed_s`, and the present time that
@@ -222,6 +246,7 @@ impl ClusterClock {
         let state = self.read();
         let ClockReport { time_ms, system_ms, is_confirmed, .. } = state.report;
         let offset_ms = if is_confirmed { 0 } else { state.disputed_offset_ms };
+        let time_ms = time_ms.saturating_sub(state.advance_ms);
         [time_ms, system_ms, system_ms.saturating_add_signed(offset_ms)].map(|ms| ms / 1_000)
     }
 

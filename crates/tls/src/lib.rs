@@ -9,6 +9,7 @@ mod error;
 mod handshake;
 mod limits;
 mod protocol;
+mod web;
 
 pub use cert_files::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, names};
 pub use cert_name::CertName;
@@ -19,3 +20,5 @@ pub use error::TlsError;
 pub use handshake::{HANDSHAKE_TIMEOUT, describe};
 pub use limits::CERT_CHECK_INTERVAL;
 pub use protocol::Protocol;
+pub use tokio_rustls::TlsConnector;
+pub use web::web_connector;

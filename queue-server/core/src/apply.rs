@@ -127,6 +127,10 @@ impl QueueMachine {
             Command::DeleteSchedule { queue, name } => self
                 .apply_to(queue, |queue| queue.schedules.delete(&name, rows).map(|()| Reply::Done)),
             Command::RunSchedule { queue, run } => self.run_schedule(context, queue, run, rows),
+            Command::PauseSchedule { queue, name } => self.pause_schedule(queue, &name, rows),
+            Command::ResumeSchedule { queue, name, revision, next } => {
+                self.resume_schedule(queue, &name, revision, next, rows)
+            }
             Command::Topic(command) => self.apply_topic_command(context, command, rows),
         }
     }

@@ -147,9 +147,19 @@ pub const RATE_SLOTS: u64 = 16;
 /// Longest wait of a backoff.
 pub const MAX_BACKOFF_MS: u32 = 86_400_000;
 /// Tenants of one queue that have limits of their own.
+pub const MAX_TENANTS_WITH_LIMITS: usize = 100;
+/// What the limits of such a tenant, or an override, count as metadata, besides the tenant's name.
+pub const TENANT_LIMITS_BYTES: usize = 128;
+/// Overrides of the tenants of one queue.
 pub const MAX_TENANT_OVERRIDES: usize = 100;
-/// What the limits of such a tenant count as metadata, besides its name.
-pub const TENANT_OVERRIDE_BYTES: usize = 128;
+/// All overrides of one queue, which has six attributes that can be overridden.
+pub const MAX_OVERRIDES: usize = MAX_TENANT_OVERRIDES + 6;
+/// A subscription with a dead-letter queue gives its messages up when this many attempts in a row have
+/// not found its queue. The first ones make the directory say whether the queue is in another shard.
+pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
+/// How long a subscription keeps an expired message that its dead-letter queue does not
+/// accept. Units: seconds.
+pub const DEAD_LETTER_GRACE_S: u32 = MAX_RETENTION_S - MAX_TOPIC_RETENTION_S;
 /// Lanes whose ready messages are counted for waiting receives, if tenants have limits.
 pub const READY_LANES_COUNTED: usize = 32;
 /// Schedules of one queue.
@@ -322,6 +332,8 @@ pub const MAX_TICK_DEDUP_IDS: usize = 8_192;
 /// When the time is set back, the delays of a message group are corrected only up to this length. A
 /// longer one may wait for an earlier message, whose due time is right.
 pub(crate) const MAX_CORRECTED_GROUP_DELAY_MS: u64 = 3_600_000;
+/// How far the times of two shards differ while their clocks are right.
+pub(crate) const MAX_CLOCK_SKEW_MS: u64 = 2_000;
 /// A shard whose time is further ahead of another's has missed that the time was set back.
 pub(crate) const MAX_SHARD_TIME_DIFFERENCE_MS: u64 = 60_000;
 /// The delays that one tick corrects.

@@ -20,4 +20,4 @@ pub(crate) use dispatch::HttpApi;
 pub(crate) use grpc::{CallAuthentication, serve_grpc};
 pub(crate) use http::{Guard, http_router};
 pub(crate) use limits::MAX_CONNECTIONS;
-pub(crate) use sqs::Sqs;
+pub(crate) use sqs::{Chaos, Sqs};

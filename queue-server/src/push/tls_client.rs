@@ -2,23 +2,14 @@
 //!
 //! Only the operator chooses the trusted authorities. A subscriber cannot disable verification.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use tercet_runtime::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::error::PostError;
-
-/// Files with the system's trusted certificate authorities. Debian and Alpine use the first path,
-/// Fedora the second.
-const SYSTEM_ROOTS: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// Verifies the certificates of subscribers.
 #[derive(Clone)]
@@ -28,26 +19,7 @@ impl TlsClient {
     /// Trusts the system's authorities and those in `files` (PEM). Fails if a file is unreadable or
     /// has no certificate.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
-        // Without a system file, pushes to public endpoints fail as untrusted.
-        let system_roots =
-            SYSTEM_ROOTS.iter().map(Path::new).find_map(|file| read_certificates(file).ok());
-        roots.add_parsable_certificates(system_roots.unwrap_or_default());
-        for file in files {
-            let failed = |reason: String| format!("--push-ca {}: {reason}", file.display());
-            let certificates = read_certificates(file).map_err(failed)?;
-            if certificates.is_empty() {
-                return Err(failed("the file contains no PEM certificate".to_owned()));
-            }
-            for authority in certificates {
-                roots.add(authority).map_err(|error| failed(error.to_string()))?;
-            }
-        }
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let builder =
-            builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let config = builder.with_root_certificates(roots).with_no_client_auth();
-        Ok(Self(TlsConnector::from(Arc::new(config))))
+        tercet_tls::web_connector(files).map(Self).map_err(|reason| format!("--push-ca {reason}"))
     }
 
     /// Performs the handshake with `host`. Fails with `Untrusted` if TLS rejects the peer, and with
@@ -65,19 +37,18 @@ impl TlsClient {
     }
 }
 
-fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates = CertificateDer::pem_file_iter(file).map_err(|error| error.to_string())?;
-    certificates.collect::<Result<_, _>>().map_err(|error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
-    use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+    use tokio_rustls::rustls::crypto::ring;
+    use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+    use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
     use super::*;
     use crate::config::PushAllow;
@@ -99,7 +70,7 @@ mod tests {
 
     /// A subscriber on this machine that accepts every request over TLS. Returns its port.
     async fn start_subscriber() -> u16 {
-        let chain = read_certificates(&file("server.pem")).expect("there is a certificate");
+        let chain = vec![CertificateDer::from_pem_file(file("server.pem")).expect("it exists")];
         let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("there is a key");
         let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("there are versions");

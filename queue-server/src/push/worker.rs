@@ -435,7 +435,7 @@ impl Pusher {
                 body,
                 is_simplified: settings.format == NotifyFormat::Simplified,
             };
-            let now_s = self.node.replica().clock().now_ms() / 1_000;
+            let now_s = self.node.replica().clock().real_time_ms() / 1_000;
             return Some(notification.to_post(secrets, now_s));
         }
         let notification = SnsNotification {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tercet_machine::{SessionRefusal, StoreFailure};
 use tercet_proto::outcome::{
     self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
-    QUEUE_MIGRATED, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED, TOO_MANY_SESSIONS,
+    QUEUE_MIGRATED, QUEUE_MISSING, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED,
+    TOO_MANY_SESSIONS,
 };
 use tercet_queue_core::{Refusal, Reply};
 use tercet_queue_directory::limits::MAX_QUOTAS;
@@ -120,6 +121,7 @@ pub(crate) enum ServiceRefusal {
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
 const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
+const _: () = assert!(Refusal::QueueMissing.number() == QUEUE_MISSING);
 const _: () = assert!(Refusal::DeadLetterQueueMissing.number() == DEAD_LETTER_QUEUE_MISSING);
 const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
 const _: () = assert!(ServiceRefusal::QueueNotFound.number() == NAME_UNKNOWN);

@@ -19,6 +19,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `test_server` | what only `tercet dev` does: moving its clock, and emptying it |
 //! | `calls` | the entry points, and the table of all calls |
 //! | `messages`, `topics`, `cluster` | the operations on these subjects |
 //! | `queues` | the operations on queues, which the others use to look up a target |
@@ -51,6 +52,7 @@ mod queues;
 mod state;
 #[cfg(test)]
 pub(crate) mod test_node;
+mod test_server;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -73,18 +75,21 @@ pub(crate) use self::cluster::quotas::quota_statuses;
 pub(crate) use self::convert::MessageControls;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
 pub(crate) use self::leader::leader_call::LeaderCall;
-pub(crate) use self::messages::receive::Undelivered;
+pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notification};
+pub(crate) use self::messages::receive::{Undelivered, undo_receives};
 pub(crate) use self::messages::schedules::run_schedules;
 pub(crate) use self::parts::load_shedding::{CallClass, CountedCall, OVERLOADED};
 pub(crate) use self::parts::quotas::Quotas;
 pub(crate) use self::parts::quotas::monitor::QuotaMonitor;
 pub(crate) use self::parts::tick_turns::take_teams_in_turn;
 pub(crate) use self::queues::admin::{
-    check_local_leader, check_queue_exists, local_default_wait_s, queue_attributes,
+    check_local_leader, check_queue_exists, local_attributes, local_default_wait_s,
+    queue_attributes,
 };
 pub(crate) use self::queues::lists::dead_letter_sources;
 pub(crate) use self::queues::name_matching::{check_topic_exists, choose_spelling, match_name};
 pub(crate) use self::state::QueueService;
+pub(crate) use self::test_server::{advance_clock, reset};
 pub(crate) use self::topics::admin::topic_size_limit;
 pub(crate) use self::topics::subscriptions::SubscriberRequest;
 pub(crate) use self::topics::subscriptions::answer_subscriber;

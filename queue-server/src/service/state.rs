@@ -1,6 +1,6 @@
 //! The state of the service: its parts. The operations in the modules above combine them.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::metrics::request_durations::RequestDurations;
+use crate::service::parts::duplicates::Duplicates;
 use crate::service::parts::load_shedding::LoadShedder;
 use crate::service::parts::matchers::Matchers;
 use crate::service::parts::reached_limits::ReachedLimits;
@@ -35,12 +36,14 @@ struct Parts {
     reached_limits: ReachedLimits,
     request_durations: RequestDurations,
     load_shedder: LoadShedder,
+    duplicates: OnceLock<Duplicates>,
 }
 
 impl QueueService {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         let parts = Parts {
             waiters: Arc::default(),
+            duplicates: OnceLock::new(),
             matchers: Matchers::new(Arc::clone(&node.pool)),
             reached_limits: ReachedLimits::default(),
             request_durations: RequestDurations::default(),
@@ -81,6 +84,15 @@ impl QueueService {
 
     pub(super) fn downgrade(&self) -> WeakService {
         WeakService { parts: Arc::downgrade(&self.parts) }
+    }
+
+    /// From now on some deleted messages come again. It is only for `tercet dev --chaos`.
+    pub(crate) fn make_duplicates(&self, seed: u64) {
+        self.parts.duplicates.get_or_init(|| Duplicates::new(seed));
+    }
+
+    pub(super) fn duplicates(&self) -> Option<&Duplicates> {
+        self.parts.duplicates.get()
     }
 
     pub(super) fn router(&self) -> &Router {

@@ -153,6 +153,7 @@ async fn metadata_is_compared_before_a_change_and_earlier_redrives_are_listed() 
     node.create("q", with_metadata("old")).await;
     let queue = || "q".to_owned();
     let set = SetQueueAttributesRequest {
+        overrides: Vec::new(),
         request: None,
         queue: queue(),
         attributes: Some(with_metadata("new")),

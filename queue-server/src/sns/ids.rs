@@ -2,12 +2,7 @@
 
 use md5::{Digest as _, Md5};
 use tercet_proto::ids::{parse_uuid, uuid};
-
-/// The AWS account id in the ARNs and URLs that the cluster returns. The account in a request is
-/// ignored.
-pub(crate) const ACCOUNT: &str = "000000000000";
-/// The region in ARNs if no request names one.
-pub(crate) const DEFAULT_REGION: &str = "us-east-1";
+use tercet_proto::sqs::arn;
 
 pub(crate) fn random_uuid() -> String {
     uuid(rand::random())
@@ -21,10 +16,6 @@ pub(crate) fn uuid_of(text: &str) -> String {
 /// Whether a text has the form of [`random_uuid`].
 pub(crate) fn is_random_uuid(text: &str) -> bool {
     parse_uuid(text).is_some_and(|bits| uuid(bits) == text)
-}
-
-pub(crate) fn arn(service: &str, region: &str, resource: &str) -> String {
-    format!("arn:aws:{service}:{region}:{ACCOUNT}:{resource}")
 }
 
 /// The ARN of a topic: the `stored` one, unless that is empty.

@@ -7,11 +7,10 @@ pub(crate) mod links;
 mod notification;
 mod signer;
 
-pub(crate) use ids::{
-    ACCOUNT, DEFAULT_REGION, arn, is_random_uuid, random_uuid, topic_arn, uuid_of,
-};
-pub(crate) use notification::{Notifier, SUBJECT, SnsNotification, is_binary};
+pub(crate) use ids::{is_random_uuid, random_uuid, topic_arn, uuid_of};
+pub(crate) use notification::{Notifier, SUBJECT, SnsNotification};
 pub(crate) use tercet_proto::ids::message_uuid;
+pub(crate) use tercet_proto::sqs::{ACCOUNT, DEFAULT_REGION, arn, is_binary};
 
 /// The key under which the metadata of a topic or subscription has an attribute of SNS.
 pub(crate) fn metadata_key(attribute: &str) -> String {

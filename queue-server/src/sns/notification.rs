@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
+use tercet_proto::sqs::is_binary;
 use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
 use tercet_runtime::FairPool;
 
@@ -168,11 +169,6 @@ impl Notifier {
             .replace('\u{fffe}', "\\ufffe")
             .replace('\u{ffff}', "\\uffff")
     }
-}
-
-/// Whether the type of an attribute is `Binary`, with or without a label.
-pub(crate) fn is_binary(data_type: &str) -> bool {
-    data_type.split('.').next() == Some("Binary")
 }
 
 fn attributes_json(attributes: &[MessageAttribute]) -> Value {

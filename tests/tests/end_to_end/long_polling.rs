@@ -48,7 +48,7 @@ async fn start_receives(
     let (before, mut waiting) = (receive_count(node), WaitingReceives::new());
     for _ in 0..count {
         let client = client.clone();
-        let receive = Receive { max_messages: 1, wait: POLL_WAIT, lease, cancel: None };
+        let receive = Receive { max_messages: 1, wait: POLL_WAIT, lease, ..Receive::default() };
         waiting.spawn(async move { client.receive(QUEUE, receive).await });
     }
     wait_for_receive_count(node, before + count).await;

@@ -106,6 +106,8 @@ fn queue_methods() -> Vec<MethodCase> {
         "PutSchedule" "" PutScheduleRequest { queue: name(), schedule: None };
         "ListSchedules" "m" ListSchedulesRequest { queue: name() };
         "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name() };
+        "PauseSchedule" "m" PauseScheduleRequest { queue: name(), ..Default::default() };
+        "RunSchedule" "m" RunScheduleRequest { queue: name(), ..Default::default() };
 
         ["queue.v1.Migrations"]
         "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };

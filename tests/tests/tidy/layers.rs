@@ -43,6 +43,7 @@ const SERVICE_LAYERS: Layers = Layers {
         &["queues"],
         &["messages", "topics", "cluster"],
         &["calls"],
+        &["test_server"],
     ],
 };
 /// The only file of the servers that reads the wall clock.

@@ -52,7 +52,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         row!("messages in the life", MAX_MESSAGES_PER_QUEUE_LIFE),
         row!("rate", MAX_RATE_COUNT, MAX_RATE_PERIOD_S),
         row!("backoff", MAX_BACKOFF_MS / 1_000),
-        row!("limits of single tenants", MAX_TENANT_OVERRIDES),
+        row!("limits of single tenants", MAX_TENANTS_WITH_LIMITS),
         row!("schedules", MAX_SCHEDULES_PER_QUEUE, MAX_SCHEDULE_BYTES),
         row!("names of queues", MAX_NAMES),
         row!("shards", MAX_QUEUE_SHARDS, MAX_SHARDS / 2),

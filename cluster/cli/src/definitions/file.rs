@@ -362,16 +362,6 @@ impl QueueDefinition {
         self
     }
 
-    /// Takes over the pauses of `before`, so that a deployment does not undo what an operator did in
-    /// an incident. Only `paused = false` ends the pause of a queue.
-    pub(super) fn keep_pauses(&mut self, before: &Self) {
-        self.single_values.paused = self.single_values.paused.or(before.single_values.paused);
-        for (tenant, _) in before.tenants.iter().filter(|(_, Text(limits))| limits.paused) {
-            let Text(limits) = self.tenants.entry(tenant.clone()).or_default();
-            limits.paused = true;
-        }
-    }
-
     /// Fails with the reason if a tag or a key of the metadata is reserved.
     pub(super) fn check_keys(&self) -> Result<(), String> {
         if let Some(key) = self.metadata.keys().find(|key| key.starts_with(SPELLING_PREFIX)) {
@@ -435,11 +425,9 @@ impl QueueDefinition {
         }
     }
 
-    /// The attributes for an update of `before`. They omit a pause and a tenant that stay the same,
-    /// because an operator may have changed these since they were read.
+    /// The attributes for an update of `before`. They omit the tenants that stay the same.
     pub(super) fn update_of(&self, before: &Self) -> QueueAttributes {
         let (mut update, before) = (self.attributes(), before.attributes());
-        update.paused = update.paused.filter(|paused| Some(*paused) != before.paused);
         for tenant in before.tenants.keys() {
             // An empty entry removes its tenant.
             update.tenants.entry(tenant.clone()).or_default();

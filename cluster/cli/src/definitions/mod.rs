@@ -55,7 +55,10 @@ pub(crate) struct ApplyOptions {
 pub(crate) async fn apply(options: &CommonOptions, apply: ApplyOptions) -> Result<bool, Error> {
     let wanted = read_file(&apply.file)?;
     let client = options.cluster.queue_client().await?;
+    let queues: Vec<String> = wanted.queues.keys().cloned().collect();
     let changes = find_changes(&client, wanted, &apply.file, apply.prune).await?;
+    let reminders = queues.iter().map(|queue| crate::queue::note_overrides(&client, queue));
+    stream::iter(reminders).buffered(CONCURRENT_READS).collect::<()>().await;
     if options.output == Output::Json {
         options.output.list(&changes.iter().map(record).collect::<Vec<_>>());
     } else {

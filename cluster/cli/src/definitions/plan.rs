@@ -229,7 +229,6 @@ fn plan_queues(
     let (mut changes, mut later) = (Vec::new(), Vec::new());
     for name in names {
         let (mut before, mut after) = (current.remove(name), wanted[name].clone());
-        before.iter().for_each(|before| after.keep_pauses(before));
         after = after.completed(name);
         after.check_keys().map_err(|reason| format!("queue {name} has {reason}"))?;
         if after.dead_letter_queue.is_some() != after.dead_letter_after.is_some() {
@@ -372,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_schedules_follow_the_file_but_pauses_stay() {
+    fn limits_and_schedules_follow_the_file() {
         let daily = "schedules.s = {cron = '@daily', body = 'b', attributes.k = 'v'}";
         let created = "create schedule s of queue a +attributes.k +body +cron";
         for (current, wanted, prunes, expected) in [
@@ -383,10 +382,8 @@ mod tests {
                 false,
                 "update queue a +backoff +max-in-flight",
             ),
-            ("paused = true", "", true, ""),
-            ("paused = true", "paused = false", false, "update queue a +paused"),
-            ("tenants.t = 'paused'", "tenants.u = 'default'", true, ""),
-            ("tenants.t = 'paused max-rate=1/s'", "tenants.t = 'max-rate=1/s'", true, ""),
+            ("paused = true", "", false, "update queue a +paused"),
+            ("", "tenants.u = 'default'", true, ""),
             ("tenants.t = 'max-rate=1/s'", "", false, "update queue a +tenants.t"),
             ("", daily, false, created),
             (daily, &daily.replace(".k", ".'k:String'"), true, ""),
@@ -405,17 +402,14 @@ mod tests {
     }
 
     #[test]
-    fn an_update_names_only_the_pause_and_the_tenants_that_change() {
+    fn an_update_names_only_the_tenants_that_change() {
         let parse = |text| toml::from_str::<QueueDefinition>(text).expect("a valid definition");
-        let before = parse("paused = false\ntenants = {same = 'paused', gone = 'max-rate=1/s'}");
-        let after = parse("paused = false\ntenants = {same = 'paused', new = 'paused'}");
+        let before = parse("tenants = {same = 'paused', gone = 'max-rate=1/s'}");
+        let after = parse("tenants = {same = 'paused', new = 'paused'}");
         let update = after.update_of(&before);
         let tenants: Vec<_> =
             update.tenants.iter().map(|(name, it)| format!("{name} {it}")).collect();
-        assert_eq!(
-            (update.paused, tenants.join(", ").as_str()),
-            (None, "gone default, new paused")
-        );
+        assert_eq!(tenants, ["gone default", "new paused"]);
     }
 
     #[test]

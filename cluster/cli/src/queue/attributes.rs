@@ -40,9 +40,9 @@ pub(crate) fn resolve_flag_pair(is_on: bool, is_off: bool) -> Option<bool> {
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct AttributeOptions {
     #[command(flatten)]
-    single_values: SingleValueOptions,
+    single_values: SingleValueOptions<false>,
     /// The limits of one tenant, such as 'acme: max-in-flight=2 max-rate=5/s'. They replace its
-    /// present limits and its pause; 'acme: default' removes them. Repeatable.
+    /// present limits; 'acme: default' removes them. Repeatable.
     #[arg(long, value_name = "NAME: LIMITS", value_parser = parse_tenant_limits)]
     tenant_limits: Vec<(String, TenantLimits)>,
     /// Queue for messages that were received too often. It must exist already.
@@ -56,15 +56,26 @@ pub(crate) struct AttributeOptions {
     metadata: Vec<(String, String)>,
 }
 
-/// One option for each of [`ATTRIBUTES`], and the attributes that they have set.
+/// One option for each of [`ATTRIBUTES`], or only for those that control delivery, and the attributes
+/// that they have set.
 #[derive(Clone, Debug, Default)]
-struct SingleValueOptions {
+pub(super) struct SingleValueOptions<const ONLY_CONTROLS: bool> {
     given: Box<QueueAttributes>,
 }
 
-impl clap::Args for SingleValueOptions {
+impl<const ONLY_CONTROLS: bool> SingleValueOptions<ONLY_CONTROLS> {
+    pub(super) const fn given(&self) -> &QueueAttributes {
+        &self.given
+    }
+
+    fn attributes() -> impl Iterator<Item = &'static Attribute> {
+        ATTRIBUTES.iter().filter(|attribute| attribute.is_tag || !ONLY_CONTROLS)
+    }
+}
+
+impl<const ONLY_CONTROLS: bool> clap::Args for SingleValueOptions<ONLY_CONTROLS> {
     fn augment_args(command: Command) -> Command {
-        command.args(ATTRIBUTES.iter().flat_map(options_for))
+        command.args(Self::attributes().flat_map(options_for))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -72,7 +83,7 @@ impl clap::Args for SingleValueOptions {
     }
 }
 
-impl clap::FromArgMatches for SingleValueOptions {
+impl<const ONLY_CONTROLS: bool> clap::FromArgMatches for SingleValueOptions<ONLY_CONTROLS> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut options = Self::default();
         options.update_from_arg_matches(matches)?;
@@ -80,7 +91,7 @@ impl clap::FromArgMatches for SingleValueOptions {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        for attribute in ATTRIBUTES {
+        for attribute in Self::attributes() {
             if let Some(text) = given_text(attribute, matches) {
                 attribute.set(&mut self.given, &text).expect("the option has checked its value");
             }

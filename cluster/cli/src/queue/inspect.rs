@@ -3,16 +3,19 @@
 use serde_json::Value;
 use tercet_client::{Client, GetQueueReply, InspectQueueReply};
 
+use super::overrides::with_overrides;
 use crate::error::Error;
 use crate::message::{wait_json, with_wait};
 use crate::output::{Output, Record, out, printable, without_empty_columns};
-use crate::units::{age_ms, format_duration_ms};
+use crate::units::format_duration_ms;
 
 /// Adds the counts of a queue, and the age of its oldest message that is visible or in flight. They
 /// are empty if the queue could not be read.
 pub(super) fn with_counts(record: Record, queue: Option<&GetQueueReply>) -> Record {
     let counters = queue.and_then(|queue| queue.counters);
-    let oldest_ms = queue.map(|queue| queue.oldest_unconsumed_ms).filter(|ms| *ms > 0).map(age_ms);
+    let oldest_ms = queue
+        .filter(|it| it.oldest_unconsumed_ms > 0)
+        .map(|it| it.now_ms.saturating_sub(it.oldest_unconsumed_ms));
     record
         .with("visible", counters.map(|counters| counters.visible))
         .with("in_flight", counters.map(|counters| counters.leased))
@@ -24,6 +27,7 @@ pub(super) async fn inspect(client: &Client, output: Output, queue: &str) -> Res
     let counts = client.get_queue(queue).await.map_err(Error::queue(queue))?;
     let reply = client.inspect_queue(queue).await.map_err(Error::queue(queue))?;
     let summary = with_counts(Record::default().with("queue", queue), Some(&counts));
+    let summary = with_overrides(summary, &counts.overrides);
     let [groups, consumers, tenants] = tables(queue, &reply);
     if output == Output::Json {
         let json = |records: &[Record]| Value::from_iter(records.iter().map(Record::json));
@@ -109,7 +113,7 @@ mod tests {
         for (queue, expected) in [
             (None, ["-", "-"]),
             (Some(queue(0)), ["2", "-"]),
-            // The clock of the cluster is ahead.
+            // The time of the cluster was set back.
             (Some(queue(u64::MAX)), ["2", "0s"]),
         ] {
             let record = with_counts(Record::default(), queue.as_ref());

@@ -131,7 +131,8 @@ pub(crate) struct SendOptions {
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     headers: Vec<(String, String)>,
     /// Attribute of the messages, as consumers of SQS see it. TYPE is String by default.
-    /// tercet.priority, tercet.deliver-at and tercet.unique-key control the delivery. Repeatable.
+    /// tercet.priority, tercet.deliver-at, tercet.unique-key and tercet.unique-mode control the
+    /// delivery. Repeatable.
     #[arg(long = "attribute", value_name = "NAME[:TYPE]=VALUE", value_parser = parse_attribute)]
     attributes: Vec<MessageAttribute>,
     /// MessageGroupId of the messages, as in SQS: it means --group in a FIFO queue, and --tenant in a

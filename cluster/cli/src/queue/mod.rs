@@ -4,11 +4,13 @@
 mod attributes;
 mod inspect;
 mod messages;
+mod overrides;
 mod transfers;
 
 use clap::Subcommand;
 use futures::{StreamExt as _, stream};
 use tercet_client::{Client, GetQueueReply, QueueAttributes};
+use tercet_proto::attributes::tag_attributes;
 use tercet_proto::queue::v1::QueueName;
 use tokio::time::timeout;
 
@@ -19,6 +21,8 @@ pub(crate) use self::messages::{
     Bodies, DEFAULT_ATTRIBUTE_TYPE, attribute, parse_attribute, parse_name_value, print_sent,
 };
 use self::messages::{PeekOptions, ReceiveOptions, SendOptions, TailOptions};
+pub(crate) use self::overrides::note_overrides;
+use self::overrides::{DurationOption, OverrideOptions, Subject, set_paused, with_overrides};
 use self::transfers::{MigrateCommand, RedriveCommand};
 use crate::error::Error;
 use crate::limits::{CONCURRENT_READS, COUNTS_TIMEOUT, LIST_PAGE_SIZE};
@@ -68,12 +72,26 @@ pub(crate) enum QueueCommand {
         #[command(flatten)]
         attributes: AttributeOptions,
     },
-    /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention.
-    #[command(after_help = "Example: tercet queue pause orders --tenant acme")]
-    Pause(PauseOptions),
+    /// Change limits during an incident, or list such overrides. An override takes precedence over the
+    /// queue's own setting, and a deployment does not undo it.
+    #[command(after_help = "Examples:
+  tercet queue override orders --max-rate 1/s --for 2h
+  tercet queue override orders --tenant acme --max-in-flight 1
+  tercet queue override orders --remove max-rate
+  tercet queue override orders --clear")]
+    Override(OverrideOptions),
+    /// Stop the deliveries of a queue or a tenant. Sends go on, and so does the retention. A deployment
+    /// does not undo it.
+    #[command(after_help = "Example: tercet queue pause orders --tenant acme --for 1h")]
+    Pause {
+        #[command(flatten)]
+        subject: Subject,
+        #[command(flatten)]
+        duration: DurationOption,
+    },
     /// Deliver the messages of a paused queue or tenant again.
     #[command(after_help = "Example: tercet queue resume orders")]
-    Resume(PauseOptions),
+    Resume(Subject),
     /// Delete a queue with all its messages.
     #[command(after_help = "Example: tercet queue delete orders")]
     Delete {
@@ -135,16 +153,6 @@ pub(crate) enum QueueCommand {
     Migrate(MigrateCommand),
 }
 
-/// Arguments of `tercet queue pause` and `resume`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct PauseOptions {
-    /// Name of the queue.
-    queue: String,
-    /// Only the messages with this MessageGroupId. The tenant keeps its other limits.
-    #[arg(long)]
-    tenant: Option<String>,
-}
-
 /// Runs a command.
 pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Result<bool, Error> {
     let (client, output) = (options.cluster.queue_client().await?, options.output);
@@ -160,12 +168,15 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             output.details(&describe(&client, &queue).await?);
         }
         QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
-        QueueCommand::Pause(pause) => set_paused(&client, output, pause, true).await?,
-        QueueCommand::Resume(pause) => set_paused(&client, output, pause, false).await?,
+        QueueCommand::Override(change) => overrides::change(&client, output, change).await?,
+        QueueCommand::Pause { subject, duration } => {
+            set_paused(&client, output, subject, true, duration).await?;
+        }
+        QueueCommand::Resume(subject) => {
+            set_paused(&client, output, subject, false, DurationOption::default()).await?;
+        }
         QueueCommand::Update { queue, attributes } => {
-            let updated = client.set_queue_attributes(&queue, attributes.into()).await;
-            let updated = updated.map_err(Error::queue(&queue))?;
-            output.details(&with_attributes(Record::default().with("queue", queue), &updated));
+            update(&client, output, &queue, attributes.into()).await?;
         }
         QueueCommand::Delete { queue, confirmation } => {
             confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
@@ -210,6 +221,32 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
     Ok(true)
 }
 
+async fn update(
+    client: &Client,
+    output: Output,
+    queue: &str,
+    change: QueueAttributes,
+) -> Result<(), Error> {
+    let changes_delivery = !change.tenants.is_empty()
+        || tag_attributes().any(|attribute| attribute.get(&change).is_some());
+    let updated = client.set_queue_attributes(queue, change).await.map_err(Error::queue(queue))?;
+    let overrides = client.get_queue(queue).await.map(|it| it.overrides).unwrap_or_default();
+    let record = with_attributes(Record::default().with("queue", queue), &updated);
+    output.details(&with_overrides(record, &overrides));
+    if changes_delivery && !overrides.is_empty() {
+        note(&format!(
+            "overrides take precedence over these settings; end them with: tercet queue override \
+             {queue} --clear"
+        ));
+    } else if changes_delivery {
+        note(&format!(
+            "Terraform or `tercet apply` may set this back; during an incident use: tercet queue \
+             override {queue}"
+        ));
+    }
+    Ok(())
+}
+
 /// The queues that the key pair may read, and that have `search` in their names.
 pub(crate) async fn all_queues(
     client: &Client,
@@ -232,42 +269,10 @@ async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error
             note(&format!("warning: the counts of queue {} cannot be read", listed.queue));
         }
         with_counts(Record::default().with("queue", listed.queue), reply.as_ref())
-            .with("paused", reply.and_then(|reply| reply.attributes?.paused))
+            .with("paused", reply.map(|reply| reply.is_paused("")))
             .with("shard", listed.shard)
     });
     output.list(&records.buffered(CONCURRENT_READS).collect::<Vec<_>>().await);
-    Ok(())
-}
-
-async fn set_paused(
-    client: &Client,
-    output: Output,
-    PauseOptions { queue, tenant }: PauseOptions,
-    is_paused: bool,
-) -> Result<(), Error> {
-    let (mut change, mut subject) = (QueueAttributes::default(), format!("queue {queue}"));
-    if let Some(tenant) = &tenant {
-        let reply = client.get_queue(&queue).await.map_err(Error::queue(&queue))?;
-        let present = reply.attributes.and_then(|mut present| present.tenants.remove(tenant));
-        let mut limits = present.unwrap_or_default();
-        limits.paused = is_paused;
-        change.tenants.insert(tenant.clone(), limits);
-        subject = format!("tenant {tenant} of {subject}");
-    } else {
-        change.paused = Some(is_paused);
-    }
-    let now = client.set_queue_attributes(&queue, change).await.map_err(Error::queue(&queue))?;
-    let text = format!("{subject} {}", if is_paused { "paused" } else { "resumed" });
-    let record = Record::default().with("queue", queue.as_str()).with("tenant", tenant.clone());
-    output.result(&text, &record.with("paused", is_paused));
-    if !is_paused && now.paused() {
-        note(&format!("the queue is still paused; resume it with: tercet queue resume {queue}"));
-    }
-    if !is_paused && tenant.is_none() {
-        for (tenant, _) in now.tenants.iter().filter(|(_, limits)| limits.paused) {
-            note(&format!("tenant {tenant:?} is still paused; resume it with --tenant"));
-        }
-    }
     Ok(())
 }
 
@@ -308,7 +313,10 @@ fn queue_record(queue: &GetQueueReply) -> Record {
         record = record.with(name, value);
     }
     record = record.with("dead_letter_blocked", queue.dead_letter_blocked.as_str());
-    with_attributes(record, &queue.attributes.clone().unwrap_or_default())
+    // `paused` shows the state, also if that comes from an override.
+    let paused = Some(queue.is_paused(""));
+    let attributes = QueueAttributes { paused, ..queue.attributes.clone().unwrap_or_default() };
+    with_overrides(with_attributes(record, &attributes), &queue.overrides)
 }
 
 #[cfg(test)]

@@ -88,6 +88,21 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     }
 }
 
+impl<M: Machine> RaftGroup<M> {
+    /// Does at once what a leader does by itself within moments: it follows the cluster time, and
+    /// proposes the commands for expired timers. It is for a test server that moves its time. Returns
+    /// whether no timer is left that has expired.
+    pub async fn catch_up_with_clock(&self) -> bool {
+        if !self.is_active_leader() || !synchronize_clock(self).await {
+            return false;
+        }
+        if let (_, Some(_announcement)) = self.0.clock.stamp() {
+            record_time(self).await;
+        }
+        propose_due(self).await
+    }
+}
+
 /// Starts the machine time of a new leader. The time continues from the last entry of earlier
 /// terms, so all those entries must be applied first. No monotonic clock has measured the time
 /// since that entry, so the voters' clocks are compared too. Returns false if the leadership
@@ -161,8 +176,8 @@ fn expires_soon<M: Machine>(shard: &RaftGroup<M>) -> bool {
     !matches!(shard.with_host(|host, rows| host.machine().due(rows, soon)), Ok(None))
 }
 
-/// Proposes commands for expired timers until none is left or a proposal fails.
-async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
+/// Proposes commands for expired timers until a proposal fails. Returns whether none is left.
+async fn propose_due<M: Machine>(shard: &RaftGroup<M>) -> bool {
     for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
         let now = shard.0.clock.now();
         let due = shard.with_host(|host, rows| match shard.0.timer_source.get() {
@@ -175,16 +190,17 @@ async fn propose_due<M: Machine>(shard: &RaftGroup<M>) {
         match due {
             Ok(Some(command)) => {
                 if !while_leader(shard, shard.propose(RequestId::NONE, &command)).await {
-                    return;
+                    return false;
                 }
             }
-            Ok(None) => return,
+            Ok(None) => return true,
             Err(error) => {
                 tracing::error!(shard = shard.0.id.0, %error, "cannot read the expired timers");
-                return;
+                return false;
             }
         }
     }
+    false
 }
 
 /// Waits for a proposal. Returns false if it has failed, or if this node has lost the leadership.

@@ -14,7 +14,7 @@ use crate::commands::topic_command::TopicCommand;
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
-use crate::model::message::Header;
+use crate::model::message::{Header, UniqueMode};
 use crate::model::schedule::Schedule;
 
 /// A command. Each variant documents its reply, and its refusals in order of precedence. Those
@@ -258,6 +258,30 @@ pub enum Command {
         /// The schedule and its message.
         run: ScheduleRun,
     },
+    /// Makes a schedule send nothing. Reply: `Done`.
+    ///
+    /// Refuses: `QueueMissing`, `ScheduleMissing`.
+    #[bilrost(tag(26), message)]
+    PauseSchedule {
+        /// The queue.
+        queue: QueueId,
+        /// The schedule's name.
+        name: String,
+    },
+    /// Ends the pause of a schedule, if it has one. Reply: `Done`.
+    ///
+    /// Refuses: `QueueMissing`, `ScheduleMissing`, `ScheduleNotDue` (if it has been replaced).
+    #[bilrost(tag(27), message)]
+    ResumeSchedule {
+        /// The queue.
+        queue: QueueId,
+        /// The schedule's name.
+        name: String,
+        /// The [`Schedule::revision`] that the leader has read.
+        revision: u64,
+        /// Its first due time from now on. Those during the pause are skipped.
+        next: Option<TimestampMs>,
+    },
 }
 
 tercet_machine::tagged_enum!(Command::DeleteQueue { name });
@@ -300,8 +324,8 @@ pub enum SettleAction {
     /// Acks the message even if the lease has ended, unless it is leased again.
     #[bilrost(tag(2), message)]
     AckLate,
-    /// The lease ends after this time; 0 releases the message. A delivery lasts at most 12 hours in
-    /// all, as in SQS. Units: milliseconds.
+    /// The lease ends after this time. A delivery lasts at most 12 hours in all, as in SQS. 0 releases
+    /// the message; in a queue with a backoff, as failed from the second time on. Units: milliseconds.
     #[bilrost(3)]
     SetLease(u64),
     /// The lease ends after this time, however long it has lasted. Units: milliseconds.
@@ -352,9 +376,11 @@ pub struct NewMessage {
     pub is_half: bool,
     /// It stays invisible at least until this time; 0 is no time.
     pub deliver_at: TimestampMs,
-    /// At most 128 bytes, or empty. While a message with this key is in the queue, this one is a
-    /// duplicate of it.
+    /// At most 128 bytes, or empty. While another message holds this key, this one is a duplicate of
+    /// it.
     pub unique_key: String,
+    /// What the unique key means.
+    pub unique_mode: UniqueMode,
 }
 
 impl NewMessage {
@@ -383,6 +409,7 @@ impl Default for NewMessage {
             is_half: false,
             deliver_at: TimestampMs(0),
             unique_key: String::new(),
+            unique_mode: UniqueMode::default(),
         }
     }
 }

@@ -175,6 +175,12 @@ pub enum DueWork {
         /// The position and the body of each, in order.
         copies: Vec<(u64, Bytes)>,
     },
+    /// Removes the overrides whose time is over.
+    #[bilrost(tag(19), message)]
+    EndOverrides {
+        /// The queue.
+        queue: QueueId,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
@@ -253,6 +259,7 @@ impl DueWork {
             | Self::Redrive { .. }
             | Self::ResumeLanes { .. }
             | Self::RateSlots { .. }
+            | Self::EndOverrides { .. }
             | Self::ForwardBatch { .. }
             | Self::CorrectDelays { .. }
             | Self::EndSubscription { .. }

@@ -10,9 +10,9 @@ use crate::commands::topic_command::{Publication, TopicCommand};
 use crate::limits::{
     MAX_BATCH, MAX_DEDUP_ID_BYTES, MAX_FILTER_POLICY_BYTES, MAX_MESSAGE_BYTES_UPPER_BOUND,
     MAX_MESSAGE_GROUP_BYTES, MAX_METADATA_BYTES_PER_QUEUE, MAX_METADATA_BYTES_PER_SUBSCRIPTION,
-    MAX_METADATA_KEYS, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_PUBLISH_COPIES,
+    MAX_METADATA_KEYS, MAX_OVERRIDES, MAX_PREFETCHED_COPIES, MAX_PRIORITY, MAX_PUBLISH_COPIES,
     MAX_REWIND_POSITIONS, MAX_SEND_BYTES, MAX_SMALL_COMMAND_BYTES, MAX_SUBSCRIPTIONS_PER_TOPIC,
-    MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES, MAX_TICK_ITEMS,
+    MAX_TENANT_BYTES, MAX_TENANTS_WITH_LIMITS, MAX_TICK_ITEMS,
 };
 use crate::model::attributes::AttributeChanges;
 use crate::model::filter::keys::{check_tags, is_routing_key};
@@ -69,7 +69,7 @@ impl Command {
             Self::CreateQueue { attributes, .. } => {
                 Refusal::MetadataOutOfRange.unless(attributes.metadata.is_valid())?;
                 Refusal::TenantLimitsOutOfRange
-                    .unless(attributes.tenants.len() <= MAX_TENANT_OVERRIDES)?;
+                    .unless(attributes.tenants.len() <= MAX_TENANTS_WITH_LIMITS)?;
                 let bytes = attributes.metadata_bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
                 Refusal::CommandTooLarge.unless(fits(bytes.min(MAX_CHANGE_BYTES)))
             }
@@ -80,6 +80,11 @@ impl Command {
                 Refusal::MetadataOutOfRange.unless(metadata.is_valid())?;
                 let bytes = metadata.bytes().saturating_add(MAX_SMALL_COMMAND_BYTES);
                 Refusal::CommandTooLarge.unless(fits(bytes))
+            }
+            Self::SetQueueAttributes { changes, .. }
+                if changes.overrides.len().max(changes.removed_overrides.len()) > MAX_OVERRIDES =>
+            {
+                Err(Refusal::OverrideOutOfRange)
             }
             Self::SetQueueAttributes {
                 changes: AttributeChanges { metadata, expected_metadata, .. },
@@ -103,6 +108,8 @@ impl Command {
             Self::DeleteQueue { .. }
             | Self::Purge { .. }
             | Self::DeleteSchedule { .. }
+            | Self::PauseSchedule { .. }
+            | Self::ResumeSchedule { .. }
             | Self::MigrateQueue { .. }
             | Self::CancelMigration { .. }
             | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tercet_machine::TimestampMs;
 
 use crate::model::ids::{QueueId, TopicId};
-use crate::model::message::{Header, size};
+use crate::model::message::{Header, UniqueMode, size};
 use crate::model::redrive::RedriveOptions;
 use crate::model::refusal::Refusal;
 use crate::model::subscription::{SubscriptionAttributes, SubscriptionChanges};
@@ -169,6 +169,8 @@ pub struct Publication {
     pub deliver_at: TimestampMs,
     /// See [`crate::NewMessage::unique_key`]. Each subscribed queue checks it for itself.
     pub unique_key: String,
+    /// See [`crate::NewMessage::unique_mode`].
+    pub unique_mode: UniqueMode,
 }
 
 /// How messages are published. The leader fills the lists, see

@@ -115,7 +115,7 @@ impl Queue {
         if is_dead_letter || self.leases.is_in_transit(seq) || self.has_exhausted_attempts(attempts)
         {
             Wait::Moving
-        } else if attempts.failed > 0 && self.definition.attributes.backoff.min_ms > 0 {
+        } else if attempts.failed > 0 && self.definition.attributes.backoff_in_effect().min_ms > 0 {
             Wait::Backoff(until)
         } else {
             Wait::Delayed(until)

@@ -22,6 +22,7 @@ use crate::model::refusal::Refusal;
 use crate::parts::dedup::DedupEntry;
 use crate::parts::half_messages::HalfMessage;
 use crate::parts::in_flight::Lease;
+use crate::parts::unique_keys::HolderPlace;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 use crate::shard::advance_ids::advance_deliveries;
@@ -299,7 +300,6 @@ impl Queue {
         rows: &mut Rows,
     ) {
         let id = row.id;
-        self.claim_unique_key(&row, rows);
         // Delayed and half messages have no position yet, and their event records 0.
         let seq = match state {
             MigratedState::Ready { attempts } => {
@@ -327,6 +327,7 @@ impl Queue {
             }
             MigratedState::Half { next, checks, has_exhausted_checks } => {
                 rows.put(keys::half(self.id, id), row.to_bytes());
+                self.claim_unique_key(&row, HolderPlace::Half, rows);
                 let lane = self.get_or_create_lane_for(&row);
                 self.lanes.reserve(lane);
                 let half = HalfMessage {

@@ -33,6 +33,11 @@ impl DeliveryAttempts {
         }
     }
 
+    /// Whether a delivery before the present one has ended without a failure.
+    pub(crate) const fn was_released_before(self) -> bool {
+        self.received.saturating_sub(self.failed) > 1
+    }
+
     /// These attempts plus one failure.
     pub(crate) const fn fail(self) -> Self {
         Self { failed: self.failed.saturating_add(1), ..self }

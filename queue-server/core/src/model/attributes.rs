@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::ShardId;
+use tercet_machine::{ShardId, TimestampMs};
 
 use crate::limits::{
     MAX_DEAD_LETTER_AGE_S, MAX_DEAD_LETTER_LIMIT, MAX_DEDUP_WINDOW_S, MAX_DELAY_S,
@@ -17,11 +17,14 @@ use crate::limits::{
     MAX_VISIBILITY_TIMEOUT_S, MIN_DEAD_LETTER_AGE_S, MIN_FIRST_CHECK_S, MIN_RETENTION_S,
     RETENTION_S_DEFAULT, VISIBILITY_TIMEOUT_S_DEFAULT,
 };
-use crate::limits::{MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES, TENANT_OVERRIDE_BYTES};
+use crate::limits::{
+    MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES, MAX_TENANTS_WITH_LIMITS, TENANT_LIMITS_BYTES,
+};
 use crate::model::address::{QueueAddress, check_shard};
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::controls::{Backoff, Rate, TenantLimits};
 use crate::model::metadata::Metadata;
+use crate::model::overrides::{Control, Override};
 use crate::model::refusal::Refusal;
 
 /// Defines [`Attributes`] and [`AttributeChanges`] from a table of name, type and default. An
@@ -37,6 +40,8 @@ macro_rules! attributes {
             /// The tenants that have limits of their own.
             #[bilrost(tag(100))]
             pub tenants: BTreeMap<String, TenantLimits>,
+            /// What takes precedence over the other fields; see [`Self::in_effect`].
+            pub overrides: Vec<Override>,
         }
 
         /// Changes to the attributes of a queue. `None` leaves an attribute unchanged, and
@@ -53,11 +58,20 @@ macro_rules! attributes {
             /// Entries of [`Attributes::tenants`] to set; the default limits remove an entry.
             #[bilrost(tag(100))]
             pub tenants: BTreeMap<String, TenantLimits>,
+            /// Overrides to set. Each replaces one of the same attribute.
+            pub overrides: Vec<Override>,
+            /// Overrides to remove. Their values do not matter.
+            pub removed_overrides: Vec<Override>,
         }
 
         impl Default for Attributes {
             fn default() -> Self {
-                Self { metadata: Metadata::default(), tenants: BTreeMap::new(), $($name: $default,)+ }
+                Self {
+                    metadata: Metadata::default(),
+                    tenants: BTreeMap::new(),
+                    overrides: Vec::new(),
+                    $($name: $default,)+
+                }
             }
         }
 
@@ -68,8 +82,17 @@ macro_rules! attributes {
                 let mut tenants = self.tenants.clone();
                 tenants.extend(changes.tenants);
                 tenants.retain(|_, limits| *limits != TenantLimits::default());
+                let mut overrides = self.overrides.clone();
+                for removed in &changes.removed_overrides {
+                    overrides.retain(|it| !it.has_same_target(removed));
+                }
+                for new in changes.overrides {
+                    overrides.retain(|it| !it.has_same_target(&new));
+                    overrides.push(new);
+                }
                 Self {
                     tenants,
+                    overrides,
                     metadata: self.metadata.changed(changes.metadata),
                     $($name: changes.$name.unwrap_or_else(|| Clone::clone(&self.$name)),)+
                 }
@@ -203,7 +226,7 @@ impl Attributes {
     ///
     /// Refuses: `DedupWindowOutOfRange`, `TransactionOutOfRange`, `DelayInTransaction`,
     /// `DefaultDelayOutOfRange`, `MetadataOutOfRange`, `ShardOutOfRange`, `RateLimitOutOfRange`,
-    /// `BackoffOutOfRange`, `TenantLimitsOutOfRange`.
+    /// `BackoffOutOfRange`, `TenantLimitsOutOfRange`, `OverrideOutOfRange`.
     pub fn check_policies(&self) -> Result<(), Refusal> {
         Refusal::DedupWindowOutOfRange.unless(self.dedup_window_s <= MAX_DEDUP_WINDOW_S)?;
         let is_valid = |policy: &TransactionPolicy| {
@@ -221,15 +244,56 @@ impl Attributes {
             .unless(own_rates.chain([self.max_rate, self.tenant_max_rate]).all(Rate::is_valid))?;
         Refusal::BackoffOutOfRange.unless(self.backoff.is_valid())?;
         let is_name = |name: &String| (1..=MAX_TENANT_BYTES).contains(&name.len());
-        Refusal::TenantLimitsOutOfRange
-            .unless(self.tenants.len() <= MAX_TENANT_OVERRIDES && self.tenants.keys().all(is_name))
+        Refusal::TenantLimitsOutOfRange.unless(
+            self.tenants.len() <= MAX_TENANTS_WITH_LIMITS && self.tenants.keys().all(is_name),
+        )?;
+        let is_valid = |it: &Override| it.has_valid_target() && it.control.is_valid();
+        let of_tenants = self.overrides.iter().filter(|it| !it.tenant.is_empty()).count();
+        Refusal::OverrideOutOfRange
+            .unless(of_tenants <= MAX_TENANT_OVERRIDES && self.overrides.iter().all(is_valid))
+    }
+
+    /// These attributes with the values of their overrides.
+    #[must_use]
+    pub fn in_effect(&self) -> Self {
+        let mut result = self.clone();
+        for Override { tenant, control, .. } in std::mem::take(&mut result.overrides) {
+            match control {
+                _ if !tenant.is_empty() => {
+                    let limits = result.tenants.entry(tenant).or_default();
+                    *limits = control.applied_to(*limits).unwrap_or(*limits);
+                }
+                Control::Paused(is_paused) => result.is_paused = is_paused,
+                Control::MaxInFlight(count) => result.max_in_flight = count,
+                Control::MaxRate(rate) => result.max_rate = rate,
+                Control::TenantMaxInFlight(count) => result.tenant_max_in_flight = count,
+                Control::TenantMaxRate(rate) => result.tenant_max_rate = rate,
+                Control::Backoff(backoff) => result.backoff = backoff,
+            }
+        }
+        result
+    }
+
+    /// The backoff of [`Self::in_effect`], without a copy of the rest.
+    pub(crate) fn backoff_in_effect(&self) -> Backoff {
+        let overridden = self.overrides.iter().find_map(|it| match it.control {
+            Control::Backoff(backoff) => Some(backoff),
+            _ => None,
+        });
+        overridden.unwrap_or(self.backoff)
+    }
+
+    /// When the first override ends.
+    pub(crate) fn next_override_end(&self) -> Option<TimestampMs> {
+        self.overrides.iter().filter_map(|it| it.until).min()
     }
 
     /// What counts towards the metadata of a shard. Units: bytes.
     pub(crate) fn metadata_bytes(&self) -> usize {
         let tenants =
-            self.tenants.keys().map(|name| name.len().saturating_add(TENANT_OVERRIDE_BYTES));
-        tenants.fold(self.metadata.bytes(), usize::saturating_add)
+            self.tenants.keys().map(|name| name.len().saturating_add(TENANT_LIMITS_BYTES));
+        let overrides = self.overrides.iter().map(Override::bytes);
+        tenants.chain(overrides).fold(self.metadata.bytes(), usize::saturating_add)
     }
 
     pub(crate) fn has_tenant_limits(&self) -> bool {
@@ -247,7 +311,9 @@ impl Attributes {
                 it.tenant_max_rate,
             )
         };
-        limits(self) == limits(other) && self.tenants == other.tenants
+        limits(self) == limits(other)
+            && self.tenants == other.tenants
+            && self.overrides == other.overrides
     }
 
     /// The same attributes, without the shard of the dead-letter queue if that shard is `home`.

@@ -49,9 +49,23 @@ pub struct MessageRow {
     pub deliver_at: TimestampMs,
     /// Its unique key, or empty; see `unique_keys`.
     pub unique_key: String,
+    /// What its unique key means.
+    pub unique_mode: UniqueMode,
 }
 
 impl Tagged for MessageRow {}
+
+/// How long a message keeps others with its unique key out, and what it does to an earlier one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, bilrost::Enumeration)]
+pub enum UniqueMode {
+    /// Until a consumer has received it. So work that is asked for during a run gets another run.
+    #[default]
+    UntilDelivered = 0,
+    /// Until it leaves the queue.
+    UntilDeleted = 1,
+    /// As `UntilDelivered`, but it is never kept out itself: it replaces a message that waits.
+    Replace = 2,
+}
 
 /// A named value of a message.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -133,6 +147,7 @@ impl MessageRow {
             sequence: 0,
             deliver_at: TimestampMs(0),
             unique_key: String::new(),
+            unique_mode: UniqueMode::UntilDelivered,
         }
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod message_attributes;
 pub(crate) mod metadata;
 pub(crate) mod name_hash;
 pub(crate) mod names;
+pub(crate) mod overrides;
 pub(crate) mod pattern;
 pub(crate) mod position;
 pub(crate) mod queue_kind;

@@ -9,11 +9,11 @@ tercet_machine::refusals! {
     NameInvalid = 2, "the name must be 1 to 80 (of a topic: 256) letters, digits, '-' or '_', and may end with .fifo";
     QueueMissing = 3, "the queue does not exist";
     QueueExists = 4, "a queue with this name already exists";
-    MaxMessagesOutOfRange = 5, "max_messages is out of range";
-    PollingWaitOutOfRange = 6, "polling_wait_s is out of range";
-    VisibilityTimeoutOutOfRange = 7, "visibility_timeout_s is out of range";
-    MaxMessageBytesOutOfRange = 8, "max_message_bytes is out of range";
-    RetentionOutOfRange = 9, "retention_s is out of range";
+    MaxMessagesOutOfRange = 5, "max_messages must be 1 to 1,000,000,000";
+    PollingWaitOutOfRange = 6, "the wait of a receive must be at most 30 seconds";
+    VisibilityTimeoutOutOfRange = 7, "the visibility timeout of a queue must be at most 12 hours";
+    MaxMessageBytesOutOfRange = 8, "max_message_bytes must be 1,024 to 1,048,576";
+    RetentionOutOfRange = 9, "the retention must be 1 minute to 15 days, and for a topic at most 1 day";
     RewindOutOfRange = 10, "rewind_s exceeds the retention";
     DeadLetterLimitOutOfRange = 11, "the limit of the dead-letter policy is out of range";
     DeadLetterQueueIsItself = 12, "a queue cannot be its own dead-letter queue";
@@ -33,7 +33,7 @@ tercet_machine::refusals! {
     TenantOutOfRange = 27, "the tenant name is longer than 128 bytes";
     MessageGroupOutOfRange = 28, "the message group name is longer than 128 bytes";
     DedupIdOutOfRange = 29, "the deduplication id, the unique key or the idempotency key is longer than 128 bytes";
-    DedupWindowOutOfRange = 30, "dedup_window_s is out of range";
+    DedupWindowOutOfRange = 30, "the deduplication window must be at most 1 day";
     TooManyLanes = 31, "the queues of this shard hold too many message groups, tenants and unique keys: consume messages, or move a queue to another shard";
     IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
@@ -103,6 +103,7 @@ tercet_machine::refusals! {
     MessageUncommitted = 107, "a half message can only be deleted, committed or rolled back";
     TargetFull = 108, "the target queue is full";
     TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
+    OverrideOutOfRange = 110, "overrides have the ranges of their attributes, and the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";
 }
 
 impl Refusal {

@@ -35,6 +35,8 @@ pub struct Schedule {
     /// The time was set back, so `next` is only when the real due time is computed again. The state
     /// machine sets this.
     pub skips_next: bool,
+    /// An operator has paused it. It stays so when it is replaced.
+    pub is_paused: bool,
 }
 
 impl Tagged for Schedule {}
@@ -54,7 +56,7 @@ impl Schedule {
 
     /// When it sends next, unless it waits for an operator.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
-        self.next.filter(|_| !self.is_held)
+        self.next.filter(|_| !self.is_held && !self.is_paused)
     }
 
     /// What it counts towards the metadata of its shard.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::limits::{
-    FILTER_POLICY_WEIGHT, FILTER_VALUE_BYTES, MAX_MESSAGES_UPPER_BOUND,
+    DEAD_LETTER_GRACE_S, FILTER_POLICY_WEIGHT, FILTER_VALUE_BYTES, MAX_MESSAGES_UPPER_BOUND,
     MAX_METADATA_BYTES_PER_SUBSCRIPTION, MAX_URL_BYTES,
 };
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
@@ -287,22 +287,17 @@ impl SubscriptionAttributes {
 
     /// The attributes of the subscription's queue.
     ///
-    /// A pushed message becomes a dead letter after too many attempts, or when the topic's
-    /// retention ends. The second rule is for subscribers that do not respond: each attempt then
-    /// takes so long that the message would expire before the last one. The queue gets twice the
-    /// topic's retention, so that such a dead letter has time to move.
+    /// With a dead-letter queue, a message becomes a dead letter when it is given up,
+    /// or when the topic's retention ends. The queue gets a longer retention, so that such a dead
+    /// letter has time to move.
     pub(crate) fn queue_attributes(&self, topic: &TopicAttributes) -> Attributes {
-        let is_pushed = matches!(self.endpoint, SubscriptionEndpoint::Http { .. });
-        let (count, limit, retention_s) = if is_pushed && self.dead_letter.is_some() {
-            (DeadLetterCount::Age, topic.retention_s, topic.retention_s.saturating_mul(2))
-        } else {
-            (DeadLetterCount::Failed, self.strategy.max_attempts(), topic.retention_s)
-        };
+        let grace_s = if self.dead_letter.is_some() { DEAD_LETTER_GRACE_S } else { 0 };
+        let retention_s = topic.retention_s.saturating_add(grace_s);
         let policy = |address: &QueueAddress| DeadLetterPolicy {
             shard: address.shard,
             queue: address.queue.clone(),
-            count,
-            limit,
+            count: DeadLetterCount::Age,
+            limit: topic.retention_s,
         };
         Attributes {
             max_messages: MAX_MESSAGES_UPPER_BOUND,

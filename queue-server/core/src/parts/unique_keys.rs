@@ -1,19 +1,75 @@
-//! Unique keys: while a message with such a key is in a queue, no other one with that key is stored.
+//! Unique keys, and the message that each belongs to. `queue::duplicates` decides whether that message
+//! still keeps others out.
 //!
-//! An ack reads no rows, so the keys are in memory, as hashes. Each takes about as much as a lane,
+//! A send reads no rows, so the keys are in memory, as hashes. Each takes about as much as a lane,
 //! and counts as one. A purge starts a new generation; the keys of earlier ones match nothing, and
 //! are removed with their messages.
 
 use tercet_machine::{Layout, Rows, Tagged, TimestampMs};
 
-use crate::collections::packed_map::PackedMap;
+use crate::collections::packed_map::{PackedMap, narrow};
 use crate::model::ids::{MessageId, QueueId};
-use crate::model::message::MessageRow;
+use crate::model::message::{MessageRow, UniqueMode};
+use crate::model::position::{join_position, split_position};
 use crate::model::reply::Accepted;
 use crate::storage::keys;
 
 /// A generation and the two parts of a hash.
 pub(crate) type HashedKey = [u64; 3];
+
+/// Where the message with a key is, so that a send can replace it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub(crate) enum HolderPlace {
+    #[bilrost(tag(1), message)]
+    Half,
+    #[bilrost(tag(2), message)]
+    Delayed { lane: u32, due: TimestampMs },
+    #[bilrost(3)]
+    Position(u64),
+}
+
+tercet_machine::tagged_enum!(HolderPlace::Half);
+
+impl HolderPlace {
+    fn to_columns(self) -> [u64; 3] {
+        match self {
+            Self::Half => [0, 0, 0],
+            Self::Delayed { lane, due } => [1, lane.into(), due.0],
+            Self::Position(seq) => {
+                let [lane, number] = split_position(seq);
+                [2, lane, number]
+            }
+        }
+    }
+
+    fn from_columns([kind, lane, value]: [u64; 3]) -> Self {
+        match kind {
+            0 => Self::Half,
+            1 => Self::Delayed { lane: narrow(lane), due: TimestampMs(value) },
+            _ => Self::Position(join_position([lane, value])),
+        }
+    }
+}
+
+/// The message that a key belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) message: Accepted,
+    pub(crate) place: HolderPlace,
+    /// See [`UniqueMode::UntilDeleted`].
+    pub(crate) is_until_deleted: bool,
+}
+
+impl Holder {
+    /// Whether `message` gets the key at a new place. In a migration, a message may find its key with one
+    /// in flight that it has taken it from.
+    pub(crate) fn yields_to(&self, message: &MessageRow) -> bool {
+        let has_replaced = message.unique_mode == UniqueMode::Replace
+            && self.is_until_deleted
+            && self.message.sent <= message.sent;
+        self.message.id == message.id || has_replaced
+    }
+}
 
 /// The row of a key, under the id of its message. A duplicate is answered from it.
 #[derive(Debug, bilrost::Message)]
@@ -22,6 +78,8 @@ pub(crate) struct UniqueKeyRow {
     key: HashedKey,
     sent: TimestampMs,
     sequence: u64,
+    place: HolderPlace,
+    is_until_deleted: bool,
 }
 
 impl Tagged for UniqueKeyRow {}
@@ -29,8 +87,8 @@ impl Tagged for UniqueKeyRow {}
 /// The unique keys of one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UniqueKeys {
-    /// The id, the time and the sequence number of each key's message.
-    by_key: PackedMap<3, 3>,
+    /// The columns of each key's [`Holder`].
+    by_key: PackedMap<3, 7>,
     by_id: PackedMap<1, 3>,
 }
 
@@ -39,25 +97,33 @@ impl UniqueKeys {
         self.by_id.len() as u64
     }
 
-    /// The message that has a key.
-    pub(crate) fn holder_of(&self, key: HashedKey) -> Option<Accepted> {
-        let [id, sent, sequence] = self.by_key.get(key)?;
-        Some(Accepted { id: MessageId(id), sequence, sent: TimestampMs(sent) })
+    pub(crate) fn holder_of(&self, key: HashedKey) -> Option<Holder> {
+        let [id, sent, sequence, is_until_deleted, place @ ..] = self.by_key.get(key)?;
+        Some(Holder {
+            message: Accepted { id: MessageId(id), sequence, sent: TimestampMs(sent) },
+            place: HolderPlace::from_columns(place),
+            is_until_deleted: is_until_deleted != 0,
+        })
     }
 
-    /// Gives a message its key, if that is free.
-    pub(crate) fn claim(
+    /// Gives a key to a message, and takes it from any other.
+    pub(crate) fn assign(
         &mut self,
         queue: QueueId,
         key: HashedKey,
         message: &MessageRow,
+        place: HolderPlace,
         rows: &mut Rows,
     ) {
-        if self.by_key.get(key).is_none() && self.by_id.get([message.id.0]).is_none() {
-            let row = UniqueKeyRow { key, sent: message.sent, sequence: message.sequence };
-            rows.put(keys::unique_key(queue, message.id.0), row.to_bytes());
-            self.load(message.id, &row);
+        if let Some(former) = self.holder_of(key) {
+            self.release(queue, former.message.id, rows);
         }
+        self.release(queue, message.id, rows);
+        let MessageRow { id, sent, sequence, unique_mode, .. } = *message;
+        let is_until_deleted = unique_mode == UniqueMode::UntilDeleted;
+        let row = UniqueKeyRow { key, sent, sequence, place, is_until_deleted };
+        rows.put(keys::unique_key(queue, id.0), row.to_bytes());
+        self.load(id, &row);
     }
 
     /// Frees the key of a message, if it has one.
@@ -70,7 +136,10 @@ impl UniqueKeys {
     }
 
     pub(crate) fn load(&mut self, id: MessageId, row: &UniqueKeyRow) {
-        self.by_key.insert(row.key, [id.0, row.sent.0, row.sequence]);
+        let [kind, lane, value] = row.place.to_columns();
+        let is_until_deleted = row.is_until_deleted.into();
+        let columns = [id.0, row.sent.0, row.sequence, is_until_deleted, kind, lane, value];
+        self.by_key.insert(row.key, columns);
         self.by_id.insert([id.0], row.key);
     }
 }

@@ -6,6 +6,7 @@ use crate::model::delay::DelayKey;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::message::MessageRow;
 use crate::model::work_outcome::WorkOutcome;
+use crate::parts::unique_keys::HolderPlace;
 use crate::parts::waiting::delays::DelayCorrection;
 use crate::queue::state::Queue;
 
@@ -15,6 +16,7 @@ impl Queue {
         let lane = self.get_or_create_lane_for(row);
         self.waiting.delays.add(lane, row, rows);
         self.lanes.reserve_for_delayed(lane, row.enqueued);
+        self.claim_unique_key(row, HolderPlace::Delayed { lane, due: row.enqueued }, rows);
     }
 
     /// The row of a delayed message that was not purged. Invariant: it was prefetched.

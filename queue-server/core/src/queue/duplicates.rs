@@ -1,21 +1,23 @@
 //! Recognises repeated messages and requests: by deduplication ids and idempotency keys (`dedup`), and
 //! by `unique_keys`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_machine::{Destination, Key, Layout as _, Rows, TimestampMs};
 
 use crate::commands::command::NewMessage;
 use crate::commands::migration::MigrationMessage;
 use crate::commands::outbox_record::OutboxRecord;
-use crate::limits::{IDEMPOTENCY_WINDOW_S, MAX_BATCH};
+use crate::limits::{IDEMPOTENCY_WINDOW_S, MAX_BATCH, MAX_CLOCK_SKEW_MS};
+use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{MessageId, QueueId};
-use crate::model::message::MessageRow;
+use crate::model::message::{MessageRow, UniqueMode};
 use crate::model::name_hash::NameHash;
+use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::reply::{Accepted, Reply};
 use crate::parts::dedup::{DedupKey, FirstResult};
-use crate::parts::unique_keys::HashedKey;
+use crate::parts::unique_keys::{HashedKey, Holder, HolderPlace};
 use crate::queue::state::Queue;
 
 /// The queue in another shard that gets a copy of each new window, because a migration
@@ -127,35 +129,105 @@ impl Queue {
         Some([self.lanes.generation().into(), hash.high.into(), hash.low])
     }
 
-    /// The message that has a unique key. An empty key is none.
-    pub(crate) fn holder_of(&self, key: &str) -> Option<Accepted> {
-        self.unique_keys.holder_of(self.hashed_key(key)?)
+    /// The message that keeps others with this unique key out. An empty key is none.
+    fn holder_of(&self, key: &str) -> Option<Holder> {
+        let holds_key = |holder: &Holder| match holder.place {
+            HolderPlace::Half | HolderPlace::Delayed { .. } => true,
+            HolderPlace::Position(seq) if holder.is_until_deleted => {
+                // One without attempts only waits to become a dead letter.
+                let is_spent =
+                    self.is_unleased(seq) && self.has_exhausted_attempts(&self.attempts.get(seq));
+                !self.is_dropped(seq) && !is_spent
+            }
+            HolderPlace::Position(seq) => {
+                self.is_visible(seq) && self.attempts.get(seq).received == 0
+            }
+        };
+        self.unique_keys.holder_of(self.hashed_key(key)?).filter(holds_key)
     }
 
     /// Marks the messages of a send as duplicates whose unique keys are taken.
     pub(crate) fn find_taken_keys(&self, messages: &[NewMessage], checks: &mut [Duplicate]) {
-        let mut new_keys: Vec<(&str, usize)> = Vec::new();
+        let mut new_keys: BTreeMap<&str, usize> = BTreeMap::new();
         for (index, (message, check)) in messages.iter().zip(checks).enumerate() {
             let key = message.unique_key.as_str();
             if key.is_empty() || *check != Duplicate::No {
                 continue;
             }
-            if let Some(holder) = self.holder_of(key) {
-                *check = Duplicate::OfMessage(holder);
-            } else if let Some((_, first)) = new_keys.iter().find(|(other, _)| *other == key) {
-                *check = Duplicate::InBatch(*first);
-            } else {
-                new_keys.push((key, index));
+            let in_batch = new_keys.get(key).map(|first| Duplicate::InBatch(*first));
+            let in_queue = || Some(Duplicate::OfMessage(self.holder_of(key)?.message));
+            match in_batch.or_else(in_queue) {
+                Some(duplicate) if message.unique_mode != UniqueMode::Replace => *check = duplicate,
+                _ => {
+                    new_keys.insert(key, index);
+                }
             }
         }
     }
 
-    /// Gives a message that enters the queue its unique key, if that is free. A dead letter has none.
-    pub(crate) fn claim_unique_key(&mut self, message: &MessageRow, rows: &mut Rows) {
+    /// The message of which a published one is a duplicate by its unique key. Copies may overtake
+    /// each other, so none replaces a message that was sent later. One that seems to be from the future
+    /// was sent before the time was set back.
+    pub(crate) fn original_of_copy(&self, copy: &MessageRow, now: TimestampMs) -> Option<Accepted> {
+        let holder = self.holder_of(&copy.unique_key)?.message;
+        let is_later = copy.sent < holder.sent && holder.sent <= now.plus(MAX_CLOCK_SKEW_MS);
+        (copy.unique_mode != UniqueMode::Replace || is_later).then_some(holder)
+    }
+
+    /// How many messages a send certainly removes by replacing them.
+    pub(crate) fn count_replaced(&self, messages: &[&NewMessage]) -> usize {
+        let replacing =
+            messages.iter().filter(|it| it.unique_mode == UniqueMode::Replace && !it.is_half);
+        let keys: BTreeSet<&str> = replacing.map(|message| message.unique_key.as_str()).collect();
+        let holders = keys.into_iter().filter_map(|key| self.holder_of(key));
+        holders
+            .filter(|holder| match holder.place {
+                HolderPlace::Delayed { .. } => true,
+                HolderPlace::Position(seq) => self.is_unleased(seq),
+                HolderPlace::Half => false,
+            })
+            .count()
+    }
+
+    /// Makes room for a new message that replaces another. One that a consumer holds, or that is not
+    /// committed yet, only loses its key.
+    pub(crate) fn remove_replaced(&mut self, new: &MessageRow, now: TimestampMs, rows: &mut Rows) {
+        let replaces = new.unique_mode == UniqueMode::Replace;
+        let Some(holder) = replaces.then(|| self.holder_of(&new.unique_key)).flatten() else {
+            return;
+        };
+        let id = holder.message.id;
+        match holder.place {
+            HolderPlace::Delayed { lane, due } => {
+                let key = self.waiting.delays.key_of(lane, due, id);
+                self.erase_delayed(key, rows);
+            }
+            HolderPlace::Position(seq) if self.is_unleased(seq) => {
+                self.take_unleased(seq, rows);
+                self.erase(seq, rows);
+            }
+            HolderPlace::Position(_) | HolderPlace::Half => {
+                return self.release_unique_key(id, rows);
+            }
+        }
+        self.counters.totals.purged = self.counters.totals.purged.saturating_add(1);
+        self.record_event(NewEvent::new(now, id, EventKind::Deleted, 0), rows);
+    }
+
+    /// Records the new place of a message with its unique key, unless another message holds that. A
+    /// dead letter has no key, and what a subscription only forwards gets it in its endpoint.
+    pub(crate) fn claim_unique_key(
+        &mut self,
+        message: &MessageRow,
+        place: HolderPlace,
+        rows: &mut Rows,
+    ) {
         if let Some(key) = self.hashed_key(&message.unique_key)
             && !message.is_dead_letter()
+            && self.kind != QueueKind::Forwarded
+            && self.holder_of(&message.unique_key).is_none_or(|it| it.yields_to(message))
         {
-            self.unique_keys.claim(self.id, key, message, rows);
+            self.unique_keys.assign(self.id, key, message, place, rows);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use tercet_machine::TimestampMs;
 
-use crate::limits::REMOVED_SUBSCRIPTION_FAILURE_MS;
+use crate::limits::{MAX_MISSING_ENDPOINT_ATTEMPTS, REMOVED_SUBSCRIPTION_FAILURE_MS};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
@@ -34,9 +34,26 @@ impl Queue {
     }
 
     /// Whether a message with these attempts moves when its lease ends. If receives are counted, a
-    /// lease is followed by a receive that passes the message over.
+    /// lease is followed by a receive that passes the message over, as at AWS. A queue with a backoff
+    /// does not wait for that.
     pub(crate) fn moves_after_lease(&self, attempts: &DeliveryAttempts) -> bool {
-        self.has_exhausted_attempts(attempts) && !self.definition.attributes.counts_receives()
+        let attributes = &self.definition.attributes;
+        self.has_exhausted_attempts(attempts)
+            && (!attributes.counts_receives() || attributes.backoff_in_effect().min_ms > 0)
+    }
+
+    /// Whether this is the queue of a subscription whose endpoint queue stays missing.
+    fn has_lost_its_endpoint(&self) -> bool {
+        self.counters.failing.is_some_and(|failure| {
+            failure.blocked == Some(BlockedReason::QueueMissing)
+                && failure.times >= MAX_MISSING_ENDPOINT_ATTEMPTS
+        })
+    }
+
+    /// The age at which a message becomes a dead letter, if there is one. Units: milliseconds.
+    pub(crate) fn dead_letter_age_ms(&self) -> Option<u64> {
+        let age_ms = self.definition.attributes.dead_letter_age_ms()?;
+        Some(if self.has_lost_its_endpoint() { 0 } else { age_ms })
     }
 
     /// Whether any message may be waiting for the dead-letter queue.
@@ -69,19 +86,15 @@ impl Queue {
     }
 
     /// Why a message with these attempts is a dead letter. Normally this is `count`, the criterion
-    /// of the dead-letter policy. A push that has used up its attempts is `Failed`, even if the
-    /// policy counts something else.
+    /// of the dead-letter policy. What a subscription gives up is `Failed`, even if the policy
+    /// counts something else.
     pub(crate) fn dead_letter_reason(
         &self,
         attempts: &DeliveryAttempts,
         count: DeadLetterCount,
     ) -> DeadLetterCount {
-        let is_pushed = matches!(self.kind, QueueKind::Pushed { .. });
-        if is_pushed && self.has_exhausted_attempts(attempts) {
-            DeadLetterCount::Failed
-        } else {
-            count
-        }
+        let is_given_up = self.has_exhausted_attempts(attempts) || self.has_lost_its_endpoint();
+        if self.kind != QueueKind::Named && is_given_up { DeadLetterCount::Failed } else { count }
     }
 
     /// Records that a subscription could not deliver a message.

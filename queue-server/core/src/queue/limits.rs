@@ -1,7 +1,7 @@
 //! Enforces the limits of a queue and of its tenants: `throttle` counts, and the scheduler of the
 //! lanes leaves out the tenants that have reached a limit.
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{Layout as _, Rows, TimestampMs};
 
 use crate::limits::{READY_LANES_COUNTED, max_in_flight_per_queue};
 use crate::model::name_hash::NameHash;
@@ -12,6 +12,7 @@ use crate::parts::ready::lanes::Lanes;
 use crate::parts::throttle::WHOLE_QUEUE;
 use crate::parts::throttle::windows::RateWindow;
 use crate::queue::state::Queue;
+use crate::storage::keys;
 
 impl Queue {
     /// The tenant of a lane, if tenants have limits.
@@ -93,15 +94,33 @@ impl Queue {
     /// Updates the state after the limits were set. It visits every lease.
     pub(crate) fn apply_limits(&mut self) {
         let held = tenants_in_flight(&self.leases, &self.lanes);
-        let changed =
-            self.throttle.set_limits(&self.definition.attributes, self.lanes.hash_key(), held);
+        let changed = self.throttle.set_limits(
+            &self.definition.attributes.in_effect(),
+            self.lanes.hash_key(),
+            held,
+        );
         changed.into_iter().for_each(|subject| self.update_throttled(subject));
+    }
+
+    /// Removes the overrides whose time is over.
+    pub(crate) fn end_overrides(&mut self, now: TimestampMs, rows: &mut Rows) -> WorkOutcome {
+        if self.definition.attributes.next_override_end().is_none_or(|end| end > now) {
+            return WorkOutcome::NotDue;
+        }
+        self.definition.attributes.overrides.retain(|it| it.until.is_none_or(|end| end > now));
+        self.apply_limits();
+        rows.put(keys::definition(self.id), self.definition.to_bytes());
+        WorkOutcome::Readied(self.id)
     }
 
     /// Call this after the leases and windows are loaded, and before the lanes are put in order.
     pub(crate) fn load_limits(&mut self) {
         let held = tenants_in_flight(&self.leases, &self.lanes);
-        self.throttle.load_limits(&self.definition.attributes, self.lanes.hash_key(), held);
+        self.throttle.load_limits(
+            &self.definition.attributes.in_effect(),
+            self.lanes.hash_key(),
+            held,
+        );
         let tenants = self.throttle.subjects().filter(|subject| *subject != WHOLE_QUEUE);
         self.lanes.load_throttled(tenants.filter(|tenant| self.throttle.headroom(*tenant) == 0));
     }

@@ -21,6 +21,7 @@ use crate::model::refusal::Refusal;
 use crate::model::reply::{Accepted, Reply};
 use crate::parts::dedup::{DedupKey, FirstResult};
 use crate::parts::ready::lane::LaneName;
+use crate::parts::unique_keys::HolderPlace;
 use crate::queue::duplicates::Duplicate;
 use crate::queue::state::{Queue, Usage};
 
@@ -164,14 +165,16 @@ impl Queue {
             sequence,
             deliver_at: message.deliver_at,
             unique_key: message.unique_key,
+            unique_mode: message.unique_mode,
             ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body))
         };
         rows.keep_body(id.body(), message.body);
         if message.is_half {
-            self.claim_unique_key(&row, rows);
+            self.claim_unique_key(&row, HolderPlace::Half, rows);
             self.add_half_message(&row, rows);
             return 0;
         }
+        self.remove_replaced(&row, sent, rows);
         self.enqueue(row, message.delay_ms, NewEvent::new(sent, id, EventKind::Sent, 0), rows)
     }
 
@@ -190,11 +193,10 @@ impl Queue {
         row.enqueued = event.time;
         let mut delay_ms = self.delay_ms(delay_ms);
         // What a subscription only forwards takes effect in its endpoint.
-        if self.kind != QueueKind::Forwarded {
-            self.claim_unique_key(&row, rows);
-            if row.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none()) {
-                delay_ms = delay_ms.max(row.deliver_at.since(event.time));
-            }
+        if self.kind != QueueKind::Forwarded
+            && row.origin.as_ref().is_none_or(|it| it.is_redriven || it.reason.is_none())
+        {
+            delay_ms = delay_ms.max(row.deliver_at.since(event.time));
         }
         if let Some(due) = self.due_time(&row, delay_ms) {
             self.add_delayed(&MessageRow { enqueued: due, ..row }, rows);
@@ -240,7 +242,8 @@ impl Queue {
         // The key may belong to a message that has not arrived yet.
         let needs_keys = new_messages.iter().any(|message| !message.unique_key.is_empty());
         Refusal::QueueMigrating.unless(!(needs_keys && self.lanes.is_arriving()))?;
-        let count = u64::try_from(new_messages.len()).unwrap_or(u64::MAX);
+        let added = new_messages.len().saturating_sub(self.count_replaced(new_messages));
+        let count = u64::try_from(added).unwrap_or(u64::MAX);
         let total = self.count().saturating_add(count);
         Refusal::QueueFull
             .unless(count == 0 || total <= self.definition.attributes.max_messages)?;
@@ -264,7 +267,8 @@ impl Queue {
         });
         let new_lanes: BTreeSet<LaneName> = names.filter(|name| !self.lanes.exists(name)).collect();
         let new_keys = new_messages.iter().filter(|message| !message.unique_key.is_empty());
-        let count = new_lanes.len().saturating_add(new_keys.count());
+        let new_keys = new_keys.count().saturating_sub(self.count_replaced(new_messages));
+        let count = new_lanes.len().saturating_add(new_keys);
         Refusal::TooManyLanes.unless(count == 0 || self.has_lane_capacity(count, free_lanes))
     }
 

@@ -92,7 +92,10 @@ impl Queue {
         if self.has_exhausted_attempts(&lease.attempts) {
             return 0;
         }
-        self.definition.attributes.backoff.wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
+        self.definition
+            .attributes
+            .backoff_in_effect()
+            .wait_ms(lease.attempts.failed, context.seed ^ lease.seq)
     }
 
     /// When a parked message is looked at again. One that has expired must not block its group. Its
@@ -201,7 +204,13 @@ impl Queue {
                 self.end_lease(receipt);
                 self.finish_ack(context, lease.seq, rows);
             }
-            SettleAction::SetLease(0) => self.release(context, (receipt, lease), 0, false, rows),
+            SettleAction::SetLease(0) => {
+                // Many workers fail a job in this way. But a worker that shuts down also hands back
+                // what it has prefetched, so the first time is no failure.
+                let is_failure = self.definition.attributes.backoff_in_effect().min_ms > 0
+                    && lease.attempts.was_released_before();
+                self.release(context, (receipt, lease), 0, is_failure, rows);
+            }
             SettleAction::SetLease(lease_ms) | SettleAction::Extend(lease_ms) => {
                 let lease = lease.with_deadline(context.now.plus(lease_ms));
                 let is_unlimited = matches!(action, SettleAction::Extend(_));

@@ -33,7 +33,7 @@ use crate::parts::ready::message_index::{MessageIndex, RemovedMessage};
 use crate::parts::retained::RetainedMessages;
 use crate::parts::schedules::Schedules;
 use crate::parts::throttle::{Throttle, ThrottleSummary};
-use crate::parts::unique_keys::UniqueKeys;
+use crate::parts::unique_keys::{HolderPlace, UniqueKeys};
 use crate::parts::waiting::{Waiting, WaitingSummary};
 use crate::queue::duplicates::DedupCopyTarget;
 use crate::queue::rows::{CountersRow, QueueCounters, QueueDefinition};
@@ -292,6 +292,7 @@ impl Queue {
         rows.encode_new(&keys::message(self.id, seq), row);
         let is_packed = false;
         self.index.append(seq, row.id, is_packed);
+        self.claim_unique_key(row, HolderPlace::Position(seq), rows);
         seq
     }
 

@@ -1,6 +1,6 @@
 //! The ages of messages, and what a queue does when the time of its shard jumps (see `time_jumps`).
 
-use tercet_machine::{Rows, TimestampMs};
+use tercet_machine::{Layout as _, Rows, TimestampMs};
 
 use crate::model::delay::SetBack;
 use crate::model::event::{EventKind, NewEvent};
@@ -12,6 +12,7 @@ use crate::parts::half_messages::HalfMessage;
 use crate::parts::in_flight::Lease;
 use crate::parts::ready::lane::OldestMessage;
 use crate::queue::state::Queue;
+use crate::storage::keys;
 
 /// Far later than any real time, and far from an overflow.
 const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
@@ -39,7 +40,7 @@ impl Queue {
 
     /// Whether a message is a dead letter at `now` because of its age.
     pub(crate) fn is_too_old(&self, enqueued: TimestampMs, now: TimestampMs) -> bool {
-        let age_ms = self.definition.attributes.dead_letter_age_ms();
+        let age_ms = self.dead_letter_age_ms();
         age_ms.is_some_and(|age_ms| self.time_of_age(enqueued, age_ms) <= now)
     }
 
@@ -51,7 +52,7 @@ impl Queue {
     }
 
     pub(crate) fn hold_schedules(&mut self, jumped_to: TimestampMs, rows: &mut Rows) {
-        let is_overdue = |schedule: &&Schedule| schedule.next.is_some_and(|next| next < jumped_to);
+        let is_overdue = |schedule: &&Schedule| schedule.due().is_some_and(|due| due < jumped_to);
         for schedule in self.schedules.iter().filter(is_overdue).cloned().collect::<Vec<_>>() {
             self.schedules.put(Schedule { is_held: true, ..schedule }, rows);
         }
@@ -83,6 +84,14 @@ impl Queue {
         for (id, half) in half_messages.map(|(id, half)| (id, *half)).collect::<Vec<_>>() {
             let deadline = half.deadline.min(set_back.correct(half.deadline).max(now));
             self.put_half(id, HalfMessage { deadline, ..half }, rows);
+        }
+        if self.definition.attributes.next_override_end().is_some() {
+            let overrides = self.definition.attributes.overrides.iter_mut();
+            for overridden in overrides.filter(|it| it.since > now) {
+                overridden.since = set_back.correct(overridden.since);
+                overridden.until = overridden.until.map(|end| set_back.correct(end));
+            }
+            rows.put(keys::definition(self.id), self.definition.to_bytes());
         }
         self.throttle.set_back(set_back_ms);
         self.waiting.parked.set_back(set_back_ms);

@@ -238,6 +238,17 @@ impl QueueMachine {
         queues.into_iter().chain(redrives).chain(migrations).min()
     }
 
+    /// The first time after `now` at which a tick or a schedule has work. A queue with earlier work
+    /// counts only with its schedules.
+    #[must_use]
+    pub fn next_due_after(&self, now: TimestampMs) -> Option<TimestampMs> {
+        let later_queues = self.due_queues.range((now.plus(1), QueueId(0))..);
+        let redrives = self.redrives.values().filter_map(RedriveJob::due);
+        let schedules = self.queues.values().flat_map(|queue| queue.schedules.iter());
+        let others = redrives.chain(schedules.filter_map(Schedule::due)).filter(|due| *due > now);
+        later_queues.map(|(due, _)| *due).take(1).chain(others).min()
+    }
+
     /// The message at `seq`: visible, leased or retained. A message that was removed may still be
     /// returned, if it shared its row with others. Errors: the store failed, or the row is damaged.
     pub fn message(

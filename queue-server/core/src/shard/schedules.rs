@@ -69,9 +69,50 @@ impl QueueMachine {
         let last = old.and_then(|old| old.last);
         // A schedule that is deleted and created again does not repeat a revision.
         let revision = old.map_or(context.now.0, |old| old.revision.saturating_add(1));
-        let schedule = Schedule { next, last, revision, is_held, skips_next, ..schedule };
+        let is_paused = old.is_some_and(|old| old.is_paused);
+        let schedule =
+            Schedule { next, last, revision, is_held, skips_next, is_paused, ..schedule };
         self.change_queue(id, |queue| queue.schedules.put(schedule, rows));
         Ok(Reply::Done)
+    }
+
+    /// For the refusals, see [`crate::Command::PauseSchedule`].
+    pub(crate) fn pause_schedule(
+        &mut self,
+        id: QueueId,
+        name: &str,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let schedule = Schedule { is_paused: true, ..self.find_schedule(id, name)?.clone() };
+        self.change_queue(id, |queue| queue.schedules.put(schedule, rows));
+        Ok(Reply::Done)
+    }
+
+    /// For the refusals, see [`crate::Command::ResumeSchedule`].
+    pub(crate) fn resume_schedule(
+        &mut self,
+        id: QueueId,
+        name: &str,
+        revision: u64,
+        next: Option<TimestampMs>,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        let old = self.find_schedule(id, name)?.clone();
+        if !old.is_paused {
+            return Ok(Reply::Done);
+        }
+        Refusal::ScheduleNotDue.unless(old.revision == revision)?;
+        let revision = revision.saturating_add(1);
+        let schedule =
+            Schedule { next, revision, is_held: false, skips_next: false, is_paused: false, ..old };
+        self.change_queue(id, |queue| queue.schedules.put(schedule, rows));
+        Ok(Reply::Done)
+    }
+
+    /// Refuses: `QueueMissing`, `QueueMigrated`, `ScheduleMissing`.
+    pub fn find_schedule(&self, id: QueueId, name: &str) -> Result<&Schedule, Refusal> {
+        let queue = self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
+        queue.schedules.get(name).ok_or(Refusal::ScheduleMissing)
     }
 
     /// For the refusals, see [`crate::Command::RunSchedule`].

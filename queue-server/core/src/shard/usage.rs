@@ -110,6 +110,8 @@ impl QueueMachine {
             | Command::ChangeMessage { queue, .. }
             | Command::PutSchedule { queue, .. }
             | Command::DeleteSchedule { queue, .. }
+            | Command::PauseSchedule { queue, .. }
+            | Command::ResumeSchedule { queue, .. }
             | Command::RunSchedule { queue, .. }
             | Command::Rewind { queue, .. }
             | Command::Confirm { queue, .. }

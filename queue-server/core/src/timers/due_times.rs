@@ -20,6 +20,7 @@ const AT_ONCE: TimestampMs = TimestampMs(0);
 pub(super) enum WorkKind {
     Migration,
     Redrive,
+    EndOverrides,
     RateSlots,
     ResumeLanes,
     CorrectDelays,
@@ -45,7 +46,7 @@ impl WorkKind {
         match self {
             Self::Migration => MAX_TICK_MIGRATIONS,
             Self::Redrive => MAX_TICK_REDRIVES,
-            Self::RateSlots | Self::ResumeLanes => MAX_TICK_LANE_STEPS,
+            Self::EndOverrides | Self::RateSlots | Self::ResumeLanes => MAX_TICK_LANE_STEPS,
             Self::CorrectDelays => 1,
             Self::Erase => MAX_TICK_ERASES,
             Self::Events => MAX_TICK_EVENT_ERASES,
@@ -70,6 +71,7 @@ impl Queue {
             (WorkKind::StaleDelays, (delays.stale() > 0).then_some(AT_ONCE)),
         ];
         let of_live_queue = [
+            (WorkKind::EndOverrides, self.definition.attributes.next_override_end()),
             (WorkKind::RateSlots, self.throttle.next_due()),
             (WorkKind::ResumeLanes, self.lanes.has_lanes_to_resume().then_some(AT_ONCE)),
             (WorkKind::CorrectDelays, delays.correction().map(|_| AT_ONCE)),

@@ -131,6 +131,9 @@ impl QueueMachine {
             (DueWork::ResumeLanes { queue }, _) => {
                 self.change_any(queue, rows, |it, _| it.resume_lanes())
             }
+            (DueWork::EndOverrides { queue }, _) => {
+                self.change_live(queue, |it| it.end_overrides(now, rows))
+            }
             (DueWork::RateSlots { queue }, _) => {
                 self.change_any(queue, rows, |it, _| it.end_due_slots(now))
             }

@@ -178,6 +178,7 @@ impl<'a> WorkFinder<'a> {
                 let batch = machine.redrive_batch(queue, job, &mut self.bodies)?;
                 batch.map(|batch| DueWork::Redrive { queue: id, batch }).into_iter().collect()
             }
+            WorkKind::EndOverrides => vec![DueWork::EndOverrides { queue: id }],
             WorkKind::RateSlots => vec![DueWork::RateSlots { queue: id }],
             WorkKind::ResumeLanes => vec![DueWork::ResumeLanes { queue: id }],
             WorkKind::EndSubscription => vec![DueWork::EndSubscription { queue: id }],
@@ -255,7 +256,7 @@ impl<'a> WorkFinder<'a> {
         queue: &Queue,
         count: usize,
     ) -> Result<Vec<DueWork>, StoreFailure> {
-        let age_ms = queue.definition.attributes.dead_letter_age_ms().unwrap_or_default();
+        let age_ms = queue.dead_letter_age_ms().unwrap_or_default();
         let lanes =
             queue.lanes.by_age().take_while(|(oldest, _)| queue.is_too_old(*oldest, self.now));
         let lanes = lanes.map(|(_, lane)| lane).take(count.min(MAX_LANES_PER_TURN)).collect();

@@ -168,6 +168,7 @@ impl QueueMachine {
             priority: message.priority.unwrap_or(PRIORITY_DEFAULT),
             deliver_at: message.deliver_at,
             unique_key: message.unique_key.clone(),
+            unique_mode: message.unique_mode,
             ..MessageRow::plain(accepted.id, context.now, 0)
         };
         let Some(copy) = self.add_copy(context, id, row, body, rows) else { return };
@@ -216,10 +217,11 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Option<WaitingMessage> {
         self.change_queue(queue, |queue| {
-            if queue.holder_of(&row.unique_key).is_some() {
+            if queue.original_of_copy(&row, context.now).is_some() {
                 return None;
             }
             let id = queue.accept(context, "", "", rows).ok()?.id;
+            queue.remove_replaced(&row, context.now, rows);
             let row = MessageRow { id, body_bytes: queue.count_sent_bytes(&body), ..row };
             rows.keep_body(id.body(), body);
             let event = NewEvent::new(context.now, id, EventKind::Sent, 0);

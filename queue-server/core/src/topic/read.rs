@@ -118,6 +118,19 @@ impl QueueMachine {
         self.topics.names.get(name).copied()
     }
 
+    /// The queues of all subscriptions, also of removed ones that still have messages.
+    pub fn subscription_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.topics.subscriptions.keys().copied()
+    }
+
+    /// Whether a push to an HTTP subscriber is due or running.
+    #[must_use]
+    pub fn has_pushes(&self) -> bool {
+        let is_running = |queue: &Queue| queue.leases.held_by_consumers() > 0;
+        !self.pushable().is_empty()
+            || self.subscription_queues().filter_map(|id| self.live_queue(id)).any(is_running)
+    }
+
     /// All topics, sorted by name.
     pub fn topic_names(&self) -> impl Iterator<Item = (TopicId, &str)> {
         self.topics.names.iter().map(|(name, id)| (*id, name.as_str()))

@@ -221,7 +221,7 @@ impl Queue {
 
     /// When the next visible message is tried as a dead letter because of its age.
     pub(crate) fn next_dead_letter_by_age(&self) -> Option<TimestampMs> {
-        let age_ms = self.definition.attributes.dead_letter_age_ms()?;
+        let age_ms = self.dead_letter_age_ms()?;
         let oldest = self.lanes.oldest().filter(|_| self.can_send_dead_letter())?;
         Some(self.time_of_age(oldest, age_ms).max(self.counters.dead_letter_retry_at))
     }

@@ -6,7 +6,8 @@
 //! on its way there, with a batch of its first messages.
 //!
 //! While the endpoint queue is missing or full, one message is retried after 1 s, 2 s, 4 s and so
-//! on. The number of retries is not limited, but messages expire with the topic's retention.
+//! on, until the topic's retention ends. Then messages expire, or go to the subscription's dead-letter
+//! queue. If there is one, they go there after a few seconds already if the endpoint is missing.
 
 use bytes::Bytes;
 use tercet_machine::{Context, Layout as _, Rows, StoreFailure, TimestampMs};

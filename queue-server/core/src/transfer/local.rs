@@ -282,7 +282,7 @@ impl Queue {
             _ => None,
         };
         if let Some(original) =
-            repeated.or_else(|| self.holder_of(&row.unique_key).filter(|_| is_new))
+            repeated.or_else(|| self.original_of_copy(&row, now).filter(|_| is_new))
         {
             rows.drop_body(id.body());
             return self
@@ -290,6 +290,10 @@ impl Queue {
         }
         self.counters.totals.arrived = self.counters.totals.arrived.saturating_add(1);
         if is_new {
+            self.remove_replaced(&row, now, rows);
+        }
+        // A dead letter of a subscription has no number yet.
+        if is_new || row.sequence == 0 {
             row.sequence = self.last_sequence(&row.group);
         }
         if let Some(key) = key {

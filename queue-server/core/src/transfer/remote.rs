@@ -25,6 +25,7 @@ use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::MessageRow;
 use crate::parts::in_flight::Lease;
+use crate::parts::unique_keys::HolderPlace;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
@@ -197,7 +198,8 @@ impl Queue {
                 self.end_lease(source.delivery);
                 self.add_delayed(&row, rows);
                 self.remove_without_body(seq, rows);
-                self.claim_unique_key(&row, rows);
+                let lane = self.get_or_create_lane_for(&row);
+                self.claim_unique_key(&row, HolderPlace::Delayed { lane, due }, rows);
                 self.record_event(NewEvent::new(now, id, EventKind::Delayed, due.0), rows);
                 return None;
             }

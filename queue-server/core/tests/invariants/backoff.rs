@@ -66,6 +66,24 @@ fn only_a_failure_without_a_delay_of_its_own_backs_off() {
 }
 
 #[test]
+fn a_timeout_of_zero_backs_off_from_the_second_time_on() {
+    let fixed = Backoff { min_ms: 5_000, max_ms: 5_000 };
+    for (backoff, later) in [(fixed, Some(5_000)), (Backoff::default(), None)] {
+        let (mut test, queue) = TestShard::with_queue(Attributes { backoff, ..with_backoff() });
+        test.send(queue, &[("x", 0)]);
+        // An expired lease is no release.
+        test.receive(queue, 1, 100);
+        wait(&mut test, 100);
+        for expected in [None, later, later] {
+            wait(&mut test, 5_000);
+            let delivery = test.receive(queue, 1, 100)[0];
+            settle(&mut test, queue, delivery, SettleAction::SetLease(0));
+            assert_eq!(waits(&test, queue).pop_first(), expected);
+        }
+    }
+}
+
+#[test]
 fn message_in_backoff_is_not_in_flight_and_can_be_acked_late() {
     let (mut test, queue) =
         TestShard::with_queue(Attributes { max_in_flight: 1, ..with_backoff() });

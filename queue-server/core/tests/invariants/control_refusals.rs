@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_queue_core::limits::{
     MAX_BACKOFF_MS, MAX_DEDUP_ID_BYTES, MAX_DELAY_MS, MAX_FILTER_ATTRIBUTES, MAX_RATE_COUNT,
     MAX_RATE_PERIOD_S, MAX_SCHEDULE_BYTES, MAX_SCHEDULES_PER_QUEUE, MAX_SMALL_COMMAND_BYTES,
-    MAX_TENANT_BYTES, MAX_TENANT_OVERRIDES,
+    MAX_TENANT_BYTES, MAX_TENANTS_WITH_LIMITS,
 };
 use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, Command, Header, NewMessage, Publication, QueueId, Rate,
@@ -53,8 +53,8 @@ fn limits_and_backoff_have_ranges() {
         table.push((changes, is_valid, Refusal::BackoffOutOfRange));
     }
     for (count, name_bytes, is_valid) in [
-        (MAX_TENANT_OVERRIDES, MAX_TENANT_BYTES, true),
-        (MAX_TENANT_OVERRIDES + 1, 1, false),
+        (MAX_TENANTS_WITH_LIMITS, MAX_TENANT_BYTES, true),
+        (MAX_TENANTS_WITH_LIMITS + 1, 1, false),
         (1, MAX_TENANT_BYTES + 1, false),
     ] {
         let tenants = (0..count).map(|number| (format!("{number:0name_bytes$}"), PAUSED)).collect();

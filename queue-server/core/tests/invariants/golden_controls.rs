@@ -2,16 +2,16 @@
 
 use tercet_machine::TimestampMs;
 use tercet_queue_core::{
-    AttributeChanges, Attributes, Command, DueWork, Header, MessageAction, NewMessage, Publication,
-    QueueId, Rate, RedriveFilter, RedriveOptions, Reply, Schedule, ScheduleRun, TenantLimits,
-    TopicCommand, TopicId, TransactionPolicy,
+    AttributeChanges, Attributes, Command, Control, DueWork, Header, MessageAction, NewMessage,
+    Override, Publication, QueueId, Rate, RedriveFilter, RedriveOptions, Reply, Schedule,
+    ScheduleRun, TenantLimits, TopicCommand, TopicId, TransactionPolicy, UniqueMode,
 };
 
 use crate::backoff::BACKOFF;
 use crate::delivery_limits::{of_tenant, per_second};
 use crate::golden::{check, check_kinds, check_newer_rows, hex};
 use crate::message_changes::{change, move_to, prepare, remote_address};
-use crate::message_options::with_key;
+use crate::message_options::{with_key, with_mode};
 use crate::migrations::{REMOTE, migration_records, start_migration};
 use crate::schedules::{put, schedule};
 use crate::test_shard::{START, TestShard, in_lane, message};
@@ -71,6 +71,59 @@ fn format_of_commands_and_replies_is_stable() {
 }
 
 #[test]
+fn format_of_modes_overrides_and_paused_schedules_is_stable() {
+    let (queue, name, until) = (QueueId(2), || "n".to_owned(), Some(TimestampMs(9)));
+    let controls = [
+        Control::Paused(true),
+        Control::MaxInFlight(1),
+        Control::MaxRate(per_second(2)),
+        Control::TenantMaxInFlight(3),
+        Control::TenantMaxRate(per_second(4)),
+        Control::Backoff(BACKOFF),
+    ];
+    let overrides = controls.map(|control| Override {
+        tenant: String::new(),
+        control,
+        until,
+        since: TimestampMs(0),
+    });
+    let removed = Override {
+        tenant: "t".to_owned(),
+        control: Control::Paused(false),
+        until: None,
+        since: TimestampMs(8),
+    };
+    let changes = AttributeChanges {
+        overrides: overrides.to_vec(),
+        removed_overrides: vec![removed],
+        ..AttributeChanges::default()
+    };
+    let modes = [UniqueMode::UntilDeleted, UniqueMode::Replace];
+    let messages = modes.map(|mode| with_mode(mode, message("x", 0))).to_vec();
+    let schedule = Schedule { is_paused: true, ..schedule("n") };
+    check(&[
+        (
+            Command::SetQueueAttributes { name: name(), changes },
+            "094f05016e054a9502060902040104090106090208010409010a09060d040402040104090106090210030409010a09061504040404010409010c0908190604e80604c03d04090509050174050204000808",
+        ),
+        (
+            Command::Send { queue, messages },
+            "111a0402050a050178100419016b0401010a050178100419016b0402",
+        ),
+        (
+            Command::PutSchedule { queue, schedule },
+            "5d190402051505016e05016305017a0501780ce8d694febb301401",
+        ),
+        (Command::PauseSchedule { queue, name: name() }, "6905040205016e"),
+        (
+            Command::ResumeSchedule { queue, name: name(), revision: 3, next: until },
+            "6d09040205016e04030409",
+        ),
+        (Command::Tick { items: vec![DueWork::EndOverrides { queue }] }, "290605044d020402"),
+    ]);
+}
+
+#[test]
 fn format_of_changes_by_id_is_stable() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     let ids = test.send(queue, &[("visible", 0), ("delayed", 1_000)]);
@@ -119,7 +172,10 @@ fn format_of_rows_is_stable() {
             "14 00000001 00000000 00000000 0000018bcfe58b28 0700001000000002",
             "0482fffefefe80fffe050480cf94febb3004a89595febb300401140414a89595febb3005016b",
         ),
-        ("26 00000001 0700001000000002", "050f008aadddaf00ac9cc9e8c6a0b98f8e0480cf94febb30"),
+        (
+            "26 00000001 0700001000000002",
+            "050f008aadddaf00ac9cc9e8c6a0b98f8e0480cf94febb300909090708a89595febb30",
+        ),
         ("27 00000001 0700001000000002", "0ca89595febb300482fffefefe80fffe05"),
         (
             "30 00000001 000000000000000000000000",

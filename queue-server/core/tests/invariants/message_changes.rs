@@ -3,10 +3,10 @@
 use tercet_queue_core::limits::{MAX_BATCH, MAX_IN_TRANSIT, MAX_SEARCH_ROWS};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, EventKind, MessageAction, MessageId, NewMessage,
-    PeekState, QueueAddress, QueueId, Refusal, Reply, TransactionPolicy,
+    PeekState, QueueAddress, QueueId, Refusal, Reply, TransactionPolicy, UniqueMode,
 };
 
-use crate::message_options::with_key;
+use crate::message_options::{with_key, with_mode};
 use crate::migrations::{REMOTE, run_until_idle, start_migration};
 use crate::test_shard::{START, TestShard, in_lane, message, with_dead_letter_queue};
 use crate::topics::address;
@@ -64,7 +64,8 @@ fn one_message(state: State) -> (TestShard, QueueId, MessageId) {
     let attributes = Attributes { tenant_max_in_flight: 1, ..Attributes::default() };
     let (mut test, queue) = TestShard::with_queue(attributes);
     let delay_ms = (state == State::Delayed).then_some(DELAY_MS);
-    let new = with_key("k", NewMessage { delay_ms, ..in_lane("x", (4, "t", "g")) });
+    let new =
+        with_mode(UniqueMode::UntilDeleted, NewMessage { delay_ms, ..in_lane("x", (4, "t", "g")) });
     let id = test.send_messages(queue, vec![new])[0];
     if matches!(state, State::Leased | State::Released) {
         let receipt = test.receive(queue, 1, 60_000)[0].receipt;

@@ -1,22 +1,28 @@
 //! What a producer sets for one message: a unique key, a time of delivery, and a priority. All work
 //! through topics, too.
 
-use tercet_machine::TimestampMs;
+use tercet_machine::{SystemCommand, TimestampMs};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, MessageAction, MessageId, MigrationPhase, NewMessage,
-    PeekState, Publication, QueueId, RedriveOptions, Refusal, Reply, SubscriptionAttributes,
-    SubscriptionEndpoint, TopicCommand, TopicId, TransactionPolicy,
+    PeekState, Publication, QueueId, RedriveOptions, Refusal, Reply, SettleAction,
+    SubscriptionAttributes, SubscriptionEndpoint, TopicCommand, TopicId, TransactionPolicy,
+    UniqueMode,
 };
 
 use crate::message_changes::{change, move_to, remote_address};
 use crate::migrations::{
     REMOTE, deliver_outbox, migrate, run_until_idle, run_until_phase, start_migration,
 };
+use crate::settlements::settle;
 use crate::test_shard::{START, TestShard, message, with_dead_letter_queue};
 use crate::topics::{publication, publish_command, pushed, subscribe, to_queue, with_topic};
 
 pub(crate) fn with_key(key: &str, message: NewMessage) -> NewMessage {
     NewMessage { unique_key: key.to_owned(), ..message }
+}
+
+pub(crate) fn with_mode(unique_mode: UniqueMode, message: NewMessage) -> NewMessage {
+    NewMessage { unique_mode, ..with_key("k", message) }
 }
 
 /// Sends a message with the key `k`. Returns the message of which it is a duplicate, if any.
@@ -42,7 +48,7 @@ fn fail(test: &mut TestShard, queue: QueueId, _: MessageId) {
 }
 
 #[test]
-fn key_is_taken_until_its_message_leaves() {
+fn key_until_deleted_is_taken_until_its_message_leaves() {
     let plain = Attributes { retention_s: 60, ..Attributes::default() };
     let rewindable = Attributes { rewind_s: 60, ..plain.clone() };
     let failing = with_dead_letter_queue("dead", DeadLetterCount::Failed, 1);
@@ -87,7 +93,8 @@ fn key_is_taken_until_its_message_leaves() {
         let mut test = TestShard::new();
         let dead = test.create("dead", Attributes::default());
         let queue = test.create("orders", attributes.clone());
-        let id = test.send_messages(queue, vec![with_key("k", first.clone())])[0];
+        let id =
+            test.send_messages(queue, vec![with_mode(UniqueMode::UntilDeleted, first.clone())])[0];
         assert_eq!(holder(&mut test, queue), Some(id), "case {case}");
         fate(&mut test, queue, id);
         assert_eq!(holder(&mut test, queue), is_taken.then_some(id), "case {case}");
@@ -97,6 +104,72 @@ fn key_is_taken_until_its_message_leaves() {
         for name in ["orders", "dead"] {
             test.run(&Command::DeleteQueue { name: name.to_owned() });
         }
+        test.tick();
+        assert_eq!(test.leftover_rows(), 0, "case {case}");
+    }
+}
+
+#[test]
+fn key_is_free_once_a_consumer_has_its_message() {
+    let receive: Fate = |test, queue, _| drop(test.receive(queue, 1, 1_000));
+    let undo_receive: Fate = |test, queue, _| {
+        let delivery = test.receive(queue, 1, 1_000)[0];
+        settle(test, queue, delivery, SettleAction::Return);
+    };
+    for (fate, is_taken) in [(receive, false), (fail, false), (undo_receive, true)] {
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
+        let id = test.send_messages(queue, vec![with_key("k", message("x", 0))])[0];
+        fate(&mut test, queue, id);
+        assert_eq!(holder(&mut test, queue), is_taken.then_some(id));
+    }
+}
+
+#[test]
+fn deleting_a_delivered_message_does_not_free_the_key_of_its_successor() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    test.send_messages(queue, vec![with_key("k", message("first", 0))]);
+    let receipt = test.receive(queue, 1, 1_000)[0].receipt;
+    let second = test.send_messages(queue, vec![with_key("k", message("second", 0))])[0];
+    test.ack(queue, &[receipt]);
+    assert_eq!(holder(&mut test, queue), Some(second));
+}
+
+#[test]
+fn replacing_removes_a_message_that_waits_and_keeps_one_that_a_consumer_has() {
+    let nothing: Fate = |_, _, _| {};
+    let become_due: Fate = |test, _, _| {
+        test.advance_ms(5_000);
+        test.tick();
+    };
+    let receive: Fate = |test, queue, _| drop(test.receive(queue, 1, 1_000));
+    let back_off: Fate = |test, queue, _| {
+        let receipt = test.receive(queue, 1, 1_000)[0].receipt;
+        test.release_failed(queue, receipt, 2_000);
+    };
+    let purge: Fate = |test, queue, _| drop(test.run(&Command::Purge { queue }));
+    let table: [(UniqueMode, u64, Fate, &[&str]); 8] = [
+        (UniqueMode::Replace, 0, nothing, &["new"]),
+        (UniqueMode::UntilDelivered, 5_000, nothing, &["new"]),
+        (UniqueMode::Replace, 5_000, become_due, &["new"]),
+        (UniqueMode::Replace, 5_000, purge, &["new"]),
+        (UniqueMode::UntilDeleted, 0, back_off, &["new"]),
+        (UniqueMode::Replace, 0, back_off, &["new", "old"]),
+        (UniqueMode::Replace, 0, receive, &["new", "old"]),
+        (UniqueMode::UntilDeleted, 0, receive, &["new", "old"]),
+    ];
+    for (case, (mode, delay_ms, fate, expected)) in table.into_iter().enumerate() {
+        let (mut test, queue) = TestShard::with_queue(Attributes::default());
+        let old = NewMessage { tenant: "acme".to_owned(), ..message("old", delay_ms) };
+        let id = test.send_messages(queue, vec![with_mode(mode, old)])[0];
+        fate(&mut test, queue, id);
+        let batch = ["first", "new"].map(|body| with_mode(UniqueMode::Replace, message(body, 9)));
+        let new = test.send_messages(queue, batch.into())[1];
+        assert_eq!(holder(&mut test, queue), Some(new), "case {case}");
+        become_due(&mut test, queue, id);
+        let mut bodies = test.receive_bodies(queue, 9, 1_000);
+        bodies.sort();
+        assert_eq!(bodies, expected, "case {case}");
+        test.run(&Command::DeleteQueue { name: "orders".to_owned() });
         test.tick();
         assert_eq!(test.leftover_rows(), 0, "case {case}");
     }
@@ -141,7 +214,9 @@ fn keys_migrate_and_are_refused_until_all_have_arrived() {
             local.receive(queue, 1, 1_000);
         }
         let (mut remote, queue) = migrate(&mut local);
-        assert_eq!(holder(&mut remote, queue), Some(id));
+        assert_eq!(holder(&mut remote, queue), Some(id).filter(|_| !is_leased));
+        remote.send_messages(queue, vec![with_mode(UniqueMode::Replace, message("y", 0))]);
+        assert_eq!(remote.counts(queue), (1, is_leased.into(), 0));
     }
     let (mut local, queue) = TestShard::with_queue(Attributes::default());
     let mut remote = TestShard::with_id(REMOTE);
@@ -206,6 +281,20 @@ fn each_subscriber_checks_a_unique_key() {
 }
 
 #[test]
+fn a_publication_replaces_an_earlier_one_at_each_subscriber() {
+    let keyed = |body| Publication {
+        unique_key: "k".to_owned(),
+        unique_mode: UniqueMode::Replace,
+        ..publication(body, &[])
+    };
+    for (mut shards, topic, at, queue) in subscribers() {
+        publish(&mut shards, topic, vec![keyed("1"), keyed("2")]);
+        publish(&mut shards, topic, vec![keyed("3")]);
+        assert_eq!(shards[at].receive_bodies(queue, 9, 1_000), ["3"]);
+    }
+}
+
+#[test]
 fn time_and_priority_of_a_publication_hold_at_each_subscriber() {
     let new =
         |body, priority, deliver_at| Publication { priority, deliver_at, ..publication(body, &[]) };
@@ -226,4 +315,58 @@ fn time_and_priority_of_a_publication_hold_at_each_subscriber() {
         test.tick();
         assert_eq!(test.receive_bodies(queue, 9, 60_000), ["later"]);
     }
+}
+
+#[test]
+fn a_replacing_publication_is_not_taken_for_an_older_one_after_the_time_was_set_back() {
+    let keyed = |body| Publication {
+        unique_key: "k".to_owned(),
+        unique_mode: UniqueMode::Replace,
+        ..publication(body, &[])
+    };
+    for (mut shards, topic, at, queue) in subscribers() {
+        shards.iter_mut().for_each(|shard| shard.advance_ms(3_600_000));
+        publish(&mut shards, topic, vec![keyed("old")]);
+        for shard in &mut shards {
+            shard.now = START;
+            shard.run_system(SystemCommand::AcceptTime { epoch: 1, set_back_to: Some(START) });
+        }
+        publish(&mut shards, topic, vec![keyed("new")]);
+        assert_eq!(shards[at].receive_bodies(queue, 9, 1_000), ["new"]);
+    }
+}
+
+#[test]
+fn replacing_needs_no_room() {
+    let (mut test, queue) =
+        TestShard::with_queue(Attributes { max_messages: 1, ..Attributes::default() });
+    for body in ["old", "new"] {
+        test.send_messages(queue, vec![with_mode(UniqueMode::Replace, message(body, 0))]);
+    }
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["new"]);
+}
+
+#[test]
+fn a_message_without_attempts_keeps_no_work_out() {
+    let mut test = TestShard::new();
+    test.create("dead", Attributes::default());
+    let queue = test.create("orders", with_dead_letter_queue("dead", DeadLetterCount::Received, 1));
+    let id =
+        test.send_messages(queue, vec![with_mode(UniqueMode::UntilDeleted, message("x", 0))])[0];
+    test.receive(queue, 1, 1_000);
+    assert_eq!(holder(&mut test, queue), Some(id));
+    test.advance_ms(1_000);
+    test.tick();
+    assert_eq!(holder(&mut test, queue), None);
+}
+
+#[test]
+fn a_migration_leaves_a_key_with_the_message_that_has_taken_it() {
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    local.send_messages(queue, vec![with_mode(UniqueMode::UntilDeleted, message("runs", 0))]);
+    local.receive(queue, 1, 600_000);
+    local.send_messages(queue, vec![with_mode(UniqueMode::Replace, message("old", 0))]);
+    let (mut remote, queue) = migrate(&mut local);
+    remote.send_messages(queue, vec![with_mode(UniqueMode::Replace, message("new", 0))]);
+    assert_eq!(remote.receive_bodies(queue, 9, 1_000), ["new"]);
 }

@@ -12,7 +12,7 @@ use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, Command, DeadLetterCount, DeadLetterPolicy,
     LeasedMessage, MessageAction, MessageId, MessageRow, MessageView, NewMessage, PeekState,
     Publication, QueueAddress, QueueId, Rate, Refusal, Reply, ScheduleRun, SettleAction,
-    TenantLimits, TopicCommand, TopicId, Wait,
+    TenantLimits, TopicCommand, TopicId, UniqueMode, Wait,
 };
 
 use crate::delivery_limits::{of_tenant, per_second};
@@ -50,7 +50,9 @@ fn messages() -> impl Strategy<Value = NewMessage> {
         (select(vec![4, 4, 9]), select(vec!["", "", "a", "b"]), select(vec!["", "", "a", "g"]));
     let (key, delay_ms) = (select(vec!["", "", "1", "2"]), select(vec![0, 0, 0, 0, 700, 9_000]));
     (lane, key, delay_ms).prop_map(|(lane, key, delay_ms)| {
-        with_key(key, NewMessage { delay_ms: Some(delay_ms), ..in_lane("x", lane) })
+        let unique_mode =
+            if key == "1" { UniqueMode::UntilDeleted } else { UniqueMode::UntilDelivered };
+        with_key(key, NewMessage { delay_ms: Some(delay_ms), unique_mode, ..in_lane("x", lane) })
     })
 }
 
@@ -178,10 +180,21 @@ impl Simulation {
                 deliver_outbox_with(from, to, if is_single { 0 } else { 1 << 20 }, true);
             }
             (Step::Advance(ms), _) => self.shards.iter_mut().for_each(|test| test.advance_ms(ms)),
-            (Step::Publish(NewMessage { tenant, priority, unique_key, delay_ms, .. }), _) => {
+            (
+                Step::Publish(NewMessage {
+                    tenant,
+                    priority,
+                    unique_key,
+                    unique_mode,
+                    delay_ms,
+                    ..
+                }),
+                _,
+            ) => {
                 let deliver_at = self.shards[0].now.plus(delay_ms.unwrap_or(0));
                 let (priority, plain) = (Some(priority), publication("x", &[]));
-                let message = Publication { tenant, priority, unique_key, deliver_at, ..plain };
+                let message =
+                    Publication { tenant, priority, unique_key, unique_mode, deliver_at, ..plain };
                 self.shards[0].run_topic(publish_command(self.topic, vec![message]));
             }
             (_, None) => {}
@@ -347,8 +360,10 @@ impl Simulation {
         self.shared_keys.extend(side.into_iter().map(|view| view.message.unique_key));
         let Some((at, queue)) = self.owner() else { return };
         let (test, mut keys) = (&self.shards[at], BTreeSet::new());
-        for MessageView { message: row, .. } in all_messages(test, queue) {
-            let is_exempt = row.unique_key.is_empty() || self.shared_keys.contains(&row.unique_key);
+        for MessageView { message: row, attempts, .. } in all_messages(test, queue) {
+            let is_free = row.unique_mode != UniqueMode::UntilDeleted && attempts.received > 0;
+            let is_exempt =
+                is_free || row.unique_key.is_empty() || self.shared_keys.contains(&row.unique_key);
             assert!(is_exempt || keys.insert(row.unique_key.clone()), "{row:?} repeats a key");
         }
         let (machine, visible) = (test.machine(), test.peek(queue, PeekState::Visible));

@@ -28,6 +28,7 @@ pub(crate) fn schedule(name: &str) -> Schedule {
         revision: 0,
         is_held: false,
         skips_next: false,
+        is_paused: false,
     }
 }
 
@@ -152,4 +153,24 @@ fn schedules_outlast_a_purge_and_a_migration_and_end_with_their_queue() {
         (remote.machine().queues_with_due_schedules(remote.now).count(), remote.leftover_rows()),
         (0, 0)
     );
+}
+
+#[test]
+fn a_pause_outlasts_a_replacement_and_skips_its_due_times() {
+    let (mut test, queue) = with_due_schedule();
+    let name = || "s".to_owned();
+    let stale = next_run(&test, queue);
+    assert_eq!(test.run(&Command::PauseSchedule { queue, name: name() }), Reply::Done);
+    assert_eq!(run(&mut test, queue, &stale), NOT_DUE);
+    put(&mut test, queue, Schedule { cron: "other".to_owned(), ..schedule("s") });
+    test.advance_ms(5 * PERIOD_MS);
+    assert_eq!(test.machine().queues_with_due_schedules(test.now).count(), 0);
+    assert_eq!(test.machine().timer_lags(test.now)["orders"], 0);
+    let next = Some(START.plus(7 * PERIOD_MS));
+    let resume = |revision| Command::ResumeSchedule { queue, name: name(), revision, next };
+    assert_eq!(test.run(&resume(stale.revision)), NOT_DUE);
+    assert_eq!(test.run(&resume(next_run(&test, queue).revision)), Reply::Done);
+    assert_eq!(progress(&test, queue), [None, Some(7)]);
+    test.advance_ms(3 * PERIOD_MS);
+    assert_eq!(test.machine().timer_lags(test.now)["orders"], 2 * PERIOD_MS);
 }

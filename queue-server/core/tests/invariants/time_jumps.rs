@@ -2,7 +2,8 @@
 
 use tercet_machine::{Machine as _, SystemCommand};
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, NewMessage, PeekState, QueueId, Reply,
+    AttributeChanges, Attributes, Command, Control, DeadLetterCount, NewMessage, Override,
+    PeekState, QueueId, Reply,
 };
 
 use crate::schedules::{next_run, put, schedule};
@@ -155,4 +156,21 @@ fn a_schedule_of_a_wrong_time_gets_a_new_due_time_and_sends_nothing_for_that() {
         assert_eq!(test.counts(queue), (visible, 0, 0));
         test.advance_ms(1_000);
     }
+}
+
+#[test]
+fn an_override_keeps_its_duration_when_the_time_is_set_back() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    let pause = |test: &mut TestShard, tenant: &str| {
+        let (since, until) = (test.now, Some(test.now.plus(40 * DAY_MS)));
+        let paused =
+            Override { tenant: tenant.to_owned(), control: Control::Paused(true), until, since };
+        test.set_attributes(AttributeChanges { overrides: vec![paused], ..Default::default() });
+    };
+    pause(&mut test, "before");
+    jump(&mut test);
+    pause(&mut test, "during");
+    set_back(&mut test);
+    let ends: Vec<_> = test.status(queue).attributes.overrides.iter().map(|it| it.until).collect();
+    assert_eq!(ends, [Some(test.now.plus(40 * DAY_MS)); 2]);
 }

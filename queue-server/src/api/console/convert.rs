@@ -9,7 +9,8 @@ use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{
     DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
-    MessageState, Origin, PeekedMessage, QueueCounters, TopicName, Wait, subscription::Endpoint,
+    MessageState, Origin, Override, PeekedMessage, QueueCounters, TopicName, Wait,
+    subscription::Endpoint,
 };
 
 use super::attributes;
@@ -207,6 +208,9 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "shard": reply.shard,
         "attributes": reply.attributes.as_ref().map(attributes::to_json),
         "attribute_fields": attributes::form_fields(),
+        "overrides": reply.overrides.iter().map(overridden).collect::<Vec<_>>(),
+        "paused": reply.is_paused(""),
+        "paused_tenants": reply.paused_tenants(),
         "counters": reply.counters.as_ref().map(counters),
         "created_ms": reply.created_ms,
         "modified_ms": reply.modified_ms,
@@ -214,6 +218,10 @@ pub(super) fn queue(reply: &GetQueueReply) -> Value {
         "dead_letter_blocked": reply.dead_letter_blocked,
         "dead_letters_waiting": reply.dead_letters_waiting,
     })
+}
+
+fn overridden(Override { tenant, name, value, until_ms, .. }: &Override) -> Value {
+    json!({"tenant": tenant, "name": name, "value": value, "until_ms": until_ms})
 }
 
 /// The progress of a redrive (a job that moves dead letters), or null if the queue has had none.

@@ -88,5 +88,6 @@ fn schedule(status: &ScheduleStatus) -> Value {
         "body": convert::body(&schedule.body, MAX_EXCERPT_BYTES),
         "next_ms": status.next_ms,
         "last_ms": status.last_ms,
+        "paused": status.paused,
     })
 }

@@ -57,6 +57,8 @@ impl Console {
             .route("/queue/inspect", get(inspection::show))
             .route("/queue/create", post(queues::create))
             .route("/queue/update", post(queues::update))
+            .route("/queue/pause", post(queues::pause))
+            .route("/queue/override/remove", post(queues::remove_override))
             .route("/queue/purge", post(queues::purge))
             .route("/queue/delete", post(queues::delete))
             .route("/messages", get(messages::search))

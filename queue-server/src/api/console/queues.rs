@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tercet_proto::queue::v1::{
     CreateQueueRequest, DeleteQueueRequest, GetQueueRequest, GetRedriveRequest,
-    ListDeadLetterSourcesRequest, PurgeQueueRequest, SetQueueAttributesRequest,
+    ListDeadLetterSourcesRequest, Override, PurgeQueueRequest, SetQueueAttributesRequest,
 };
 use tercet_queue_directory::Permission;
 
@@ -100,6 +100,40 @@ pub(super) async fn update(
     let call =
         SetQueueAttributesRequest { queue, attributes, ..SetQueueAttributesRequest::default() };
     console.call(call).await?;
+    Ok(Json(json!({})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct PauseForm {
+    queue: String,
+    #[serde(default)]
+    tenant: String,
+    paused: bool,
+}
+
+pub(super) async fn pause(
+    Extension(console): Authenticated,
+    Json(PauseForm { queue, tenant, paused }): Json<PauseForm>,
+) -> JsonResult {
+    let present = console.call(GetQueueRequest { queue: queue.clone() }).await?;
+    let overrides = vec![present.pause_change(&tenant, paused)];
+    console.call(SetQueueAttributesRequest { queue, overrides, ..Default::default() }).await?;
+    Ok(Json(json!({})))
+}
+
+#[derive(Deserialize)]
+pub(super) struct OverrideForm {
+    queue: String,
+    tenant: String,
+    name: String,
+}
+
+pub(super) async fn remove_override(
+    Extension(console): Authenticated,
+    Json(OverrideForm { queue, tenant, name }): Json<OverrideForm>,
+) -> JsonResult {
+    let overrides = vec![Override { tenant, name, ..Override::default() }];
+    console.call(SetQueueAttributesRequest { queue, overrides, ..Default::default() }).await?;
     Ok(Json(json!({})))
 }
 

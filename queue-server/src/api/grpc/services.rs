@@ -59,6 +59,8 @@ static METHODS: &[Method] = &[
     method::<PutScheduleRequest>(),
     method::<ListSchedulesRequest>(),
     method::<DeleteScheduleRequest>(),
+    method::<PauseScheduleRequest>(),
+    method::<RunScheduleRequest>(),
     method::<MigrateQueueRequest>(),
     method::<CancelMigrationRequest>(),
     method::<GetMigrationRequest>(),

@@ -13,13 +13,15 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_proto::queue::v1::QueueAttributes;
+use tercet_proto::sqs::sequence_number;
 use tercet_queue_core::is_queue_name;
 use tercet_queue_directory::Permission;
 use tokio::time::timeout;
 
 use super::batch::Batch;
+use super::chaos::Chaos;
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
-use super::ids::{queue_in_arn, sequence_number};
+use super::ids::queue_in_arn;
 use super::params::QueueOnly;
 use super::policy::PermissionParams;
 use super::queue_attributes::{GetAttributesParams, SetAttributesParams};
@@ -54,6 +56,7 @@ pub(super) struct SqsCall<'a> {
     pub(super) region: &'a str,
     /// The key id in the signature. A server that accepts any key has not checked it.
     pub(super) key_id: &'a str,
+    pub(super) chaos: Option<&'a Chaos>,
 }
 
 /// A running action. Each has a box of its own size, so the frequent ones use little memory.
@@ -152,6 +155,12 @@ impl SqsCall<'_> {
         }
         // Each key is stored for five minutes; 128 bits are enough.
         BASE64_STANDARD_NO_PAD.encode(&digest.finalize()[..16])
+    }
+
+    /// The idempotency key of a send or a publish. Under chaos there is none, so that a retry is a second
+    /// message, as at AWS.
+    pub(super) fn key_of_send(&self) -> String {
+        if self.chaos.is_some() { String::new() } else { self.idempotency_key() }
     }
 
     /// Whether an AWS SDK says that this is not a retry.

@@ -1,19 +1,13 @@
-//! Identifiers in AWS's forms: sequence numbers, ARNs, receipt handles and page tokens. None needs
+//! Identifiers in AWS's forms: ARNs, receipt handles and page tokens. None needs
 //! state, so each is valid at every node.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use tercet_machine::key_hash;
+use tercet_proto::sqs::{ReceiptHandle, ReceiptHandleError};
 use tercet_queue_core::is_queue_name;
 
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
-
-/// Formats a sequence number with exactly 20 digits and no leading zero, so that sequence numbers
-/// sort in the same order as texts and as numbers.
-pub(super) fn sequence_number(sequence: u64) -> String {
-    (10_u128.pow(19) + u128::from(sequence)).to_string()
-}
 
 /// The resource in an ARN of `service`, with any partition, region and account.
 pub(super) fn arn_resource<'a>(service: &str, arn: &'a str) -> Option<&'a str> {
@@ -47,61 +41,16 @@ pub(super) fn decode_json(text: &str) -> Option<Value> {
     serde_json::from_slice(&bytes).ok()
 }
 
-/// Identifies one delivery of a message. A consumer needs it to delete the message or to change its
-/// visibility.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReceiptHandle {
-    pub(super) receipt: u64,
-    pub(super) message_id: u64,
-}
-
-impl ReceiptHandle {
-    /// Encodes four `u64`: the receipt, the message id, a hash of the queue's name, and a checksum of
-    /// the first three. The digits are hexadecimal, because AWS's extended client splits at `-`.
-    pub(super) fn encode(self, queue: &str) -> String {
-        let fields = [self.receipt, self.message_id, key_hash(queue.as_bytes())];
-        let mut bytes = fields.map(u64::to_be_bytes).concat();
-        bytes.extend(key_hash(&bytes).to_be_bytes());
-        const_hex::encode(bytes)
-    }
-
-    pub(super) fn decode(text: &str, queue: &str) -> SqsResult<Self> {
-        let bytes = const_hex::decode(text).unwrap_or_default();
-        let message = match bytes.as_chunks::<8>() {
-            ([receipt, message_id, queue_hash, checksum], [])
-                if key_hash(&bytes[..24]).to_be_bytes() == *checksum =>
-            {
-                if key_hash(queue.as_bytes()).to_be_bytes() == *queue_hash {
-                    let [receipt, message_id] = [*receipt, *message_id].map(u64::from_be_bytes);
-                    return Ok(Self { receipt, message_id });
-                }
+pub(super) fn parse_receipt_handle(text: &str, queue: &str) -> SqsResult<ReceiptHandle> {
+    ReceiptHandle::decode(text, queue).map_err(|error| {
+        SqsErrorKind::ReceiptHandleIsInvalid.because(match error {
+            ReceiptHandleError::OtherQueue => {
                 format!("The receipt handle \"{text}\" is not valid for this queue.")
             }
-            _ => format!(
+            ReceiptHandleError::Invalid => format!(
                 "The input receipt handle \"{}\" is not a valid receipt handle.",
                 echo(text)
             ),
-        };
-        Err(SqsErrorKind::ReceiptHandleIsInvalid.because(message))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_receipt_handle_is_valid_only_unchanged_and_for_its_queue() {
-        let handle = ReceiptHandle { receipt: 7, message_id: u64::MAX };
-        let text = handle.encode("a");
-        assert_eq!(ReceiptHandle::decode(&text, "a"), Ok(handle));
-        for (text, queue, expected) in [
-            (text.as_str(), "A", "is not valid for this queue."),
-            (&text.replacen('0', "1", 1), "a", "is not a valid receipt handle."),
-            (&text[4..], "a", "is not a valid receipt handle."),
-        ] {
-            let error = ReceiptHandle::decode(text, queue).expect_err("the handle is refused");
-            assert!(error.message.ends_with(expected), "{error:?}");
-        }
-    }
+        })
+    })
 }

@@ -9,13 +9,12 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 use tercet_proto::queue::v1::MessageAttribute;
+use tercet_proto::sqs::TRACE_HEADER;
 
 use super::errors::{SqsError, SqsResult, echo};
 use super::params::Entries;
 use super::response::{find_invalid_char, is_xml_char};
 
-/// The only system attribute that a sender can set. It is stored as a header of this name.
-pub(super) const TRACE_HEADER: &str = "AWSTraceHeader";
 const MAX_ATTRIBUTES: usize = 10;
 /// Maximum length of an attribute's name, and of its data type.
 const MAX_NAME_CHARS: usize = 256;

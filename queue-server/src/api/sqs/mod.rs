@@ -12,6 +12,7 @@
 
 mod actions;
 mod batch;
+mod chaos;
 mod control_tags;
 mod errors;
 mod ids;
@@ -53,6 +54,7 @@ use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use self::actions::{CALL_TIMEOUT, SqsCall, is_label, queue_in_path};
+pub(crate) use self::chaos::Chaos;
 use self::errors::{SqsError, SqsErrorKind, SqsResult};
 use self::queue_attributes::MAX_MESSAGE_BYTES;
 use self::request::{EncodedParams, FormPairs, has_parameter, parse_form, query_tree};
@@ -86,6 +88,7 @@ pub(crate) struct Sqs {
     /// use up the memory for signed requests.
     unsigned_buffers: BodyBuffers,
     budgets: ApiBudgets,
+    chaos: Option<Arc<Chaos>>,
 }
 
 /// A request on its way to its response. The later fields are filled in as it is decoded.
@@ -122,7 +125,13 @@ impl Sqs {
             buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             unsigned_buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             budgets: ApiBudgets::new(),
+            chaos: None,
         }
+    }
+
+    /// For a test server.
+    pub(crate) fn with_chaos(self, chaos: Option<Arc<Chaos>>) -> Self {
+        Self { chaos, ..self }
     }
 
     /// Whether the head of a request shows that it is for this API.
@@ -270,12 +279,17 @@ impl Sqs {
             has_tls: self.has_tls,
             region: region.unwrap_or(DEFAULT_REGION),
             key_id,
+            chaos: self.chaos.as_deref(),
         };
         let action = match call.protocol {
             SqsProtocol::Sns => call.run_sns(params),
             SqsProtocol::Sts => return call.run_sts(),
             _ => call.run(params),
         }?;
+        let action = match call.chaos {
+            Some(chaos) => chaos.run(&call, action).boxed(),
+            None => action,
+        };
         let traceparent = tercet_proto::traces::header(&parts.headers);
         action
             .instrument(tercet_proto::remote_span!(traceparent, "sqs.call", otel.kind = "server"))

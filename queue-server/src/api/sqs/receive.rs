@@ -7,21 +7,19 @@ use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
+use tercet_proto::sqs::{self, MAX_RECEIVED_MESSAGES, ReceiptHandle, Source};
 use tercet_queue_core::{Refusal, is_fifo};
 use tokio::time::{Instant, sleep};
 
 use super::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use super::errors::SqsResult;
-use super::ids::{ReceiptHandle, sequence_number};
 use super::message_attributes::{
-    AttributeValue, TRACE_HEADER, attribute_values, attributes_md5, body_md5, message_text,
-    select_attributes,
+    AttributeValue, attribute_values, attributes_md5, body_md5, message_text, select_attributes,
 };
 use super::params::{Number, Text, texts};
 use super::queue_attributes::{MAX_VISIBILITY_S, MAX_WAIT_S};
 use super::send::parse_token;
-use crate::service::{self, ServiceError, ServiceResult};
-use crate::sns::ACCOUNT;
+use crate::service::{self, NotificationReader, ServiceError, ServiceResult};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -72,7 +70,7 @@ impl SqsCall<'_> {
         let reason = "Must be between 1 and 10, if provided.";
         let max_messages = params
             .max_number_of_messages
-            .within("MaxNumberOfMessages", 1..=10, reason)?
+            .within("MaxNumberOfMessages", 1..=MAX_RECEIVED_MESSAGES, reason)?
             .unwrap_or(1);
         let lease_ms = parse_visibility_ms(&params.visibility_timeout)?;
         let reason = "Must be >= 0 and <= 20, if provided.";
@@ -96,21 +94,24 @@ impl SqsCall<'_> {
             lease_ms,
             idempotency_key: attempt_id.map_or_else(|| self.idempotency_key(), str::to_owned),
             first_attempt: attempt_id.is_none() && self.is_first_attempt(),
-            consumer: String::new(),
+            ..ReceiveRequest::default()
         };
-        let mut messages = match self.receive_with_retries(request).await {
+        let received = match self.chaos {
+            None => self.receive_with_retries(request).await,
+            Some(chaos) => chaos.receive(self, request, is_short_poll).boxed().await,
+        };
+        let mut messages = match received {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
             Err(error) if is_fifo(queue) && error.is_refusal(Refusal::TooManyLeased) => Vec::new(),
             received => received?,
         };
-        for message in &mut messages {
-            if let Some(notification) = self.notification(message) {
-                let node = self.service.node();
-                let party = node.quotas.party_of(queue);
-                let written = node.notifier.write(&party, notification).boxed().await;
-                message.body =
-                    written.ok_or_else(|| ServiceError::unknown("a signature has failed"))?.into();
-            }
+        for message in messages.iter_mut().filter(|message| message.published.is_some()) {
+            let reader = NotificationReader {
+                queue,
+                region: self.region,
+                server_url: Some(self.server_url()),
+            };
+            service::wrap_in_notification(self.service, reader, message).boxed().await?;
         }
         let system_attribute_names =
             [texts(&params.message_system_attribute_names), texts(&params.attribute_names)]
@@ -125,7 +126,7 @@ impl SqsCall<'_> {
     /// Retries a receive that fails, for example during a change of leader. An AWS SDK would retry
     /// by itself, but Celery's workers poll without an SDK and exit on a server error. Without a
     /// key, the messages of a failed attempt become visible again when their leases end.
-    async fn receive_with_retries(
+    pub(super) async fn receive_with_retries(
         &self,
         mut request: ReceiveRequest,
     ) -> ServiceResult<Vec<Message>> {
@@ -164,9 +165,10 @@ impl SqsCall<'_> {
         };
         let mut system_attributes = BTreeMap::new();
         if !system_attribute_names.is_empty() {
-            let all = self.system_attributes(queue, &message).into_iter();
-            system_attributes
-                .extend(all.filter(|(name, value)| !value.is_empty() && is_selected(name)));
+            let cluster_id = self.service.node().cluster_id().unwrap_or_default();
+            let all =
+                sqs::system_attributes(Source { queue, region: self.region, cluster_id }, &message);
+            system_attributes.extend(all.filter(|(name, _)| is_selected(name)));
         }
         let body = message_text(&message.body).into_owned();
         let attributes = select_attributes(message.attributes, attribute_names);
@@ -180,40 +182,6 @@ impl SqsCall<'_> {
             message_attributes_md5: attributes_md5(&attributes),
             message_attributes: attribute_values(attributes),
         }
-    }
-
-    /// The system attributes of a message. Absent ones have an empty value.
-    fn system_attributes(&self, queue: &str, message: &Message) -> Vec<(&'static str, String)> {
-        // Only a dead letter has an origin here. Its receive count includes its source queue's.
-        // A subscription, whose origin is `topic/name`, is no such queue.
-        let origin = message
-            .origin
-            .as_ref()
-            .filter(|origin| !origin.redriven && !origin.queue.contains('/'));
-        let earlier_receives = origin.map_or(0, |origin| origin.times_received);
-        let receives = message.times_received.saturating_add(earlier_receives);
-        let source = origin.map(|origin| self.queue_arn(&origin.queue));
-        // A standard queue stores `MessageGroupId` as the tenant.
-        let group = if message.group.is_empty() { &message.tenant } else { &message.group };
-        let mut attributes = vec![
-            ("SenderId", ACCOUNT.to_owned()),
-            ("SentTimestamp", message.enqueued_ms.to_string()),
-            ("ApproximateFirstReceiveTimestamp", message.first_received_ms.to_string()),
-            ("ApproximateReceiveCount", receives.to_string()),
-            (TRACE_HEADER, message.headers.get(TRACE_HEADER).cloned().unwrap_or_default()),
-            ("DeadLetterQueueSourceArn", source.unwrap_or_default()),
-            ("MessageGroupId", group.clone()),
-        ];
-        if is_fifo(queue) {
-            let dedup_id = if origin.is_some() {
-                self.message_id(message.id, message.enqueued_ms)
-            } else {
-                message.dedup_id.clone()
-            };
-            attributes.push(("MessageDeduplicationId", dedup_id));
-            attributes.push(("SequenceNumber", sequence_number(message.sequence)));
-        }
-        attributes
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tercet_proto::controls::DELIVER_AT;
 use tercet_proto::queue::v1::{MessageAttribute, NewMessage, SendReply, SendRequest};
+use tercet_proto::sqs::TRACE_HEADER;
 use tercet_queue_core::limits::MAX_DELAY_MS;
 use tercet_queue_core::{Refusal, is_fifo};
 
@@ -14,8 +15,7 @@ use super::actions::SqsCall;
 use super::batch::{Batch, BatchResult, EntryIds, check_batch_bytes, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult};
 use super::message_attributes::{
-    AttributeValue, TRACE_HEADER, attributes_md5, body_md5, message_bytes, parse_attributes,
-    parse_trace_header,
+    AttributeValue, attributes_md5, body_md5, message_bytes, parse_attributes, parse_trace_header,
 };
 use super::params::{Entries, Number, Text};
 use super::queue_attributes::{MAX_DELAY_S, MAX_MESSAGE_BYTES, has_content_deduplication};
@@ -168,7 +168,7 @@ impl SqsCall<'_> {
         queue: &str,
         messages: Vec<NewMessage>,
     ) -> impl Future<Output = ServiceResult<Vec<StoredMessage>>> {
-        let idempotency_key = self.idempotency_key();
+        let idempotency_key = self.key_of_send();
         let request = SendRequest { request: None, queue: queue.into(), messages, idempotency_key };
         self.call(request).map_ok(|SendReply { ids, sequences, sent_ms, .. }| {
             self.stored_messages(&ids, &sent_ms, &sequences)

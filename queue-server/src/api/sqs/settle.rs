@@ -3,12 +3,13 @@
 
 use serde::Deserialize;
 use tercet_proto::queue::v1::{ReceiptResult, SettleAction, SettleRequest, Settlement};
+use tercet_proto::sqs::ReceiptHandle;
 use tercet_queue_core::{Refusal, is_fifo};
 
 use super::actions::SqsCall;
 use super::batch::{Batch, BatchResult, EntryIds, merge_results};
 use super::errors::{SqsError, SqsErrorKind, SqsResult, refusal_of};
-use super::ids::ReceiptHandle;
+use super::ids::parse_receipt_handle;
 use super::params::{Number, Text};
 use super::receive::parse_visibility_ms;
 use crate::service::ServiceError;
@@ -52,10 +53,17 @@ impl SqsCall<'_> {
         self.settle_batch(queue, params, SettleAction::SetLease).await
     }
 
+    async fn settle(
+        &self,
+        queue: &str,
+        settlements: Vec<Settlement>,
+    ) -> SqsResult<Vec<ReceiptResult>> {
+        let request = SettleRequest { request: None, queue: queue.into(), settlements };
+        Ok(self.call(request).await?.results)
+    }
+
     async fn settle_one(&self, queue: &str, settlement: Settlement) -> SqsResult<()> {
-        let request =
-            SettleRequest { request: None, queue: queue.into(), settlements: vec![settlement] };
-        let result = self.call(request).await?.results.pop();
+        let result = self.settle(queue, vec![settlement]).await?.pop();
         let result = result.ok_or_else(|| ServiceError::unknown("the call returned no result"))?;
         to_sqs_result(queue, &settlement, result.refusal)
     }
@@ -76,9 +84,7 @@ impl SqsCall<'_> {
             self.read_attributes(queue).await?;
             Vec::new()
         } else {
-            self.call(SettleRequest { request: None, queue: queue.into(), settlements })
-                .await?
-                .results
+            self.settle(queue, settlements).await?
         };
         let merge =
             |settlement, result: ReceiptResult| to_sqs_result(queue, &settlement, result.refusal);
@@ -97,7 +103,7 @@ fn parse_settlement(
     action: SettleAction,
 ) -> SqsResult<Settlement> {
     let ReceiptHandle { receipt, message_id } =
-        ReceiptHandle::decode(params.receipt_handle.required("ReceiptHandle")?, queue)?;
+        parse_receipt_handle(params.receipt_handle.required("ReceiptHandle")?, queue)?;
     let lease_ms = match action {
         SettleAction::SetLease => parse_visibility_ms(&params.visibility_timeout)?
             .ok_or_else(|| SqsError::missing("VisibilityTimeout"))?,

@@ -61,7 +61,7 @@ pub(crate) fn queues(node: &Node, shard: &RaftGroup<QueueMachine>) -> Vec<QueueO
                 acked: status.totals.acked,
                 redelivered: status.totals.redelivered,
                 dead_lettered: status.totals.dead_lettered,
-                paused: status.attributes.is_paused,
+                paused: status.attributes.in_effect().is_paused,
                 blocked_groups: view.machine.blocked_group_count(queue),
                 consumers: node.consumers.count(view.machine, (shard.id(), queue)),
                 backlog_growth: node.samples.backlog_growth(name),

@@ -3,11 +3,11 @@
 
 use jiff::Timestamp;
 use tercet_machine::TimestampMs;
-use tercet_proto::controls::{DELIVER_AT, PRIORITY, UNIQUE_KEY};
+use tercet_proto::controls::{DELIVER_AT, PRIORITY, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{self as wire, WaitReason};
 use tercet_queue_core::limits::{MAX_DEDUP_ID_BYTES, MAX_PRIORITY};
-use tercet_queue_core::{MessageId, Rate, ReachedLimit, TenantLimits, Wait};
+use tercet_queue_core::{MessageId, Rate, ReachedLimit, TenantLimits, UniqueMode, Wait};
 
 /// Why an attribute `tercet.*` cannot be honoured.
 #[derive(Debug)]
@@ -38,6 +38,7 @@ pub(crate) struct MessageControls {
     /// 0 is no time.
     pub(crate) deliver_at: TimestampMs,
     pub(crate) unique_key: String,
+    pub(crate) unique_mode: Option<UniqueMode>,
 }
 
 impl MessageControls {
@@ -57,6 +58,9 @@ impl MessageControls {
                 let text = format!("the attribute {name:.60} cannot be \"{text:.60}\": {reason}");
                 InvalidControl(text)
             })?;
+        }
+        if controls.unique_mode.is_some() && controls.unique_key.is_empty() {
+            return Err(InvalidControl(format!("the attribute {UNIQUE_MODE} needs {UNIQUE_KEY}")));
         }
         Ok(controls)
     }
@@ -80,7 +84,18 @@ impl MessageControls {
                 text.clone_into(&mut self.unique_key);
             }
             UNIQUE_KEY => return Err("give a text of 1 to 128 bytes"),
-            _ => return Err("only tercet.priority, tercet.deliver-at and tercet.unique-key exist"),
+            UNIQUE_MODE => {
+                self.unique_mode = Some(match text {
+                    "until-delivered" => UniqueMode::UntilDelivered,
+                    "until-deleted" => UniqueMode::UntilDeleted,
+                    "replace" => UniqueMode::Replace,
+                    _ => return Err("give until-delivered, until-deleted or replace"),
+                });
+            }
+            _ => {
+                return Err("only tercet.priority, tercet.deliver-at, tercet.unique-key and \
+                            tercet.unique-mode exist");
+            }
         }
         Ok(())
     }
@@ -171,6 +186,7 @@ mod tests {
             (DELIVER_AT, "1999-01-01T00:00:00Z", true),
             (DELIVER_AT, "1999-01-01T00:00:00", false),
             (UNIQUE_KEY, "", false),
+            (UNIQUE_MODE, "replace", false),
             ("tercet.priorty", "1", false),
             ("Tercet.Priority", "1", false),
         ] {

@@ -2,11 +2,13 @@
 
 mod controls;
 mod history;
+mod overrides;
 mod queue;
 mod topic;
 
 pub(crate) use controls::{InvalidControl, MessageControls, WaitTexts};
 pub(crate) use history::{event, filter, read_cursor, redrive, redrive_options, wire_state};
+pub(crate) use overrides::{add_override_change, wire_override};
 pub(crate) use queue::{
     blocked_text, changes, counters, delivered_message, message_attribute, new_message, peek_state,
     peeked_message, receipt_result, settlement, stored_body, stored_message, wire_attributes,

@@ -9,7 +9,7 @@ use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, BlockedReason, DeadLetterCount, DeadLetterPolicy,
     DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
     MessageId, MessageRow, MessageView, NewMessage, PeekState, QueueTotals, Refusal, SettleAction,
-    Settlement, TransactionPolicy, Wait, append_attributes,
+    Settlement, TransactionPolicy, UniqueMode, Wait, append_attributes,
 };
 
 use super::controls::{
@@ -55,11 +55,16 @@ pub(crate) fn new_message(
     message: wire::NewMessage,
     is_fifo: bool,
 ) -> Result<NewMessage, InvalidControl> {
-    let MessageControls { priority, deliver_at, unique_key } =
+    let MessageControls { priority, deliver_at, unique_key, unique_mode } =
         MessageControls::parse(&message.attributes, is_fifo)?;
     let field = message.priority.map(|priority| u8::try_from(priority).unwrap_or(u8::MAX));
     if field.zip(priority).is_some_and(|(field, attribute)| field != attribute) {
         return Err(InvalidControl("priority differs from the attribute tercet.priority".into()));
+    }
+    if message.half && unique_mode == Some(UniqueMode::Replace) {
+        return Err(InvalidControl(
+            "a half message may be rolled back, so it cannot replace".into(),
+        ));
     }
     let headers = message.headers.into_iter().map(|(name, value)| Header { name, value });
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
@@ -75,6 +80,7 @@ pub(crate) fn new_message(
         is_half: message.half,
         deliver_at,
         unique_key,
+        unique_mode: unique_mode.unwrap_or_default(),
     })
 }
 
@@ -110,6 +116,7 @@ pub(crate) fn stored_message(
             .into(),
         times_redriven: origin.redriven,
         redriven: origin.is_redriven,
+        first_received_ms: origin.attempts.first_received.0,
     });
     let published = stored.published.map(|published| wire::Published {
         topic: published.topic,
@@ -282,6 +289,8 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         backoff: wire.backoff.map(|wire::Backoff { min_ms, max_ms }| Backoff { min_ms, max_ms }),
         is_paused: wire.paused,
         tenants: wire.tenants.iter().map(|(name, it)| (name.clone(), tenant_limits(*it))).collect(),
+        overrides: Vec::new(),
+        removed_overrides: Vec::new(),
     })
 }
 

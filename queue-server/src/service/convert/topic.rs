@@ -129,7 +129,7 @@ pub(crate) fn publication(
     content_dedup: bool,
     is_fifo: bool,
 ) -> Result<Publication, super::InvalidControl> {
-    let super::MessageControls { priority, deliver_at, unique_key } =
+    let super::MessageControls { priority, deliver_at, unique_key, unique_mode } =
         super::MessageControls::parse(&message.attributes, is_fifo)?;
     if content_dedup && message.dedup_id.is_empty() {
         message.dedup_id = format!("{:x}", Sha256::digest(&message.body));
@@ -144,6 +144,7 @@ pub(crate) fn publication(
         priority,
         deliver_at,
         unique_key,
+        unique_mode: unique_mode.unwrap_or_default(),
         body,
         attribute_bytes,
         headers: message.headers.into_iter().map(header).collect(),

@@ -5,16 +5,38 @@ use std::cmp::Ordering;
 
 use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule, Year};
-use croner::{CivilDateTime, CronDateTime, Resolution, Weekday};
+use croner::{CivilDateTime, Cron, CronDateTime, Resolution, Weekday};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use tercet_machine::TimestampMs;
+use tercet_proto::controls::parse_seconds;
+use tercet_queue_core::limits::MAX_DELAY_MS;
 
 use crate::service::error::{ServiceRefusal, ServiceResult};
 
 const MAX_CRON_BYTES: usize = 256;
 /// The local times that a search may try. An hour that the clock skips or repeats takes 3,600.
 const MAX_STEPS: u32 = 16_000;
+/// The form is that of Kubernetes and of Go's cron library.
+const INTERVAL_PREFIX: &str = "@every ";
+
+/// A field of a cron expression.
+struct Field {
+    name: &'static str,
+    /// How many values it has.
+    values: u32,
+    is_day: bool,
+}
+
+/// The first is optional.
+const FIELDS: [Field; 6] = [
+    Field { name: "second", values: 60, is_day: false },
+    Field { name: "minute", values: 60, is_day: false },
+    Field { name: "hour", values: 24, is_day: false },
+    Field { name: "day", values: 31, is_day: true },
+    Field { name: "month", values: 12, is_day: false },
+    Field { name: "weekday", values: 7, is_day: true },
+];
 
 /// A time that counts the steps of croner's search, which would go on until the year 5000.
 #[derive(Clone)]
@@ -59,33 +81,79 @@ impl CronDateTime for CountedTime<'_> {
     }
 }
 
-/// The first due time after `time`, if the search finds one. Refuses: `ScheduleInvalid`.
+/// The first due time after `time`, if the search finds one. An interval counts from `start`, which is
+/// not after `time`. Refuses: `ScheduleInvalid`.
 pub(super) fn due_after(
     cron: &str,
     time_zone: &str,
+    start: TimestampMs,
     time: TimestampMs,
 ) -> ServiceResult<Option<TimestampMs>> {
     let invalid = |text: String| ServiceRefusal::ScheduleInvalid.because(text);
     if cron.len() > MAX_CRON_BYTES {
         return Err(invalid(format!("a cron expression has at most {MAX_CRON_BYTES} bytes")));
     }
-    // As in Vixie cron, "30 2,14 * * *" names fixed times, which a change of the clock does not skip.
-    let parser =
-        CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
-    let parsed = parser.build().parse(cron).map_err(|error| {
-        invalid(format!("{cron:?} is not a cron expression such as \"30 6 * * MON-FRI\": {error}"))
-    })?;
     let zone =
         TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
             invalid(format!(
                 "\"{time_zone:.60}\" is not a time zone; give one such as Europe/Berlin"
             ))
         })?;
-    let time = timestamp(TimestampMs(time.0 - time.0 % 1_000)).to_zoned_datetime(zone);
+    if let Some(interval) = cron.strip_prefix(INTERVAL_PREFIX) {
+        let interval_ms = parse_interval_ms(interval)
+            .map_err(|reason| invalid(format!("{cron:?} is not an interval: {reason}")))?;
+        let start = whole_second(start);
+        return Ok(Some(start.plus((time.since(start) / interval_ms + 1) * interval_ms)));
+    }
+    let parsed = parse_cron(cron).map_err(|reason| {
+        invalid(format!("{cron:?} is not a cron expression such as \"30 6 * * MON-FRI\": {reason}"))
+    })?;
+    let time = timestamp(whole_second(time)).to_zoned_datetime(zone);
     let steps_left = Cell::new(MAX_STEPS);
     let next = parsed.find_next_occurrence(&CountedTime { time, steps_left: &steps_left }, false);
     let next_ms = next.ok().and_then(|next| next.time.timestamp().as_millisecond().try_into().ok());
     Ok(next_ms.map(TimestampMs))
+}
+
+const fn whole_second(time: TimestampMs) -> TimestampMs {
+    TimestampMs(time.0 - time.0 % 1_000)
+}
+
+fn parse_interval_ms(text: &str) -> Result<u64, String> {
+    let interval_ms = u64::from(parse_seconds(text.trim())?) * 1_000;
+    let is_in_range = (1..=MAX_DELAY_MS).contains(&interval_ms);
+    is_in_range.then_some(interval_ms).ok_or_else(|| "give 1s to 400d".to_owned())
+}
+
+/// Parses an expression with the meaning that it has in Vixie cron. It refuses the forms that cron
+/// accepts, but that do not do what they seem to say.
+fn parse_cron(cron: &str) -> Result<Cron, String> {
+    let mut has_starred_day = false;
+    for (text, field) in cron.split_whitespace().rev().zip(FIELDS.iter().rev()) {
+        let mut steps = text.split(',').filter_map(|part| part.split_once('/')?.1.parse().ok());
+        if let Some(step) = steps.find(|step: &u32| *step > field.values) {
+            return Err(format!(
+                "a step of {step} does not fit into the field for the {}; use an interval such as \
+                 \"@every 90m\"",
+                field.name
+            ));
+        }
+        // EventBridge has six fields too, but its last one is the year.
+        if text.contains('?') && !field.is_day {
+            return Err(format!(
+                "the {} cannot be ?; of six fields, the first is the second",
+                field.name
+            ));
+        }
+        has_starred_day |= field.is_day && text.starts_with(['*', '?']);
+    }
+    // "30 2,14 * * *" names fixed times, which a change of the clock does not skip. Either field for
+    // the day makes a day due, unless one begins with a star, as "*/2" does.
+    let parser = CronParser::builder()
+        .year(Year::Disallowed)
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        .dom_and_dow(has_starred_day);
+    parser.build().parse(cron).map_err(|error| error.to_string())
 }
 
 pub(super) fn timestamp(time: TimestampMs) -> Timestamp {
@@ -99,7 +167,8 @@ mod tests {
 
     fn due_times(cron: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
         let from = from.parse::<Timestamp>().expect("a time").as_millisecond().unsigned_abs();
-        let next = |time: &TimestampMs| due_after(cron, zone, *time).expect("a valid schedule");
+        let next =
+            |time: &TimestampMs| due_after(cron, zone, *time, *time).expect("a valid schedule");
         let times = std::iter::successors(Some(TimestampMs(from)), next).skip(1).take(count);
         times.map(|time| timestamp(time).to_string()).collect()
     }
@@ -117,18 +186,55 @@ mod tests {
 
     #[test]
     fn invalid_schedules_are_refused() {
-        for (cron, zone) in
-            [("", "UTC"), ("61 * * * *", "UTC"), ("@daily", "Mars"), ("@daily", "../x")]
-        {
-            assert!(due_after(cron, zone, TimestampMs(0)).is_err(), "{cron} {zone}");
+        let time = TimestampMs(0);
+        for (cron, zone) in [
+            ("", "UTC"),
+            ("61 * * * *", "UTC"),
+            ("*/90 * * * *", "UTC"),
+            ("0 0,1-23/36 * * *", "UTC"),
+            ("0 12 ? * MON *", "UTC"),
+            ("0 12 * * ? *", "UTC"),
+            ("@reboot", "UTC"),
+            ("@every 0s", "UTC"),
+            ("@every 1500ms", "UTC"),
+            ("@every 401d", "UTC"),
+            ("@daily", "Mars"),
+            ("@daily", "../x"),
+        ] {
+            assert!(due_after(cron, zone, time, time).is_err(), "{cron} {zone}");
         }
-        assert_eq!(due_after("0 0 30 2 *", "UTC", TimestampMs(0)), Ok(None));
+        assert_eq!(due_after("0 0 30 2 *", "UTC", time, time), Ok(None));
+    }
+
+    #[test]
+    fn the_fields_for_the_day_are_combined_as_in_cron() {
+        // 1 January 2027 is a Friday.
+        for (cron, days) in [
+            ("0 0 13 * MON", [4, 11, 13]),
+            ("0 0 */2 * MON", [11, 25, 1]),
+            ("0 0 1-31/2 * MON", [3, 4, 5]),
+            ("0 0 * * 7", [3, 10, 17]),
+            ("0 0 ? * 0", [3, 10, 17]),
+        ] {
+            let times = due_times(cron, "UTC", "2027-01-01T00:00:00Z", 3);
+            let found: Vec<u32> = times.iter().filter_map(|it| it[8..10].parse().ok()).collect();
+            assert_eq!(found, days, "{cron}");
+        }
+    }
+
+    #[test]
+    fn an_interval_keeps_its_phase_when_due_times_are_skipped() {
+        let times = due_times("@every 1h30m", "UTC", "2027-01-01T00:00:07.5Z", 2);
+        assert_eq!(times, ["2027-01-01T01:30:07Z", "2027-01-01T03:00:07Z"]);
+        let next = due_after("@every 10s", "UTC", TimestampMs(3_000), TimestampMs(100_000));
+        assert_eq!(next, Ok(Some(TimestampMs(103_000))));
     }
 
     #[test]
     fn a_search_ends_after_a_limited_number_of_steps() {
         // Each second of the hour that the clock skips.
-        assert_eq!(due_after("* * 2 * 3 0L", "Europe/Berlin", TimestampMs(1 << 41)), Ok(None));
+        let time = TimestampMs(1 << 41);
+        assert_eq!(due_after("* * 2 * 3 0L", "Europe/Berlin", time, time), Ok(None));
         let start = "2027-03-01T00:00:00Z";
         assert_eq!(due_times("* * 2 28 3 *", "Europe/Berlin", start, 1), ["2028-03-28T00:00:00Z"]);
         assert_eq!(due_times("0 0 * 2 1#5", "UTC", start, 1), ["2044-02-29T00:00:00Z"]);

@@ -4,6 +4,7 @@ pub(super) mod by_id;
 mod cron;
 pub(super) mod half_messages;
 pub(super) mod history;
+pub(super) mod notifications;
 pub(super) mod receive;
 pub(super) mod schedules;
 pub(super) mod send;

@@ -13,6 +13,7 @@ use tercet_proto::limits::{
     MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
 };
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
+use tercet_proto::sqs::{DEFAULT_REGION, MAX_RECEIVED_MESSAGES};
 use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
@@ -25,10 +26,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::service::convert::delivered_message;
-use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
+use crate::service::error::{
+    ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
+};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::check_refusal;
+use crate::service::messages::notifications::{NotificationReader, wrap_in_notification};
 use crate::service::messages::spans::record_receives;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::parts::waiters::{
@@ -109,7 +113,7 @@ impl Drop for Undelivered {
         let service = self.service.clone();
         runtime.spawn(async move {
             // If this fails they are received again when their leases end.
-            let _ = at_leader(&service, ReturnMessagesRequest { queue, receipts }).await;
+            let _ = undo_receives(&service, queue, receipts).await;
         });
     }
 }
@@ -173,6 +177,36 @@ pub(in crate::service) async fn receive(
     poll_until_closing(service, call.request, at_leader(service, call).boxed()).await
 }
 
+/// As [`receive_in`], for a call with `as_notifications`.
+pub(in crate::service) async fn receive_notifications_in(
+    leader: ShardLeader<'_>,
+    call: ReceiveRequest,
+) -> ServiceResult<ReceiveReply> {
+    // Notifications are larger than their messages, and must fit into the reply.
+    ensure_honoured(
+        call.max_messages <= MAX_RECEIVED_MESSAGES,
+        "a receive with as_notifications takes at most 10 messages",
+    )?;
+    let queue = call.queue.clone();
+    let mut reply = receive_in(leader, call).await?;
+    let undelivered = Undelivered::new(leader.service, queue.clone(), reply.messages.clone());
+    for message in &mut reply.messages {
+        let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
+        wrap_in_notification(leader.service, reader, message).await?;
+    }
+    undelivered.deliver();
+    Ok(reply)
+}
+
+/// Returns leased messages to their queue as if they had not been received. It checks no permission.
+pub(crate) async fn undo_receives(
+    service: &QueueService,
+    queue: String,
+    receipts: Vec<u64>,
+) -> ServiceResult<()> {
+    at_leader(service, ReturnMessagesRequest { queue, receipts }).await
+}
+
 /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
 /// ends empty. With a `request` id its outcome is unknown instead, because the messages of such
 /// a poll stay leased for its retry.
@@ -204,6 +238,7 @@ pub(in crate::service) async fn receive_in(
     let (mut reply, replied) = oneshot::channel();
     let service = leader.service.clone();
     let shard = leader.shard.clone();
+    let chaos = leader.service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
     tercet_runtime::spawn(async move {
         let is_repeatable = call.request.is_some_and(|request| request.session != 0)
             || !call.idempotency_key.is_empty();
@@ -236,7 +271,11 @@ pub(in crate::service) async fn receive_in(
     });
     let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
     let received = replied.await.unwrap_or_else(|_| lost())?;
-    Ok(ReceiveReply { messages: received.deliver() })
+    let mut messages = received.deliver();
+    if let Some((duplicates, queue)) = chaos {
+        duplicates.after_receive(&queue, &mut messages);
+    }
+    Ok(ReceiveReply { messages })
 }
 
 /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`

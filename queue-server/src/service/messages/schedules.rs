@@ -9,10 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{RequestId, ServerBug, ShardId, TimestampMs};
-use tercet_proto::controls::DELIVER_AT;
+use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::{
-    Command, NewMessage, QueueId, QueueMachine, Refusal, Schedule, ScheduleRun, is_fifo,
+    Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule, ScheduleRun, UniqueMode,
+    is_fifo,
 };
 use tercet_replica::RaftGroup;
 use tokio::task::JoinHandle;
@@ -65,7 +66,13 @@ fn message_for(
     } else {
         message.tenant = group;
     }
-    Ok(new_message(message, is_fifo(queue))?)
+    let has_mode = message.attributes.iter().any(|attribute| attribute.name == UNIQUE_MODE);
+    let mut message = new_message(message, is_fifo(queue))?;
+    // Otherwise a run could overlap with the one before it.
+    if !has_mode && !message.unique_key.is_empty() {
+        message.unique_mode = UniqueMode::UntilDeleted;
+    }
+    Ok(message)
 }
 
 pub(in crate::service) async fn put_schedule_in(
@@ -82,7 +89,7 @@ pub(in crate::service) async fn put_schedule_in(
     }
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
     let now = shard.read_stale(|view| view.now)?;
-    let next = find_due_time(leader.service, &call.queue, &given, now).await?;
+    let next = find_due_time(leader.service, &call.queue, &given, now, now).await?;
     let never =
         || ServiceRefusal::ScheduleInvalid.because(format!("{:?} is never due", given.cron));
     let next = next.ok_or_else(never)?;
@@ -100,6 +107,7 @@ pub(in crate::service) async fn put_schedule_in(
         revision: 0,
         is_held: false,
         skips_next: false,
+        is_paused: false,
     };
     let command = Command::PutSchedule { queue, schedule };
     command.check_sizes()?;
@@ -118,7 +126,8 @@ pub(in crate::service) async fn list_schedules_in(
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
     let status = |schedule: &Schedule| ScheduleStatus {
         schedule: Some(wire_schedule(schedule)),
-        next_ms: schedule.next.map_or(0, |time| time.0),
+        next_ms: schedule.next.filter(|_| !schedule.is_paused).map_or(0, |time| time.0),
+        paused: schedule.is_paused,
         last_ms: schedule.last.map_or(0, |time| time.0),
     };
     let schedules = shard.read(|view| view.machine.schedules(queue).map(status).collect()).await?;
@@ -134,6 +143,90 @@ pub(in crate::service) async fn delete_schedule_in(
     Ok(DeleteScheduleReply {})
 }
 
+pub(in crate::service) async fn pause_schedule_in(
+    leader: ShardLeader<'_>,
+    call: PauseScheduleRequest,
+) -> ServiceResult<PauseScheduleReply> {
+    let (queue, request) = leader.resolve_ids(&call.queue, None).await?;
+    let name = call.name;
+    let command = if call.paused {
+        Command::PauseSchedule { queue, name }
+    } else {
+        let (schedule, now) = read_schedule(leader, queue, &name).await?;
+        let former = schedule.next.unwrap_or(now);
+        let definition = wire_schedule(&schedule);
+        let next = match former > now {
+            true => Some(former),
+            false => find_due_time(leader.service, &call.queue, &definition, former, now).await?,
+        };
+        Command::ResumeSchedule { queue, name, revision: schedule.revision, next }
+    };
+    leader.propose_change(request, &command).await?;
+    Ok(PauseScheduleReply {})
+}
+
+pub(in crate::service) async fn run_schedule_in(
+    leader: ShardLeader<'_>,
+    call: RunScheduleRequest,
+) -> ServiceResult<RunScheduleReply> {
+    let (queue, request) = leader.resolve_ids(&call.queue, None).await?;
+    leader.shard.check_disk_space().map_err(ServiceError::not_applied)?;
+    let (schedule, now) = read_schedule(leader, queue, &call.name).await?;
+    // Due times are whole seconds. This run must not get the UUID of one.
+    let time = now.plus(now.0.is_multiple_of(1_000).into());
+    let messages = vec![message_for(&call.queue, wire_schedule(&schedule), time)?];
+    let command = match call.idempotency_key {
+        key if key.is_empty() => Command::Send { queue, messages },
+        key => Command::SendWithKey { queue, key, messages },
+    };
+    match leader.propose(request, &command).await?.reply {
+        Reply::Sent { ids, sent, duplicates, .. } => Ok(RunScheduleReply {
+            id: ids.first().map_or(0, |id| id.0),
+            sent_ms: sent.first().map_or(0, |time| time.0),
+            duplicate: !duplicates.is_empty(),
+        }),
+        other => Err(other.into()),
+    }
+}
+
+/// A schedule, and the time of its shard.
+async fn read_schedule(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    name: &str,
+) -> ServiceResult<(Schedule, TimestampMs)> {
+    let read =
+        leader.shard.read(|view| (view.machine.find_schedule(queue, name).cloned(), view.now));
+    let (schedule, now) = read.await?;
+    Ok((schedule?, now))
+}
+
+/// Tries each schedule of a shard once that is due now. Returns whether any has moved on.
+pub(in crate::service) async fn run_due_schedules(
+    service: &QueueService,
+    shard: &RaftGroup<QueueMachine>,
+) -> bool {
+    let mut has_moved_on = false;
+    for (queue, name) in due_queues(shard).map(|(_, queues)| queues).unwrap_or_default() {
+        let runner = ScheduleRunner { service: service.clone(), shard: shard.clone(), queue, name };
+        let Some((now, due)) = runner.due_schedules(&BTreeMap::new(), usize::MAX) else { continue };
+        for schedule in &due {
+            let error = runner.send(schedule, now).await.err();
+            has_moved_on |= error.is_none_or(|error| error.is_refusal(Refusal::ScheduleNotDue));
+        }
+    }
+    has_moved_on
+}
+
+/// The time of a shard, and its queues with a schedule that is due then.
+fn due_queues(shard: &RaftGroup<QueueMachine>) -> Option<(TimestampMs, Vec<(QueueId, String)>)> {
+    let read = shard.read_stale(|view| {
+        let queues = view.machine.queues_with_due_schedules(view.now);
+        (view.now, queues.map(|(id, name)| (id, name.to_owned())).collect())
+    });
+    read.ok()
+}
+
 /// Sends the messages of due schedules in the shards that this node leads. It never ends.
 pub(crate) async fn run_schedules(service: QueueService) {
     let mut tasks: BTreeMap<(ShardId, QueueId), JoinHandle<()>> = BTreeMap::new();
@@ -141,11 +234,7 @@ pub(crate) async fn run_schedules(service: QueueService) {
         tasks.retain(|_, task| !task.is_finished());
         let mut wait_ms = 1_000;
         for shard in service.node().shards().into_iter().filter(RaftGroup::is_leader) {
-            let read = shard.read_stale(|view| {
-                let queues = view.machine.queues_with_due_schedules(view.now);
-                (view.now, queues.map(|(id, name)| (id, name.to_owned())).collect::<Vec<_>>())
-            });
-            let Ok((now, queues)) = read else { continue };
+            let Some((now, queues)) = due_queues(&shard) else { continue };
             // Due times are whole seconds.
             wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
             for (queue, name) in queues {
@@ -167,18 +256,20 @@ pub(crate) async fn run_schedules(service: QueueService) {
     }
 }
 
-/// The first due time of a schedule of `queue` after `time`. Its team pays for the search.
+/// The first due time of a schedule of `queue` after `time`; see [`due_after`]. Its team pays for the
+/// search.
 async fn find_due_time(
     service: &QueueService,
     queue: &str,
     schedule: &wire::Schedule,
+    start: TimestampMs,
     time: TimestampMs,
 ) -> ServiceResult<Option<TimestampMs>> {
     let node = service.node();
     let cron = schedule.cron.clone();
     let time_zone = schedule.time_zone.clone();
     let party = node.quotas.party_of(queue);
-    run_on(&node.pool, &party, move || due_after(&cron, &time_zone, time)).await?
+    run_on(&node.pool, &party, move || due_after(&cron, &time_zone, start, time)).await?
 }
 
 /// Runs the schedules of one queue.
@@ -251,7 +342,7 @@ impl ScheduleRunner {
         let run = ScheduleRun {
             name: schedule.name.clone(),
             revision: schedule.revision,
-            next: find_due_time(service, name, &definition, after).await?,
+            next: find_due_time(service, name, &definition, due, after).await?,
             message: message_for(name, definition, due)?,
         };
         let command = Command::RunSchedule { queue: *queue, run };

@@ -140,9 +140,12 @@ pub(in crate::service) async fn settle_in(
 async fn propose_settle(
     leader: ShardLeader<'_>,
     request: RequestId,
-    command: Command,
+    mut command: Command,
     receipts: &[u64],
 ) -> ServiceResult<Vec<ReceiptResult>> {
+    if let Some(duplicates) = leader.service.duplicates() {
+        duplicates.before_settle(&mut command);
+    }
     let (results, deadline_ms) = match leader.propose(request, &command).await?.reply {
         Reply::Settled { results } => (results, 0),
         Reply::Extended { deadline, results } => (results, deadline.0),

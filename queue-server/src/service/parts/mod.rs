@@ -1,5 +1,6 @@
 //! The parts of the service. Each has private state, and knows nothing of the operations.
 
+pub(super) mod duplicates;
 pub(super) mod load_shedding;
 pub(super) mod matchers;
 pub(super) mod peer_calls;

@@ -9,7 +9,9 @@ use tercet_queue_core::{
 };
 use tercet_queue_directory::{Assignment, DirectoryCommand};
 
-use crate::service::convert::{blocked_text, changes, counters, wire_attributes};
+use crate::service::convert::{
+    add_override_change, blocked_text, changes, counters, wire_attributes, wire_override,
+};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
@@ -157,13 +159,14 @@ pub(in crate::service) async fn get_queue_in(
         let status = view.machine.status(view.machine.queue_id(&name)?)?;
         let oldest = view.machine.oldest_visible(view.rows, status.queue);
         let unconsumed = view.machine.oldest_unconsumed(view.rows, status.queue);
-        Some((status, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
+        Some((status, view.now, oldest.and_then(|oldest| Ok((oldest, unconsumed?)))))
     });
-    let Some((status, oldest_times)) = lookup.await? else {
+    let Some((status, now, oldest_times)) = lookup.await? else {
         return Err(leader.missing_queue_error(&name, RequestId::NONE).await);
     };
     let (visible, unconsumed) = oldest_times?;
     Ok(GetQueueReply {
+        now_ms: now.0,
         queue: status.name.clone(),
         queue_id: status.queue.0,
         shard: shard.id().0,
@@ -178,6 +181,7 @@ pub(in crate::service) async fn get_queue_in(
         dead_letter_blocked_since_ms: status
             .blocked_dead_letters
             .map_or(0, |blocked| blocked.since.0),
+        overrides: status.attributes.overrides.iter().map(wire_override).collect(),
     })
 }
 
@@ -198,6 +202,12 @@ pub(crate) fn local_default_wait_s(service: &QueueService, queue: &str) -> Optio
     let wait_s =
         |machine: &QueueMachine| Some(machine.attributes(machine.queue_id(queue)?)?.polling_wait_s);
     route.shard.with_machine(wait_s)?
+}
+
+/// The attributes in effect, by this node's replica of the queue, if it has one.
+pub(crate) fn local_attributes(service: &QueueService, queue: &str) -> Option<Attributes> {
+    let route = service.router().resolve_locally(NameKind::Queue, queue).ok()??;
+    route.shard.with_machine(|it| it.attributes(it.queue_id(queue)?).map(Attributes::in_effect))?
 }
 
 pub(in crate::service) async fn get_attributes_in(
@@ -221,6 +231,10 @@ pub(in crate::service) async fn set_queue_in(
     let mut changes = attribute_changes(service, call.attributes.as_ref()).await?;
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
     changes.expected_metadata = call.expected_metadata;
+    let now = shard.read_stale(|view| view.now)?;
+    for change in call.overrides {
+        add_override_change(&mut changes, change, now)?;
+    }
     let name = call.queue.clone();
     leader.propose_change(request, &Command::SetQueueAttributes { name, changes }).await?;
     let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));

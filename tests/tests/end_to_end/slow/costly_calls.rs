@@ -115,7 +115,7 @@ fn costly_attributes(max_in_flight: u32) -> QueueAttributes {
         dedup_window_s: Some(3_600),
         tenant_max_in_flight: Some(max_in_flight),
         tenant_max_rate: Some(Rate { count: 1_000, period_s: 86_400 }),
-        tenants: (0..MAX_TENANT_OVERRIDES).map(|it| (long_name(it), limits)).collect(),
+        tenants: (0..MAX_TENANTS_WITH_LIMITS).map(|it| (long_name(it), limits)).collect(),
         metadata: (0..MAX_METADATA_KEYS).map(|it| (it.to_string(), "x".repeat(400))).collect(),
         ..QueueAttributes::default()
     }

@@ -119,6 +119,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
         revision: 0,
         is_held: false,
         skips_next: false,
+        is_paused: false,
     };
     run.accept("manage", &Command::PutSchedule { queue: limited, schedule });
     Queues {

@@ -93,10 +93,14 @@ impl Delays {
         key.generation != self.summary.generation
     }
 
+    /// The key of a message that was not purged.
+    pub(crate) const fn key_of(&self, lane: u32, due: TimestampMs, id: MessageId) -> DelayKey {
+        DelayKey { generation: self.summary.generation, lane, due, id }
+    }
+
     /// Stores a message that is appended to `lane` at `row.enqueued`.
     pub(crate) fn add(&mut self, lane: u32, row: &MessageRow, rows: &mut Rows) {
-        let generation = self.summary.generation;
-        let key = DelayKey { generation, lane, due: row.enqueued, id: row.id };
+        let key = self.key_of(lane, row.enqueued, row.id);
         rows.put(keys::delayed(self.queue, key), row.to_bytes());
         rows.put(keys::delayed_by_id(self.queue, row.id.0), key.to_bytes());
         self.timers.add(timer_of(key), 1);

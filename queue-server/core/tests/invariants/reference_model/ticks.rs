@@ -39,7 +39,8 @@ impl Model {
                 let (id, message) = (*id, *message);
                 let Some(queue) = self.live(id) else { return };
                 let is_wanted = |candidate: &Message| {
-                    candidate.id == message && matches!(candidate.state, State::Delayed { .. })
+                    candidate.id == message
+                        && matches!(candidate.state, State::Delayed { until } if until == *due)
                 };
                 let found = queue.messages.iter().position(is_wanted);
                 if let Some(at) = found.filter(|_| *due <= now) {
@@ -72,6 +73,7 @@ impl Model {
             DueWork::Events { .. }
             | DueWork::DedupPacks { .. }
             | DueWork::RateSlots { .. }
+            | DueWork::EndOverrides { .. }
             | DueWork::CorrectDelays { .. } => {}
             DueWork::Forward { queue, seq, .. } => self.forward(*queue, *seq, now),
             DueWork::Migrate { .. }

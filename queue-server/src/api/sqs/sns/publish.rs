@@ -1,4 +1,4 @@
-//! Publish and PublishBatch, and the notification that a queue's consumer gets.
+//! Publish and PublishBatch.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,14 @@ use super::{invalid, parse_topic};
 use crate::api::sqs::actions::{CALL_TIMEOUT, SqsCall, with_timeout};
 use crate::api::sqs::batch::{BatchResult, EntryIds, check_batch_bytes, merge_results};
 use crate::api::sqs::errors::{SqsError, SqsErrorKind, SqsResult, echo};
-use crate::api::sqs::ids::sequence_number;
 use crate::api::sqs::message_attributes::{
     AttributeValue, check_name, message_bytes, parse_attribute,
 };
 use crate::api::sqs::params::{Entries, Text};
 use crate::api::sqs::request::decode_json;
 use crate::api::sqs::send::{StoredMessage, parse_token};
-use crate::service::{self, ServiceError, convert};
-use crate::sns::{SUBJECT, SnsNotification, topic_arn};
+use crate::service::{self, ServiceError};
+use crate::sns::SUBJECT;
 
 const MAX_SUBJECT_CHARS: usize = 100;
 
@@ -87,7 +86,7 @@ impl SqsCall<'_> {
         topic: String,
         messages: Vec<NewPublication>,
     ) -> SqsResult<Vec<StoredMessage>> {
-        let idempotency_key = self.idempotency_key();
+        let idempotency_key = self.key_of_send();
         let request = PublishRequest {
             request: None,
             topic,
@@ -157,30 +156,6 @@ impl SqsCall<'_> {
             dedup_id,
             ..Default::default()
         }))
-    }
-
-    /// The notification that replaces the body and the attributes of a message, which it takes.
-    /// Returns `None` unless the message comes from a subscription with that format.
-    pub(in crate::api::sqs) fn notification(
-        &self,
-        message: &mut Message,
-    ) -> Option<SnsNotification> {
-        let published =
-            message.published.take_if(|published| published.format() == ContentFormat::Sns)?;
-        Some(SnsNotification {
-            message_id: self.message_id(published.id, message.enqueued_ms),
-            topic_arn: topic_arn(&published.topic_arn, self.region, &published.topic),
-            subject: message.headers.remove(SUBJECT),
-            body: std::mem::take(&mut message.body),
-            attributes: message.attributes.drain(..).map(convert::message_attribute).collect(),
-            published_ms: message.enqueued_ms,
-            sequence: (published.sequence > 0).then(|| sequence_number(published.sequence)),
-            signature: convert::signature(published.signature()).unwrap_or_default(),
-            subscription: published.subscription,
-            announces: None,
-            cancel_token: None,
-            server_url: Some(self.server_url()),
-        })
     }
 }
 

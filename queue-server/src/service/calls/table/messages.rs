@@ -106,6 +106,9 @@ impl LeaderCall for ReceiveRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        if self.as_notifications {
+            return receive::receive_notifications_in(leader, self).boxed();
+        }
         receive::receive_in(leader, self).boxed()
     }
 }

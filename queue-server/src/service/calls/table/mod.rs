@@ -40,6 +40,8 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<PutScheduleRequest>(),
     handler::<ListSchedulesRequest>(),
     handler::<DeleteScheduleRequest>(),
+    handler::<PauseScheduleRequest>(),
+    handler::<RunScheduleRequest>(),
     handler::<MigrateQueueRequest>(),
     handler::<CancelMigrationRequest>(),
     handler::<GetMigrationRequest>(),

@@ -92,7 +92,8 @@ impl ServiceOperation for SetQueueAttributesRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        let part = if self.overrides.is_empty() { "" } else { "overrides of " };
+        Some(Audit::Change(format!("{part}{}", self.queue)))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -232,6 +233,54 @@ impl LeaderCall for DeleteScheduleRequest {
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         schedules::delete_schedule_in(leader, self).boxed()
+    }
+}
+
+impl ServiceOperation for PauseScheduleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        at_leader(context.service, self).boxed()
+    }
+}
+
+impl LeaderCall for PauseScheduleRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        schedules::pause_schedule_in(leader, self).boxed()
+    }
+}
+
+impl ServiceOperation for RunScheduleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        at_leader(context.service, self).boxed()
+    }
+}
+
+impl LeaderCall for RunScheduleRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Queue, &self.queue))
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        schedules::run_schedule_in(leader, self).boxed()
     }
 }
 

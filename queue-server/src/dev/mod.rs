@@ -1,9 +1,12 @@
 //! `tercet dev`: a cluster of one node for tests.
 
+mod controls;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
@@ -15,8 +18,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use self::controls::Controls;
+use crate::api::Chaos;
 use crate::config::Config;
-use crate::serve::{Listeners, RunError, io, serve};
+use crate::serve::{DevHooks, Listeners, RunError, io, serve};
 use crate::service::{self, Caller, LOCAL_KEY, Origin, QueueService};
 
 /// A file system in memory that every Linux has.
@@ -34,8 +39,9 @@ const DEV_HTTP_PORT: u16 = 9324;
 const DEV_GRPC_PORT: u16 = 7101;
 const DEV_TCP_PORT: u16 = 7301;
 
-/// Prepares a test server that is ready. It gets the gRPC address, and may fail with a reason.
-pub type DevInit = Box<dyn FnOnce(String) -> LocalBoxFuture<'static, Result<(), String>>>;
+/// Prepares a test server that is ready, or has been reset. It gets the gRPC address, and may fail
+/// with a reason.
+pub type DevInit = Box<dyn Fn(String) -> LocalBoxFuture<'static, Result<(), String>>>;
 
 // A doc comment would replace the description of `tercet dev`.
 #[expect(missing_docs, reason = "see above")]
@@ -54,6 +60,10 @@ pub struct DevOptions {
     /// key create` makes others. By default any key and signature is accepted.
     #[arg(long)]
     keys: bool,
+    /// Do what SQS is allowed to do: deliver messages twice and out of order, answer short polls
+    /// empty, and fail calls. The same seed and the same calls give the same events.
+    #[arg(long, env = "TERCET_DEV_CHAOS", value_name = "SEED")]
+    chaos: Option<u64>,
     /// Let the web pages of this origin call the server, such as `http://localhost:3000`, or `*` for
     /// all. By default their requests are refused. Repeatable.
     #[arg(long, env = "TERCET_DEV_CORS", value_name = "ORIGIN", value_delimiter = ',', value_parser = parse_origin)]
@@ -168,15 +178,23 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     let config = config.map_err(|error| RunError::Config(error.to_string()))?;
     let banner = banner(&options, &addresses, data);
     let (queues, (open_http, http_opened)) = (options.queues.clone(), oneshot::channel());
+    let seed = options.chaos;
+    let chaos = seed.map(|seed| Arc::new(Chaos::new(seed)));
+    let (controls, routes) = Controls::new(chaos.clone());
     let until_signal = move |service: QueueService| {
         async move {
-            let start = async {
+            seed.into_iter().for_each(|seed| service.make_duplicates(seed));
+            let prepare = async || {
                 create_queues(&service, &queues).await?;
-                init(addresses.grpc).await.map_err(RunError::Config)?;
+                init(addresses.grpc.clone()).await
+            };
+            let start = async {
+                prepare().await.map_err(RunError::Config)?;
                 let _ = open_http.send(());
                 // The server keeps running if stdout is closed.
                 let _ = writeln!(std::io::stdout(), "{banner}");
-                std::future::pending().await
+                controls.serve(&service, &prepare).await;
+                Ok(())
             };
             tokio::select! {
                 result = start => result,
@@ -188,12 +206,8 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     };
     let config =
         Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config };
-    serve(
-        config,
-        Listeners { grpc, http, tcp: Some(tcp), http_opened: Some(http_opened) },
-        Box::new(until_signal),
-    )
-    .await
+    let hooks = DevHooks { http_opened: Some(http_opened), routes, chaos };
+    serve(config, Listeners { grpc, http, tcp: Some(tcp) }, hooks, Box::new(until_signal)).await
 }
 
 /// The addresses for clients.
@@ -230,13 +244,14 @@ fn banner(options: &DevOptions, addresses: &Addresses, data: &Path) -> String {
         ("keys", keys),
         ("data", data),
     ];
+    rows.extend(options.chaos.map(|seed| ("chaos", format!("on, with seed {seed}"))));
     rows.extend(options.queues.iter().map(|name| ("queue", format!("{http}/000000000000/{name}"))));
     let rows = rows.iter().map(|(name, value)| format!("  {name:<15}{value}"));
     format!("{purpose}\n{}\nReady. Press Ctrl-C to stop.", rows.collect::<Vec<_>>().join("\n"))
 }
 
 /// Waits until the node is ready, and creates each named queue that does not exist yet.
-async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), RunError> {
+async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), String> {
     while !service.node().not_ready_reasons().is_empty() {
         sleep(READY_POLL_INTERVAL).await;
     }
@@ -247,7 +262,7 @@ async fn create_queues(service: &QueueService, names: &[String]) -> Result<(), R
         service.create_default_queue(&Caller::keyless("dev", Origin::LOCAL), name).await.map_err(
             |error| {
                 let reason = tonic::Status::from(error);
-                RunError::Config(format!("cannot create queue {name:?}: {}", reason.message()))
+                format!("cannot create queue {name:?}: {}", reason.message())
             },
         )?;
     }

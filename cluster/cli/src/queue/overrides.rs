@@ -1,0 +1,162 @@
+//! `tercet queue override`, `pause` and `resume`: what an operator does to a queue during an incident. A
+//! deployment that declares the queue's attributes again leaves it alone.
+
+use serde_json::Value;
+use tercet_client::{Client, Override};
+use tercet_proto::attributes::tag_attributes;
+
+use super::attributes::SingleValueOptions;
+use crate::error::Error;
+use crate::output::{Output, Record, note, out, printable};
+use crate::units::{self, format_time_ms};
+
+/// Arguments of `tercet queue override`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct OverrideOptions {
+    #[command(flatten)]
+    subject: Subject,
+    #[command(flatten)]
+    values: SingleValueOptions<true>,
+    #[command(flatten)]
+    duration: DurationOption,
+    /// Remove the override of this setting, such as max-rate. Repeatable.
+    #[arg(long, value_name = "SETTING")]
+    remove: Vec<String>,
+    /// Remove all overrides of the queue and its tenants, or with --tenant those of that tenant.
+    #[arg(long, conflicts_with = "remove")]
+    clear: bool,
+}
+
+/// A queue, or one of its tenants.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Subject {
+    /// Name of the queue.
+    queue: String,
+    /// Only the messages with this MessageGroupId.
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    tenant: Option<String>,
+}
+
+/// How long an override lasts.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct DurationOption {
+    /// End it after this time, such as 2h [default: when it is removed].
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_s)]
+    duration_s: Option<u32>,
+}
+
+fn parse_duration_s(text: &str) -> Result<u32, String> {
+    Some(units::seconds(text)?).filter(|it| *it > 0).ok_or_else(|| "give at least 1s".to_owned())
+}
+
+pub(super) async fn change(
+    client: &Client,
+    output: Output,
+    options: OverrideOptions,
+) -> Result<(), Error> {
+    let Subject { queue, tenant } = options.subject;
+    let of_subject = |name: &str, value: String| Override {
+        tenant: tenant.clone().unwrap_or_default(),
+        name: name.to_owned(),
+        value,
+        duration_s: options.duration.duration_s.unwrap_or(0),
+        until_ms: 0,
+    };
+    let given = tag_attributes().filter_map(|attribute| {
+        Some(of_subject(attribute.name, attribute.get(options.values.given())?.to_string()))
+    });
+    let mut changes: Vec<Override> = given.collect();
+    if changes.is_empty() && options.duration.duration_s.is_some() {
+        return Err(Error::InvalidArgument("--for needs a value, such as --max-rate 1/s".into()));
+    }
+    changes.extend(options.remove.iter().map(|name| of_subject(name, String::new())));
+    let read = async || client.get_queue(&queue).await.map_err(Error::queue(&queue));
+    if options.clear {
+        let mut present = read().await?.overrides;
+        present.retain(|it| tenant.as_ref().is_none_or(|tenant| *tenant == it.tenant));
+        if !present.is_empty() {
+            note(&format!("removing {}", describe(&present)));
+        }
+        changes.extend(present.into_iter().map(|it| Override { value: String::new(), ..it }));
+    }
+    if !changes.is_empty() {
+        client.change_overrides(&queue, changes).await.map_err(Error::queue(&queue))?;
+    }
+    let records: Vec<Record> = read().await?.overrides.iter().map(record).collect();
+    if records.is_empty() && output != Output::Json {
+        out(&format!("queue {queue} has no overrides"));
+    } else {
+        output.list(&records);
+    }
+    Ok(())
+}
+
+pub(super) async fn set_paused(
+    client: &Client,
+    output: Output,
+    Subject { queue, tenant }: Subject,
+    is_paused: bool,
+    DurationOption { duration_s }: DurationOption,
+) -> Result<(), Error> {
+    let before = client.get_queue(&queue).await.map_err(Error::queue(&queue))?;
+    let change = before.pause_change(tenant.as_deref().unwrap_or_default(), is_paused);
+    let outlasts_attribute = !is_paused && !change.value.is_empty();
+    let change = Override { duration_s: duration_s.unwrap_or(0), ..change };
+    client.change_overrides(&queue, vec![change]).await.map_err(Error::queue(&queue))?;
+    let of_tenant = tenant.as_ref().map(|it| format!("tenant {it} of ")).unwrap_or_default();
+    let duration = duration_s.map(|it| units::format_duration_ms(u64::from(it) * 1_000));
+    let end = duration.map(|duration| format!(" for {duration}")).unwrap_or_default();
+    let state = if is_paused { "paused" } else { "resumed" };
+    let record = Record::default().with("queue", queue.as_str()).with("tenant", tenant.clone());
+    output.result(
+        &format!("{of_tenant}queue {queue} {state}{end}"),
+        &record.with("paused", is_paused),
+    );
+    if outlasts_attribute {
+        note(&format!(
+            "its settings declare a pause, so this is an override; see: tercet queue override {queue}"
+        ));
+    }
+    if !is_paused && tenant.is_some() && before.is_paused("") {
+        note(&format!("the queue is still paused; resume it with: tercet queue resume {queue}"));
+    }
+    if !is_paused && tenant.is_none() {
+        for tenant in before.paused_tenants() {
+            note(&format!("tenant {tenant:?} is still paused; resume it with --tenant"));
+        }
+    }
+    Ok(())
+}
+
+fn record(Override { tenant, name, value, until_ms, .. }: &Override) -> Record {
+    Record::default()
+        .with("tenant", Some(tenant.as_str()).filter(|tenant| !tenant.is_empty()))
+        .with("setting", name.as_str())
+        .with("value", value.as_str())
+        .with_time("until_ms", *until_ms)
+}
+
+/// Overrides in one line.
+fn describe(overrides: &[Override]) -> String {
+    let texts = overrides.iter().map(|Override { tenant, name, value, until_ms, .. }| {
+        let subject = if tenant.is_empty() { String::new() } else { format!("{tenant}: ") };
+        let end = (*until_ms > 0).then(|| format!(" until {}", format_time_ms(*until_ms)));
+        format!("{subject}{name}={value}{}", end.unwrap_or_default())
+    });
+    printable(&texts.collect::<Vec<_>>().join(", "))
+}
+
+/// Adds the overrides of a queue to its description.
+pub(super) fn with_overrides(description: Record, overrides: &[Override]) -> Record {
+    let text = if overrides.is_empty() { "-".to_owned() } else { describe(overrides) };
+    let json: Value = overrides.iter().map(|it| record(it).json()).collect();
+    description.with_text("overrides", json, text)
+}
+
+/// Reminds of the overrides of a queue, if it has any and they can be read.
+pub(crate) async fn note_overrides(client: &Client, queue: &str) {
+    let overrides = client.get_queue(queue).await.map(|it| it.overrides).unwrap_or_default();
+    if !overrides.is_empty() {
+        note(&format!("queue {queue} keeps an operator's overrides: {}", describe(&overrides)));
+    }
+}

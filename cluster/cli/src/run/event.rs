@@ -1,0 +1,154 @@
+//! The event that a handler gets, and what its response means.
+//!
+//! Source: "Using Lambda with Amazon SQS" and "Handling errors for an SQS event source in Lambda" in the
+//! Lambda Developer Guide.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use md5::{Digest as _, Md5};
+use serde_json::{Value, json};
+use tercet_client::{Message, MessageAttribute};
+use tercet_proto::ids::message_uuid;
+use tercet_proto::sqs::{ReceiptHandle, Source, arn, is_binary, system_attributes};
+
+/// What happens to a message after its event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Done,
+    Failed,
+    /// It follows a failed message of its group, so it returns too. That is no failure of its own.
+    Blocked,
+}
+
+pub(super) fn encode(source: Source<'_>, messages: &[Message]) -> Bytes {
+    let records: Vec<Value> = messages.iter().map(|message| record(source, message)).collect();
+    json!({"Records": records}).to_string().into()
+}
+
+fn message_id(source: Source<'_>, message: &Message) -> String {
+    message_uuid(source.cluster_id, message.enqueued_ms, message.id)
+}
+
+fn record(source: Source<'_>, message: &Message) -> Value {
+    let body = String::from_utf8_lossy(&message.body);
+    let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
+    let attributes = message.attributes.iter().map(|it| (&it.name, attribute_value(it)));
+    json!({
+        "messageId": message_id(source, message),
+        "receiptHandle": handle.encode(source.queue),
+        "md5OfBody": format!("{:x}", Md5::digest(body.as_bytes())),
+        "body": body,
+        "attributes": system_attributes(source, message).collect::<BTreeMap<_, _>>(),
+        "messageAttributes": attributes.collect::<BTreeMap<_, _>>(),
+        "eventSource": "aws:sqs",
+        "eventSourceARN": arn("sqs", source.region, source.queue),
+        "awsRegion": source.region,
+    })
+}
+
+fn attribute_value(MessageAttribute { data_type, value, .. }: &MessageAttribute) -> Value {
+    let mut encoded =
+        json!({"dataType": data_type, "stringListValues": [], "binaryListValues": []});
+    if is_binary(data_type) {
+        encoded["binaryValue"] = BASE64_STANDARD.encode(value).into();
+    } else {
+        encoded["stringValue"] = String::from_utf8_lossy(value).into();
+    }
+    encoded
+}
+
+/// The messages that a response reports as failed, by their indexes. A response without
+/// `batchItemFailures` reports none. Errors: the object or its list is invalid, which fails all of them.
+pub(super) fn reported_failures(
+    source: Source<'_>,
+    messages: &[Message],
+    response: &[u8],
+) -> Result<BTreeSet<usize>, String> {
+    let response: Value = match serde_json::from_slice(response) {
+        Ok(response) => response,
+        // Plain text, such as "OK", is a success. Anything else may have been meant to name failures.
+        Err(_) if str::from_utf8(response).is_ok_and(|text| !text.contains('{')) => Value::Null,
+        Err(error) => return Err(format!("its response is no valid JSON: {error}")),
+    };
+    let items = match &response["batchItemFailures"] {
+        Value::Null => return Ok(BTreeSet::new()),
+        items => items.as_array().ok_or("batchItemFailures is no list")?,
+    };
+    let ids = messages.iter().map(|message| message_id(source, message));
+    let indexes: BTreeMap<String, usize> = ids.zip(0..).collect();
+    let index_of = |item: &Value| {
+        let index = item["itemIdentifier"].as_str().and_then(|id| indexes.get(id));
+        index.copied().ok_or_else(|| {
+            "an itemIdentifier in batchItemFailures is no messageId of the event".to_owned()
+        })
+    };
+    items.iter().map(index_of).collect()
+}
+
+/// The verdict on each message.
+pub(super) fn verdicts(messages: &[Message], failures: &BTreeSet<usize>) -> Vec<Verdict> {
+    let mut blocked_groups = BTreeSet::new();
+    let verdicts = messages.iter().enumerate().map(|(index, message)| {
+        if blocked_groups.contains(message.group.as_str()) {
+            return Verdict::Blocked;
+        }
+        if !failures.contains(&index) {
+            return Verdict::Done;
+        }
+        if !message.group.is_empty() {
+            blocked_groups.insert(message.group.as_str());
+        }
+        Verdict::Failed
+    });
+    verdicts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOURCE: Source<'_> = Source { queue: "jobs.fifo", region: "eu-west-1", cluster_id: 7 };
+
+    fn messages(groups: &[&str]) -> Vec<Message> {
+        let message = |(id, group): (u64, &&str)| Message {
+            id,
+            group: (*group).to_owned(),
+            ..Message::default()
+        };
+        (1..).zip(groups).map(message).collect()
+    }
+
+    #[test]
+    fn a_response_names_failures_or_none_or_is_invalid() {
+        let messages = messages(&["", ""]);
+        let second = message_id(SOURCE, &messages[1]);
+        let listing = |item: Value| json!({"batchItemFailures": [item]}).to_string();
+        for (response, expected) in [
+            (String::new(), Some(vec![])),
+            ("null".to_owned(), Some(vec![])),
+            ("\"done\"".to_owned(), Some(vec![])),
+            (r#"{"batchItemFailures": []}"#.to_owned(), Some(vec![])),
+            (listing(json!({"itemIdentifier": second})), Some(vec![1])),
+            (listing(json!({"itemIdentifier": "other"})), None),
+            (listing(json!({"id": second})), None),
+            (r#"{"batchItemFailures": "all"}"#.to_owned(), None),
+            (r#"{"batchItemFailures": [], "mean": NaN}"#.to_owned(), None),
+            (r#"Warning: {"batchItemFailures": []}"#.to_owned(), None),
+            ("OK".to_owned(), Some(vec![])),
+        ] {
+            let failures = reported_failures(SOURCE, &messages, response.as_bytes());
+            assert_eq!(failures.ok().map(Vec::from_iter), expected, "{response}");
+        }
+    }
+
+    #[test]
+    fn a_failure_returns_the_later_messages_of_its_group() {
+        use Verdict::{Blocked, Done, Failed};
+        let messages = messages(&["a", "a", "b", "a", "a", "", ""]);
+        let verdicts = verdicts(&messages, &[1, 4, 5].into());
+        assert_eq!(verdicts, [Done, Failed, Done, Blocked, Blocked, Failed, Done]);
+    }
+}

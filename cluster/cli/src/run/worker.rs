@@ -1,0 +1,178 @@
+//! The loop that collects a batch, gives it to a handler, and settles its messages.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_client::{Backoff, Client, Message, Receive};
+use tercet_proto::outcome::{NAME_UNKNOWN, QUEUE_MISSING, TOO_MANY_LEASED};
+use tercet_proto::sqs::{MAX_RECEIVED_MESSAGES, Source};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::batch::Batch;
+use super::event;
+use super::handler::Handler;
+use crate::error::Error;
+use crate::limits::MAX_BATCH_BYTES;
+use crate::output::note;
+
+const POLL_WAIT: Duration = Duration::from_secs(20);
+/// The first and the longest pause after a receive or the start of a process has failed.
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+
+/// What the workers share. Lambda calls this an event source mapping.
+pub(super) struct Mapping {
+    pub(super) client: Client,
+    pub(super) queue: String,
+    pub(super) region: String,
+    pub(super) cluster_id: u64,
+    pub(super) batch_size: usize,
+    pub(super) batch_window: Duration,
+    pub(super) timeout: Duration,
+    pub(super) lease: Duration,
+}
+
+/// Handles one batch at a time.
+pub(super) struct Worker {
+    mapping: Arc<Mapping>,
+    handler: Handler,
+    stopping: watch::Receiver<bool>,
+    pauses: Backoff,
+}
+
+impl Worker {
+    pub(super) fn new(
+        mapping: Arc<Mapping>,
+        handler: Handler,
+        stopping: watch::Receiver<bool>,
+    ) -> Self {
+        Self { mapping, handler, stopping, pauses: Backoff::new(FIRST_PAUSE, MAX_PAUSE) }
+    }
+
+    /// Runs until it is stopped. Errors: the process has never started, or the queue refuses receives
+    /// for good.
+    pub(super) async fn run(mut self) -> Result<(), Error> {
+        let result = self.handle_batches().await;
+        self.handler.stop().await;
+        result
+    }
+
+    async fn handle_batches(&mut self) -> Result<(), Error> {
+        // A service may come up later, but a command that fails at once is a mistake.
+        let mut may_start_later = matches!(self.handler, Handler::Service { .. });
+        loop {
+            // A handler that cannot start must not use up the attempts of messages.
+            let prepared = tokio::select! {
+                biased;
+                _ = self.stopping.wait_for(|is_stopping| *is_stopping) => return Ok(()),
+                prepared = self.handler.prepare() => prepared,
+            };
+            if let Err(reason) = prepared {
+                let text = format!("the handler is not ready: {reason}");
+                if !may_start_later {
+                    return Err(Error::Other(text));
+                }
+                self.pause_after(&text).await;
+                continue;
+            }
+            may_start_later = true;
+            match self.collect().await {
+                Ok(batch) => self.handle(batch).await,
+                Err(error) if is_permanent(&error) => {
+                    return Err(Error::queue(&self.mapping.queue)(error));
+                }
+                Err(error) => self.pause_after(&format!("a receive has failed: {error}")).await,
+            }
+        }
+    }
+
+    async fn pause_after(&mut self, failure: &str) {
+        note(&format!("warning: {failure}"));
+        tokio::select! {
+            () = sleep(self.pauses.pause(rand::random())) => {}
+            _ = self.stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+    }
+
+    /// Waits for a message, and adds further ones until the batch is full or its window has ended.
+    async fn collect(&self) -> Result<Batch, tercet_client::Error> {
+        let mut batch = Batch::new(&self.mapping);
+        let first = self.receive(&batch, POLL_WAIT).await?;
+        let mut may_have_more = first.len() == MAX_RECEIVED_MESSAGES as usize;
+        batch.add(first);
+        let end = Instant::now() + self.mapping.batch_window;
+        while !batch.messages().is_empty() && self.has_room(&batch) && !*self.stopping.borrow() {
+            let wait = end.saturating_duration_since(Instant::now());
+            if wait.is_zero() && !may_have_more {
+                break;
+            }
+            // The next batch meets an error again.
+            let Ok(messages) = self.receive(&batch, wait.min(POLL_WAIT)).await else { break };
+            may_have_more = messages.len() == MAX_RECEIVED_MESSAGES as usize;
+            batch.add(messages);
+        }
+        Ok(batch)
+    }
+
+    fn has_room(&self, batch: &Batch) -> bool {
+        let bytes: usize = batch.messages().iter().map(|message| message.body.len()).sum();
+        batch.messages().len() < self.mapping.batch_size && bytes < MAX_BATCH_BYTES
+    }
+
+    async fn receive(
+        &self,
+        batch: &Batch,
+        wait: Duration,
+    ) -> Result<Vec<Message>, tercet_client::Error> {
+        let Mapping { client, queue, batch_size, lease, .. } = &*self.mapping;
+        let receive = Receive {
+            max_messages: (batch_size - batch.messages().len()).min(MAX_RECEIVED_MESSAGES as usize),
+            wait,
+            lease: Some(*lease),
+            cancel: Some(self.stopping.clone()),
+            as_notifications: true,
+        };
+        client.receive(queue, receive).await
+    }
+
+    async fn handle(&mut self, batch: Batch) {
+        self.pauses.reset();
+        let messages = batch.messages();
+        if messages.is_empty() {
+            return;
+        }
+        let Mapping { queue, region, cluster_id, timeout, .. } = &*self.mapping;
+        let source = Source { queue, region, cluster_id: *cluster_id };
+        let response = self.handler.invoke(event::encode(source, messages), *timeout).await;
+        let failures = response.and_then(|it| event::reported_failures(source, messages, &it));
+        let count = messages.len();
+        let failures: BTreeSet<usize> = match failures {
+            Ok(failures) if failures.is_empty() => failures,
+            Ok(failures) => {
+                note(&format!("the handler has failed {} of {count} messages", failures.len()));
+                failures
+            }
+            Err(reason) => {
+                note(&format!("the handler has failed {count} of {count} messages: {reason}"));
+                (0..count).collect()
+            }
+        };
+        let verdicts = event::verdicts(messages, &failures);
+        batch.settle(&verdicts).await;
+    }
+}
+
+/// Whether further receives would fail in the same way. A deleted queue may be created again, as by
+/// `tercet dev reset`.
+fn is_permanent(error: &tercet_client::Error) -> bool {
+    error.is_call_refused()
+        && !matches!(
+            error,
+            tercet_client::Error::Refused {
+                number: TOO_MANY_LEASED | NAME_UNKNOWN | QUEUE_MISSING,
+                ..
+            }
+        )
+}

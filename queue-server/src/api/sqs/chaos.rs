@@ -1,0 +1,117 @@
+//! `tercet dev --chaos`: does on purpose what SQS is allowed to do, and Tercet normally does not.
+//!
+//! The choices come from one seeded generator, so the same calls in the same order meet the same
+//! events. FIFO queues keep their promises, and only have failed calls. The service makes the duplicates.
+//!
+//! Source: "Amazon SQS at-least-once delivery" and "Amazon SQS short and long polling" in the SQS
+//! Developer Guide.
+
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use tercet_proto::queue::v1::{Message, ReceiveRequest};
+use tercet_queue_core::is_fifo;
+
+use super::actions::{ActionFuture, SqsCall};
+use super::errors::{SqsErrorKind, SqsResult};
+use super::response::EncodedResponse;
+use super::signature::header;
+use crate::service::{self, ServiceResult};
+
+/// One of this many short polls is empty.
+const EMPTY_POLL_ODDS: u32 = 4;
+/// One of this many calls fails.
+const FAILURE_ODDS: u32 = 20;
+/// A receive chooses among the messages that it asks for, and this many after them.
+const REORDERED_MESSAGES: u32 = 5;
+
+/// How a call fails.
+#[derive(Clone, Copy)]
+enum Failure {
+    Throttled,
+    Unavailable,
+    /// It is applied, and its answer is an error all the same.
+    Internal,
+}
+
+/// The chaos of one server.
+pub(crate) struct Chaos {
+    seed: u64,
+    rng: Mutex<StdRng>,
+}
+
+impl Chaos {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { seed, rng: Mutex::new(StdRng::seed_from_u64(seed)) }
+    }
+
+    /// Begins again with the first choice.
+    pub(crate) fn restart(&self) {
+        *self.rng.lock() = StdRng::seed_from_u64(self.seed);
+    }
+
+    fn happens(&self, odds: u32) -> bool {
+        self.rng.lock().random_ratio(1, odds)
+    }
+
+    /// Runs an action, or lets it fail. The retries of an SDK succeed, so code that relies on them
+    /// passes with each seed.
+    pub(super) async fn run(
+        &self,
+        call: &SqsCall<'_>,
+        action: ActionFuture<'_>,
+    ) -> SqsResult<EncodedResponse> {
+        let is_receive = call.action == "ReceiveMessage";
+        let prefixes = ["SendMessage", "DeleteMessage", "ChangeMessageVisibility", "Publish"];
+        let is_about_messages = is_receive || prefixes.iter().any(|it| call.action.starts_with(it));
+        let is_retry =
+            !header(call.parts, "amz-sdk-request").is_empty() && !call.is_first_attempt();
+        if !is_about_messages || is_retry || !self.happens(FAILURE_ODDS) {
+            return action.await;
+        }
+        let failures = [Failure::Throttled, Failure::Unavailable, Failure::Internal];
+        let failure = failures.choose(&mut *self.rng.lock()).copied();
+        let kind = match failure {
+            Some(Failure::Throttled) => SqsErrorKind::RequestThrottled,
+            Some(Failure::Internal) if !is_receive => {
+                action.await?;
+                SqsErrorKind::InternalFailure
+            }
+            _ => SqsErrorKind::ServiceUnavailable,
+        };
+        Err(kind.because("This failure comes from tercet dev --chaos. Try again."))
+    }
+
+    /// A receive that may be empty, or out of order.
+    pub(super) async fn receive(
+        &self,
+        call: &SqsCall<'_>,
+        mut request: ReceiveRequest,
+        is_short_poll: bool,
+    ) -> ServiceResult<Vec<Message>> {
+        let queue = request.queue.clone();
+        let attributes = service::local_attributes(call.service, &queue);
+        let Some(attributes) = attributes.filter(|_| !is_fifo(&queue)) else {
+            return call.receive_with_retries(request).await;
+        };
+        if is_short_poll && self.happens(EMPTY_POLL_ODDS) {
+            return Ok(Vec::new());
+        }
+        let wanted = request.max_messages as usize;
+        // The surplus is returned. That is not possible without a lease, and would use up a rate.
+        let has_lease = request.lease_ms.unwrap_or(attributes.visibility_timeout_s.into()) > 0;
+        let of_tenants = attributes.tenants.values().filter_map(|limits| limits.max_rate);
+        let mut rates = of_tenants.chain([attributes.max_rate, attributes.tenant_max_rate]);
+        if has_lease && rates.all(|rate| rate.count == 0) {
+            request.max_messages += REORDERED_MESSAGES;
+        }
+        // The service has shuffled them.
+        let mut messages = call.receive_with_retries(request).await?;
+        if messages.len() > wanted {
+            let surplus = messages.drain(wanted..).map(|message| message.receipt).collect();
+            service::undo_receives(call.service, queue, surplus).await?;
+        }
+        Ok(messages)
+    }
+}

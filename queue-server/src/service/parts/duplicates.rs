@@ -1,0 +1,79 @@
+//! The duplicates of `tercet dev --chaos`: some deletes only seem to succeed, and their messages come
+//! again. They are made here, so that the consumers of each protocol meet them, `tercet run` among them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use tercet_proto::controls::UNIQUE_KEY;
+use tercet_proto::queue::v1::Message;
+use tercet_queue_core::{Command, SettleAction, is_fifo};
+
+/// One of this many deleted messages is delivered again.
+const DUPLICATE_ODDS: u32 = 4;
+/// So many deliveries are remembered.
+const MAX_RECEIPTS: usize = 100_000;
+
+/// Decides which messages come again.
+pub(in crate::service) struct Duplicates {
+    seed: u64,
+    state: Mutex<State>,
+}
+
+struct State {
+    rng: StdRng,
+    /// The deliveries that may be repeated.
+    receipts: BTreeSet<u64>,
+}
+
+impl State {
+    fn new(seed: u64) -> Self {
+        Self { rng: StdRng::seed_from_u64(seed), receipts: BTreeSet::new() }
+    }
+}
+
+impl Duplicates {
+    pub(in crate::service) fn new(seed: u64) -> Self {
+        Self { seed, state: Mutex::new(State::new(seed)) }
+    }
+
+    /// Begins again with the first choice.
+    pub(in crate::service) fn restart(&self) {
+        *self.state.lock() = State::new(self.seed);
+    }
+
+    /// Shuffles the messages of a receive from a standard queue, and notes which of them may come again.
+    /// One with a unique key may not: it would take its key back, and a later send would be dropped.
+    pub(in crate::service) fn after_receive(&self, queue: &str, messages: &mut [Message]) {
+        // The order within a group holds in any queue. Only gRPC can give a standard queue groups.
+        if is_fifo(queue) || messages.iter().any(|message| !message.group.is_empty()) {
+            return;
+        }
+        let mut state = self.state.lock();
+        messages.shuffle(&mut state.rng);
+        messages.sort_by_key(|message| Reverse(message.priority));
+        let is_repeatable = |it: &&Message| it.attributes.iter().all(|it| it.name != UNIQUE_KEY);
+        state.receipts.extend(messages.iter().filter(is_repeatable).map(|it| it.receipt));
+        while state.receipts.len() > MAX_RECEIPTS {
+            state.receipts.pop_first();
+        }
+    }
+
+    /// Turns some deletes of a command into returns.
+    pub(in crate::service) fn before_settle(&self, command: &mut Command) {
+        let Command::Settle { settlements, .. } = command else { return };
+        let mut state = self.state.lock();
+        for settlement in settlements {
+            let is_delete = matches!(settlement.action, SettleAction::Ack | SettleAction::AckLate);
+            if is_delete
+                && state.receipts.remove(&settlement.receipt.0)
+                && state.rng.random_ratio(1, DUPLICATE_ODDS)
+            {
+                settlement.action = SettleAction::Return;
+            }
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! What only `tercet dev` does: it moves its clock, and empties itself. It is a single node, so it leads
+//! every shard.
+
+use std::time::Duration;
+
+use tercet_machine::{RequestId, TimestampMs};
+use tercet_proto::admin::v1::{DeleteQuotaRequest, ListQuotasRequest, RevokeKeyRequest};
+use tercet_proto::queue::v1::{DeleteQueueRequest, DeleteTopicRequest, UnsubscribeRequest};
+use tercet_queue_core::{Command, QueueMachine};
+use tercet_replica::RaftGroup;
+use tokio::time::sleep;
+
+use crate::service::access::caller::{Caller, DEV_CALLER, Origin};
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::messages::schedules::run_due_schedules;
+use crate::service::state::QueueService;
+
+/// How often running pushes are looked at.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How far the time of a shard may be behind the clock that it has just followed.
+const ROUNDING_MS: u64 = 2;
+
+/// Moves the clock ahead. It stops at each time at which something is due, until that has happened.
+/// If the future is dropped, the clock stays where it is then.
+pub(crate) async fn advance_clock(service: &QueueService, by_ms: u64) {
+    let clock = service.node().replica().clock();
+    let mut left_ms = by_ms;
+    loop {
+        let finished_until = TimestampMs(clock.now_ms().saturating_sub(ROUNDING_MS));
+        finish_due_work(service).await;
+        if left_ms == 0 {
+            break;
+        }
+        let shards = service.node().shards();
+        let gaps_ms = shards.iter().filter_map(|it| time_to_next_work_ms(it, finished_until));
+        let step_ms = gaps_ms.fold(left_ms, u64::min);
+        clock.set_advance_ms(clock.advance_ms() + step_ms);
+        left_ms -= step_ms;
+    }
+    if let Some(directory) = service.node().directory() {
+        directory.catch_up_with_clock().await;
+    }
+}
+
+/// The real time goes on meanwhile, so the next work may be due already.
+fn time_to_next_work_ms(
+    shard: &RaftGroup<QueueMachine>,
+    finished_until: TimestampMs,
+) -> Option<u64> {
+    let read = shard.read_stale(|view| {
+        view.machine.next_due_after(finished_until).map(|due| due.since(view.now).max(1))
+    });
+    read.ok().flatten()
+}
+
+/// Returns when no timer, schedule or push is due, except for schedules that are refused.
+async fn finish_due_work(service: &QueueService) {
+    for shard in service.node().shards() {
+        loop {
+            let has_ticked = shard.catch_up_with_clock().await;
+            if run_due_schedules(service, &shard).await {
+                continue;
+            }
+            if has_ticked && shard.with_machine(QueueMachine::has_pushes) != Ok(true) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Deletes all topics, queues, quotas and key pairs, and sets the clock back to the real time.
+pub(crate) async fn reset(service: &QueueService) -> ServiceResult<()> {
+    let caller = &Caller::keyless(DEV_CALLER, Origin::LOCAL);
+    for shard in service.node().shards() {
+        delete_topics(service, caller, &shard).await?;
+        let names = |it: &QueueMachine| it.queue_names().map(|(_, name)| name.to_owned()).collect();
+        let queues: Vec<String> = shard.with_machine(names)?;
+        for queue in queues {
+            or_missing(service.call(caller, DeleteQueueRequest { request: None, queue }).await)?;
+        }
+    }
+    let quotas = service.call(caller, ListQuotasRequest {}).await?.quotas;
+    for quota in quotas.into_iter().filter_map(|status| status.quota) {
+        service.call(caller, DeleteQuotaRequest { pattern: quota.pattern }).await?;
+    }
+    let directory = service.router().directory()?;
+    let ids: Vec<String> =
+        directory.with_machine(|it| it.key_pairs().map(|it| it.id.clone()).collect())?;
+    for id in ids {
+        service.call(caller, RevokeKeyRequest { id }).await?;
+    }
+    service.duplicates().iter().for_each(|duplicates| duplicates.restart());
+    service.node().replica().clock().set_advance_ms(0);
+    directory.catch_up_with_clock().await;
+    for shard in service.node().shards() {
+        shard.catch_up_with_clock().await;
+    }
+    Ok(())
+}
+
+async fn delete_topics(
+    service: &QueueService,
+    caller: &Caller,
+    shard: &RaftGroup<QueueMachine>,
+) -> ServiceResult<()> {
+    for (topic, subscriptions) in shard.with_machine(topics_of)? {
+        for name in subscriptions {
+            let request = UnsubscribeRequest { request: None, topic: topic.clone(), name };
+            or_missing(service.call(caller, request).await)?;
+        }
+        or_missing(service.call(caller, DeleteTopicRequest { request: None, topic }).await)?;
+    }
+    // A removed subscription would go on delivering its messages, into the next test.
+    let queues: Vec<_> = shard.with_machine(|machine| machine.subscription_queues().collect())?;
+    for queue in queues {
+        shard.propose(RequestId::NONE, &Command::Purge { queue }).await?;
+    }
+    Ok(())
+}
+
+/// The names of the topics, each with those of its subscriptions.
+fn topics_of(machine: &QueueMachine) -> Vec<(String, Vec<String>)> {
+    let topics = machine.topic_names().map(|(id, topic)| {
+        let subscriptions = machine.subscription_names(id).map(|(_, name)| name.to_owned());
+        (topic.to_owned(), subscriptions.collect())
+    });
+    topics.collect()
+}
+
+/// A test may delete the same at the same time.
+fn or_missing<T>(result: ServiceResult<T>) -> ServiceResult<()> {
+    result
+        .map(drop)
+        .or_else(|error: ServiceError| if error.is_missing() { Ok(()) } else { Err(error) })
+}
