@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use tercet_queue_core::UniqueMode;
+
 use super::queues::Queue;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -23,6 +25,13 @@ pub(crate) struct Call {
     pub(crate) outcome: Outcome,
 }
 
+/// A unique key. All sends with one key have the same mode, and follow one another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct UniqueKey {
+    pub(crate) number: u64,
+    pub(crate) mode: UniqueMode,
+}
+
 /// A message that should arrive in a queue. A publish has one for each matching subscription.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Sent {
@@ -31,6 +40,7 @@ pub(crate) struct Sent {
     pub(crate) number: u64,
     pub(crate) group: Option<&'static str>,
     pub(crate) delay: Duration,
+    pub(crate) unique_key: Option<UniqueKey>,
     /// The `MessageId` that a send to a standard queue has returned.
     pub(crate) message_id: Option<String>,
     pub(crate) call: Call,
@@ -43,6 +53,8 @@ pub(crate) struct Delivery {
     pub(crate) message_id: String,
     /// The number in the receipt handle.
     pub(crate) receipt: u64,
+    /// Its `ApproximateReceiveCount`. It also counts the receives whose replies were lost.
+    pub(crate) receive_count: u64,
     pub(crate) call: Call,
     /// The same for the messages of one receive, which are recorded in their order.
     pub(crate) batch: usize,
@@ -62,6 +74,22 @@ impl Delivery {
             Outcome::NotApplied => first_end,
             Outcome::Applied | Outcome::Unknown => first_end.min(change.began + visibility),
         }
+    }
+
+    /// Whether its consumer has certainly ended it with a visibility timeout of 0.
+    pub(crate) fn is_released(&self, time_tolerance: Duration) -> bool {
+        self.change.is_some_and(|(change, visibility)| {
+            visibility.is_zero()
+                && change.outcome == Outcome::Applied
+                && change.ended + time_tolerance < self.call.began + self.visibility
+        })
+    }
+
+    /// When it was certainly deleted. A delete after the visibility timeout may succeed and do nothing,
+    /// as at AWS.
+    pub(crate) fn deleted_by(&self, time_tolerance: Duration) -> Option<Duration> {
+        let ended = self.delete.filter(|call| call.outcome == Outcome::Applied)?.ended;
+        (ended + time_tolerance < self.visible_from()).then_some(ended)
     }
 
     /// The earliest time at which the message may have been deleted.

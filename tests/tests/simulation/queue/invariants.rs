@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tercet_queue_core::UniqueMode;
+
 use super::history::{Delivery, History, Outcome, Sent};
 use super::queues::{MAX_IN_FLIGHT, MAX_PER_SECOND, MIN_BACKOFF, Queue};
 
@@ -17,9 +19,9 @@ type Invariant = fn(&Index<'_>) -> Vec<String>;
 
 pub(crate) fn check(history: &History) -> Vec<String> {
     let index = Index::new(history);
-    let timeless: [Invariant; 5] =
-        [nothing_is_lost, only_sent_messages_arrive, message_ids_stay, receipts_rise, pauses_hold];
-    let timed: [Invariant; 9] = [
+    let timeless: [Invariant; 4] =
+        [nothing_is_lost, only_sent_messages_arrive, message_ids_stay, receipts_rise];
+    let timed: [Invariant; 11] = [
         nothing_is_stored_twice,
         deleted_messages_stay_deleted,
         visibility_timeouts_hold,
@@ -29,6 +31,8 @@ pub(crate) fn check(history: &History) -> Vec<String> {
         limits_on_messages_in_flight_hold,
         rates_hold,
         backoffs_hold,
+        pauses_hold,
+        unique_keys_hold,
     ];
     let invariants = timeless.iter().chain(timed.iter().filter(|_| !history.may_have_time_jumps));
     invariants.flat_map(|check| check(&index).into_iter().take(MAX_LISTED)).collect()
@@ -39,7 +43,32 @@ pub(crate) fn outstanding(history: &History) -> Vec<&Sent> {
     let deleted = history.deliveries.iter().filter(|delivery| delivery.deleted_from().is_some());
     let deleted: BTreeSet<_> = deleted.map(|it| (it.queue.origin(), it.number)).collect();
     let acknowledged = history.sent.iter().filter(|sent| sent.call.outcome == Outcome::Applied);
-    acknowledged.filter(|sent| !deleted.contains(&(sent.queue, sent.number))).collect()
+    let undeleted = acknowledged.filter(|sent| !deleted.contains(&(sent.queue, sent.number)));
+    undeleted.filter(|sent| !has_substitute(history, sent)).collect()
+}
+
+/// Whether a consumer has finished another message that does the work of one with a unique key.
+fn has_substitute(history: &History, sent: &Sent) -> bool {
+    let Some(key) = sent.unique_key else { return false };
+    let others = history.sent.iter().filter(|other| other.unique_key == Some(key));
+    others.filter(|other| other.number != sent.number).any(|other| {
+        let is_of_other = |it: &&Delivery| it.queue == other.queue && it.number == other.number;
+        let deliveries: Vec<_> = history.deliveries.iter().filter(is_of_other).collect();
+        let is_finished = deliveries.iter().any(|it| it.deleted_from().is_some());
+        is_finished
+            && match key.mode {
+                // Its run has begun after the work was asked for.
+                UniqueMode::UntilDelivered => {
+                    deliveries.iter().all(|it| it.call.ended >= sent.call.began)
+                }
+                UniqueMode::UntilDeleted => deliveries.iter().all(|it| {
+                    it.deleted_by(history.time_tolerance).is_none_or(|it| it >= sent.call.began)
+                }),
+                UniqueMode::Replace => {
+                    other.number > sent.number || other.call.outcome == Outcome::Unknown
+                }
+            }
+    })
 }
 
 struct Index<'a> {
@@ -66,6 +95,11 @@ impl<'a> Index<'a> {
 
     fn deliveries_of(&self, queue: Queue, number: u64) -> &[&'a Delivery] {
         self.deliveries.get(&(queue, number)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The delivery of a message that had none before it.
+    fn first_delivery_of(&self, sent: &Sent) -> Option<&'a Delivery> {
+        self.deliveries_of(sent.queue, sent.number).iter().find(|it| it.receive_count == 1).copied()
     }
 
     /// The deliveries to consumers. A push has no receipt and no visibility timeout.
@@ -125,7 +159,7 @@ fn nothing_is_lost(index: &Index<'_>) -> Vec<String> {
 /// This also covers the filters of subscriptions, and that the status 503 means "not applied".
 fn only_sent_messages_arrive(index: &Index<'_>) -> Vec<String> {
     let violations = index.history.deliveries.iter().filter_map(|it| match index.send_of(it) {
-        None if it.queue == Queue::Scheduled && index.history.may_have_time_jumps => None,
+        None if it.queue.has_schedule() && index.history.may_have_time_jumps => None,
         None => Some(violation("unexpected", it, "which was not meant for it")),
         Some(sent) if sent.call.outcome == Outcome::NotApplied => {
             Some(violation("refused", it, "although its send was not applied"))
@@ -141,16 +175,10 @@ fn nothing_is_stored_twice(index: &Index<'_>) -> Vec<String> {
     differing.map(|pair| violation("duplicate", pair[1], "with a second id")).collect()
 }
 
-/// A delete after the visibility timeout may succeed and do nothing, as at AWS.
 fn deleted_messages_stay_deleted(index: &Index<'_>) -> Vec<String> {
     let mut violations = Vec::new();
-    for first in index.receives() {
-        let Some(delete) = first.delete.filter(|it| it.outcome == Outcome::Applied) else {
-            continue;
-        };
-        if delete.ended + index.history.time_tolerance >= first.visible_from() {
-            continue;
-        }
+    for first in index.receives().filter(|it| it.deleted_by(index.history.time_tolerance).is_some())
+    {
         let in_queue = index.deliveries_of(first.queue, first.number).iter();
         let mut later = in_queue.filter(|delivery| delivery.receipt > first.receipt);
         let dead_letter = index.deliveries_of(Queue::DeadJobs, first.number).first();
@@ -255,16 +283,54 @@ fn rates_hold(index: &Index<'_>) -> Vec<String> {
 fn pauses_hold(index: &Index<'_>) -> Vec<String> {
     let paused = index.receives().filter(|it| it.queue == Queue::Limited).filter(|delivery| {
         let mut pauses = index.history.pauses.iter();
-        pauses.any(|pause| pause.start < delivery.call.began && delivery.call.ended < pause.end)
+        let ended = delivery.call.ended + index.history.time_tolerance;
+        pauses.any(|pause| pause.start < delivery.call.began && ended < pause.end)
     });
     paused.map(|delivery| violation("pause", delivery, "while it was paused")).collect()
 }
 
+/// Only the first release of a message with a visibility timeout of 0 is no failure.
 fn backoffs_hold(index: &Index<'_>) -> Vec<String> {
+    let tolerance = index.history.time_tolerance;
     let early = index.successive().filter(|(first, second)| {
+        let mut earlier = index.deliveries_of(first.queue, first.number).iter();
+        let has_failed = first.change.is_none_or(|(_, visibility)| !visibility.is_zero())
+            || earlier.any(|it| it.receipt < first.receipt && it.is_released(tolerance));
         first.queue == Queue::Limited
-            && first.change.is_none()
-            && second.call.ended + index.history.time_tolerance < first.visible_from() + MIN_BACKOFF
+            && has_failed
+            && second.call.ended + tolerance < first.visible_from() + MIN_BACKOFF
     });
     early.map(|(_, second)| violation("backoff", second, "during its backoff")).collect()
+}
+
+/// While a message holds its key, a send with that key stores nothing, or replaces it.
+fn unique_keys_hold(index: &Index<'_>) -> Vec<String> {
+    let is_applied = |sent: &&&Sent| sent.call.outcome == Outcome::Applied;
+    let sends: Vec<_> =
+        index.sent.values().filter(|sent| sent.unique_key.is_some()).filter(is_applied).collect();
+    let mut violations = Vec::new();
+    for holder in &sends {
+        let (Some(key), Some(first)) = (holder.unique_key, index.first_delivery_of(holder)) else {
+            continue;
+        };
+        let deletes = index.deliveries_of(holder.queue, holder.number).iter();
+        let held_until = match key.mode {
+            UniqueMode::UntilDeleted => deletes.filter_map(|it| it.deleted_from()).min(),
+            UniqueMode::UntilDelivered | UniqueMode::Replace => Some(first.call.began),
+        };
+        let during = sends.iter().filter(|sent| {
+            sent.unique_key == Some(key)
+                && sent.number > holder.number
+                && held_until.is_some_and(|end| sent.call.ended < end)
+        });
+        for sent in during {
+            if key.mode == UniqueMode::Replace {
+                violations.push(violation("replaced", first, &format!("after {}", sent.number)));
+            } else if let Some(second) = index.deliveries_of(sent.queue, sent.number).first() {
+                let detail = format!("whose key message {} held", holder.number);
+                violations.push(violation("unique key", second, &detail));
+            }
+        }
+    }
+    violations
 }

@@ -19,6 +19,7 @@ mod planted_bugs;
 mod probes;
 mod queues;
 mod run;
+mod schedules;
 mod sdk;
 mod seeds;
 mod subscriber;

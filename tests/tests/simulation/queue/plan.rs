@@ -16,21 +16,25 @@ pub(crate) enum Feature {
     /// Delays, poison messages and a dead-letter queue.
     DeadLetters,
     Fifo,
-    /// A queue with limits, a backoff and pauses.
+    /// A queue with limits, a backoff, pauses and overrides.
     QueueLimits,
     TenantLimits,
     Schedules,
-    /// A topic with a filtered queue, and with an HTTP subscriber.
+    /// A topic with a filtered queue, an HTTP subscriber, and a subscription whose queue is gone.
     Topics,
     FifoTopics,
     LargeMessages,
     /// A consumer that receives all it can, and deletes nothing until the faults are healed.
     Hoarding,
     Migrations,
+    /// Sends with unique keys, in each mode.
+    UniqueKeys,
+    /// A schedule with an interval, which an operator pauses.
+    PausedSchedules,
 }
 
 impl Feature {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 12] = [
         Self::DeadLetters,
         Self::Fifo,
         Self::QueueLimits,
@@ -41,6 +45,8 @@ impl Feature {
         Self::LargeMessages,
         Self::Hoarding,
         Self::Migrations,
+        Self::UniqueKeys,
+        Self::PausedSchedules,
     ];
 }
 

@@ -8,7 +8,8 @@ use tercet_machine::{
     Context, Machine as _, MachineBug, Rows, ServerBug, ShardId, plant_in_machine,
 };
 use tercet_queue_core::{
-    Attributes, Command, QueueId, QueueMachine, Refusal, Reply, SettleAction, TopicCommand,
+    Attributes, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, SettleAction,
+    TopicCommand, UniqueMode,
 };
 use tercet_runtime::simulation::Process;
 use tokio::time::sleep;
@@ -62,6 +63,18 @@ enum Bug {
     KeepsDeadLetters,
     /// Answers a send with the ids in another order.
     SwapsMessageIds,
+    IgnoresUniqueKeys,
+    /// Holds each unique key until its message is deleted.
+    KeepsUniqueKeys,
+    /// Stores a message beside the one that it should replace.
+    ReplacesNothing,
+    /// Takes no visibility timeout of 0 for a failure.
+    ReleasesWithoutBackoff,
+    /// Writes an override into the attribute, where a deployment undoes it.
+    MergesOverrides,
+    KeepsOverrides,
+    DropsUndeliveredCopies,
+    IgnoresPausesOfSchedules,
 }
 
 fn change_attributes(bug: Bug, attributes: &mut Attributes) {
@@ -75,6 +88,16 @@ fn change_attributes(bug: Bug, attributes: &mut Attributes) {
             attributes.tenant_max_rate.count *= 2;
         }
         Bug::IgnoresBackoff => attributes.backoff.min_ms /= 10,
+        _ => {}
+    }
+}
+
+fn change_unique_key(bug: Bug, message: &mut NewMessage) {
+    let replaces = message.unique_mode == UniqueMode::Replace;
+    match bug {
+        Bug::IgnoresUniqueKeys if !replaces => message.unique_key.clear(),
+        Bug::ReplacesNothing if replaces => message.unique_key.clear(),
+        Bug::KeepsUniqueKeys if !replaces => message.unique_mode = UniqueMode::UntilDeleted,
         _ => {}
     }
 }
@@ -102,6 +125,29 @@ fn change_command(bug: Bug, context: &Context, command: &mut Command) {
         (Bug::ShortensVisibility, Command::ReceiveWithKey { lease_ms, .. }) => *lease_ms = Some(50),
         (Bug::IgnoresPauses, Command::SetQueueAttributes { changes, .. }) => {
             changes.is_paused = None;
+        }
+        (
+            Bug::IgnoresUniqueKeys | Bug::KeepsUniqueKeys | Bug::ReplacesNothing,
+            Command::SendWithKey { messages, .. },
+        ) => {
+            messages.iter_mut().for_each(|message| change_unique_key(bug, message));
+        }
+        (Bug::ReleasesWithoutBackoff, Command::Settle { settlements, .. }) => {
+            for it in settlements.iter_mut().filter(|it| it.action == SettleAction::SetLease(0)) {
+                it.action = SettleAction::Release { delay_ms: 0, failed: false };
+            }
+        }
+        (Bug::MergesOverrides, Command::SetQueueAttributes { changes, .. }) => {
+            changes.is_paused = changes.overrides.pop().map(|_| true).or(changes.is_paused);
+        }
+        (Bug::KeepsOverrides, Command::SetQueueAttributes { changes, .. }) => {
+            changes.overrides.iter_mut().for_each(|it| it.until = None);
+        }
+        (
+            Bug::DropsUndeliveredCopies,
+            Command::Topic(TopicCommand::Subscribe { attributes, .. }),
+        ) => {
+            attributes.dead_letter = None;
         }
         (Bug::SkipsDueTimes, Command::RunSchedule { run, .. }) if is_triggered => {
             run.next = run.next.map(|next| next.plus(1_000));
@@ -169,6 +215,9 @@ impl MachineBug<QueueMachine> for Bug {
             && machine.status(*queue).is_some_and(|status| status.counts.delayed > 20)
         {
             return Reply::Refused(Refusal::TooManyLeased);
+        }
+        if let (Self::IgnoresPausesOfSchedules, Command::PauseSchedule { .. }) = (self, &command) {
+            return Reply::Done;
         }
         let mut reply = machine.apply(context, command, rows);
         if let Some(extra) = extra {
@@ -245,6 +294,14 @@ detects! {
     a_refused_send_that_is_stored: DeniesSends, Hoarding, "refused";
     a_dead_letter_that_stays: KeepsDeadLetters, DeadLetters, "dead letter";
     changed_message_ids: SwapsMessageIds, DeadLetters, "message id: jobs";
+    ignored_unique_keys: IgnoresUniqueKeys, UniqueKeys, "unique key";
+    work_that_is_dropped_during_a_run: KeepsUniqueKeys, UniqueKeys, "lost: unique";
+    a_replaced_message_that_stays: ReplacesNothing, UniqueKeys, "replaced";
+    releases_without_a_backoff: ReleasesWithoutBackoff, QueueLimits, "backoff";
+    a_deployment_that_undoes_an_operator: MergesOverrides, QueueLimits, "pause";
+    an_override_that_never_ends: KeepsOverrides, QueueLimits, "lost: limited";
+    copies_that_miss_their_dead_letter_queue: DropsUndeliveredCopies, Topics, "lost: undelivered";
+    a_paused_schedule_that_sends: IgnoresPausesOfSchedules, PausedSchedules, "refused: paced";
 }
 
 #[test]

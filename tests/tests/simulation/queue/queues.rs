@@ -35,11 +35,16 @@ pub(crate) enum Queue {
     Even,
     /// So does this. It does not deduplicate, so it shows the duplicates that pass the topic.
     Light,
+    /// The dead-letter queue of a subscription of [`Topic::Events`] to a deleted queue.
+    Undelivered,
+    Unique,
+    /// Has the schedule that is paused.
+    Paced,
 }
 
 impl Queue {
     /// In the order of their creation.
-    const IN_CLUSTER: [Self; 12] = [
+    const IN_CLUSTER: [Self; 15] = [
         Self::DeadJobs,
         Self::Jobs,
         Self::Ordered,
@@ -52,6 +57,9 @@ impl Queue {
         Self::Chosen,
         Self::Even,
         Self::Light,
+        Self::Undelivered,
+        Self::Unique,
+        Self::Paced,
     ];
 
     /// The queues that a plan creates.
@@ -74,6 +82,9 @@ impl Queue {
             Self::Subscriber => "subscriber",
             Self::Even => "even.fifo",
             Self::Light => "light",
+            Self::Undelivered => "undelivered",
+            Self::Unique => "unique",
+            Self::Paced => "paced",
         }
     }
 
@@ -86,13 +97,19 @@ impl Queue {
             Self::Scheduled => Feature::Schedules,
             Self::Large => Feature::LargeMessages,
             Self::Hoard => Feature::Hoarding,
-            Self::Heavy | Self::Chosen | Self::Subscriber => Feature::Topics,
+            Self::Heavy | Self::Chosen | Self::Subscriber | Self::Undelivered => Feature::Topics,
+            Self::Unique => Feature::UniqueKeys,
+            Self::Paced => Feature::PausedSchedules,
             Self::Even | Self::Light => Feature::FifoTopics,
         }
     }
 
     pub(crate) const fn is_fifo(self) -> bool {
         matches!(self, Self::Ordered | Self::Even)
+    }
+
+    pub(crate) const fn has_schedule(self) -> bool {
+        matches!(self, Self::Scheduled | Self::Paced)
     }
 
     /// Whether producers send to it.
@@ -161,9 +178,9 @@ impl Topic {
         }
     }
 
-    pub(crate) fn subscriptions(self) -> [Subscription; 2] {
+    pub(crate) fn subscriptions(self) -> Vec<Subscription> {
         match self {
-            Self::Events => [
+            Self::Events => vec![
                 Subscription {
                     queue: Queue::Heavy,
                     attributes: &[BODY_SCOPE, ("FilterPolicy", r#"{"kg":[{"numeric":[">",1]}]}"#)],
@@ -174,8 +191,9 @@ impl Topic {
                     attributes: &[("DeliveryPolicy", PATIENT_DELIVERY)],
                     wants: |_| true,
                 },
+                Subscription { queue: Queue::Undelivered, attributes: &[], wants: |_| true },
             ],
-            Self::News => [
+            Self::News => vec![
                 Subscription {
                     queue: Queue::Even,
                     attributes: &[("FilterPolicy", r#"{"parity":["0"]}"#)],
@@ -234,6 +252,14 @@ pub(crate) async fn subscribe(
     Ok(arn.unwrap_or_default().to_owned())
 }
 
+/// Subscribes a queue with [`Queue::Undelivered`] for its dead letters, and deletes it.
+async fn subscribe_deleted_queue(run: &Run, topic: Topic) -> Result<(), String> {
+    run.sdk().sqs("CreateQueue", "gone", json!({})).await.result?;
+    let policy = json!({"deadLetterTargetArn": queue_arn(Queue::Undelivered.name())}).to_string();
+    subscribe(run, topic.name(), queue_arn("gone"), &[("RedrivePolicy", &policy)]).await?;
+    run.sdk().sqs("DeleteQueue", "gone", json!({})).await.result.map(drop)
+}
+
 /// Creates the queues and topics of the plan.
 pub(crate) async fn create_all(run: &Run) -> Result<(), String> {
     for queue in Queue::of(&run.plan) {
@@ -242,10 +268,14 @@ pub(crate) async fn create_all(run: &Run) -> Result<(), String> {
     for topic in Topic::of(&run.plan) {
         create_topic(run, topic.name()).await?;
         for Subscription { queue, attributes, .. } in topic.subscriptions() {
-            if queue == Queue::Subscriber {
-                subscriber::subscribe_to(run, topic.name(), attributes).await?;
-            } else {
-                subscribe(run, topic.name(), queue_arn(queue.name()), attributes).await?;
+            match queue {
+                Queue::Subscriber => {
+                    subscriber::subscribe_to(run, topic.name(), attributes).await?
+                }
+                Queue::Undelivered => subscribe_deleted_queue(run, topic).await?,
+                _ => {
+                    subscribe(run, topic.name(), queue_arn(queue.name()), attributes).await?;
+                }
             }
         }
     }

@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::balancer::Balancer;
 use super::history::{History, Outcome};
-use super::plan::{Feature, Plan};
+use super::plan::Plan;
 use super::probes::Probes;
 use super::queues::{self, Queue};
 use super::sdk::Sdk;
-use super::{bystander, invariants, subscriber, workload};
+use super::{bystander, invariants, schedules, subscriber, workload};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator;
 use crate::harness::seeds::Counts;
@@ -57,8 +57,8 @@ impl Run {
         self.world.wait_for(async || self.balancer.is_any_up().then_some(())).await;
         queues::create_all(self).await?;
         let probes = Probes::create(self).await?;
-        if self.plan.has(Feature::Schedules) {
-            workload::create_schedule(self).await;
+        for queue in Queue::of(&self.plan).filter(|queue| queue.has_schedule()) {
+            schedules::put(self, queue).await;
         }
         Ok(probes)
     }

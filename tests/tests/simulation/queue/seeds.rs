@@ -58,6 +58,12 @@ fn a_leader_that_reaches_its_followers_and_is_not_reached_is_replaced() {
 }
 
 #[test]
+fn leaders_are_not_replaced_for_ever_while_all_links_drop_large_packets() {
+    let report = run_seed(5);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
 fn a_leader_that_loses_many_packets_is_replaced() {
     let lose_packets = async |cluster: &Cluster| {
         let (leader, _) = cluster.status().await.leader(1).expect("a leader");

@@ -59,6 +59,7 @@ async fn respond(
         number,
         message_id: format!("{message_id:?}"),
         receipt: 0,
+        receive_count: 0,
         call,
         batch: 0,
         visibility: Duration::ZERO,

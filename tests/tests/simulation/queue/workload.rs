@@ -6,17 +6,16 @@ use std::time::{Duration, SystemTime};
 use rand::seq::IteratorRandom as _;
 use rand::{random, random_range, random_ratio};
 use serde_json::{Value, json};
-use tercet_proto::queue::v1::{
-    DeleteScheduleRequest, MigrateQueueRequest, PutScheduleRequest, Schedule,
-};
-use tercet_queue_core::Refusal;
+use tercet_proto::queue::v1::{MigrateQueueRequest, Override, SetQueueAttributesRequest};
+use tercet_queue_core::{Refusal, UniqueMode};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::history::{Call, Delivery, Outcome, Sent};
+use super::history::{Call, Delivery, Outcome, Sent, UniqueKey};
 use super::plan::Feature;
 use super::queues::{BODY_SCOPE, Queue, Topic, parameter, subscribe};
 use super::run::Run;
+use super::schedules;
 use super::sdk::{Reply, queue_arn, topic_arn};
 use crate::harness::operator::outcome;
 use crate::harness::system_calls::{WALL_TIME_AT_START, now};
@@ -27,7 +26,8 @@ const GROUPS: [&str; 2] = ["a", "b"];
 /// No consumer of [`Queue::Jobs`] deletes a message whose number is a multiple of this.
 const POISON_INTERVAL: u64 = 7;
 const LARGE_PADDING_BYTES: usize = 30_000;
-const SCHEDULE: &str = "each-second";
+/// How often the consumers of [`Queue::Limited`] fail a poison message.
+const POISON_RELEASES: u64 = 2;
 
 /// Starts the clients. Returns those that add messages, which end when the faults are healed.
 pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
@@ -50,7 +50,15 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
         sources.push(run.world.clients.run(pause_queue(Rc::clone(run))));
     }
     if run.plan.has(Feature::Schedules) {
-        sources.push(run.world.clients.run(keep_schedule(Rc::clone(run))));
+        sources.push(run.world.clients.run(schedules::keep_running(Rc::clone(run))));
+    }
+    if run.plan.has(Feature::PausedSchedules) {
+        sources.push(run.world.clients.run(schedules::keep_pausing(Rc::clone(run))));
+    }
+    if run.plan.has(Feature::UniqueKeys) {
+        for mode in [UniqueMode::UntilDelivered, UniqueMode::UntilDeleted, UniqueMode::Replace] {
+            sources.push(run.world.clients.run(produce_unique(Rc::clone(run), mode)));
+        }
     }
     if run.plan.has(Feature::Migrations) {
         run.world.clients.run(migrate_queues(Rc::clone(run)));
@@ -76,6 +84,7 @@ struct NewMessage {
     number: u64,
     group: Option<&'static str>,
     delay: Duration,
+    unique_key: Option<UniqueKey>,
     body: String,
 }
 
@@ -93,6 +102,7 @@ impl NewMessage {
             number,
             group: has_group.then(|| GROUPS[random_range(0..GROUPS.len())]),
             delay: Duration::ZERO,
+            unique_key: None,
             body: format!(r#"{{"number":{number},"kg":{},"padding":"{padding}"}}"#, number % 5),
         }
     }
@@ -100,7 +110,7 @@ impl NewMessage {
     fn for_queue(run: &Run, queue: Queue) -> Self {
         match queue {
             Queue::Large => Self::new(run, false, LARGE_PADDING_BYTES),
-            Queue::Jobs if random_ratio(1, 3) => {
+            Queue::Jobs | Queue::Unique if random_ratio(1, 3) => {
                 Self { delay: Duration::from_secs(random_range(1..=3)), ..Self::random(run, false) }
             }
             _ => Self::random(run, matches!(queue, Queue::Ordered | Queue::Fair)),
@@ -111,6 +121,17 @@ impl NewMessage {
         let mut parameters = json!({"MessageBody": self.body});
         if let Some(group) = self.group {
             parameters["MessageGroupId"] = json!(group);
+        }
+        if let Some(key) = self.unique_key {
+            let mode = match key.mode {
+                UniqueMode::UntilDelivered => "until-delivered",
+                UniqueMode::UntilDeleted => "until-deleted",
+                UniqueMode::Replace => "replace",
+            };
+            parameters["MessageAttributes"] = json!({
+                "tercet.unique-key": {"DataType": "String", "StringValue": key.number.to_string()},
+                "tercet.unique-mode": {"DataType": "String", "StringValue": mode},
+            });
         }
         if queue.is_fifo() {
             parameters["MessageDeduplicationId"] = json!(self.number.to_string());
@@ -144,6 +165,7 @@ impl NewMessage {
             number: self.number,
             group: self.group,
             delay: self.delay,
+            unique_key: self.unique_key,
             message_id: None,
             call,
         }
@@ -187,22 +209,39 @@ async fn send(run: &Run, queue: Queue, messages: &[NewMessage]) -> Reply {
     check_entries(run, run.sdk().sqs("SendMessageBatch", queue.name(), parameters).await)
 }
 
+async fn send_and_record(run: &Run, queue: Queue, messages: &[NewMessage]) {
+    let (call, reply) = if queue.is_fifo() {
+        (repeat(async || send(run, queue, messages).await).await, Value::Null)
+    } else {
+        let reply = send(run, queue, messages).await;
+        (reply.call, reply.json())
+    };
+    for (position, message) in messages.iter().enumerate() {
+        let entry = reply["Successful"].get(position).unwrap_or(&reply);
+        let message_id = entry["MessageId"].as_str().map(str::to_owned);
+        run.history.borrow_mut().sent.push(Sent { message_id, ..message.sent(queue, call) });
+    }
+}
+
+/// Sends a few messages with one key, and takes a new key. So each key has a last message, whose loss
+/// no later one hides.
+async fn produce_unique(run: Rc<Run>, mode: UniqueMode) {
+    while run.world.phase() < Phase::Healed {
+        let unique_key = Some(UniqueKey { number: run.world.next_number(), mode });
+        for _ in 0..random_range(2..=4) {
+            let message = NewMessage { unique_key, ..NewMessage::for_queue(&run, Queue::Unique) };
+            send_and_record(&run, Queue::Unique, &[message]).await;
+            pause(0..800).await;
+        }
+    }
+}
+
 async fn produce(run: Rc<Run>, queue: Queue) {
     // A backlog from the start keeps a queue at its limits.
     let mut count = 10;
     while run.world.phase() < Phase::Healed {
         let messages: Vec<_> = (0..count).map(|_| NewMessage::for_queue(&run, queue)).collect();
-        let (call, reply) = if queue.is_fifo() {
-            (repeat(async || send(&run, queue, &messages).await).await, Value::Null)
-        } else {
-            let reply = send(&run, queue, &messages).await;
-            (reply.call, reply.json())
-        };
-        for (position, message) in messages.iter().enumerate() {
-            let entry = reply["Successful"].get(position).unwrap_or(&reply);
-            let message_id = entry["MessageId"].as_str().map(str::to_owned);
-            run.history.borrow_mut().sent.push(Sent { message_id, ..message.sent(queue, call) });
-        }
+        send_and_record(&run, queue, &messages).await;
         pause(200..2_000).await;
         count = random_range(1..=3);
     }
@@ -290,6 +329,7 @@ struct Received {
     /// Its position among the deliveries of the history.
     position: usize,
     number: u64,
+    receive_count: u64,
     handle: String,
 }
 
@@ -307,6 +347,7 @@ async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received>
         "MaxNumberOfMessages": random_range(1..=10),
         "VisibilityTimeout": visibility.as_secs(),
         "WaitTimeSeconds": wait_s,
+        "MessageSystemAttributeNames": ["ApproximateReceiveCount"],
     });
     let reply = run.sdk().sqs("ReceiveMessage", queue.name(), parameters).await;
     if reply.result.as_ref().is_err_and(|error| error.contains("OverLimit")) {
@@ -324,18 +365,21 @@ async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received>
             continue;
         };
         let handle = text("ReceiptHandle");
+        let receive_count = message["Attributes"]["ApproximateReceiveCount"].as_str();
+        let receive_count = receive_count.and_then(|it| it.parse().ok()).expect("it was asked for");
         run.history.borrow_mut().deliveries.push(Delivery {
             queue,
             number,
             message_id: text("MessageId"),
             receipt: u64::from_str_radix(&handle[..16], 16).expect("it begins with the receipt"),
+            receive_count,
             call: reply.call,
             batch,
             visibility,
             change: None,
             delete: None,
         });
-        received.push(Received { position: batch + received.len(), number, handle });
+        received.push(Received { position: batch + received.len(), number, receive_count, handle });
     }
     received
 }
@@ -365,7 +409,12 @@ async fn change_visibility(run: &Run, queue: Queue, message: &Received, seconds:
 
 /// Works on a message in a random way. Returns whether it is deleted.
 async fn process(run: &Run, queue: Queue, message: &Received, visibility: Duration) -> bool {
-    if queue == Queue::Jobs && message.number.is_multiple_of(POISON_INTERVAL) {
+    let fails_poison = match queue {
+        Queue::Jobs => true,
+        Queue::Limited => message.receive_count <= POISON_RELEASES,
+        _ => false,
+    };
+    if fails_poison && message.number.is_multiple_of(POISON_INTERVAL) {
         change_visibility(run, queue, message, 0).await;
         return false;
     }
@@ -375,7 +424,8 @@ async fn process(run: &Run, queue: Queue, message: &Received, visibility: Durati
     if queue == Queue::Hoard {
         return false;
     }
-    pause(0..60).await;
+    // Sends with the key of a message should also arrive while it is worked on.
+    pause(if queue == Queue::Unique { 0..400 } else { 0..60 }).await;
     match random_range(0..16) {
         0 => {
             change_visibility(run, queue, message, random_range(0..=1)).await;
@@ -413,8 +463,29 @@ async fn set_paused(run: &Run, is_paused: bool) -> Call {
     run.sdk().sqs("TagQueue", Queue::Limited.name(), parameters).await.call
 }
 
-/// Pauses and resumes a queue. A call with several attempts may be applied again much later, so
-/// only the first pauses of a run are recorded, until a call is slow.
+/// Pauses the queue as an operator does, for a time. Nothing but that time ends the pause.
+async fn override_paused(run: &Run, duration_s: u32) -> Call {
+    let paused =
+        Override { name: "paused".into(), value: "true".into(), duration_s, ..Override::default() };
+    let request = SetQueueAttributesRequest {
+        queue: Queue::Limited.name().to_owned(),
+        overrides: vec![paused],
+        ..SetQueueAttributesRequest::default()
+    };
+    call_any_node(run, &request).await
+}
+
+/// One attempt of a call of gRPC.
+pub(crate) async fn call_any_node<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) -> Call {
+    let began = now();
+    let result = run.cluster.call(run.cluster.random_member(), request).await;
+    let outcome = if result.is_ok() { Outcome::Applied } else { Outcome::Unknown };
+    Call { began, ended: now(), outcome }
+}
+
+/// Pauses and resumes a queue, by its tags or by an override that the tags must not undo. A call
+/// with several attempts may be applied again much later, so only the first pauses of a run are
+/// recorded, until a call is slow.
 async fn pause_queue(run: Rc<Run>) {
     let is_single_attempt = |call: Call| {
         call.outcome == Outcome::Applied && call.ended - call.began < Duration::from_millis(100)
@@ -422,13 +493,20 @@ async fn pause_queue(run: Rc<Run>) {
     let mut is_certain = true;
     while run.world.phase() < Phase::Healed {
         pause(1_000..4_000).await;
-        let paused = set_paused(&run, true).await;
+        let override_s = random::<bool>().then(|| random_range(1..=2));
+        let paused = match override_s {
+            Some(duration_s) => override_paused(&run, duration_s).await,
+            None => set_paused(&run, true).await,
+        };
         is_certain &= is_single_attempt(paused);
-        pause(500..2_000).await;
+        pause(if override_s.is_some() { 0..200 } else { 500..2_000 }).await;
         let resumed = set_paused(&run, false).await;
+        let override_end = override_s.map(|it| paused.began + Duration::from_secs(it.into()));
         if is_certain {
-            run.history.borrow_mut().pauses.push(paused.ended..resumed.began);
+            let end = override_end.unwrap_or(resumed.began);
+            run.history.borrow_mut().pauses.push(paused.ended..end);
         }
+        sleep(override_end.unwrap_or_default().saturating_sub(now())).await;
         is_certain &= is_single_attempt(resumed);
     }
     run.world.clients.run(keep_resuming(Rc::clone(&run)));
@@ -438,59 +516,5 @@ async fn keep_resuming(run: Rc<Run>) {
     loop {
         set_paused(&run, false).await;
         sleep(Duration::from_secs(3)).await;
-    }
-}
-
-/// Calls random nodes until one succeeds.
-async fn insist<R: tercet_proto::rpc::Rpc>(run: &Run, request: &R) {
-    while let Err(status) = run.cluster.call(run.cluster.random_member(), request).await {
-        // An earlier attempt has deleted it.
-        if status.code() == tonic::Code::NotFound {
-            return;
-        }
-        pause(100..500).await;
-    }
-}
-
-/// Creates a schedule before the first fault. See [`keep_schedule`].
-pub(crate) async fn create_schedule(run: &Run) {
-    let schedule = Schedule {
-        name: SCHEDULE.to_owned(),
-        cron: "* * * * * *".to_owned(),
-        body: r#"{"due":"<tercet.due-at>"}"#.into(),
-        ..Schedule::default()
-    };
-    let queue = Queue::Scheduled.name().to_owned();
-    insist(run, &PutScheduleRequest { queue, schedule: Some(schedule) }).await;
-}
-
-/// Records a send for each due time. Deletes the schedule once it has sent the message of a time
-/// after the faults.
-async fn keep_schedule(run: Rc<Run>) {
-    let first_certain = now().as_secs() + 2;
-    run.world.reach(Phase::Healed).await;
-    let last_certain = now().as_secs();
-    let has_caught_up = async || {
-        let history = run.history.borrow();
-        let mut deliveries = history.deliveries.iter();
-        deliveries.any(|it| it.queue == Queue::Scheduled && it.number >= last_certain).then_some(())
-    };
-    run.world.wait_for(has_caught_up).await;
-    let queue = Queue::Scheduled.name().to_owned();
-    insist(&run, &DeleteScheduleRequest { queue, name: SCHEDULE.to_owned() }).await;
-    for number in 0..=now().as_secs() + 1 {
-        let is_certain = (first_certain..=last_certain).contains(&number);
-        let outcome = if is_certain { Outcome::Applied } else { Outcome::Unknown };
-        let due = Duration::from_secs(number);
-        let call = Call { began: due, ended: due, outcome };
-        let sent = Sent {
-            queue: Queue::Scheduled,
-            number,
-            group: None,
-            delay: Duration::ZERO,
-            message_id: None,
-            call,
-        };
-        run.history.borrow_mut().sent.push(sent);
     }
 }
