@@ -90,6 +90,11 @@ jobs:
         uses: pypa/gh-action-pypi-publish@release/v1
         with:
           skip-existing: true
+      - name: Upload the npm package
+        run: |
+          version="${GITHUB_REF_NAME#v}"
+          # Trusted publishing needs npm 11.5.1 or later.
+          npm view "tercet@$version" version || npx --yes npm@11 publish "$RUNNER_TEMP/dist/tercet-$version-npm.tgz"
       - name: Upload the files
         env:
           GH_TOKEN: ${{ github.token }}

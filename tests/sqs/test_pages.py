@@ -3,7 +3,8 @@
     test_pages.py [PAGE...]
 
 Each page gets an empty folder, free ports in place of those that it names, and a new `tercet dev`
-unless it starts a server itself. TERCET_PROGRAM is the path of `tercet`.
+unless it starts a server itself. TERCET_PROGRAM is the path of `tercet`. NODE_MODULES names other
+packages of npm than those of the tests.
 
 | block | what happens |
 |---|---|
@@ -13,7 +14,7 @@ unless it starts a server itself. TERCET_PROGRAM is the path of `tercet`.
 | `console` | Its commands run, and must print the other lines in order, apart from ids, numbers and `…`. |
 
 A comment `<!-- not run: REASON -->` before a block leaves it out. `<!-- page run by: FILE -->` leaves
-the page to that test. docs/reference is generated from the code, and is not followed.
+the page to that test, which may name it here. docs/reference is generated from the code, and is not followed.
 """
 
 import contextlib
@@ -46,6 +47,9 @@ tercet() {
         kill "$(<"$STATE/server")"
         until grep -qs ^Ended "$STATE/log"; do sleep 0.05; done
         rm "$STATE"/{server,log,contexts}
+    fi
+    if [[ $1 == dev && ($2 == advance || $2 == reset) ]]; then
+        set -- "$@" --endpoint-url "$DEV_HTTP"
     fi
     if [[ $1 != dev || ($# != 1 && $2 != -*) ]]; then
         command tercet "$@"
@@ -99,7 +103,7 @@ class Reader:
         (state / "work").mkdir()
         os.chdir(state / "work")
         Path("proto").symlink_to(ROOT / "proto")
-        Path("node_modules").symlink_to(ROOT / "tests/node_modules")
+        Path("node_modules").symlink_to(os.environ.get("NODE_MODULES", ROOT / "tests/node_modules"))
         sys.path.insert(0, os.getcwd())
         program = os.environ["TERCET_PROGRAM"]
         for name in [name for name in os.environ if name.startswith(("AWS_", "TERCET_"))]:
@@ -111,6 +115,7 @@ class Reader:
             TERCET_PROGRAM=program,
             TERCET_CONTEXTS=str(state / "contexts"),
             DEV_PORTS=self.localize("--port 9324 --grpc-port 7101 --tcp-port 7301"),
+            DEV_HTTP=self.localize("http://127.0.0.1:9324"),
             DEV_GRPC=self.localize("127.0.0.1:7101"),
             AWS_CONFIG_FILE=os.devnull,
             no_proxy="127.0.0.1,localhost",
@@ -119,7 +124,7 @@ class Reader:
     def localize(self, text):
         text = re.sub(UUID, lambda found: self.ids.get(found[0], found[0]), text)
         port = lambda found: str(self.ports.get(int(found[0]), found[0]))
-        return re.sub(r"(?:(?<=:)|(?<=port ))\d{4}\b", port, text)
+        return re.sub(r'(?:(?<=:)|(?<=port )|(?<=", ))\d{4}\b', port, text)
 
     def follow(self, page):
         blocks = blocks_of(page)
@@ -158,7 +163,7 @@ class Reader:
     def check_output(self, command, expected):
         """Also learns which real id each id of the page stands for."""
         pattern = re.compile(".*?".join(map(pattern_of, expected)), re.DOTALL)
-        output = self.shell(command, until=pattern if " worker " in command else None)
+        output = self.shell(command, until=pattern if re.search(" worker |tercet run ", command) else None)
         found = pattern.search(output)
         assert found, f"{command}\n{output}"
         for line in expected:
@@ -171,11 +176,14 @@ def read(path):
     return (ROOT / path).read_text()
 
 
+def is_run_elsewhere(page):
+    other_test = re.search(r"<!-- page run by: (\S+) -->", page)
+    assert not other_test or (ROOT / other_test[1]).exists(), other_test[0]
+    return bool(other_test)
+
+
 def blocks_of(page):
     """The blocks to run or to save."""
-    if other_test := re.search(r"<!-- page run by: (\S+) -->", page):
-        assert (ROOT / other_test[1]).exists(), other_test[0]
-        return []
     is_wanted = lambda block: block["file"] or block["language"] in ("python", "sh", "console")
     return [block for block in BLOCK.finditer(page) if is_wanted(block) and not block["marker"]]
 
@@ -203,7 +211,7 @@ def main(paths):
     if not paths:
         site = re.findall(r"\]\((?!reference/)(\S+\.md)\)", read("docs/SUMMARY.md"))
         paths = ["README.md", *(f"docs/{path}" for path in site)]
-        paths = [path for path in paths if blocks_of(read(path))]
+        paths = [path for path in paths if blocks_of(read(path)) and not is_run_elsewhere(read(path))]
         assert len(paths) > 15, f"only these pages have blocks: {paths}"
     # The SDK of CMQ has an environment of its own.
     cmq = Path(subprocess.check_output(ROOT / "tests/cmq/venv", text=True).strip())

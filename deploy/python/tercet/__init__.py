@@ -1,11 +1,16 @@
-"""Tercet's test server for Python: Amazon SQS and SNS on a free port of this machine."""
+"""Tercet's test server for Python: Amazon SQS and SNS on a free port of this machine.
+
+The generated gRPC client is in `tercet.queue.v1` and `tercet.admin.v1`. It needs the extra `grpc`.
+"""
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
 import subprocess
 import tempfile
+from datetime import datetime, timedelta
 from importlib import metadata
 from urllib.parse import urlsplit
 
@@ -58,7 +63,7 @@ class Server:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables that point an AWS SDK at this server. boto3 reads them since 1.28."""
+        """The variables that point an AWS SDK (boto3 since 1.28) and the command `tercet` at this server."""
         no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
         if no_proxy != "*":
             no_proxy = ",".join(filter(None, [no_proxy, urlsplit(self.endpoint_url).hostname]))
@@ -72,7 +77,42 @@ class Server:
             "AWS_SECRET_ACCESS_KEY": "local",
             "AWS_REGION": "us-east-1",
             "AWS_DEFAULT_REGION": "us-east-1",
+            "TERCET_SERVER": self.grpc_address,
         }
+
+    def now(self) -> datetime:
+        """Returns the server's time, in UTC. After `advance` it is ahead of this machine's."""
+        return self._control("GET", "clock")
+
+    def advance(self, by: timedelta | None = None, **units: float) -> datetime:
+        """Moves the server's clock ahead, as in `advance(days=3)`, and returns its new time.
+
+        It takes a timedelta, or the arguments of one. When it returns, everything has happened that
+        became due on the way. Raises RuntimeError with the server's reason if it fails.
+        """
+        if not isinstance(by, (timedelta, type(None))):
+            raise TypeError("give a timedelta or its arguments, as in advance(days=3)")
+        duration = (by or timedelta()) + timedelta(**units)
+        if duration < timedelta():
+            raise ValueError("the clock can only move ahead; reset() sets it back")
+        seconds, rest = divmod(duration, timedelta(seconds=1))
+        return self._control("POST", f"clock/advance?by={seconds}s{rest.microseconds // 1000}ms")
+
+    def reset(self) -> None:
+        """Deletes everything, sets the clock back, and creates the queues of the arguments again."""
+        self._control("POST", "reset")
+
+    def _control(self, method: str, route: str) -> datetime:
+        # urllib would use a proxy of the environment.
+        connection = http.client.HTTPConnection(urlsplit(self.endpoint_url).netloc)
+        try:
+            connection.request(method, f"/_tercet/{route}")
+            answer = json.load(connection.getresponse())
+        finally:
+            connection.close()
+        if "error" in answer:
+            raise RuntimeError(answer["error"])
+        return datetime.fromisoformat(answer["now"].replace("Z", "+00:00"))
 
     def stop(self) -> None:
         """Stops the server, which deletes its data."""

@@ -64,7 +64,7 @@ def tercet(pytestconfig):
 
 @pytest.fixture(scope="session")
 def tercet_session(pytestconfig):
-    """As `tercet`, but one server for all tests."""
+    """As `tercet`, but one server for all tests. Its `reset()` empties it."""
     with _serve(pytestconfig) as server:
         yield server
 

@@ -5,6 +5,7 @@ import socket
 import subprocess
 import sys
 import time
+from datetime import timedelta
 
 import boto3
 import pytest
@@ -21,7 +22,7 @@ def test_an_order_arrives(tercet):
 def test_each_test_has_only_the_declared_queues(tercet):
     assert boto3.client("sqs").list_queues()["QueueUrls"] == [f"{tercet.endpoint_url}/000000000000/declared"]
     assert boto3.client("sns").list_topics()["Topics"] == []
-    listed = subprocess.check_output([find_program(), "queue", "list", "--server", tercet.grpc_address])
+    listed = subprocess.check_output([find_program(), "queue", "list"])
     assert b"declared" in listed
 
 
@@ -68,3 +69,38 @@ def test_the_server_of_the_session_keeps_its_queues(tercet_session, count):
     sqs = boto3.client("sqs")
     sqs.create_queue(QueueName=f"queue-{count}")
     assert len(sqs.list_queues()["QueueUrls"]) == count
+
+
+def test_a_reset_empties_the_server_and_sets_its_clock_back(tercet):
+    sqs = boto3.client("sqs")
+    sqs.create_queue(QueueName="other")
+    before = tercet.now()
+    assert tercet.advance(timedelta(days=1), hours=12) - before >= timedelta(hours=36)
+    tercet.reset()
+    assert tercet.now() - before < timedelta(hours=1)
+    assert sqs.list_queues()["QueueUrls"] == [f"{tercet.endpoint_url}/000000000000/declared"]
+    with pytest.raises(ValueError, match="only move ahead"):
+        tercet.advance(days=-1)
+    with pytest.raises(RuntimeError, match="100 years"):
+        tercet.advance(days=40_000)
+
+
+@pytest.mark.parametrize("seed", ["1", "2", "3"])
+def test_chaos_exposes_only_a_handler_that_is_not_idempotent(seed, monkeypatch):
+    for name in ["AWS_PROFILE", "AWS_CREDENTIAL_EXPIRATION"]:
+        monkeypatch.delenv(name, raising=False)
+    with Server("--chaos", seed, "--queue", "payments") as server:
+        for name, value in server.environment.items():
+            monkeypatch.setenv(name, value)
+        sqs = boto3.Session().client("sqs")
+        payments = [str(number) for number in range(40)]
+        for payment in payments:
+            sqs.send_message(QueueUrl="payments", MessageBody=payment)
+        booked, booked_once = [], set()
+        while messages := sqs.receive_message(QueueUrl="payments", WaitTimeSeconds=1).get("Messages"):
+            booked.append(messages[0]["Body"])
+            booked_once.add(messages[0]["Body"])
+            sqs.delete_message(QueueUrl="payments", ReceiptHandle=messages[0]["ReceiptHandle"])
+    assert len(booked) > len(payments)
+    assert booked_once == set(payments)
+    assert list(dict.fromkeys(booked)) != payments, "nothing was reordered"
