@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import time
 import unittest
 import uuid
@@ -78,6 +79,19 @@ def delete(url, message):
 def change(url, message, seconds):
     handle = message["ReceiptHandle"]
     sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=handle, VisibilityTimeout=seconds)
+
+
+def name_of(url):
+    return url.rsplit("/", 1)[1]
+
+
+def command_line(*arguments):
+    """`tercet` as a client of the server under test."""
+    return [os.environ["TERCET_PROGRAM"], *arguments]
+
+
+def command(*arguments):
+    return subprocess.check_output(command_line(*arguments), text=True)
 
 
 def text_attribute(value):

@@ -1,7 +1,7 @@
 """The tags `tercet:*` and the message attributes `tercet.*` through an unmodified boto3.
 
-Run with the usual AWS_* variables against `tercet dev`. A test may demand that a message is not
-early, but never that it is quick.
+Run with the usual AWS_* variables against `tercet dev`, and with TERCET_PROGRAM and TERCET_SERVER for
+the command. A test may demand that a message is not early, but never that it is quick.
 """
 
 import datetime
@@ -11,7 +11,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from support import Case, arn, bodies, change, counts, create, create_fifo, delete, receive
-from support import receive_one, send, sns, sqs, text_attribute, unique
+from support import command, name_of, receive_one, send, sns, sqs, text_attribute, unique
 
 INVALID = "InvalidParameterValue"
 # The server's clock may differ by 50 ms from the machine's.
@@ -58,6 +58,11 @@ def fill(url, tenant, count):
     """Sends messages that have their tenant as the body."""
     entry = {"MessageBody": tenant, "MessageGroupId": tenant}
     sqs.send_message_batch(QueueUrl=url, Entries=[{"Id": str(n), **entry} for n in range(count)])
+
+
+def unique_key(mode):
+    values = {"tercet.unique-key": "report", "tercet.unique-mode": mode}
+    return {"MessageAttributes": {name: text_attribute(value) for name, value in values.items()}}
 
 
 def control(name, value):
@@ -224,6 +229,35 @@ class Limits(Case):
         self.assertEqual(sorted(bodies(receive(url))), ["a1", "a2", "c1"])
 
 
+class Overrides(Case):
+    def test_a_deployment_neither_sees_nor_undoes_an_override(self):
+        declared = {"tercet:max-in-flight": "5", "tercet:paused": "false", "tercet:tenant:a": "max-rate=9/s"}
+        name = unique()
+        url = sqs.create_queue(QueueName=name, tags=declared)["QueueUrl"]
+        for tenant in "ab":
+            fill(url, tenant, 5)
+        command("queue", "override", name, "--max-in-flight", "1")
+        command("queue", "pause", name, "--tenant", "a")
+        command("queue", "pause", name)
+        self.assertEqual(tags(url), declared)
+        sqs.create_queue(QueueName=name, tags=declared)
+        sqs.tag_queue(QueueUrl=url, Tags=declared)
+        self.assertEqual(receive(url), [])
+        self.assertIn("max-in-flight=1", command("queue", "describe", name))
+        command("queue", "resume", name)
+        self.assertEqual(bodies(receive(url)), ["b"])
+        command("queue", "override", name, "--clear")
+        self.assertEqual(len(receive(url)), 4)
+
+    def test_an_override_ends_by_itself_and_wakes_a_long_poll(self):
+        url = create()
+        send(url, "waits")
+        began = time.time()
+        command("queue", "pause", name_of(url), "--for", "1s")
+        self.assertGreater(received_ms(receive_one(url)) / 1_000 + CLOCK_ERROR_S, began + 1)
+        self.assertIn("has no overrides", command("queue", "override", name_of(url)))
+
+
 class Backoff(Case):
     def test_the_wait_doubles(self):
         url = tag(create(VisibilityTimeout=0), "backoff", "200ms..1h")
@@ -248,11 +282,13 @@ class Backoff(Case):
         receive_one(url, VisibilityTimeout=0)
         self.assertEqual(bodies(receive(url)), ["b1"])
 
-    def test_a_message_that_is_handed_back_does_not_wait(self):
+    def test_a_message_that_is_handed_back_waits_from_the_second_time_on(self):
         url = tag(create(), "backoff", "1h..2h")
         send(url, "handed back")
         change(url, receive_one(url), 0)
-        self.assertEqual(bodies(receive(url)), ["handed back"])
+        (again,) = receive(url)
+        change(url, again, 0)
+        self.assertEqual((receive(url), counts(url)), ([], [0, 0, 1]))
 
     def test_a_dead_letter_does_not_wait(self):
         dead = create()
@@ -285,9 +321,27 @@ class Attributes(Case):
         soon_ms = datetime.datetime.fromisoformat(soon).timestamp() * 1_000
         self.assertGreaterEqual(received_ms(due), soon_ms)
 
-    def test_a_unique_key_is_taken_until_its_message_is_deleted(self):
+    def test_work_that_is_asked_for_during_a_run_gets_another_run(self):
+        url, key = create(), control("unique-key", "report")
+        first = send(url, "1", **key)["MessageId"]
+        self.assertEqual(send(url, "2", **key)["MessageId"], first)
+        (held,) = receive(url)
+        second = send(url, "3", **key)["MessageId"]
+        delete(url, held)
+        self.assertEqual(send(url, "4", **key)["MessageId"], second)
+        self.assertEqual(bodies([held, *receive(url)]), ["1", "3"])
+
+    def test_a_reminder_is_moved_and_rewritten(self):
+        url, replacing = create(), unique_key("replace")
+        send(url, "now", **replacing)
+        send(url, "later", DelaySeconds=900, **replacing)
+        self.assertEqual(counts(url), [0, 0, 1])
+        send(url, "now after all", **replacing)
+        self.assertEqual((counts(url), bodies(receive(url))), ([1, 0, 0], ["now after all"]))
+
+    def test_a_unique_key_can_be_taken_until_its_message_is_deleted(self):
         for url, group in [(create(), {}), (create_fifo(), {"MessageGroupId": "g"})]:
-            params = {**group, **control("unique-key", "report")}
+            params = {**group, **unique_key("until-deleted")}
             first = send(url, "1", **params)["MessageId"]
             self.assertEqual(send(url, "2", **params)["MessageId"], first)
             (held,) = receive(url)
@@ -297,7 +351,7 @@ class Attributes(Case):
             self.assertEqual(bodies([held, *receive(url)]), ["1", "4"])
 
     def test_a_dead_letter_and_a_purge_free_a_unique_key(self):
-        dead, key = create(), control("unique-key", "report")
+        dead, key = create(), unique_key("until-deleted")
         url = create(RedrivePolicy={"deadLetterTargetArn": arn(dead), "maxReceiveCount": 1})
         for body in ["1", "2"]:
             send(url, body, **key)
@@ -310,7 +364,7 @@ class Attributes(Case):
 
     def test_invalid_attributes_are_refused(self):
         url = create()
-        for name, value in INVALID_CONTROLS:
+        for name, value in [*INVALID_CONTROLS, ("unique-mode", "replace"), ("unique-mode", "always")]:
             self.refused(INVALID, f"tercet.{name}", send, url, "x", **control(name, value))
         self.assertEqual(counts(url), [0, 0, 0])
 
@@ -350,8 +404,8 @@ class Topics(Case):
 
     def test_each_queue_honours_the_attributes(self):
         self.publish("later", **control("deliver-at", time_in(days=30)))
-        self.publish("unique", **control("unique-key", "k"))
-        self.publish("duplicate", **control("unique-key", "k"))
+        self.publish("unique", **unique_key("until-deleted"))
+        self.publish("duplicate", **unique_key("until-deleted"))
         self.publish("urgent", **control("priority", "9"))
         for url in [self.raw, self.wrapped]:
             self.eventually(lambda: counts(url), [2, 0, 1])
@@ -360,7 +414,7 @@ class Topics(Case):
         self.assertEqual([bodies(raw), wrapped], [["urgent", "unique"]] * 2)
 
         delete(self.raw, raw[1])
-        self.publish("again", **control("unique-key", "k"))
+        self.publish("again", **unique_key("until-deleted"))
         self.assertEqual(receive_one(self.raw)["Body"], "again")
         self.assertEqual(counts(self.wrapped), [0, 2, 1])
 

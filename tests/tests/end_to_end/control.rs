@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_client::{
@@ -12,24 +11,18 @@ use tercet_client::{
 };
 use tercet_proto::controls::UNIQUE_KEY;
 use tercet_queue_core::Refusal;
-use tercet_tests::local::{LocalCluster, binary, temp_dir};
+use tercet_tests::local::LocalCluster;
 use tercet_tests::single_node::SingleNode;
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
 
-use crate::dev_server::DevServer;
 use crate::fixtures::{bodies, message, numbered_message};
-use crate::sqs::{ClientProcess, TIMEOUT, install, nodes, program, run_load_balancer};
+use crate::sns::run;
+use crate::sqs::{ClientProcess, TIMEOUT, install, nodes, program, start_load_balancer};
 
 const QUEUE: &str = "orders";
 
 #[test]
 fn boto3_controls_delivery_with_tags_and_attributes() {
-    let mut client = program(&install("tests/sqs/venv"), "test_control.py");
-    let (server, dir) = (DevServer::start(&[]), temp_dir());
-    client.env("TERCET_PROGRAM", binary("tercet")).env("GRPC_ADDRESS", server.banner_field("grpc"));
-    let url = server.banner_field("http");
-    ClientProcess::start_with_url(dir.path(), "client", url, &mut client).finish_within(TIMEOUT);
+    run(&mut program(&install("tests/sqs/venv"), "test_control.py"), &[], TIMEOUT);
 }
 
 #[test]
@@ -37,11 +30,8 @@ fn limits_hold_and_a_schedule_sends_once_while_leaders_are_killed() {
     let python = install("tests/sqs/venv");
     let cluster = LocalCluster::empty();
     cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
-    let runtime = Runtime::new().expect("start a runtime");
-    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
-    let url = format!("http://{}", listener.local_addr().expect("its address"));
     let addresses = nodes(&cluster).into_iter().map(|(_, address)| address).collect();
-    runtime.spawn(run_load_balancer(listener, addresses, Arc::default()));
+    let (runtime, url) = start_load_balancer(addresses);
     let first_due_ms = runtime.block_on(async {
         let client = cluster.client().await;
         client.create_queue("ticks", QueueAttributes::default()).await.expect("create the queue");
@@ -112,7 +102,7 @@ async fn a_paused_queue_keeps_its_messages_until_it_is_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_unique_key_holds_until_its_message_is_deleted() {
+async fn a_unique_key_is_free_when_its_message_is_deleted_by_id() {
     let (_node, client) = node_with_queue().await;
     let (name, data_type) = (UNIQUE_KEY.to_owned(), "String".to_owned());
     let attributes = vec![MessageAttribute { name, data_type, value: "key".into() }];

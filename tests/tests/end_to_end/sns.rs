@@ -4,16 +4,20 @@
 use std::process::Command;
 use std::time::Duration;
 
-use tercet_tests::local::temp_dir;
+use tercet_tests::local::{binary, temp_dir};
 use tercet_tests::repository::root;
 
 use crate::dev_server::DevServer;
 use crate::sqs::{ClientProcess, TIMEOUT, install, packages, program};
 
-/// Runs a client against a new test server, which is started with `server_args`.
+/// Runs a client against a new test server, which is started with `server_args`. The client can
+/// also run `$TERCET_PROGRAM` against it.
 pub(crate) fn run(client: &mut Command, server_args: &[&str], timeout: Duration) {
     let (server, dir) = (DevServer::start(server_args), temp_dir());
     let url = server.banner_field("http");
+    client
+        .env("TERCET_PROGRAM", binary("tercet"))
+        .env("TERCET_SERVER", server.banner_field("grpc"));
     ClientProcess::start_with_url(dir.path(), "client", url, client).finish_within(timeout);
 }
 

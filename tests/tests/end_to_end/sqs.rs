@@ -166,6 +166,15 @@ pub(crate) async fn run_load_balancer(
     }
 }
 
+/// Runs such a load balancer for as long as the returned runtime exists. Also returns its URL.
+pub(crate) fn start_load_balancer(addresses: Vec<String>) -> (Runtime, String) {
+    let runtime = Runtime::new().expect("start a runtime");
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("its address"));
+    runtime.spawn(run_load_balancer(listener, addresses, Arc::default()));
+    (runtime, url)
+}
+
 /// Relays one connection. Instead of forwarding some replies to sends, it closes the connection.
 /// The messages are stored by then, so the SDK's retry must not store them again.
 async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>) {

@@ -1,11 +1,13 @@
 //! Runs the commands of `docs/operate/install.md`. Linux namespaces on this machine take the place
-//! of the guide's hosts.
+//! of the guide's hosts. Each client that the documents name then uses that cluster.
 
 use std::process::Command;
 
 use tercet_tests::local::{binary, temp_dir};
 use tercet_tests::repository::root;
 use tercet_tests::skipped::report_skip;
+
+use super::install_or_skip;
 
 /// Exit code of the script on a machine that allows no such namespaces.
 const EXIT_SKIPPED: i32 = 77;
@@ -20,6 +22,10 @@ fn the_install_guide_works_as_written() {
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     let mut guide = Command::new(root().join("tests/deploy/install-guide"));
     guide.arg(String::from_utf8_lossy(&built.stdout).trim()).arg(directory.path());
+    guide.env(
+        "CLIENT_PROGRAMS",
+        install_or_skip("tests/deploy/clients/install").unwrap_or_default(),
+    );
     let status = guide.status().expect("the script runs");
     if status.code() == Some(EXIT_SKIPPED) {
         report_skip("the installation guide needs root, and namespaces with overlays and bridges");

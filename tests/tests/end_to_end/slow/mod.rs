@@ -8,6 +8,7 @@ mod costly_calls;
 mod demo;
 mod install_guide;
 mod kept_data;
+mod lambda;
 mod memory;
 mod moving;
 mod opentofu;
@@ -18,3 +19,24 @@ mod sets;
 mod site;
 mod small_volume;
 mod soak;
+
+use std::process::Command;
+
+use tercet_tests::local::output_text;
+use tercet_tests::repository::root;
+use tercet_tests::skipped::report_skip;
+
+/// The exit code of an installer that lacks a tool, such as micromamba.
+const EXIT_TOOL_MISSING: i32 = 2;
+
+/// Like [`crate::sqs::install`], but reports a skip if this machine cannot install it.
+fn install_or_skip(script: &str) -> Option<String> {
+    let output = Command::new(root().join(script)).output().expect("run the installer");
+    let text = output_text(&output);
+    if output.status.code() == Some(EXIT_TOOL_MISSING) {
+        report_skip(text.lines().last().unwrap_or(script));
+        return None;
+    }
+    assert!(output.status.success(), "{script}: {text}");
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
