@@ -179,7 +179,8 @@ async function editsAndPausesAQueue() {
   await press("Pause tenant acme");
   await expectText("A tenant is paused.");
   const limits = { "tercet:max-rate": "600/m", "tercet:backoff": "1s..10m" };
-  assert.deepEqual(await tags(jobs), { ...limits, "tercet:tenant:acme": "paused max-in-flight=2" });
+  // The pause is an override, which no tag shows.
+  assert.deepEqual(await tags(jobs), { ...limits, "tercet:tenant:acme": "max-in-flight=2" });
   const { VisibilityTimeout, RedrivePolicy } = await counts(jobs);
   assert.deepEqual([VisibilityTimeout, JSON.parse(RedrivePolicy ?? "").maxReceiveCount], ["45", 3]);
   await press("Resume tenant acme");
@@ -191,8 +192,9 @@ async function editsAndPausesAQueue() {
   await problem("Paused").getByRole("link", { name: "jobs" }).waitFor();
   await problem("parked").getByText("1 message in the dead-letter queue of jobs.").waitFor();
   await follow("jobs");
+  await press("Resume");
+  await page.getByText("The queue is paused").waitFor({ state: "detached" });
   await press("Edit");
-  await dialog.getByLabel("Paused").uncheck();
   await submit("Save", { Backoff: "", "Limits of single": "", "Dead-letter queue": "" });
   await dialog.waitFor({ state: "detached" });
   assert.deepEqual(await tags(jobs), { "tercet:max-rate": "600/m" });

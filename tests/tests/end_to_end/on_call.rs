@@ -258,7 +258,8 @@ fn limits_and_schedules_are_applied_and_exported_and_pauses_stay() {
     operator.text("queue pause work --tenant acme");
     for file in [file, exported_file] {
         let plan = operator.text(&format!("apply -f {file} --dry-run --prune"));
-        assert_eq!(plan, "no changes to make\n");
+        let kept = "queue work keeps an operator's overrides: paused=true, acme: paused=true";
+        assert_eq!(plan, format!("{kept}\nno changes to make\n"));
     }
     operator.text(&format!("apply -f {}", write("bare.toml", "[queues.work]")));
     let queue = operator.json("queue describe work");
@@ -268,7 +269,7 @@ fn limits_and_schedules_are_applied_and_exported_and_pauses_stay() {
     );
     let resumed = write("resumed.toml", "queues.work.paused = false");
     let diff = operator.text(&format!("apply -f {resumed} --prune --yes"));
-    let expected = "  + paused = false\ndelete schedule report of queue work\n2 changes made\n";
-    assert!(diff.ends_with(expected), "{diff}");
+    assert!(diff.contains("delete schedule report of queue work\n"), "{diff}");
+    assert_eq!(operator.json("queue describe work")["paused"], true, "a file ends no override");
     assert_eq!(operator.json("schedule list"), json!([]));
 }

@@ -329,6 +329,10 @@ impl Simulation {
             1 => MessageAction::Retry,
             _ => MessageAction::Move(target),
         };
+        // A message that is on its way to another queue has given up its key, and is still listed.
+        if matches!(action, MessageAction::Move(_)) {
+            self.shared_keys.insert(view.message.unique_key.clone());
+        }
         let id = view.message.id;
         let command = prepare(&self.shards[at], queue, id, &action).expect("it is found");
         self.late_change = Some((at, id, action, command));
