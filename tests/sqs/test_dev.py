@@ -19,7 +19,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from support import Case, arn, bodies, counts, create, create_fifo, delete, receive
-from support import command, name_of, receive_one, send, sns, sqs, text_attribute, unique
+from support import command, command_line, name_of, receive_one, send, sns, sqs, text_attribute, unique
 
 
 def control(*arguments):
@@ -174,7 +174,9 @@ class Chaos(Case):
         name = name_of(create())
         command("queue", "send", name, *map(str, range(40)))
         delivered = []
-        while received := command("queue", "receive", name, "-n", "10", "--ack", "--raw", "--wait", "0s").split():
+        # The command exits with 1 once the queue is empty.
+        receive = command_line("queue", "receive", name, "-n", "10", "--ack", "--raw", "--wait", "0s")
+        while received := subprocess.run(receive, stdout=subprocess.PIPE, text=True).stdout.split():
             delivered += received
         self.assertEqual((len(set(delivered)), len(delivered) > 40), (40, True))
 

@@ -373,7 +373,7 @@ async fn a_reading_key_changes_nothing_and_gets_no_body_in_any_api() {
     let form = json!({
         "queue": "evil-q", "confirmation": "evil-q", "body": "x", "receipt": "1", "topic": "evil-t",
         "name": "s", "endpoint": "evil-q", "tags": [], "filters": [], "is_dry_run": false, "id": key.id(),
-        "ids": ["1"], "change": "delete",
+        "ids": ["1"], "change": "delete", "tenant": "", "paused": true,
     });
     let topic_form = json!({"topic": "evil-t", "confirmation": "evil-t"});
     let reads = [

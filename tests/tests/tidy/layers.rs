@@ -13,7 +13,8 @@ const SERVERS: [&str; 2] = ["queue-server/src", "redpacket-app/src"];
 /// Modules of a server that may use protobuf types, besides files named `convert*`.
 const API_MODULES: [&str; 2] = ["api", "service"];
 /// Modules of the crate `proto` that all files may use, because they are not generated.
-const SHARED_PROTO_MODULES: [&str; 4] = ["ids", "child_span", "remote_span", "traces"];
+const SHARED_PROTO_MODULES: &[&str] =
+    &["controls", "ids", "sqs", "child_span", "remote_span", "traces"];
 /// The modules of the queue's state machine, from the bottom to the top.
 const CORE_LAYERS: Layers = Layers {
     folder: "queue-server/core/src/",
