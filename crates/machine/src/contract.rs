@@ -156,6 +156,14 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Writes state that is in memory and not in the rows yet. Called once for each batch.
     fn save(&mut self, rows: &mut Rows);
 
+    /// Whether nobody waits for an outbox record of this machine. Its delivery and its acknowledgement
+    /// are then put off for a moment, to share the log entries of other commands.
+    #[must_use]
+    fn can_defer(record: &Bytes) -> bool {
+        let _ = record;
+        false
+    }
+
     /// Declares the rows that [`Machine::deliver`] may read for `record`.
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
         let _ = (record, keys);

@@ -71,6 +71,8 @@ pub const MAX_PROPOSALS_WAITING_BYTES: usize = 32 * 1024 * 1024;
 /// How long a background command may be delayed to share a log entry with other commands. No caller
 /// waits for such a command.
 pub const BACKGROUND_LINGER: Duration = Duration::from_millis(20);
+/// The same for a deferred command.
+pub const DEFERRED_LINGER: Duration = Duration::from_millis(200);
 /// Commands of one shard that may be delayed (linger) to share a log entry. When this many wait,
 /// the entry is proposed at once.
 pub const MAX_LINGERING_COMMANDS: usize = 1024;

@@ -15,6 +15,7 @@ use tercet_machine::placement::{Candidate, place_unit};
 use tercet_machine::{Command, Machine, RequestId, ShardId, SystemCommand, Topology, Unit};
 use tokio::time::sleep;
 
+use crate::Urgency;
 use crate::data_dir::delete_removed_shards;
 use crate::errors::StartError;
 use crate::limits::MIN_REPLICAS;
@@ -197,7 +198,10 @@ impl<D: Machine> Keeper<D> {
 
     /// Returns whether the command has changed the topology.
     async fn propose(&self, command: SystemCommand) -> Result<bool, ShardError> {
-        let answer = self.directory.submit_via_leader(Command::System(command), TIMEOUT).await?;
+        let answer = self
+            .directory
+            .submit_via_leader(Urgency::Awaited, Command::System(command), TIMEOUT)
+            .await?;
         Ok(decode_reply(answer)?)
     }
 }

@@ -217,6 +217,16 @@ impl Shards {
         deadline: Duration,
     ) -> Result<Answer, ProposeError> {
         let proposal = EncodedProposal { urgency: Urgency::Awaited, request, command };
+        self.propose_encoded(id, proposal, deadline).await
+    }
+
+    /// As [`Self::propose`], with any urgency.
+    pub(super) async fn propose_encoded(
+        &self,
+        id: ShardId,
+        proposal: EncodedProposal,
+        deadline: Duration,
+    ) -> Result<Answer, ProposeError> {
         let (answer, _) = propose_at_leader(&self.any_shard(id), proposal, deadline).await?;
         Ok(answer)
     }

@@ -27,9 +27,10 @@ pub(crate) use self::directory::place_units;
 pub use self::hosting::Replicas;
 use self::leaders::RemoteShard;
 pub use self::time::{AcceptedTime, ClocksDisagree};
+use crate::Urgency;
 use crate::net::Transport;
 use crate::shard::{
-    DELIVER_TIMEOUT, OutboxSink, ShardControl, ShardError, decode_reply, nth_voter,
+    DELIVER_TIMEOUT, EncodedProposal, OutboxSink, ShardControl, ShardError, decode_reply, nth_voter,
 };
 
 /// The shards of the cluster, as one node reaches them.
@@ -67,10 +68,12 @@ impl OutboxSink for Shards {
         &self,
         target: ShardId,
         deliver: SystemCommand,
+        urgency: Urgency,
     ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
         Box::pin(async move {
             let command = Command::System(deliver);
-            let answer = self.propose(target, RequestId::NONE, command, DELIVER_TIMEOUT).await?;
+            let proposal = EncodedProposal { urgency, request: RequestId::NONE, command };
+            let answer = self.propose_encoded(target, proposal, DELIVER_TIMEOUT).await?;
             Ok(decode_reply(answer)?)
         })
     }

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{Answer, Command, Layout as _, Machine, Reader, RequestId, ShardId};
 use tokio::time::timeout;
@@ -60,11 +61,11 @@ impl<M: Machine> RaftGroup<M> {
     /// As [`Self::propose_via_leader`], for a command that is encoded already.
     pub(crate) async fn submit_via_leader(
         &self,
+        urgency: Urgency,
         command: Command,
         deadline: Duration,
     ) -> Result<Answer, ProposeError> {
-        let proposal =
-            EncodedProposal { urgency: Urgency::Awaited, request: RequestId::NONE, command };
+        let proposal = EncodedProposal { urgency, request: RequestId::NONE, command };
         let (answer, _) = propose_at_leader(self, proposal, deadline).await?;
         Ok(answer)
     }
@@ -121,9 +122,18 @@ impl<M: Machine> RaftGroup<M> {
         }
         let mut request = ReadIndexRequest { shard: self };
         let index = ask_leader(self, &mut request, &mut Retries::within(deadline)).await?;
+        self.wait_applied(index).await
+    }
+
+    /// Waits until this replica has applied the entry at `index`. Fails once it is closed, as after
+    /// its removal from the shard.
+    pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {
         let mut applied = self.applied_index();
-        let reached = applied.wait_for(|applied| *applied >= index).await;
-        reached.map(drop).map_err(|_| ReadError::Stopped("the replica is stopping".to_owned()))
+        tokio::select! {
+            biased;
+            true = applied.wait_for(|applied| *applied >= index).map(|reached| reached.is_ok()) => Ok(()),
+            () = self.wait_closed() => Err(ReadError::Stopped("the replica is stopping".to_owned())),
+        }
     }
 }
 

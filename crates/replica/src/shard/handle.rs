@@ -29,7 +29,7 @@ use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
-use crate::limits::{BACKGROUND_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
+use crate::limits::{BACKGROUND_LINGER, DEFERRED_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
 use crate::log::ShardLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
@@ -298,6 +298,7 @@ impl<M: Machine> RaftGroup<M> {
             + match urgency {
                 Urgency::Awaited => self.0.linger,
                 Urgency::Background => BACKGROUND_LINGER,
+                Urgency::Deferred => DEFERRED_LINGER,
             };
         let proposal = Proposal { request, command, reply, waiting_bytes, caller_permit, due };
         self.0.proposals.try_send(proposal).map_err(|error| match error {

@@ -63,6 +63,7 @@ pub(crate) trait OutboxSink: Send + Sync + 'static {
         &self,
         target: ShardId,
         deliver: SystemCommand,
+        urgency: Urgency,
     ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>>;
 
     /// The current nodes of the cluster: the members of [`ShardId::DIRECTORY`].
@@ -196,6 +197,7 @@ async fn deliver_stream<M: Machine>(
     })?;
     let Some(first) = records.first().map(|record| record.sequence) else { return Ok(()) };
     let records: Vec<_> = records.into_iter().map(|record| record.bytes).collect();
+    let can_defer = !is_retry && records.iter().all(M::can_defer);
     let deliver = SystemCommand::Deliver {
         source: shard.0.id,
         stream: target.stream,
@@ -203,9 +205,11 @@ async fn deliver_stream<M: Machine>(
         first,
         records,
     };
-    let delivery = sink.deliver(target.shard, deliver).await?;
+    let urgency = if can_defer { Urgency::Deferred } else { Urgency::Awaited };
+    let delivery = sink.deliver(target.shard, deliver, urgency).await?;
     if delivery.applied >= first {
-        shard.acknowledge(target, delivery.applied).await?;
+        let urgency = if can_defer { Urgency::Deferred } else { Urgency::Background };
+        shard.acknowledge(target, delivery.applied, urgency).await?;
     }
     delivery.refused.map_or(Ok(()), |text| Err(ShardError::Refused(text)))
 }
@@ -214,8 +218,10 @@ async fn deliver_stream<M: Machine>(
 pub(super) async fn deliver_to<M: Machine>(
     shard: &RaftGroup<M>,
     deliver: SystemCommand,
+    urgency: Urgency,
 ) -> Result<DeliveryReply, ShardError> {
-    let answer = shard.submit_via_leader(Command::System(deliver), DELIVER_TIMEOUT).await?;
+    let answer =
+        shard.submit_via_leader(urgency, Command::System(deliver), DELIVER_TIMEOUT).await?;
     Ok(decode_reply(answer)?)
 }
 
@@ -236,23 +242,27 @@ impl<M: Machine> RaftGroup<M> {
         stream: OutboxStream,
         upto: u64,
     ) -> Result<(), ProposeError> {
-        self.acknowledge(Destination { shard: ShardId::OUTSIDE, stream }, upto).await
+        self.acknowledge(Destination { shard: ShardId::OUTSIDE, stream }, upto, Urgency::Deferred)
+            .await
     }
 
-    async fn acknowledge(&self, target: Destination, upto: u64) -> Result<(), ProposeError> {
+    /// An acknowledgement is cheaper if it waits to share a log entry with later commands. But the
+    /// round does not end until it is applied, so `urgency` holds only if nothing else waits for the round.
+    async fn acknowledge(
+        &self,
+        target: Destination,
+        upto: u64,
+        urgency: Urgency,
+    ) -> Result<(), ProposeError> {
         let acknowledge = Command::System(SystemCommand::Acknowledge { target, upto });
-        let streams = self.outbox_status();
-        // An acknowledgement is cheaper if it waits to share a log entry with later commands. But
-        // the round does not end until it is applied, so it is proposed at once if more records or
-        // streams are waiting.
-        let has_more = |status: &OutboxStatus| {
-            status.target == target && status.first + status.waiting > upto + 1
-        };
-        let acknowledged = if streams.len() > OUTBOX_STREAMS_AT_ONCE || streams.iter().any(has_more)
-        {
+        let mut streams = self.outbox_status();
+        streams.retain(|status| status.target.shard == target.shard);
+        let has_more =
+            streams.iter().any(|it| it.target == target && it.first + it.waiting > upto + 1);
+        let acknowledged = if streams.len() > OUTBOX_STREAMS_AT_ONCE || has_more {
             self.submit(RequestId::NONE, acknowledge).await
         } else {
-            self.submit_with_urgency(Urgency::Background, RequestId::NONE, acknowledge).await
+            self.submit_with_urgency(urgency, RequestId::NONE, acknowledge).await
         };
         acknowledged.map(|_| ())
     }

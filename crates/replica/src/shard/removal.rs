@@ -34,8 +34,9 @@ use crate::state::RowEngine;
 
 /// How often a node without a leader polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a node that has a leader checks its membership.
-const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a node that has a leader checks its membership. Until a removed node has noticed, the calls
+/// wait that need its replica.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest pause between two polls, however many callers wait for a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 

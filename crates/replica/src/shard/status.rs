@@ -23,6 +23,7 @@ use super::leader_request::LeaderSource;
 use super::membership::{self, MemberChange, MemberError};
 use super::outbox_relay::{OutboxSink, deliver_to};
 use super::proposer::ProposalResult;
+use crate::Urgency;
 use crate::state::StoreScrubStep;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -253,8 +254,9 @@ impl<M: Machine> OutboxSink for RaftGroup<M> {
         &self,
         _target: ShardId,
         deliver: SystemCommand,
+        urgency: Urgency,
     ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
-        Box::pin(deliver_to(self, deliver))
+        Box::pin(deliver_to(self, deliver, urgency))
     }
 }
 

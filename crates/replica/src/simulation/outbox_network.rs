@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tercet_machine::{DeliveryReply, ShardId, SystemCommand};
 
+use crate::Urgency;
 use crate::shard::{OutboxSink, ShardError};
 
 /// Connects the running members of several shards.
@@ -56,10 +57,11 @@ impl OutboxSink for OutboxNetwork {
         &self,
         target: ShardId,
         deliver: SystemCommand,
+        urgency: Urgency,
     ) -> BoxFuture<'_, Result<DeliveryReply, ShardError>> {
         Box::pin(async move {
             let member = self.random_member(target).ok_or(ShardError::NoLeader)?;
-            member.deliver(target, deliver).await
+            member.deliver(target, deliver, urgency).await
         })
     }
 }
