@@ -18,12 +18,15 @@ use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
 use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_cli::output;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::outage::{Outage, OutageResult, inject};
+use crate::sets::{Sets, queue_client};
 use crate::temporary_cluster::default_parent;
 use crate::users::{PaymentResults, SmallLoad, seconds};
 
+/// How often the credits in the queue are counted.
+const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 /// The example shop. It is compiled in, so that the demo needs no checkout.
 const SHOP_SCRIPT: &str = include_str!("../../redpacket-app/shop.mjs");
 
@@ -59,6 +62,8 @@ struct DemoReport {
     payments: PaymentResults,
     /// How long the paused ledger shard accepted no writes.
     paused: Duration,
+    /// The most credits that were in the queue meanwhile.
+    most_queued: u64,
     /// The results of killing a queue server and a ledger server, in this order.
     kills: [OutageResult; 2],
 }
@@ -157,9 +162,11 @@ async fn run_demo(
     let queue_kill = inject(Outage::KillQueue, directory, &cluster).await?;
     note("It is running again");
     sleep_until_percent(40).await;
-    note("Half of the accounts accept no payments now: phones show \"waiting\"");
-    let paused = inject(Outage::PauseLedger, directory, &cluster).await?.outage;
-    note("They accept payments again: \"waiting\" becomes \"arrived\"");
+    note(
+        "The ledger of one of the two sets stops: credits wait in the queue, and phones show \"waiting\"",
+    );
+    let (paused, most_queued) = pause_ledger(directory, &cluster).await?;
+    note("It works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
     sleep_until_percent(70).await;
     note("The leader of the ledger is killed");
     let ledger_kill = inject(Outage::KillLedger, directory, &cluster).await?;
@@ -167,19 +174,43 @@ async fn run_demo(
     sleep_until_percent(100).await;
     let payments = Box::pin(load.finish(&cluster)).await?;
     let kills = [queue_kill, ledger_kill];
-    Ok((DemoReport { seed, payments, paused, kills }, pages))
+    Ok((DemoReport { seed, payments, paused, most_queued, kills }, pages))
+}
+
+/// Pauses the ledger of one set. Returns for how long, and the most credits that were in the queue meanwhile.
+async fn pause_ledger(
+    directory: &ClusterDir,
+    cluster: &ClusterFile,
+) -> Result<(Duration, u64), Error> {
+    let sets = Sets::of(cluster).await?;
+    let queues = queue_client(cluster)?;
+    let mut pause = Box::pin(inject(Outage::PauseLedger, directory, cluster));
+    let mut most_queued = 0;
+    loop {
+        match timeout(COUNT_INTERVAL, &mut pause).await {
+            Ok(paused) => return Ok((paused?.outage, most_queued)),
+            Err(_) => {
+                most_queued = most_queued.max(sets.queued_credits(&queues).await.unwrap_or(0))
+            }
+        }
+    }
 }
 
 impl DemoReport {
     /// Whether payments went through the queue, and all of them arrived once.
     fn is_ok(&self) -> bool {
-        self.payments.totals.queued > 0 && self.payments.errors().is_empty()
+        self.has_used_queue() && self.payments.errors().is_empty()
+    }
+
+    /// Whether phones showed "waiting", and the queue itself had credits.
+    const fn has_used_queue(&self) -> bool {
+        self.payments.totals.queued > 0 && self.most_queued > 0
     }
 
     /// The results as five plain sentences.
     fn text(&self) -> String {
         let [queue, ledger] = &self.kills;
-        let arrived = if self.payments.totals.queued == 0 && self.payments.errors().is_empty() {
+        let arrived = if !self.has_used_queue() && self.payments.errors().is_empty() {
             "ERROR: no payment went through the queue, so this run shows nothing. Start the demo again.".to_owned()
         } else {
             self.payments.arrived_text()
@@ -187,8 +218,8 @@ impl DemoReport {
         [
             self.payments.sent_text(),
             format!(
-                "For {} half of the accounts could not be changed, as during a backup.",
-                seconds(self.paused)
+                "For {} the ledger of one of the two sets stood still, and up to {} credits waited in the queue.",
+                seconds(self.paused), self.most_queued
             ),
             self.payments.queued_text(),
             arrived,
@@ -207,6 +238,7 @@ impl DemoReport {
         json["ok"] = json!(self.is_ok());
         json["seed"] = json!(self.seed);
         json["paused_ms"] = json!(self.paused.as_millis());
+        json["most_in_queue"] = json!(self.most_queued);
         json["killed"] = json!(self.kills.each_ref().map(|kill| &kill.node));
         json["outage_ms"] = json!(self.kills.each_ref().map(|kill| kill.outage.as_millis()));
         json
@@ -218,7 +250,7 @@ mod tests {
     use redpacket_proto::admin::v1::{AuditItem, AuditReply};
 
     use super::*;
-    use crate::users::{PaymentTotals, StatementDifferences};
+    use crate::users::{CreditWait, PaymentTotals, StatementDifferences};
 
     fn report() -> DemoReport {
         let item = AuditItem { number: 1, name: "sum".to_owned(), ok: true, detail: String::new() };
@@ -237,20 +269,20 @@ mod tests {
         let payments = PaymentResults {
             totals,
             differences: StatementDifferences {
-                longest_wait_ms: 5210,
+                waits: vec![CreditWait { opened_ms: 0, wait_ms: 5210 }],
                 ..StatementDifferences::default()
             },
             audit: AuditReply { ok: true, items: vec![item], ..AuditReply::default() },
         };
         let kills = [kill("1"), kill("a2")];
-        DemoReport { seed: 7, payments, paused: Duration::from_secs(5), kills }
+        DemoReport { seed: 7, payments, paused: Duration::from_secs(5), most_queued: 90, kills }
     }
 
     #[test]
     fn summary_has_five_plain_sentences() {
         let expected = "\
 412 red packets were sent and 1,377 shares opened: 9,120.40 yuan were paid out.
-For 5.0 s half of the accounts could not be changed, as during a backup.
+For 5.0 s the ledger of one of the two sets stood still, and up to 90 credits waited in the queue.
 96 payments could not be booked at once and went into the queue; 41 phones showed \"waiting\".
 All payments arrived, the slowest after 5.2 s. None is missing, and none was booked twice.
 Two of the six servers were killed and restarted: the queue was unavailable for 0.8 s, the ledger for 0.8 s.";
@@ -261,7 +293,8 @@ Two of the six servers were killed and restarted: the queue was unavailable for 
     #[test]
     fn demo_fails_if_nothing_was_queued_or_the_money_is_wrong() {
         type ReportChange = fn(&mut DemoReport);
-        let table: [(&str, ReportChange); 5] = [
+        let table: [(&str, ReportChange); 6] = [
+            ("no payment went through the queue", |report| report.most_queued = 0),
             ("no payment went through the queue", |report| report.payments.totals.queued = 0),
             ("1 payments are missing", |report| {
                 report.payments.differences.missing.push("a share".to_owned());

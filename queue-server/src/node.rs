@@ -7,6 +7,7 @@ use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use tercet_admin::backup::RESTORATION_FILE;
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
 use tercet_queue_core::{EncryptedSecret, QueueMachine};
@@ -29,6 +30,8 @@ pub(crate) struct Node {
     /// See [`Config::ignore`].
     pub(crate) ignored_protections: Vec<Protection>,
     pub(crate) cluster_keys: ClusterKeys,
+    /// The content of [`RESTORATION_FILE`]. Empty if this node was not restored.
+    pub(crate) restored_from: String,
     pub(crate) notifier: Arc<Notifier>,
     cluster_id: OnceLock<u64>,
     pub(crate) quotas: Arc<Quotas>,
@@ -54,8 +57,10 @@ impl Node {
     ) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let pool = Arc::new(FairPool::new(cores));
+        let restoration = tercet_replica::read_file(&config.data.join(RESTORATION_FILE));
         Self {
             name: config.name(),
+            restored_from: restoration.ok().flatten().unwrap_or_default(),
             replica,
             ignored_protections: config.ignore.clone(),
             notifier: Arc::new(Notifier::new(

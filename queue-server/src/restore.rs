@@ -5,11 +5,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
+use tercet_admin::backup::{
+    Backup, BackupError, NodeKind, RESTORATION_FILE, Restoration, from_hex,
+};
 use tercet_machine::ShardId;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, replace_file};
 
 use crate::config::Config;
 
@@ -42,7 +44,10 @@ pub(crate) async fn restore(
             }),
         }
     });
-    replica.restore(&shards.collect::<Vec<_>>(), config.replicas).await
+    replica.restore(&shards.collect::<Vec<_>>(), config.replicas).await?;
+    let restoration = Restoration::new(&backup, replica.clock().real_time_ms());
+    replace_file(&config.data.join(RESTORATION_FILE), &restoration.to_string())
+        .map_err(StartError::DataDir)
 }
 
 #[cfg(test)]

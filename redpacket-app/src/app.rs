@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::access::admission::AdmissionControl;
 use crate::access::degradation::Degradation;
-use crate::access::keys::ClusterKeys;
+use crate::access::keys::{ClusterKeys, SessionKeys};
 use crate::access::passkeys::{Passkeys, PublicOrigin};
 use crate::access::password_verifier::HashingLimits;
 use crate::access::programs::ProgramCredentials;
@@ -71,7 +71,7 @@ pub(crate) struct App {
 /// The keys and credentials that authenticate callers.
 #[derive(Clone)]
 pub(crate) struct Secrets {
-    pub(crate) keys: ClusterKeys,
+    pub(crate) session_keys: SessionKeys,
     pub(crate) programs: ProgramCredentials,
 }
 
@@ -90,7 +90,7 @@ impl App {
         replica: Arc<RaftNode>,
         sets: Sets,
         tls: TlsSetup,
-        Secrets { keys, programs }: Secrets,
+        (keys, programs): (ClusterKeys, ProgramCredentials),
         risk_client: Option<Arc<dyn RiskClient>>,
     ) -> Result<Self, Error> {
         let degradation = Arc::new(Degradation::load(&config.data));

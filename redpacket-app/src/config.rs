@@ -14,7 +14,7 @@ use tercet_net::{ListenerFlags, ProxyNetwork, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
-use crate::access::keys::ClusterKeys;
+use crate::access::keys::SessionKeys;
 use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
 use crate::app::Secrets;
@@ -104,9 +104,9 @@ pub struct Config {
     /// local clusters.
     #[arg(long)]
     pub open_registration: bool,
-    /// File with the secret from which the keys of sessions, merchants, webhooks and order ids are
-    /// derived. It needs at least 32 bytes and must be the same on every node. Default: the
-    /// variable TERCET_SESSION_KEY.
+    /// File with the session key, which signs sessions and encrypts the key of the data. It needs at
+    /// least 32 bytes and must be the same on every node. To replace it, give two, separated by a comma:
+    /// the first is used, and both are accepted. Default: the variable TERCET_SESSION_KEY.
     #[arg(long)]
     pub session_key_file: Option<PathBuf>,
     /// File with the credential of a program, NAME.SECRET. The program may use the ledger's
@@ -235,8 +235,8 @@ impl Config {
     /// is a message for the operator.
     pub(crate) fn secrets(&self, env_secret: Option<String>) -> Result<Secrets, String> {
         let file = self.session_key_file.as_deref();
-        let keys = ClusterKeys::read(file, env_secret, self.open_registration)?;
-        Ok(Secrets { keys, programs: ProgramCredentials::read(&self.program_keys)? })
+        let session_keys = SessionKeys::read(file, env_secret, self.open_registration)?;
+        Ok(Secrets { session_keys, programs: ProgramCredentials::read(&self.program_keys)? })
     }
 
     pub(crate) const fn packet_limits(&self) -> PacketLimits {

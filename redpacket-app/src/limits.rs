@@ -78,11 +78,18 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 
 // Credits, packets and refunds.
 
-/// A credit that is not booked within this time goes to the queue. The timeout is long enough for a
-/// ledger that is merely slow, because a queued credit costs three times as much work and would add
-/// to the load.
-pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Timeout for queueing a credit. After it, the credit's status is reported as unknown.
+/// A credit that is not booked within this time goes to the queue. It is many times what a booking
+/// usually takes, because a queued credit costs three times as much work.
+pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long an open waits for the queue to confirm its credit.
+pub(crate) const QUEUE_CONFIRMATION_WAIT: Duration = Duration::from_millis(300);
+/// How long a worker holds a credit back in a peak. So a peak that does not end only slows credits down.
+pub(crate) const MAX_PEAK_PAUSE: Duration = Duration::from_secs(10);
+/// How long a worker waits until the user's set has a credit.
+pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Timeout for a change of the index of pending credits. No request waits for it.
+pub(crate) const PENDING_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Timeout for queueing a credit. After it, the sweep queues the credit.
 pub(crate) const QUEUE_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a worker for one credit. After it, the message is released and redelivered later.
 pub(crate) const WORKER_CREDIT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -216,6 +223,9 @@ pub(crate) const PASSWORD_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this time at most, a user who was removed from a chat may open its packets at another node
 /// of the user's set, and the details of a packet may lack the shares of others.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
+/// Ended packets of other sets whose details a set keeps on this node. Each takes up to 15 KB.
+pub(crate) const MAX_CACHED_DETAILS: NonZeroUsize =
+    NonZeroUsize::new(4096).expect("the number is not zero");
 /// Timeout of the risk system.
 pub(crate) const RISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Largest payment that is allowed if the risk system does not answer: 200 yuan.

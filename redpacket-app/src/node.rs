@@ -13,7 +13,6 @@ use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::backup::check_before_restore;
 use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
-use tercet_replica::RaftGroup;
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
@@ -21,7 +20,8 @@ use tercet_replica::{
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::access::keys;
+use crate::access::data_key::{self, WrongSessionKey};
+use crate::access::keys::{self, ClusterKeys, SessionKeys};
 use crate::api;
 use crate::api::peers::PeerService;
 use crate::app::{App, AppCell};
@@ -61,6 +61,12 @@ pub enum NodeError {
     DiskFailure(String),
 }
 
+impl From<WrongSessionKey> for NodeError {
+    fn from(error: WrongSessionKey) -> Self {
+        Self::Config(error.to_string())
+    }
+}
+
 impl NodeError {
     /// Exit code of the process: 70 for a disk failure, so that the node is not restarted
     /// automatically.
@@ -87,7 +93,7 @@ pub fn run(
     Box::pin(serve(config, stop))
 }
 
-async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), NodeError> {
+async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<(), NodeError> {
     if let Some(problem) = config.validation_error() {
         return Err(NodeError::Config(problem));
     }
@@ -104,7 +110,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
     let shutdown = Shutdown::default();
     let replica = Arc::new(open_replica(&config, &tls)?);
     if let Some(backup) = &config.restore {
-        restore(&replica, backup, config.replicas).await?;
+        restore(&replica, backup, &config).await?;
     }
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
@@ -130,17 +136,22 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
         metrics_access,
     ));
 
-    let (directory, host) = tokio::select! {
-        opened = open_shards(&config, &replica) => opened?,
+    let (directory, host, keys) = tokio::select! {
+        opened = open_shards(&config, &replica, &secrets.session_keys) => opened?,
+        () = &mut stop => {
+            replica.stop().await;
+            return Ok(());
+        }
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
     };
-    let sets = Sets::new(Arc::clone(&replica), Shard::new(directory, replica.recent_fsyncs()));
+    let sets = Sets::new(Arc::clone(&replica), Arc::clone(&directory));
     let risk_client = config
         .risk
         .as_deref()
         .map(|address| api::grpc::risk_client(address, &tls.identity.connector()));
     let risk_client = risk_client.transpose().map_err(NodeError::Config)?;
-    let app = App::new(&config, Arc::clone(&replica), sets, tls.clone(), secrets, risk_client)?;
+    let credentials = (keys, secrets.programs);
+    let app = App::new(&config, Arc::clone(&replica), sets, tls.clone(), credentials, risk_client)?;
     let app = Arc::new(app);
     let (stop_sender, stopped) = watch::channel(false);
     // In a `JoinSet`, so that the sets are dropped with this future.
@@ -152,6 +163,7 @@ async fn serve(config: Config, stop: LocalBoxFuture<'static, ()>) -> Result<(), 
 
     let result = tokio::select! {
         () = stop => Ok(()),
+        error = data_key::maintain(&directory, &secrets.session_keys) => Err(error.into()),
         exit = &mut grpc => Err(server_error(exit)),
         exit = &mut http => Err(server_error(exit)),
         reason = replica.failed() => return Err(NodeError::DiskFailure(reason)),
@@ -201,16 +213,19 @@ fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {
         .map_err(|error| NodeError::Listen { address: address.to_string(), error })
 }
 
-/// Opens the directory and the stored replicas.
+/// Opens the directory and the stored replicas, and reads the data key.
 async fn open_shards(
     config: &Config,
     replica: &Arc<RaftNode>,
-) -> Result<(RaftGroup<DirectoryMachine>, Host), StartError> {
+    session_keys: &SessionKeys,
+) -> Result<(Arc<Shard<DirectoryMachine>>, Host, ClusterKeys), NodeError> {
     let directory = replica.open_directory(config.sets.into(), config.replicas).await?;
+    let directory = Arc::new(Shard::new(directory, replica.recent_fsyncs()));
     let host = Host::open(replica).await?;
     replica.start_serving();
+    let data_key = data_key::load(&directory, session_keys).await?;
     replica.reclaim_leadership();
-    Ok((directory, host))
+    Ok((directory, host, ClusterKeys::new(session_keys, data_key)))
 }
 
 fn server_error(exit: Result<Result<(), String>, tokio::task::JoinError>) -> NodeError {

@@ -21,9 +21,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use redpacket_packets::Credit;
 use redpacket_packets::SetId;
+use tercet_admin::backup::Restoration;
 use tercet_client::{
-    Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Endpoint, Error,
-    FilterKind, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
+    Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Error, FilterKind,
+    GetQueueReply, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
     RetryStrategy, Subscription, SubscriptionChange, TopicAttributes,
 };
 use tercet_machine::Layout as _;
@@ -73,6 +74,7 @@ pub(crate) struct Queues {
     /// Batches the credits of concurrent opens.
     credits: Producer,
     is_unanswered: Arc<AtomicBool>,
+    has_other_backup: Arc<AtomicBool>,
 }
 
 impl Queues {
@@ -80,17 +82,27 @@ impl Queues {
     pub(crate) fn new(client: Client, set: SetId) -> Self {
         let (producer, queue) = (client.with_timeout(QUEUE_SEND_TIMEOUT), name_in(set, CREDITS));
         let credits = Producer::new(&producer, &queue, ProducerConfig::default());
-        Self { client, set, credits, is_unanswered: Arc::default() }
+        Self {
+            client,
+            set,
+            credits,
+            is_unanswered: Arc::default(),
+            has_other_backup: Arc::default(),
+        }
     }
 
-    /// Keeps [`Self::is_unanswered`] up to date, until `stop`.
-    pub(crate) async fn watch(self, mut stop: watch::Receiver<bool>) {
+    /// Keeps [`Self::is_unanswered`] and [`Self::has_other_backup`] up to date, until `stop`. `own` is the
+    /// restoration of this node.
+    pub(crate) async fn watch(self, own: Option<Restoration>, mut stop: watch::Receiver<bool>) {
         let client = self.client.with_timeout(WATCH_TIMEOUT);
         let ask = async {
             loop {
                 let reply = client.get_queue(&self.name(CREDITS)).await;
                 let is_answer = matches!(reply, Ok(_) | Err(Error::Refused { .. }));
                 self.is_unanswered.store(!is_answer, Ordering::Relaxed);
+                if let (Some(own), Ok(reply)) = (&own, reply) {
+                    self.compare_backups(own, &reply);
+                }
                 tokio::time::sleep(if is_answer { WATCH_INTERVAL } else { RETRY_FIRST }).await;
             }
         };
@@ -98,6 +110,22 @@ impl Queues {
             () = ask => {}
             _ = stop.wait_for(|stopped| *stopped) => {}
         }
+    }
+
+    fn compare_backups(&self, own: &Restoration, reply: &GetQueueReply) {
+        let of_queue = Restoration::parse(&reply.restored_from);
+        let differs = of_queue.is_some_and(|it| it.conflicts_with(own, reply.now_ms));
+        if !self.has_other_backup.swap(differs, Ordering::Relaxed) && differs {
+            tracing::error!(
+                "the queue and the payment server were restored from different backups: no money is \
+                 wrong, but webhooks may be missing, or name payments that this ledger does not have"
+            );
+        }
+    }
+
+    /// Whether the queue has just started from another backup than this node.
+    pub(crate) fn has_other_backup(&self) -> bool {
+        self.has_other_backup.load(Ordering::Relaxed)
     }
 
     /// Whether the queue of the credits has not answered this node for seconds.
@@ -173,66 +201,50 @@ impl Queues {
         self.client.publish(topic, bodies.into_iter().map(publication).collect()).await.map(|_| ())
     }
 
-    /// Publishes JSON that is pushed under the id `webhook_id`. Errors: as [`Self::publish`].
+    /// Publishes JSON with these further headers. Errors: as [`Self::publish`].
     pub(crate) async fn publish_webhook(
         &self,
         topic: &str,
         routing_key: String,
-        webhook_id: &str,
+        headers: [(&str, String); 2],
         body: Bytes,
     ) -> Result<(), Error> {
-        let headers = [("webhook-id", webhook_id), ("content-type", "application/json")];
-        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let headers = headers.into_iter().chain([("content-type", "application/json".to_owned())]);
+        let headers = headers.map(|(name, value)| (name.to_owned(), value)).collect();
         let publication =
             NewPublication { body, headers, routing_key, ..NewPublication::default() };
         self.client.publish(topic, vec![publication]).await.map(|_| ())
     }
 
-    /// Subscribes a URL to the messages of a topic with a routing key. If the subscription exists,
-    /// only its URL changes. Failed requests are retried for a day. Errors: `Refused` if the URL is
-    /// invalid.
+    /// Subscribes a URL to a topic. `settings` has the URL, the filter and the keys, and replaces those
+    /// of a subscription that exists. Failed requests are retried for a day. Errors: `Refused` if the URL
+    /// is invalid.
     pub(crate) async fn subscribe_url(
         &self,
         topic: &str,
         name: &str,
-        routing_key: &str,
-        (url, secret): (&str, &str),
+        settings: Subscription,
     ) -> Result<(), Error> {
-        let endpoint = Some(Endpoint::Url(url.to_owned()));
         let subscription = Subscription {
-            endpoint: endpoint.clone(),
-            filters: vec![routing_key.to_owned()],
             strategy: RetryStrategy::ExponentialDecay.into(),
             format: ContentFormat::Simplified.into(),
             dead_letter_queue: self.name(DEAD_WEBHOOKS),
-            secret: secret.to_owned(),
-            ..Subscription::default()
+            ..settings.clone()
         };
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(&self.name(DEAD_WEBHOOKS)).await?;
         match self.client.subscribe(topic, name, subscription).await {
             Err(Error::Refused { number: SUBSCRIPTION_EXISTS, .. }) => {
-                self.change_subscription(
-                    topic,
-                    name,
-                    Subscription { endpoint, ..Subscription::default() },
-                )
-                .await
+                let change = SubscriptionChange {
+                    filters: Some(settings.filters.clone()),
+                    subscription: settings,
+                    ..SubscriptionChange::default()
+                };
+                self.client.set_subscription(topic, name, change).await
             }
             subscribed => subscribed.map(|_| ()),
         }
-    }
-
-    /// Changes the fields of a subscription that are set in `subscription`.
-    pub(crate) async fn change_subscription(
-        &self,
-        topic: &str,
-        name: &str,
-        subscription: Subscription,
-    ) -> Result<(), Error> {
-        let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
-        self.client.set_subscription(topic, name, change).await
     }
 
     /// Removes a subscription with the messages that it has not delivered.

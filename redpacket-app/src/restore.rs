@@ -6,17 +6,20 @@ use std::sync::Arc;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
 use redpacket_packets::directory::DirectoryMachine;
-use tercet_admin::backup::{Backup, BackupError, NodeKind, from_hex};
+use tercet_admin::backup::{
+    Backup, BackupError, NodeKind, RESTORATION_FILE, Restoration, from_hex,
+};
 use tercet_machine::ShardId;
-use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, replace_file};
 
+use crate::config::Config;
 use crate::sets::hosting::is_packet_shard;
 
 /// Restores this node's shards from the backup in `folder`. A node with data stays as it is.
 pub(crate) async fn restore(
     replica: &RaftNode,
     folder: &Path,
-    replicas: usize,
+    config: &Config,
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
         tracing::info!("this node has data: ignoring --restore");
@@ -39,5 +42,8 @@ pub(crate) async fn restore(
             }),
         }
     });
-    replica.restore(&shard_backups.collect::<Vec<_>>(), replicas).await
+    replica.restore(&shard_backups.collect::<Vec<_>>(), config.replicas).await?;
+    let restoration = Restoration::new(&backup, replica.clock().real_time_ms());
+    replace_file(&config.data.join(RESTORATION_FILE), &restoration.to_string())
+        .map_err(StartError::DataDir)
 }

@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use redpacket_ledger::LedgerMachine;
 use redpacket_packets::PacketsMachine;
-use redpacket_packets::UserId;
-use redpacket_packets::directory::{ClaimUsername, DirectoryMachine};
+use redpacket_packets::directory::{DirectoryCommand, DirectoryMachine};
 use redpacket_packets::limits::MAX_NAME_BYTES;
 use tercet_machine::ShardId;
 use tercet_machine::{LoadError, Machine, RequestId, RowSource, TimestampMs};
@@ -71,14 +71,18 @@ impl AppMachine for PacketsMachine {
 }
 
 impl AppMachine for DirectoryMachine {
-    fn time_command() -> ClaimUsername {
-        // An empty username is not stored.
-        ClaimUsername { username: String::new(), user: UserId(0) }
+    fn time_command() -> DirectoryCommand {
+        // An empty key is not stored.
+        DirectoryCommand::StoreKey { previous: Bytes::new(), wrapped: Bytes::new() }
     }
 
-    fn check_sizes(claim: &ClaimUsername) -> Result<(), Failure> {
-        let fits = claim.username.len() <= MAX_NAME_BYTES;
-        if fits { Ok(()) } else { Err(redpacket_packets::Refusal::BadName.into()) }
+    fn check_sizes(command: &DirectoryCommand) -> Result<(), Failure> {
+        match command {
+            DirectoryCommand::ClaimUsername(claim) if claim.username.len() > MAX_NAME_BYTES => {
+                Err(redpacket_packets::Refusal::BadName.into())
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -354,9 +358,8 @@ impl<M: AppMachine> Shard<M> {
 
     /// Waits until this node has applied the entry at `index`. Errors: `NotApplied`.
     pub(crate) async fn wait_applied(&self, index: u64) -> Result<(), Failure> {
-        let mut applied = self.raft.applied_index();
-        match timeout(READ_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await {
-            Ok(Ok(_)) => Ok(()),
+        match timeout(READ_TIMEOUT, self.raft.wait_applied(index)).await {
+            Ok(Ok(())) => Ok(()),
             _ => Err(behind_leader()),
         }
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::ORDER_EVENTS;
+use tercet_admin::backup::{RESTORATION_FILE, Restoration};
 use tercet_client::Delivery;
 use tercet_machine::OutboxStream;
 use tokio::sync::watch;
@@ -69,6 +70,7 @@ pub(crate) fn start(
         pending: PendingCredits::new(Arc::clone(&set.shards), ledger_writer.clone()),
         ledger_writer: ledger_writer.clone(),
         credit_status: credit_status.clone(),
+        shedder: set.shedder.clone(),
     });
     let sweep = ClaimSweep {
         shard: packets(),
@@ -87,7 +89,10 @@ pub(crate) fn start(
     workers.spawn(consume(queues.clone(), PACKET_PAID, stop.clone(), move |delivery| {
         Arc::clone(&packet_creator).handle(delivery)
     }));
-    workers.spawn(queues.clone().watch(stop.clone()));
+    let restored_from =
+        tercet_replica::read_file(&config.data.join(RESTORATION_FILE)).ok().flatten();
+    let restoration = restored_from.as_deref().and_then(Restoration::parse);
+    workers.spawn(queues.clone().watch(restoration, stop.clone()));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers
         .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });

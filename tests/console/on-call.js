@@ -193,7 +193,7 @@ async function editsAndPausesAQueue() {
   await problem("parked").getByText("1 message in the dead-letter queue of jobs.").waitFor();
   await follow("jobs");
   await press("Resume");
-  await page.getByText("The queue is paused").waitFor({ state: "detached" });
+  await page.getByText("The queue is paused: sends").waitFor({ state: "detached" });
   await press("Edit");
   await submit("Save", { Backoff: "", "Limits of single": "", "Dead-letter queue": "" });
   await dialog.waitFor({ state: "detached" });

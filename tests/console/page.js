@@ -76,6 +76,7 @@ export async function runSteps(steps) {
     console.error(errors.join("\n"), await page.locator("body").innerText());
     throw error;
   } finally {
+    await page.unrouteAll({ behavior: "ignoreErrors" });
     await browser.close();
   }
 }

@@ -57,7 +57,7 @@ class Part:
     def __init__(self, servers, name, known):
         self.servers, self.name, self.known = servers, name, known
         # The first four digits of an id are its set.
-        self.ann, self.bob, self.eve, self.merchant, self.chat, self.packet, self.transfer = (
+        self.ann, self.bob, self.eve, self.merchant, self.chat, self.order, self.transfer = (
             f"{home:04x}{name.encode().hex():0>26}{number:02x}"
             for number, home in enumerate([0, 1, 0, 1, 0, 0, 0])
         )
@@ -147,9 +147,9 @@ class Part:
         invitation = post("chats", {**ann, "chat": self.chat, "name": "family"})["invitation"]
         for user in [self.bob, self.eve]:
             post("join", {"user": user, "chat": self.chat, "invitation": invitation})
-        packet = {"order": self.packet, "kind": "equal", "chat": self.chat, "greeting": "恭喜"}
-        post("send", {**ann, **packet, "total_fen": 900, "shares": 3})
-        post("open", {"user": self.bob, "packet": self.packet})
+        packet = {"order": self.order, "kind": "equal", "chat": self.chat, "greeting": "恭喜"}
+        self.known["packet"] = post("send", {**ann, **packet, "total_fen": 900, "shares": 3})["packet"]
+        post("open", {"user": self.bob, "packet": self.known["packet"]})
         post("pay-password", {**ann, "password": PAY_PASSWORD})
         post("withdraw", {**ann, "id": self.transfer, "amount_fen": 1_000, "password": PAY_PASSWORD})
         self.known["merchant_key"] = self.call_merchant("register", name="Tea house")["key"]
@@ -167,7 +167,7 @@ class Part:
         for user in [self.ann, self.bob]:
             for path in ["balance", "statement", "chats", "sent", "received"]:
                 yield "get", path, {"user": user}
-        yield "get", "packet", {"user": self.bob, "packet": self.packet}
+        yield "get", "packet", {"user": self.bob, "packet": self.known["packet"]}
         yield "get", "members", {"user": self.ann, "chat": self.chat}
         yield "get", "merchant/orders", {"merchant": self.merchant}, self.known["merchant_key"]
 
@@ -213,7 +213,7 @@ class Part:
         expect(session["user"], user, "the user who signs in")
         # Bob's share and the refund are repeats, and move no money.
         for user in [self.bob, self.eve]:
-            post("open", {"user": user, "packet": self.packet})
+            post("open", {"user": user, "packet": self.known["packet"]})
         self.call_merchant("refund", number="paid", refund="part", amount_fen=100)
         self.pay("open", 70)
         self.expect_balances(7_630, 300, 300)

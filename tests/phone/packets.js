@@ -77,13 +77,15 @@ export async function sendAndOpen({ ann, ben, chen, chat }) {
 }
 
 export async function explainRefusals({ ann, ben, chen, chat }) {
+  await ann.preparePacket(chat, { Total: "50", Quantity: "50" });
+  await ann.sees("This chat has only 3 members");
   await ann.preparePacket(chat, { Total: "5000", Quantity: "2" });
   await ann.sees("A share can be at most ¥200.00");
   await ann.sees("only people who type it can open the packet");
   await ann.inspect("send");
   const balance = await ann.balance();
   await ann.preparePacket(chat, {
-    Total: "18.88",
+    Total: "18。88",
     Quantity: "1",
     Greeting: "Only one",
     "Secret word": "year",

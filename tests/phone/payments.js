@@ -165,7 +165,7 @@ export async function buyAtTheShop(world) {
     await shop.follow("Back to the shop");
     await shop.page.getByRole("row", { name: `${world.orderNumber} ¥12.80 refunded` }).waitFor();
     const file = await download(shop.page, () => shop.follow("reconciliation file"));
-    assert.match(file, /^kind,.*\nopening,.*\n(order_.*\n)*interim,.*,0\n$/);
+    assert.match(file, /^kind,.*\nopening,.*\n(order_.*\n)*interim,.*,0,\n$/);
     await shop.page.context().close();
   });
 }

@@ -15,14 +15,17 @@ use tercet_load::plot::{self, Chart};
 
 use super::period::{Figure as _, Period};
 use super::report::Report;
-use super::testbed::{Testbed, TestbedSettings, TestbedSize};
+use super::testbed::{System, Testbed, TestbedSettings, TestbedSize};
 use crate::goal::Goal;
 
 /// The first search for the capacity begins at this rate. Units: requests per second.
 const FIRST_RATE: f64 = 400.0;
 /// The largest cluster reaches this share of linear growth over the next smaller one. So twice the
-/// nodes serve 1.6 times as much.
-const MIN_LINEAR_SHARE: f64 = 0.8;
+/// nodes serve 1.7 times as much.
+const MIN_LINEAR_SHARE: f64 = 0.85;
+/// The calls between nodes for a request to the app, in a cluster of [`NODES_FOR_CALLS`].
+const MAX_CALLS_PER_REQUEST: f64 = 1.5;
+const NODES_FOR_CALLS: u8 = 12;
 /// The costs of the largest cluster are at most this multiple of those of the next smaller one.
 const MAX_COST_FACTOR: f64 = 1.5;
 /// Costs count only if this share of the requests is answered.
@@ -30,7 +33,7 @@ const MIN_ANSWERED_SHARE: f64 = 0.99;
 
 /// Measure the capacity of clusters of several sizes, and what an operation costs in them.
 ///
-/// Exits with 0 only if the capacity grows by 80 % of the growth in nodes, and processor time, bytes
+/// Exits with 0 only if the capacity grows by 85 % of the growth in nodes, and processor time, bytes
 /// and calls between nodes per operation grow at most 1.5 times. Each goal compares the last two
 /// sizes.
 #[derive(Clone, Debug, clap::Args)]
@@ -90,6 +93,11 @@ impl Growth {
         }
         if let [.., smaller, larger] = &costs[..] {
             goals.extend(cost_goals(smaller, larger));
+        }
+        if self.testbed.system == System::App {
+            goals.extend(
+                costs.iter().filter(|it| it.nodes == NODES_FOR_CALLS).map(Costs::calls_goal),
+            );
         }
         report.finish(&goals, json!({}), self.plot(&capacities))
     }
@@ -208,6 +216,17 @@ impl Costs {
             .map(|per_s| per_s / self.operations_per_s)
     }
 
+    fn calls_per_request(&self) -> f64 {
+        (self.loaded.calls - self.idle.calls) / self.period.goodput()
+    }
+
+    fn calls_goal(&self) -> Goal {
+        let calls = self.calls_per_request();
+        let detail =
+            format!("{calls:.2} with {} nodes; at most {MAX_CALLS_PER_REQUEST}", self.nodes);
+        Goal::new("calls between nodes per request", calls <= MAX_CALLS_PER_REQUEST, detail)
+    }
+
     fn idle_calls_per_node(&self) -> f64 {
         self.idle.calls / f64::from(self.nodes)
     }
@@ -222,6 +241,7 @@ impl Costs {
             .figure("cpu_us", cpu_us, 0, " µs")
             .figure("bytes", bytes, 0, "")
             .figure("calls", calls, 1, "")
+            .figure("calls_per_request", self.calls_per_request(), 2, "")
             .figure("cpu_with_idle_us", gross[0], 0, " µs")
             .figure("bytes_with_idle", gross[1], 0, "")
             .figure("calls_with_idle", gross[2], 1, "")
@@ -279,8 +299,8 @@ mod tests {
 
     #[test]
     fn twice_the_nodes_must_serve_most_of_twice_the_requests() {
-        assert!(capacity_goal((6, 1000.0), (12, 1610.0)).is_met);
-        assert!(!capacity_goal((6, 1000.0), (12, 1590.0)).is_met);
+        assert!(capacity_goal((6, 1000.0), (12, 1710.0)).is_met);
+        assert!(!capacity_goal((6, 1000.0), (12, 1690.0)).is_met);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! ```
 
 mod cpu_cap;
+mod credits;
 mod growth;
 mod messages;
 mod overload;

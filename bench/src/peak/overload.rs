@@ -7,15 +7,19 @@
 //!  capacity  before                            recovery (2 s), after (2 s), later
 //! ```
 
+use std::sync::Arc;
+use std::time::SystemTime;
+
 use serde_json::json;
 use tercet_cli::error::Error;
 use tercet_cli::output;
 use tercet_load::plot::{self, Chart};
 use tercet_load::tally::Tally;
 
+use super::credits::CreditTimeline;
 use super::period::{Period, RequestKinds};
 use super::report::Phase;
-use super::testbed::{Testbed, TestbedSettings, TestbedSize};
+use super::testbed::{System, Testbed, TestbedSettings, TestbedSize};
 use crate::goal::Goal;
 
 const NODES: u8 = 3;
@@ -73,19 +77,30 @@ impl Overload {
             let (phases, kinds) = (phases(capacity, self.testbed.secs), testbed.workload.kinds());
             testbed.offer_steadily(LOW_LOAD * capacity, RECOVERY_SECS).await?;
             let before = testbed.counters().await?;
+            let start = SystemTime::now();
             let seconds = testbed.offer(Phase::rates(&phases)).await?;
             let periods = report.phases(&phases, &seconds, kinds);
             // Nodes that have collapsed may not serve their metrics.
             let elections = testbed.counters().await.map(|after| after.elections_since(&before));
-            Ok((capacity, periods, kinds, elections.ok()))
+            let credits = CreditTimeline { start, seconds };
+            Ok((capacity, periods, credits, Arc::clone(&testbed.workload), elections.ok()))
         };
         let size = TestbedSize { nodes: NODES, nodes_for_users: NODES, is_capped: true };
-        let ((capacity, periods, kinds, elections), accounting) =
+        let ((capacity, periods, credits, workload, elections), accounting) =
             self.testbed.run(size, measure).await?;
+        let kinds = workload.kinds();
         let summary = json!({"capacity_per_s": capacity, "elections": elections});
         report.text(&format!("Capacity: {capacity} a second; elections: {}", summary["elections"]));
         let (rising, falling) = periods.split_at(STEPS.len() + 2);
         let mut goals = goals(capacity, [&rising[0], &rising[STEPS.len() + 1], &falling[1]], kinds);
+        if self.testbed.system == System::App {
+            goals.push(credits.goal());
+            let title = format!(
+                "A peak of five times the capacity: {NODES} nodes, {}",
+                self.testbed.cap_text()
+            );
+            report.write("-credits.svg", &credits.plot(&title, kinds, &workload.credit_waits()))?;
+        }
         goals.push(accounting);
         report.finish(&goals, summary, Some(self.plot(capacity, rising, kinds)))
     }
@@ -124,7 +139,7 @@ fn phases(capacity: f64, secs: u32) -> Vec<Phase> {
     phases.extend([
         low("recovery", RECOVERY_SECS),
         low("after", RECOVERY_SECS),
-        low("later", secs),
+        low("later", 2 * secs),
     ]);
     phases
 }

@@ -31,6 +31,8 @@ pub(super) struct Period {
     pub(super) lateness: Latencies,
     /// Events that arrived on the phones' streams.
     pub(super) events: u64,
+    /// The most credits that were in the queue at the end of one of these seconds.
+    pub(super) queued_credits: Option<u64>,
     /// Processor time of each node, and of the load generator.
     pub(super) node_cpu_ms: BTreeMap<String, u64>,
     pub(super) load_cpu_ms: u64,
@@ -43,6 +45,7 @@ impl Period {
         for part in parts {
             sum.secs += part.secs;
             sum.events += part.events;
+            sum.queued_credits = sum.queued_credits.max(part.queued_credits);
             sum.load_cpu_ms += part.load_cpu_ms;
             sum.lateness.add(&part.lateness);
             for kind in 0..KINDS {
@@ -118,6 +121,7 @@ impl Period {
         row.figure("refusal_p50_ms", total.refusals.ms(50.0), 1, " ms")
             .wide()
             .figure("refusal_p99_ms", total.refusals.ms(99.0), 1, " ms")
+            .with("queued_credits", self.queued_credits)
             .figure("events_per_s", self.per_s(self.events), 0, "")
             .wide()
             .figure("server_cpu_us", self.server_cores() * 1e6 / self.goodput(), 0, " µs")

@@ -10,14 +10,15 @@ use redpacket_client::phone::PhoneError;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tercet_cli::output;
+use tercet_client::Client;
 use tercet_load::tally::Outcome;
 
 use super::period::RequestKinds;
 use super::workload::{REPLY_TIMEOUT, Workload};
 use crate::goal::Goal;
-use crate::sets::Sets;
+use crate::sets::{Sets, queue_client};
 use crate::users::{
-    Attempts, EventStreams, PaymentResults, SimulatedUsers, UserAction, UserSettings,
+    Attempts, CreditWait, EventStreams, PaymentResults, SimulatedUsers, UserAction, UserSettings,
 };
 
 const USERS_PER_CHAT: usize = 50;
@@ -44,6 +45,9 @@ pub(super) struct PhoneSettings {
     /// Set no payment passwords.
     #[arg(long)]
     without_passwords: bool,
+    /// Let each phone call a random node, instead of one of its own set.
+    #[arg(long)]
+    without_routing: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -61,6 +65,10 @@ pub(super) struct Phones {
     pub(super) users: Arc<SimulatedUsers>,
     mix: RequestMix,
     streams: Mutex<EventStreams>,
+    sets: Sets,
+    queues: Client,
+    /// Known after the check.
+    waits: Mutex<Vec<CreditWait>>,
 }
 
 impl Phones {
@@ -72,22 +80,31 @@ impl Phones {
         seed: u64,
     ) -> Result<Arc<Self>, Error> {
         let chats = count.div_ceil(USERS_PER_CHAT);
+        let sets = Sets::of(cluster).await?;
         output::note(&format!(
             "Signing up {} users; app nodes: {}, sets: {}",
             chats * USERS_PER_CHAT,
             cluster.app.len(),
-            Sets::of(cluster).await?.count
+            sets.count
         ));
         let user_settings = UserSettings {
             chats,
             users_per_chat: USERS_PER_CHAT,
             attempts: Attempts::One { timeout: REPLY_TIMEOUT },
             has_pay_passwords: !settings.without_passwords,
+            is_routed: !settings.without_routing,
             seed,
         };
         let users = SimulatedUsers::sign_up(cluster, user_settings).await?;
         let streams = EventStreams::open(&users, settings.streams.into()).await?;
-        Ok(Arc::new(Self { users, mix: settings.mix, streams: Mutex::new(streams) }))
+        Ok(Arc::new(Self {
+            users,
+            mix: settings.mix,
+            streams: Mutex::new(streams),
+            sets,
+            queues: queue_client(cluster)?,
+            waits: Mutex::default(),
+        }))
     }
 
     /// Closes the streams, and compares every account with the replies.
@@ -97,7 +114,9 @@ impl Phones {
     ) -> Result<PaymentResults, Error> {
         output::note("The load has ended. Checking every account");
         self.streams.lock().close();
-        self.users.check(cluster).await
+        let results = self.users.check(cluster).await?;
+        self.waits.lock().clone_from(&results.differences.waits);
+        Ok(results)
     }
 
     fn next_action(&self) -> UserAction {
@@ -145,6 +164,14 @@ impl Workload for Phones {
 
     fn events(&self) -> u64 {
         self.streams.lock().events()
+    }
+
+    fn queued_credits(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(self.sets.queued_credits(&self.queues))
+    }
+
+    fn credit_waits(&self) -> Vec<CreditWait> {
+        self.waits.lock().clone()
     }
 
     fn check<'a>(&'a self, cluster: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {

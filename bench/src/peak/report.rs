@@ -117,14 +117,18 @@ impl Report {
         (summary["ok"], summary["goals"]) = (json!(is_ok), json!(goals));
         self.line(&summary);
         goals.iter().for_each(|goal| self.text(&goal.text()));
-        let Some(directory) = self.settings.results else { return Ok(is_ok) };
-        for (extension, content) in [("jsonl", Some(self.lines)), ("svg", plot)] {
-            let Some(content) = content else { continue };
-            let path = directory.join(format!("{}.{extension}", self.name));
-            fs::write(&path, content).map_err(Error::on(&path))?;
-            output::note(&format!("Written: {}", path.display()));
-        }
+        self.write(".jsonl", &self.lines)?;
+        plot.map_or(Ok(()), |plot| self.write(".svg", &plot))?;
         Ok(is_ok)
+    }
+
+    /// Writes a file whose name ends with `suffix`, if there is a directory for the results.
+    pub(super) fn write(&self, suffix: &str, content: &str) -> Result<(), Error> {
+        let Some(directory) = &self.settings.results else { return Ok(()) };
+        let path = directory.join(format!("{}{suffix}", self.name));
+        fs::write(&path, content).map_err(Error::on(&path))?;
+        output::note(&format!("Written: {}", path.display()));
+        Ok(())
     }
 
     /// Prints text, unless the output is JSON.

@@ -17,6 +17,7 @@ use tokio::time::sleep_until;
 use super::period::{Period, RequestKinds};
 use crate::goal::Goal;
 use crate::temporary_cluster::{NodeUsage, own_cpu_ms};
+use crate::users::CreditWait;
 
 /// A client waits this long for a reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +38,16 @@ pub(super) trait Workload: Send + Sync + 'static {
     /// Events that have arrived on all streams.
     fn events(&self) -> u64 {
         0
+    }
+
+    /// The credits that wait in the queue now, if the workload has any and the queue answers.
+    fn queued_credits(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+
+    /// How long each credit has waited that was not booked at once. Known after [`Self::check`].
+    fn credit_waits(&self) -> Vec<CreditWait> {
+        Vec::new()
     }
 
     /// Accounts for every fen or message after the last request.
@@ -65,6 +76,7 @@ pub(super) async fn offer(
             period.node_cpu_ms.insert(node.node.clone(), cpu_ms);
         }
         period.load_cpu_ms = after.load_cpu_ms - before.load_cpu_ms;
+        period.queued_credits = after.queued_credits;
         period.events = after.events - before.events;
     }
     Ok(seconds)
@@ -75,12 +87,18 @@ struct CounterSample {
     nodes: Vec<NodeUsage>,
     load_cpu_ms: u64,
     events: u64,
+    queued_credits: Option<u64>,
 }
 
 impl CounterSample {
     async fn take(workload: &dyn Workload, directory: &ClusterDir) -> Result<Self, Error> {
         let nodes = NodeUsage::of_all(directory).await?;
-        Ok(Self { nodes, load_cpu_ms: own_cpu_ms(), events: workload.events() })
+        Ok(Self {
+            nodes,
+            load_cpu_ms: own_cpu_ms(),
+            events: workload.events(),
+            queued_credits: workload.queued_credits().await,
+        })
     }
 }
 

@@ -86,6 +86,7 @@ impl PaymentWorkload {
             users_per_chat: USERS_PER_CHAT,
             attempts: Attempts::UntilKnown,
             has_pay_passwords: false,
+            is_routed: false,
             seed: rand::random(),
         };
         let users = SimulatedUsers::sign_up(cluster, user_settings).await?;

@@ -38,13 +38,10 @@ impl SimulatedUsers {
 
     async fn repeat_open(&self, user: Id, packet: Id) -> Result<(), String> {
         let phone = &self.phones[&user];
-        let is_known = match phone.client.open(&phone.session, packet, "").await {
-            Ok(claim) => {
-                self.model.lock().add_share(user, packet, &claim);
-                claim.credit != CreditState::Unknown
-            }
+        match phone.client.open(&phone.session, packet, "").await {
+            Ok(claim) => self.model.lock().add_share(user, packet, &claim),
             // A repeated open would return the user's share, so a refusal means there is none.
-            Err(PhoneError::Refused { .. }) => true,
+            Err(PhoneError::Refused { .. }) => {}
             Err(error) => {
                 let account = hex(&user);
                 return Err(format!(
@@ -52,10 +49,8 @@ impl SimulatedUsers {
                     hex(&packet)
                 ));
             }
-        };
-        if is_known {
-            self.unanswered.lock().remove(&(user, packet));
         }
+        self.unanswered.lock().remove(&(user, packet));
         Ok(())
     }
 

@@ -26,9 +26,10 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use redpacket_client::Id;
 use redpacket_client::phone::{
-    CreditState, NewPacket, PacketDetails, PacketKind, Page, PhoneClient, PhoneError, Session,
+    NewPacket, PacketDetails, PacketKind, Page, PhoneClient, PhoneError, Session,
 };
 
+pub(crate) use self::reference_model::CreditWait;
 use self::reference_model::ReferenceModel;
 #[cfg(test)]
 pub(crate) use self::reference_model::{PaymentTotals, StatementDifferences};
@@ -89,6 +90,8 @@ pub(crate) struct UserSettings {
     pub(crate) users_per_chat: usize,
     pub(crate) attempts: Attempts,
     pub(crate) has_pay_passwords: bool,
+    /// Whether a phone calls a node of its own set, as behind a load balancer that routes by set.
+    pub(crate) is_routed: bool,
     /// Seed of the choice of actions.
     pub(crate) seed: u64,
 }
@@ -209,7 +212,7 @@ impl SimulatedUsers {
             }
             UserAction::Open { packet, .. } => self.open(&client, session, packet).await,
             UserAction::Grab { packet, .. } => client.grab(session, packet).await.map(drop),
-            UserAction::View { packet, .. } => client.packet(session, packet).await.map(drop),
+            UserAction::View { packet, .. } => client.look_at(session, packet).await.map(drop),
             UserAction::List { .. } => client.received(session, Page::default()).await.map(drop),
         }
     }
@@ -278,15 +281,12 @@ impl SimulatedUsers {
         packet: Id,
     ) -> Result<(), PhoneError> {
         let opened = client.open(session, packet, "").await;
-        let is_unknown = match &opened {
-            Ok(claim) => {
-                self.model.lock().add_share(session.user, packet, claim);
-                claim.credit == CreditState::Unknown
+        match &opened {
+            Ok(claim) => self.model.lock().add_share(session.user, packet, claim),
+            Err(error) if error.may_have_happened() => {
+                self.unanswered.lock().insert((session.user, packet));
             }
-            Err(error) => error.may_have_happened(),
-        };
-        if is_unknown {
-            self.unanswered.lock().insert((session.user, packet));
+            Err(_) => {}
         }
         opened.map(drop)
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use redpacket_client::Id;
 use redpacket_client::phone::{Claim, CreditState, NewPacket, StatementLine, StatementLineKind};
+use redpacket_ledger::{AccountId, OrderId};
 
 use crate::sets::hex;
 
@@ -62,8 +63,16 @@ pub(crate) struct StatementDifferences {
     pub(crate) duplicate: Vec<String>,
     /// Wrong amounts, unexpected postings, and everything else.
     pub(crate) other: Vec<String>,
-    /// Longest time between opening a share and its credit, for queued credits.
-    pub(crate) longest_wait_ms: u64,
+    /// One for each queued credit.
+    pub(crate) waits: Vec<CreditWait>,
+}
+
+/// The time between the opening of a share and its credit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CreditWait {
+    /// Milliseconds since the Unix epoch.
+    pub(crate) opened_ms: u64,
+    pub(crate) wait_ms: u64,
 }
 
 impl StatementDifferences {
@@ -72,7 +81,11 @@ impl StatementDifferences {
         self.missing.extend(other_statement.missing);
         self.duplicate.extend(other_statement.duplicate);
         self.other.extend(other_statement.other);
-        self.longest_wait_ms = self.longest_wait_ms.max(other_statement.longest_wait_ms);
+        self.waits.extend(other_statement.waits);
+    }
+
+    pub(crate) fn longest_wait_ms(&self) -> u64 {
+        self.waits.iter().map(|wait| wait.wait_ms).max().unwrap_or(0)
     }
 
     /// All differences, the missing postings first.
@@ -94,7 +107,11 @@ impl ReferenceModel {
     /// Records that a user sent a packet. `is_certain` is `false` if no reply came.
     pub(crate) fn add_packet(&mut self, sender: Id, offer: &NewPacket, is_certain: bool) {
         let posting = ExpectedPosting { is_certain, ..ExpectedPosting::certain(-offer.total_fen) };
-        self.insert(sender, (StatementLineKind::PacketSent, offer.order), posting);
+        self.insert(
+            sender,
+            (StatementLineKind::PacketSent, payment_id(sender, offer.order)),
+            posting,
+        );
     }
 
     /// Records the id of a packet that was sent, if it has a short lifetime.
@@ -200,7 +217,7 @@ impl ReferenceModel {
                 }
                 Some(posting) if posting.is_queued => {
                     let wait_ms = line.booked_ms.saturating_sub(posting.opened_ms);
-                    differences.longest_wait_ms = differences.longest_wait_ms.max(wait_ms);
+                    differences.waits.push(CreditWait { opened_ms: posting.opened_ms, wait_ms });
                 }
                 Some(_) => {}
                 None if is_expected => {
@@ -227,6 +244,12 @@ impl ExpectedPosting {
     const fn certain(fen: i64) -> Self {
         Self { fen, is_certain: true, opened_ms: 0, is_queued: false }
     }
+}
+
+/// The id under which a statement has the payment for a packet.
+fn payment_id(sender: Id, order: Id) -> Id {
+    let sender = AccountId(u128::from_be_bytes(sender)).owner();
+    OrderId::of_sender(sender, OrderId(u128::from_be_bytes(order))).0.to_be_bytes()
 }
 
 fn describe(user: Id, (kind, id): PostingKey, fen: i64) -> String {
@@ -274,7 +297,7 @@ mod tests {
                     kind: *kind,
                     amount_fen: *amount_fen,
                     balance_fen,
-                    transfer: *id,
+                    transfer: payment_id(ANN, *id),
                     packet: Some(*id),
                     booked_ms: 25,
                     ..StatementLine::default()
@@ -343,7 +366,7 @@ mod tests {
     #[test]
     fn balance_that_is_not_the_sum_of_its_postings_is_a_difference() {
         let mut lines = statement(&[FUNDED, SENT, RECEIVED]);
-        assert_eq!(model().compare(ANN, &lines).longest_wait_ms, 20);
+        assert_eq!(model().compare(ANN, &lines).longest_wait_ms(), 20);
         lines[0].balance_fen += 1;
         let differences = model().compare(ANN, &lines).other;
         assert!(

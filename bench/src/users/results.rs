@@ -62,7 +62,7 @@ impl PaymentResults {
     pub(crate) fn arrived_text(&self) -> String {
         let errors = self.errors();
         if errors.is_empty() {
-            let wait = Duration::from_millis(self.differences.longest_wait_ms);
+            let wait = Duration::from_millis(self.differences.longest_wait_ms());
             let slowest = format!(", the slowest after {}", seconds(wait));
             let slowest = if self.totals.queued > 0 { slowest.as_str() } else { "" };
             return format!(
@@ -87,7 +87,7 @@ impl PaymentResults {
             "paid_out_fen": self.totals.shares_fen,
             "credits_queued": self.totals.queued,
             "phones_waiting": self.totals.waiting_users,
-            "longest_wait_ms": self.differences.longest_wait_ms,
+            "longest_wait_ms": self.differences.longest_wait_ms(),
             "missing": self.differences.missing.len(),
             "booked_twice": self.differences.duplicate.len(),
             "audit_ok": audit::audit_passed(&self.audit),

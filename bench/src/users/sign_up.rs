@@ -7,7 +7,7 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use redpacket_client::Id;
 use redpacket_client::phone::{PhoneClient, PhoneError, SignUp};
 use tercet_cli::cluster_dir::ClusterFile;
@@ -15,7 +15,7 @@ use tercet_cli::error::Error;
 
 use super::{Phone, SimulatedChat, SimulatedUsers, UserSettings};
 use crate::limits::CONCURRENT_USER_CALLS;
-use crate::sets::{hex, id_in_set, phone_client, set_of};
+use crate::sets::{Sets, hex, id_in_set, phone_client, set_of};
 
 /// Opening balance: 10,000 yuan.
 const BALANCE_FEN: i64 = 1_000_000;
@@ -30,13 +30,17 @@ impl SimulatedUsers {
         cluster: &ClusterFile,
         settings: UserSettings,
     ) -> Result<Arc<Self>, Error> {
-        let UserSettings { chats, users_per_chat, attempts, has_pay_passwords, seed } = settings;
+        let UserSettings { chats, users_per_chat, attempts, has_pay_passwords, is_routed, seed } =
+            settings;
         let client = phone_client(cluster)?;
         let pay_password = if has_pay_passwords { PAY_PASSWORD } else { "" };
         let phones = stream::iter(0..chats * users_per_chat)
             .map(|number| sign_up(&client, number, pay_password))
             .buffer_unordered(CONCURRENT_SIGN_UPS);
-        let phones: Vec<Phone> = phones.try_collect().await.map_err(Error::call("sign up"))?;
+        let mut phones: Vec<Phone> = phones.try_collect().await.map_err(Error::call("sign up"))?;
+        if is_routed {
+            route_by_set(cluster, &mut phones).await?;
+        }
         let ids: Vec<Id> = phones.iter().map(|phone| phone.session.user).collect();
         let mut users = Self {
             phones: ids.iter().copied().zip(phones).collect::<HashMap<_, _>>(),
@@ -82,8 +86,7 @@ impl SimulatedUsers {
     }
 }
 
-/// Signs up the user with this number. Its node is chosen at random, as by a load balancer that knows
-/// nothing of sets.
+/// Signs up the user with this number. Its node is chosen at random.
 async fn sign_up(
     client: &PhoneClient,
     number: usize,
@@ -104,6 +107,19 @@ async fn sign_up(
         client.set_pay_password(&session, pay_password, pay_password).await?;
     }
     Ok(Phone { session, node, client })
+}
+
+/// Gives each phone a random node of those that serve its set.
+async fn route_by_set(cluster: &ClusterFile, phones: &mut [Phone]) -> Result<(), Error> {
+    let nodes_of_sets = Sets::of(cluster).await?.nodes(cluster).await;
+    for phone in phones {
+        let nodes = nodes_of_sets.get(usize::from(set_of(phone.session.user)));
+        if let Some(node) = nodes.and_then(|nodes| nodes.choose(&mut rand::rng())) {
+            phone.node = *node;
+            phone.client = phone.client.starting_at(*node);
+        }
+    }
+    Ok(())
 }
 
 /// Divides users into the members of `chats` chats. The sets provide the owners in turn, so that they

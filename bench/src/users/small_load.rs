@@ -55,6 +55,7 @@ impl SmallLoad {
             users_per_chat: USERS_PER_CHAT,
             attempts: Attempts::UntilKnown,
             has_pay_passwords: false,
+            is_routed: false,
             seed,
         };
         let users = SimulatedUsers::sign_up(cluster, settings).await?;

@@ -171,12 +171,16 @@ impl TestServer {
 fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {
     let scheme = if directory.authority().exists() { "https" } else { "http" };
     let record = |(kind, entry): (NodeKind, &crate::cluster_dir::NodeEntry)| {
-        let page = if kind == NodeKind::Queue { "/console" } else { "/" };
+        let page = match kind {
+            NodeKind::Queue => format!("{}/console", entry.http),
+            // The app's links use this name, because browsers allow no passkeys on an IP address.
+            NodeKind::App => format!("{}/", entry.http.replace("127.0.0.1", "localhost")),
+        };
         Record::default()
             .with("node", entry.node.as_str())
             .with("pid", entry.pid)
             .with("grpc", entry.grpc.as_str())
-            .with("page", format!("{scheme}://{}{page}", entry.http))
+            .with("page", format!("{scheme}://{page}"))
             .with("tcp", entry.tcp.clone())
     };
     cluster.nodes().map(record).collect()

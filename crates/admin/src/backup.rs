@@ -89,6 +89,49 @@ impl std::fmt::Display for NodeKind {
     }
 }
 
+/// The file in a restored node's data directory with its [`Restoration`].
+pub const RESTORATION_FILE: &str = "restored-from";
+/// For this long after a restore, the payment server reports a queue from another backup.
+const MISMATCH_REPORTED_MS: u64 = 86_400_000;
+
+/// From which backup a node was restored, and when. As text it is the two fields with a space between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restoration {
+    /// The same for the queue and the payment server of one backup.
+    pub backup: String,
+    /// Milliseconds since the Unix epoch.
+    pub at_ms: u64,
+}
+
+impl Restoration {
+    /// That of a restore of `backup` at this time.
+    #[must_use]
+    pub fn new(backup: &Backup, at_ms: u64) -> Self {
+        let hash = backup.all().fold(Sha256::new(), |hash, shard| hash.chain_update(&shard.hash));
+        Self { backup: to_hex(&hash.finalize()[..8]), at_ms }
+    }
+
+    /// Returns `None` for the empty text of a node that was not restored.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (backup, at_ms) = text.trim().split_once(' ')?;
+        Some(Self { backup: backup.to_owned(), at_ms: at_ms.parse().ok()? })
+    }
+
+    /// Whether the two are from different backups, and one of them is recent.
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self, now_ms: u64) -> bool {
+        let age_ms = now_ms.saturating_sub(self.at_ms.max(other.at_ms));
+        self.backup != other.backup && age_ms < MISMATCH_REPORTED_MS
+    }
+}
+
+impl std::fmt::Display for Restoration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.backup, self.at_ms)
+    }
+}
+
 /// The table of contents of a backup. All its shards were copied at the same instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {

@@ -121,6 +121,18 @@ impl HealthReport {
             ));
         }
         let statuses = || responding.iter().map(|(_, status)| *status);
+        if statuses().any(|status| status.has_other_backup) {
+            self.warnings.push(
+                "the queue and the payment server were restored from different backups, so webhooks may \
+                 be missing or wrong; restore both from one backup, or tell the merchants to reconcile"
+                    .to_owned(),
+            );
+        }
+        for set in Placement::from_statuses(statuses())
+            .unserved_units(&responding.iter().map(|(node, _)| *node).collect())
+        {
+            self.add(&format!("set {set}: "), Problem::Unserved);
+        }
         for placement in [Placement::of_directory(statuses()), Placement::from_statuses(statuses())]
         {
             let advice = if kind == "app " { " --app" } else { "" };

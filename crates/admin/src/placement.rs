@@ -184,6 +184,20 @@ impl Placement {
         self.shards.iter().filter_map(warning).collect()
     }
 
+    /// The units whose shards all have leaders, although none of `nodes` votes in all of them.
+    #[must_use]
+    pub fn unserved_units(&self, nodes: &BTreeSet<&str>) -> Vec<u32> {
+        let mut units: BTreeMap<u32, Vec<&ShardMembers>> = BTreeMap::new();
+        for (shard, members) in &self.shards {
+            units.entry(self.unit_of(*shard)).or_default().push(members);
+        }
+        units.retain(|_, shards| {
+            let votes_in_all = |node: &&str| shards.iter().all(|it| it.voters.contains(*node));
+            shards.len() > 1 && !nodes.iter().any(votes_in_all)
+        });
+        units.into_keys().collect()
+    }
+
     /// Whether a move gives a zone a majority of a shard in which none has one.
     #[must_use]
     pub fn breaks_zones(&self, ReplicaMove { shard, add, remove }: &ReplicaMove) -> bool {
@@ -456,9 +470,14 @@ fn moves_to(shard: u32, members: &ShardMembers, voters: &BTreeSet<String>) -> Ve
     let mut added = voters.difference(&members.voters).cloned();
     let mut removed =
         members.voters.difference(voters).chain(members.learners.difference(voters)).cloned();
-    let next = || match (added.next(), removed.next()) {
-        (None, None) => None,
-        (add, remove) => Some(ReplicaMove { shard, add, remove }),
+    // An interrupted move has left a voter too many. It goes before the next one comes.
+    let mut surplus = 0..members.voters.len().saturating_sub(voters.len());
+    let next = || {
+        let add = if surplus.next().is_some() { None } else { added.next() };
+        match (add, removed.next()) {
+            (None, None) => None,
+            (add, remove) => Some(ReplicaMove { shard, add, remove }),
+        }
     };
     std::iter::from_fn(next).collect()
 }

@@ -94,6 +94,13 @@ pub(crate) enum Problem<'a> {
     #[error("has reached a limit: {text}")]
     LimitReached { text: &'a str },
 
+    // Of a set.
+    #[error(
+        "no running node votes in both of its shards, so nobody serves it; finish its move with: \
+         redpacket-app set move"
+    )]
+    Unserved,
+
     // Of a replica.
     #[error("has no replica; read its log")]
     NoReplica,
@@ -124,6 +131,7 @@ impl Problem<'_> {
                 | Self::NoMajority
                 | Self::WritesStalled
                 | Self::NoSpace
+                | Self::Unserved
         )
     }
 }

@@ -30,6 +30,8 @@ pub enum ServerBug {
     SchedulesBlockEachOther,
     /// Health says nothing of a limit that is reached.
     HidesLimits,
+    /// An open says "arrived" as soon as its share is claimed.
+    SaysArrivedEarly,
 }
 
 #[cfg(feature = "simulation")]
@@ -42,7 +44,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -52,6 +54,7 @@ impl ServerBug {
         Self::TicksServeOneQueue,
         Self::SchedulesBlockEachOther,
         Self::HidesLimits,
+        Self::SaysArrivedEarly,
     ];
 
     /// Gives this bug to all nodes on this thread.

@@ -315,7 +315,7 @@ pub const MESSAGE_OVERHEAD_BYTES: u64 = 128;
 /// Bytes of a command for a queue or topic that carries no messages and no metadata.
 pub const MAX_SMALL_COMMAND_BYTES: usize = 16 * 1024;
 /// Bytes of an encrypted secret.
-pub const MAX_SECRET_BYTES: usize = 128;
+pub const MAX_SECRET_BYTES: usize = 192;
 
 /// The messages and steps that the queues share in one tick.
 pub const TICK_BUDGET: usize = 512;

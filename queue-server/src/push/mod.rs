@@ -29,6 +29,8 @@ mod tls_client;
 mod worker;
 
 pub(crate) use address_filter::AddressFilter;
-pub(crate) use signature::{generate_secret, is_valid_secret};
+pub(crate) use signature::{
+    bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
+};
 pub(crate) use tls_client::TlsClient;
 pub(crate) use worker::run;

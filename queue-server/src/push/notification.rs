@@ -9,7 +9,7 @@ use http::HeaderValue;
 use serde::Serialize;
 use tercet_queue_core::Header;
 
-use super::signature::signatures;
+use super::signature::{secret_for, signatures};
 use crate::sns::SnsNotification;
 
 /// CMQ's account id. A cluster has no accounts.
@@ -79,6 +79,14 @@ struct Envelope<'a> {
 }
 
 impl Notification {
+    /// Those of the `stored` secrets that may sign this message.
+    pub(super) fn usable_secrets(&self, stored: &[String]) -> Vec<String> {
+        let id = self.webhook_id();
+        let signature = self.header("publisher-signature").unwrap_or_default();
+        let usable = stored.iter().filter_map(|it| secret_for(it, &id, &self.body, signature));
+        usable.map(str::to_owned).collect()
+    }
+
     /// The POST at this time, signed with `secrets`.
     pub(super) fn to_post(&self, secrets: &[String], now_s: u64) -> Post {
         let (id, webhook_id, body) =

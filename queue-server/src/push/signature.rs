@@ -7,6 +7,10 @@
 //!  webhook-signature  v1,BASE64(HMAC-SHA256(secret, id "." timestamp "." body)) per secret
 //! ```
 //!
+//! A secret may be bound to a *publisher key*. It then signs only what a holder of that key has signed,
+//! so the permission to publish is not enough to cause a signed push. The two are stored as one text, with
+//! a space between them. So nobody can remove the key and keep the secret.
+//!
 //! Source: standardwebhooks.com.
 
 use base64::Engine as _;
@@ -25,6 +29,37 @@ pub(crate) fn generate_secret() -> String {
 /// Whether a subscriber may choose this secret. The specification asks for at least 24 bytes.
 pub(crate) fn is_valid_secret(secret: &str) -> bool {
     key_of(secret).is_some_and(|key| (24..=32).contains(&key.len()))
+}
+
+/// Whether a publisher may choose this key.
+pub(crate) fn is_valid_publisher_key(key: &str) -> bool {
+    (16..=44).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// The stored form of a secret with its publisher key, which may be empty.
+pub(crate) fn bind_secret(secret: &str, publisher_key: &str) -> String {
+    format!("{secret} {publisher_key}").trim_end().to_owned()
+}
+
+/// The reverse of [`bind_secret`].
+pub(crate) fn split_secret(stored: &str) -> (&str, &str) {
+    stored.split_once(' ').unwrap_or((stored, ""))
+}
+
+/// The secret of `stored`, if it may sign a message with this id, body and signature of its publisher.
+pub(super) fn secret_for<'a>(
+    stored: &'a str,
+    id: &str,
+    body: &[u8],
+    signature: &str,
+) -> Option<&'a str> {
+    let (secret, publisher_key) = split_secret(stored);
+    if !publisher_key.is_empty() {
+        let mac = Hmac::<Sha256>::new_from_slice(publisher_key.as_bytes()).ok()?;
+        let mac = mac.chain_update(id).chain_update(".").chain_update(body);
+        mac.verify_slice(&STANDARD.decode(signature).ok()?).ok()?;
+    }
+    Some(secret)
 }
 
 fn key_of(secret: &str) -> Option<Vec<u8>> {

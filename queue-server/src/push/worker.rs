@@ -226,6 +226,14 @@ impl Drop for WorkerGuard {
     }
 }
 
+/// Why a message is not posted.
+enum Unsigned {
+    /// Signing has panicked. The message is tried again when its lease ends.
+    Failed,
+    /// The subscription has a publisher key, and the message is not signed with it.
+    Forged,
+}
+
 /// The settings of a subscription that its worker needs.
 struct Subscriber {
     queue: QueueId,
@@ -417,10 +425,9 @@ impl Pusher {
         deliveries.into_iter().zip(stored).zip(permits).filter_map(push).collect()
     }
 
-    /// Returns `None` if signing panics.
-    async fn to_post(&self, Push { subscriber, row, body, .. }: &Push) -> Option<Post> {
+    async fn to_post(&self, Push { subscriber, row, body, .. }: &Push) -> Result<Post, Unsigned> {
         let ((body, attributes), published) =
-            (row.split_body(body.clone()), row.published.as_ref()?);
+            (row.split_body(body.clone()), row.published.as_ref().ok_or(Unsigned::Failed)?);
         let Subscriber { topic, name, attributes: settings, secrets, .. } = &**subscriber;
         // A message about the subscription itself was not published.
         let id = if published.announces.is_some() { row.id.0 } else { published.id.0 };
@@ -436,7 +443,11 @@ impl Pusher {
                 is_simplified: settings.format == NotifyFormat::Simplified,
             };
             let now_s = self.node.replica().clock().real_time_ms() / 1_000;
-            return Some(notification.to_post(secrets, now_s));
+            let secrets = notification.usable_secrets(secrets);
+            if secrets.is_empty() {
+                return Err(Unsigned::Forged);
+            }
+            return Ok(notification.to_post(&secrets, now_s));
         }
         let notification = SnsNotification {
             message_id: sns::message_uuid(subscriber.cluster_id, row.sent.0, id),
@@ -468,9 +479,14 @@ impl Pusher {
         let body = if is_raw {
             notification.body
         } else {
-            self.node.notifier.write(&self.node.quotas.party_of(topic), notification).await?.into()
+            self.node
+                .notifier
+                .write(&self.node.quotas.party_of(topic), notification)
+                .await
+                .ok_or(Unsigned::Failed)?
+                .into()
         };
-        Some(Post { headers, body })
+        Ok(Post { headers, body })
     }
 
     /// Posts a message, then acknowledges or releases it. Returns whether the subscriber accepted
@@ -491,7 +507,26 @@ impl Pusher {
         };
         let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
         self.node.request_counters().count(shard, topic, CountedRequest::Push);
-        let Some(content) = self.to_post(&push).await else { return false };
+        let content = match self.to_post(&push).await {
+            Ok(content) => content,
+            Err(Unsigned::Failed) => return false,
+            Err(Unsigned::Forged) => {
+                let Subscriber { topic, name, queue, .. } = &**subscriber;
+                tracing::warn!(
+                    topic,
+                    name,
+                    "dropped a message that lacks the publisher's signature"
+                );
+                self.settle(Command::settle_each(
+                    *queue,
+                    [push.delivery.receipt],
+                    SettleAction::Ack,
+                ))
+                .await;
+                // The subscriber has not failed, so its other pushes keep their pace.
+                return true;
+            }
+        };
         let posted = self.client.post(url, content).await;
         if posted.is_ok() {
             self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);

@@ -3,8 +3,8 @@
 
 use clap::Subcommand;
 use redpacket_proto::ledger::v1::{
-    CloseAccountRequest, GetAccountReply, GetAccountRequest, RestrictAccountRequest, StatementLine,
-    StatementRequest,
+    CloseAccountRequest, FindAccountRequest, GetAccountReply, GetAccountRequest,
+    RestrictAccountRequest, StatementLine, StatementRequest,
 };
 use tercet_admin::backup::to_hex;
 
@@ -22,9 +22,7 @@ const PAGE_SIZE: u32 = 1000;
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
     /// Show the balance and the state of an account.
-    #[command(
-        after_help = "Example: redpacket-app account describe 0000000000000000000000000000000a"
-    )]
+    #[command(after_help = "Example: redpacket-app account describe @ann")]
     Describe {
         #[command(flatten)]
         account: AccountArgument,
@@ -77,12 +75,43 @@ pub(crate) enum AccountCommand {
 }
 
 /// An account.
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AccountArgument {
-    /// Number of the account, 32 hexadecimal digits. A user's wallet has the number of the user.
+    /// Number of the account, 32 hexadecimal digits; or @USERNAME for a user's wallet.
     /// Set TERCET_PROGRAM_KEY in the environment unless the cluster has open registration.
-    #[arg(value_name = "ACCOUNT", value_parser = account_number)]
-    number: u128,
+    #[arg(value_name = "ACCOUNT", value_parser = account_name)]
+    name: AccountName,
+}
+
+#[derive(Clone, Debug)]
+enum AccountName {
+    Number(u128),
+    Username(String),
+}
+
+fn account_name(text: &str) -> Result<AccountName, String> {
+    match text.strip_prefix('@') {
+        Some(username) => Ok(AccountName::Username(username.to_owned())),
+        None => account_number(text)
+            .map(AccountName::Number)
+            .map_err(|error| format!("{error}; for a username, write @{text}")),
+    }
+}
+
+impl AccountArgument {
+    async fn number(self, ledger: &LedgerCalls) -> Result<u128, LedgerError> {
+        let request = match self.name {
+            AccountName::Number(number) => return Ok(number),
+            AccountName::Username(username) => FindAccountRequest { username },
+        };
+        let reply = ledger.call("find the account", &request, |mut client, request| async move {
+            client.find_account(request).await
+        });
+        let id = reply.await?.account[..].try_into();
+        Ok(u128::from_be_bytes(
+            id.map_err(|_| Error::Other("the reply has no account number".to_owned()))?,
+        ))
+    }
 }
 
 /// The postings to show.
@@ -123,9 +152,9 @@ async fn run_and_print(
 ) -> Result<(), LedgerError> {
     let ledger = LedgerCalls::new(&options.cluster.nodes().await?)?;
     let number = match command {
-        AccountCommand::Describe { account } => account.number,
+        AccountCommand::Describe { account } => account.number(&ledger).await?,
         AccountCommand::Statement { account, postings } => {
-            let lines = statement(&ledger, account.number, &postings).await?;
+            let lines = statement(&ledger, account.number(&ledger).await?, &postings).await?;
             options.output.list(&lines.iter().map(posting_record).collect::<Vec<_>>());
             return Ok(());
         }
@@ -136,14 +165,15 @@ async fn run_and_print(
             restrict(&ledger, account, frozen, ceiling_fen).await?
         }
         AccountCommand::Close { account, confirmation } => {
-            let name = to_hex(&id_bytes(account.number));
+            let number = account.number(&ledger).await?;
+            let name = to_hex(&id_bytes(number));
             confirmation.confirm(&format!("Close account {name}? It cannot be opened again."))?;
-            let request = CloseAccountRequest { account: id_bytes(account.number) };
+            let request = CloseAccountRequest { account: id_bytes(number) };
             let reply = ledger.call("account close", &request, |mut client, request| async move {
                 client.close_account(request).await
             });
             reply.await?;
-            account.number
+            number
         }
     };
     let request = GetAccountRequest { account: id_bytes(number), max_stale_ms: 0 };
@@ -170,12 +200,13 @@ async fn restrict(
     frozen: Option<bool>,
     ceiling_fen: Option<i64>,
 ) -> Result<u128, LedgerError> {
-    let request = RestrictAccountRequest { account: id_bytes(account.number), ceiling_fen, frozen };
+    let number = account.number(ledger).await?;
+    let request = RestrictAccountRequest { account: id_bytes(number), ceiling_fen, frozen };
     let reply = ledger.call("account", &request, |mut client, request| async move {
         client.restrict_account(request).await
     });
     reply.await?;
-    Ok(account.number)
+    Ok(number)
 }
 
 /// Collects pages until there are as many postings as requested.

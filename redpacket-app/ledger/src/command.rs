@@ -12,7 +12,7 @@ use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
 use crate::limits::{
     MAX_BATCH_ITEMS, MAX_DETAILS_BYTES, MAX_EXPIRED_ORDERS, MAX_MERCHANT_NAME_BYTES,
     MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES, MAX_PASSWORD_HASH_BYTES, MAX_RETURN_URL_BYTES,
-    MAX_TICK_HOLDS,
+    MAX_TICK_HOLDS, MAX_WEBHOOK_URL_BYTES,
 };
 use crate::operation::{BatchItem, CreditShare, Operation, PasswordCheck};
 use crate::order_expiry::DueOrders;
@@ -126,6 +126,7 @@ impl Operation {
             Self::SetMerchant(set) => {
                 set.name.as_ref().is_none_or(|name| name.len() <= MAX_MERCHANT_NAME_BYTES)
                     && set.return_url.as_ref().is_none_or(|url| url.len() <= MAX_RETURN_URL_BYTES)
+                    && set.webhook_url.as_ref().is_none_or(|url| url.len() <= MAX_WEBHOOK_URL_BYTES)
             }
             Self::SetPasswordHash(set) => (1..=MAX_PASSWORD_HASH_BYTES).contains(&set.hash.len()),
             _ => true,

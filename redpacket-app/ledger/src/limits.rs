@@ -27,6 +27,8 @@ pub const MAX_ORDER_SUBJECT_BYTES: usize = 127;
 pub const MAX_MERCHANT_NAME_BYTES: usize = 128;
 /// Maximum bytes of a merchant's return address.
 pub const MAX_RETURN_URL_BYTES: usize = 512;
+/// Size of the address of a merchant's webhooks.
+pub const MAX_WEBHOOK_URL_BYTES: usize = 512;
 /// Maximum number of orders in one `ExpireOrders` command.
 pub const MAX_EXPIRED_ORDERS: usize = 256;
 /// Maximum bytes of the hash of a payment password.

@@ -147,8 +147,8 @@ impl Operation {
     /// refused too. The client may have paid by other means after the refusal, so a delayed repeat
     /// that succeeds would pay twice.
     ///
-    /// A refused `PayPacket`, `PayOrder`, `RefundOrder` or `RetrySuspenseItem` may be retried under
-    /// the same id, because each packet, order, refund and suspense item is paid at most once.
+    /// A refused `PayOrder`, `RefundOrder` or `RetrySuspenseItem` may be retried under
+    /// the same id, because each order, refund and suspense item is paid at most once.
     pub(crate) const fn stores_refusals(&self) -> bool {
         matches!(
             self,
@@ -159,6 +159,7 @@ impl Operation {
                 | Self::PostHold(_)
                 | Self::VoidHold(_)
                 | Self::CrossShardTransfer(_)
+                | Self::PayPacket(_)
         )
     }
 
@@ -515,8 +516,8 @@ pub struct SetMerchant {
     pub name: Option<String>,
     /// See [`crate::Merchant::return_url`].
     pub return_url: Option<String>,
-    /// See [`crate::Merchant::has_webhooks`].
-    pub has_webhooks: Option<bool>,
+    /// See [`crate::Merchant::webhook_url`].
+    pub webhook_url: Option<String>,
 }
 
 /// Places an order of a merchant of this shard.

@@ -46,8 +46,8 @@ pub struct Merchant {
     pub name: String,
     /// Where the payer's page leads after an order, or empty.
     pub return_url: String,
-    /// Whether the merchant has a webhook address.
-    pub has_webhooks: bool,
+    /// Where its webhooks go, or empty.
+    pub webhook_url: String,
 }
 
 impl Tagged for Merchant {}
@@ -162,7 +162,7 @@ impl Transaction<'_> {
         let row = Merchant {
             name: set.name.clone().unwrap_or(stored.name),
             return_url: set.return_url.clone().unwrap_or(stored.return_url),
-            has_webhooks: set.has_webhooks.unwrap_or(stored.has_webhooks),
+            webhook_url: set.webhook_url.clone().unwrap_or(stored.webhook_url),
         };
         self.put(rows::merchant(set.merchant), row.to_bytes());
         Ok(Effect::Updated)
@@ -347,6 +347,9 @@ impl Transaction<'_> {
             number: row.number.clone(),
             refund: refund_number.clone(),
         };
+        if let Some(entry) = effect.journal_number() {
+            self.put(rows::order_refund(order, entry), refund_number.clone());
+        }
         let state = OrderState::Paid(OrderPayment { refunded, ..payment });
         self.put(rows::order(order), Order { state, ..row }.to_bytes());
         self.send_order_event(&event);

@@ -132,8 +132,7 @@ tercet_machine::refusals! {
 
 impl Refusal {
     /// Whether the same operation could succeed later, for example after a top-up. This decides
-    /// whether a refusal is stored. `DayLimit` and similar refusals are not listed, because the
-    /// operations that return them never store a refusal.
+    /// whether a refusal is stored.
     pub(crate) const fn is_temporary(self) -> bool {
         matches!(
             self,
@@ -145,6 +144,8 @@ impl Refusal {
                 | Self::InsufficientFunds
                 | Self::MaxBalanceExceeded
                 | Self::BalanceLimit
+                | Self::PaymentLimit
+                | Self::DayLimit
         )
     }
 }

@@ -21,6 +21,7 @@
 //! | 0x1f | | `State` |
 //! | 0x20 | merchant | `Merchant` |
 //! | 0x21 | deadline, order | empty |
+//! | 0x22 | order, journal number of a refund | the merchant's refund number |
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -51,6 +52,7 @@ const PASSWORD_SLOT: u8 = 0x1e;
 pub(crate) const STATE: u8 = 0x1f;
 const MERCHANT: u8 = 0x20;
 const ORDER_DEADLINE: u8 = 0x21;
+const ORDER_REFUND: u8 = 0x22;
 /// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
@@ -136,6 +138,17 @@ pub(crate) fn order_deadline(deadline: TimestampMs, order: OrderId) -> RowKey {
     let mut key = RowKey::tagged(ORDER_DEADLINE);
     key.u64(deadline.0);
     key.u128(order.0);
+    key
+}
+
+/// The prefix of the refunds of an order.
+pub(crate) fn order_refunds(order: OrderId) -> RowKey {
+    by_id(ORDER_REFUND, order.0)
+}
+
+pub(crate) fn order_refund(order: OrderId, entry: JournalNumber) -> RowKey {
+    let mut key = order_refunds(order);
+    key.u64(entry.0);
     key
 }
 

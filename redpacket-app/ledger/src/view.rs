@@ -85,6 +85,26 @@ impl<'a> LedgerView<'a> {
         Ok(orders)
     }
 
+    /// Up to `limit` refunds of an order (at most `MAX_PAGE_ITEMS`), from the journal entry `from` on. Each
+    /// has its journal entry, and the merchant's number for it.
+    pub fn refunds_of(
+        &self,
+        order: OrderId,
+        from: JournalNumber,
+        limit: usize,
+    ) -> Result<Vec<(JournalNumber, Vec<u8>)>, LoadError> {
+        let first = rows::order_refund(order, from);
+        let end = prefix_end(rows::order_refunds(order).as_slice());
+        let mut refunds = Vec::new();
+        self.rows.scan(first.as_slice(), &end, &mut |key, number| {
+            let entry = key.last_chunk().map(|entry| JournalNumber(u64::from_be_bytes(*entry)));
+            refunds.extend(entry.map(|entry| (entry, number.to_vec())));
+            refunds.len() < limit.min(MAX_PAGE_ITEMS)
+        })?;
+        refunds.truncate(limit);
+        Ok(refunds)
+    }
+
     /// The hash of an account's payment password, or `None` if no password is set.
     pub fn password_hash(&self, account: AccountId) -> Result<Option<PasswordHash>, LoadError> {
         self.get(rows::password_hash(account))

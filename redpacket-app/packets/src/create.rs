@@ -170,6 +170,7 @@ pub(crate) fn refund_orphaned_payment(
     let user = rows::get::<User>(context.rows, &rows::user(sender)).ok_or(Refusal::UserUnknown)?;
     let terms = PacketTerms {
         order,
+        reference: redpacket_types::OrderId::default(),
         sender,
         payer,
         kind: PacketType::Direct { recipient: sender },

@@ -1,12 +1,14 @@
 //! The state machine of the directory shard: it keeps usernames unique, and maps each to its user.
-//! Every node has a replica, so a sign-in finds the user's set without a call.
+//! Every node has a replica, so a sign-in finds the user's set without a call. It also stores the
+//! cluster's data key, which the server has encrypted.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use redpacket_types::{SetId, UserId};
 use tercet_machine::{Context, Key, Layout as _, LoadError, Machine, RowSource, Rows, Tagged};
 
-use crate::limits::MAX_NAME_BYTES;
+use crate::limits::{MAX_NAME_BYTES, MAX_WRAPPED_KEY_BYTES};
 use crate::rows;
 
 /// The first byte of the key of a username's row. The username follows.
@@ -22,7 +24,24 @@ pub struct ClaimUsername {
     /// The user.
     pub user: UserId,
 }
-impl Tagged for ClaimUsername {}
+
+/// A command. Each can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+pub enum DirectoryCommand {
+    /// The reply names the owner.
+    #[bilrost(1)]
+    ClaimUsername(ClaimUsername),
+    /// Replaces the encrypted data key, if the stored one is `previous`. The reply names nobody.
+    #[bilrost(tag(2), message)]
+    StoreKey {
+        /// Empty for the first key.
+        previous: Bytes,
+        /// It is ignored if it is empty or too long.
+        wrapped: Bytes,
+    },
+}
+tercet_machine::tagged_enum!(DirectoryCommand::StoreKey { previous, wrapped });
+impl Tagged for DirectoryCommand {}
 
 /// The row of a username, and the reply to a claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
@@ -32,10 +51,11 @@ pub struct UsernameOwner {
 }
 impl Tagged for UsernameOwner {}
 
-/// The directory. Only the counts are in memory.
+/// The directory. Only the counts and the key are in memory.
 #[derive(Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct DirectoryMachine {
     usernames: BTreeMap<SetId, u64>,
+    wrapped_key: Bytes,
 }
 impl Tagged for DirectoryMachine {}
 
@@ -44,6 +64,25 @@ impl DirectoryMachine {
     #[must_use]
     pub fn usernames(&self, set: SetId) -> u64 {
         self.usernames.get(&set).copied().unwrap_or(0)
+    }
+
+    /// The encrypted data key. It is empty until the first node has stored one.
+    #[must_use]
+    pub const fn wrapped_key(&self) -> &Bytes {
+        &self.wrapped_key
+    }
+
+    fn claim(&mut self, claim: &ClaimUsername, rows: &mut Rows) -> UsernameOwner {
+        let Some(key) = key(&claim.username) else { return UsernameOwner::default() };
+        if let Some(owner) = rows::get(rows, &key) {
+            return owner;
+        }
+        let owner = UsernameOwner { user: Some(claim.user) };
+        rows.put(key, owner.to_bytes());
+        let count = self.usernames.entry(claim.user.set()).or_default();
+        *count = count.saturating_add(1);
+        rows.put(Key::from_static(&COUNTS), self.to_bytes());
+        owner
     }
 }
 
@@ -60,28 +99,32 @@ pub fn user_named(source: &dyn RowSource, username: &str) -> Result<Option<UserI
 }
 
 impl Machine for DirectoryMachine {
-    type Command = ClaimUsername;
+    type Command = DirectoryCommand;
     type Reply = UsernameOwner;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         Ok(rows::read(rows, &COUNTS)?.unwrap_or_default())
     }
 
-    fn keys(&self, claim: &ClaimUsername, keys: &mut Vec<Key>) {
-        keys.extend(key(&claim.username));
+    fn keys(&self, command: &DirectoryCommand, keys: &mut Vec<Key>) {
+        if let DirectoryCommand::ClaimUsername(claim) = command {
+            keys.extend(key(&claim.username));
+        }
     }
 
-    fn apply(&mut self, _: &Context, claim: ClaimUsername, rows: &mut Rows) -> UsernameOwner {
-        let Some(key) = key(&claim.username) else { return UsernameOwner::default() };
-        if let Some(owner) = rows::get(rows, &key) {
-            return owner;
+    fn apply(&mut self, _: &Context, command: DirectoryCommand, rows: &mut Rows) -> UsernameOwner {
+        match command {
+            DirectoryCommand::ClaimUsername(claim) => self.claim(&claim, rows),
+            DirectoryCommand::StoreKey { previous, wrapped } => {
+                if previous == self.wrapped_key
+                    && (1..=MAX_WRAPPED_KEY_BYTES).contains(&wrapped.len())
+                {
+                    self.wrapped_key = wrapped;
+                    rows.put(Key::from_static(&COUNTS), self.to_bytes());
+                }
+                UsernameOwner::default()
+            }
         }
-        let owner = UsernameOwner { user: Some(claim.user) };
-        rows.put(key, owner.to_bytes());
-        let count = self.usernames.entry(claim.user.set()).or_default();
-        *count = count.saturating_add(1);
-        rows.put(Key::from_static(&COUNTS), self.to_bytes());
-        owner
     }
 
     fn save(&mut self, _: &mut Rows) {}

@@ -67,3 +67,6 @@ const _: () = assert!(2 * MAX_TICK_PACKETS <= tercet_machine::limits::MAX_ROWS_P
 const _: () = assert!(
     MAX_DROP_PACKETS * (MAX_SHARES as usize + 4) <= tercet_machine::limits::MAX_ROWS_PER_COMMAND
 );
+
+/// Size of the encrypted data key.
+pub const MAX_WRAPPED_KEY_BYTES: usize = 256;

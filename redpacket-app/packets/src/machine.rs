@@ -54,6 +54,11 @@ impl Machine for PacketsMachine {
         }
     }
 
+    /// The reply to a change of a chat waits for its notices.
+    fn can_defer(record: &Bytes) -> bool {
+        !matches!(Notice::from_bytes(record), Ok(Notice::Chat { .. }))
+    }
+
     fn record_keys(&self, record: &Bytes, keys: &mut Vec<Key>) {
         if let Ok(notice) = Notice::parse(record) {
             notice.keys(keys);

@@ -108,6 +108,8 @@ pub struct PacketTerms {
     pub passphrase: Option<PacketPassphraseHash>,
     /// Time from creation to expiry.
     pub lifetime_ms: u64,
+    /// The id under which the sender knows the order; see [`OrderId::of_sender`].
+    pub reference: OrderId,
 }
 
 impl Tagged for PacketTerms {}

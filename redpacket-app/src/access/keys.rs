@@ -1,19 +1,27 @@
-//! The keys of the cluster. All nodes share one secret, from which HKDF-SHA256 (RFC 5869) derives a
-//! separate key for each purpose: session tokens, passkey ceremonies, merchants' keys, webhooks,
-//! order ids, invitations and payment passwords.
+//! The keys of the cluster. HKDF-SHA256 (RFC 5869) derives a separate one for each purpose.
 //!
-//! The secret itself never leaves the node. Programs have credentials of their own, see
-//! [`super::programs`].
+//! ```text
+//!  session key: the operator's, replaceable ─┬─> session tokens, passkey ceremonies
+//!                                            └─ encrypts ─> data key: in the directory, for ever
+//!       order ids, payment passwords, invitations, merchants' keys and webhook secrets <─┘
+//! ```
+//!
+//! Invariant: nothing that is stored, or that a merchant keeps, depends on a session key.
+//!
+//! A node may have several session keys. The first signs and encrypts, and all are accepted. They never
+//! leave the node. Programs have credentials of their own, see [`super::programs`].
 
 #[cfg(test)]
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use bytes::Bytes;
 use hmac::{Hmac, Mac as _};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::Sha256;
 
-/// The environment variable with the secret, if there is no file.
+/// The environment variable with the session keys, if there is no file.
 pub(crate) const SECRET_VARIABLE: &str = "TERCET_SESSION_KEY";
 /// Minimum length of the cluster's secret and of a program's secret.
 pub(crate) const MIN_SECRET_BYTES: usize = 32;
@@ -53,17 +61,128 @@ impl HmacKey {
         self.sign(parts).iter().take(16).fold(0, |id, byte| (id << 8) | u128::from(*byte))
     }
 
+    /// HKDF's extract step, without a salt.
+    fn extract(secret: &[u8]) -> Self {
+        Self::new(Self::new([0; 32]).sign(&[secret]))
+    }
+
     /// HKDF's expand step, for the first block of output.
     fn derive_key(&self, purpose: &str) -> Self {
         Self::new(self.sign(&[purpose.as_bytes(), &[1]]))
     }
 }
 
+/// Keys for one purpose. The first signs, and the signatures of all are accepted.
+#[derive(Clone)]
+pub(crate) struct SigningKeys {
+    current: HmacKey,
+    others: Vec<HmacKey>,
+}
+
+impl SigningKeys {
+    pub(crate) fn sign(&self, parts: &[&[u8]]) -> [u8; 32] {
+        self.current.sign(parts)
+    }
+
+    pub(crate) fn verifies(&self, parts: &[&[u8]], signature: &[u8]) -> bool {
+        self.all().any(|key| key.verifies(parts, signature))
+    }
+
+    fn all(&self) -> impl Iterator<Item = &HmacKey> {
+        std::iter::once(&self.current).chain(&self.others)
+    }
+
+    fn derive_keys(&self, purpose: &str) -> Self {
+        let others = self.others.iter().map(|key| key.derive_key(purpose)).collect();
+        Self { current: self.current.derive_key(purpose), others }
+    }
+}
+
+/// The random key of a cluster's data. It is never printed.
+#[derive(Clone, Copy)]
+pub(crate) struct DataKey([u8; 32]);
+
+impl DataKey {
+    pub(crate) fn random() -> Self {
+        Self(rand::random())
+    }
+}
+
+/// The data key, and whether the first session key had encrypted it.
+pub(crate) struct UnwrappedKey {
+    pub(crate) key: DataKey,
+    pub(crate) is_current: bool,
+}
+
+/// The session keys that the operator has given to this node.
+#[derive(Clone)]
+pub(crate) struct SessionKeys {
+    roots: SigningKeys,
+}
+
+impl SessionKeys {
+    fn new(current: &str, others: &[&str]) -> Self {
+        let others = others.iter().map(|secret| HmacKey::extract(secret.as_bytes())).collect();
+        Self { roots: SigningKeys { current: HmacKey::extract(current.as_bytes()), others } }
+    }
+
+    /// Reads the keys from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`]. Commas
+    /// or line breaks separate them. With `--open-registration` they are optional. An error is a message
+    /// for the operator.
+    pub(crate) fn read(
+        file: Option<&Path>,
+        env_secret: Option<String>,
+        is_open_registration: bool,
+    ) -> Result<Self, String> {
+        let (text, source) = match (file, env_secret) {
+            (Some(file), _) => (read_secret(file)?, file.display().to_string()),
+            (None, Some(text)) => (text.trim().to_owned(), SECRET_VARIABLE.to_owned()),
+            (None, None) if is_open_registration => return Ok(Self::new("", &[])),
+            (None, None) => {
+                return Err(format!(
+                    "there is no session key: create one with `openssl rand -hex 32`, and give it to \
+                     every node with --session-key-file or in the variable {SECRET_VARIABLE}"
+                ));
+            }
+        };
+        let secrets: Vec<&str> = text.split([',', '\n']).map(str::trim).collect();
+        secrets.iter().try_for_each(|secret| check_secret(secret, &source))?;
+        let (current, others) = secrets.split_first().expect("a split has at least one part");
+        Ok(Self::new(current, others))
+    }
+
+    /// Encrypts the data key under the first key, as the nonce and then the AES-256-GCM.
+    pub(crate) fn wrap(&self, DataKey(key): DataKey) -> Bytes {
+        let nonce: [u8; NONCE_LEN] = rand::random();
+        let mut bytes = key.to_vec();
+        cipher_of(&self.roots.current)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
+            .expect("a key is short");
+        [&nonce[..], &bytes].concat().into()
+    }
+
+    /// Returns `None` if none of these keys has encrypted it.
+    pub(crate) fn unwrap(&self, wrapped: &[u8]) -> Option<UnwrappedKey> {
+        let (nonce, ciphertext) = wrapped.split_first_chunk()?;
+        self.roots.all().enumerate().find_map(|(position, root)| {
+            let mut bytes = ciphertext.to_vec();
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let key = cipher_of(root).open_in_place(nonce, Aad::empty(), &mut bytes).ok()?;
+            Some(UnwrappedKey { key: DataKey(*key.first_chunk()?), is_current: position == 0 })
+        })
+    }
+}
+
+fn cipher_of(root: &HmacKey) -> LessSafeKey {
+    let key = UnboundKey::new(&AES_256_GCM, &root.sign(&[b"tercet data key", &[1]]));
+    LessSafeKey::new(key.expect("a hash has 256 bits"))
+}
+
 /// The keys of the cluster, by purpose.
 #[derive(Clone)]
 pub(crate) struct ClusterKeys {
-    pub(crate) sessions: HmacKey,
-    pub(crate) passkeys: HmacKey,
+    pub(crate) sessions: SigningKeys,
+    pub(crate) passkeys: SigningKeys,
     pub(crate) merchants: HmacKey,
     pub(crate) webhooks: HmacKey,
     pub(crate) orders: HmacKey,
@@ -72,12 +191,11 @@ pub(crate) struct ClusterKeys {
 }
 
 impl ClusterKeys {
-    pub(crate) fn derived_from(secret: &[u8]) -> Self {
-        // HKDF's extract step, without a salt.
-        let root = HmacKey::new(HmacKey::new([0; 32]).sign(&[secret]));
+    pub(crate) fn new(session_keys: &SessionKeys, DataKey(data_key): DataKey) -> Self {
+        let root = HmacKey::extract(&data_key);
         Self {
-            sessions: root.derive_key("tercet session tokens"),
-            passkeys: root.derive_key("tercet passkey ceremonies"),
+            sessions: session_keys.roots.derive_keys("tercet session tokens"),
+            passkeys: session_keys.roots.derive_keys("tercet passkey ceremonies"),
             merchants: root.derive_key("tercet merchants' keys"),
             webhooks: root.derive_key("tercet webhooks"),
             orders: root.derive_key("tercet order ids"),
@@ -86,26 +204,11 @@ impl ClusterKeys {
         }
     }
 
-    /// Reads the secret from `file`, or else takes `env_secret`, the value of [`SECRET_VARIABLE`].
-    /// With `--open-registration` the secret is optional. An error is a message for the operator.
-    pub(crate) fn read(
-        file: Option<&Path>,
-        env_secret: Option<String>,
-        is_open_registration: bool,
-    ) -> Result<Self, String> {
-        let (secret, source) = match (file, env_secret) {
-            (Some(file), _) => (read_secret(file)?, file.display().to_string()),
-            (None, Some(secret)) => (secret.trim().to_owned(), SECRET_VARIABLE.to_owned()),
-            (None, None) if is_open_registration => return Ok(Self::derived_from(b"")),
-            (None, None) => {
-                return Err(format!(
-                    "there is no session key: create one with `openssl rand -hex 32`, and give it to \
-                     every node with --session-key-file or in the variable {SECRET_VARIABLE}"
-                ));
-            }
-        };
-        check_secret(&secret, &source)?;
-        Ok(Self::derived_from(secret.as_bytes()))
+    /// The keys of a cluster that has only this secret.
+    #[cfg(test)]
+    pub(crate) fn derived_from(secret: &[u8]) -> Self {
+        let session_keys = SessionKeys::new(&String::from_utf8_lossy(secret), &[]);
+        Self::new(&session_keys, DataKey(HmacKey::extract(secret).sign(&[])))
     }
 }
 
@@ -168,7 +271,7 @@ mod tests {
             "8da4e775a563c18f715f802a063c5a31b8a11f5c5ee1879ec3454e5f3c738d2d"
         );
         let signatures_of = |keys: &ClusterKeys| {
-            [&keys.sessions, &keys.merchants, &keys.webhooks, &keys.orders]
+            [&keys.sessions.current, &keys.merchants, &keys.webhooks, &keys.orders]
                 .map(|key| key.sign(&[b"the same"]))
         };
         let ours = ClusterKeys::derived_from(b"one");
@@ -183,14 +286,32 @@ mod tests {
     }
 
     #[test]
+    fn a_rotation_keeps_the_data_key_and_ends_sessions_only_with_the_old_key() {
+        let data_key = DataKey::random();
+        let [old, both, new] = [("old", &[][..]), ("new", &["old"]), ("new", &[])]
+            .map(|(current, others)| SessionKeys::new(current, others));
+        let wrapped = old.wrap(data_key);
+        assert!(new.unwrap(&wrapped).is_none() && old.unwrap(&wrapped[1..]).is_none());
+        let unwrapped = both.unwrap(&wrapped).expect("it has the old key");
+        assert!(!unwrapped.is_current);
+        let unwrapped = new.unwrap(&both.wrap(unwrapped.key)).expect("the new key has wrapped it");
+        assert!(unwrapped.is_current && unwrapped.key.0 == data_key.0);
+
+        let [old, both, new] = [old, both, new].map(|keys| ClusterKeys::new(&keys, data_key));
+        let token = old.sessions.sign(&[]);
+        assert!(both.sessions.verifies(&[], &token) && !new.sessions.verifies(&[], &token));
+        assert_eq!(old.orders.sign(&[]), new.orders.sign(&[]));
+    }
+
+    #[test]
     fn short_missing_or_readable_secret_is_refused_with_instructions() {
         let folder = tempfile::tempdir().expect("a folder can be made");
         let file = folder.path().join("key");
         let valid_secret = "0123456789abcdef0123456789abcdef";
         write_secret(&file, &format!("{valid_secret}\n"));
         let read = |file: Option<&Path>, env_secret: Option<&str>, is_open_registration| {
-            ClusterKeys::read(file, env_secret.map(str::to_owned), is_open_registration)
-                .map(|keys| keys.sessions.sign(&[]))
+            SessionKeys::read(file, env_secret.map(str::to_owned), is_open_registration)
+                .map(|keys| ClusterKeys::new(&keys, DataKey::random()).sessions.sign(&[]))
         };
         let expected = Ok(ClusterKeys::derived_from(valid_secret.as_bytes()).sessions.sign(&[]));
         assert_eq!(read(Some(&file), None, false), expected);

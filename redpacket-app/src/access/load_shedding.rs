@@ -36,6 +36,8 @@ const PROBE_EVERY: Duration = Duration::from_millis(5);
 const SMOOTHING: Duration = Duration::from_millis(100);
 /// If a probe has waited with fewer requests, its delay has another cause than their load.
 const MIN_WAITING_REQUESTS: usize = 16;
+/// From this delay on the node is in a peak. That is before it sheds a grab or an open.
+const PEAK_DELAY: Duration = Duration::from_millis(10);
 /// Other users are shed after this time. Units: nanoseconds.
 const SHUFFLE_NANOS: u64 = 30_000_000_000;
 
@@ -159,6 +161,19 @@ impl LoadShedder {
     /// Whether work that no request waits for should be done for `user` now.
     pub(crate) fn has_room_for(&self, user: UserId) -> bool {
         RequestClass::Send.accepts(position(user), self.delay())
+    }
+
+    /// Whether the node has more requests than it can handle, so that credits should wait.
+    pub(crate) fn is_in_peak(&self) -> bool {
+        self.delay() >= PEAK_DELAY
+    }
+
+    /// Waits until a peak is over, but at most for `max_wait`.
+    pub(crate) async fn wait_out_peak(&self, max_wait: Duration) {
+        let deadline = Instant::now() + max_wait;
+        while self.is_in_peak() && Instant::now() < deadline {
+            tokio::time::sleep(SMOOTHING).await;
+        }
     }
 
     /// The delay of the run queue.

@@ -4,6 +4,7 @@
 //! admission control, so it is never rejected under load.
 
 pub(crate) mod admission;
+pub(crate) mod data_key;
 pub(crate) mod degradation;
 pub(crate) mod keys;
 pub(crate) mod load_shedding;

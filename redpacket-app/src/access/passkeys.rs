@@ -17,6 +17,7 @@ use redpacket_packets::limits::MAX_PASSKEYS;
 use redpacket_packets::{Login, Passkey, UserId};
 use serde::Serialize;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tercet_machine::{Layout, Tagged, TimestampMs};
 use tercet_replica::{WallClock, system_wall_clock};
 use webauthn_rp::bin::{Decode as _, Encode as _};
@@ -34,7 +35,7 @@ use webauthn_rp::{
     RegistrationServerState,
 };
 
-use crate::access::keys::HmacKey;
+use crate::access::keys::SigningKeys;
 use crate::access::logins::{Logins, device_name};
 use crate::access::session::UserSession;
 use crate::access::sign_in::check_unchanged;
@@ -96,12 +97,12 @@ impl Tagged for CeremonyState {}
 /// Registers and verifies passkeys: the *relying party* of WebAuthn.
 pub(crate) struct Passkeys {
     origin: Option<PublicOrigin>,
-    key: HmacKey,
+    key: SigningKeys,
     clock: WallClock,
 }
 
 impl Passkeys {
-    pub(crate) fn new(origin: Option<PublicOrigin>, key: HmacKey) -> Self {
+    pub(crate) fn new(origin: Option<PublicOrigin>, key: SigningKeys) -> Self {
         Self { origin, key, clock: system_wall_clock() }
     }
 
@@ -266,14 +267,14 @@ impl Passkeys {
     fn sign(&self, purpose: &[u8], state: Vec<u8>) -> String {
         let body = CeremonyState { issued: TimestampMs((self.clock)()), state: state.into() };
         let body = body.to_bytes();
-        let signature = self.key.sign(&[&self.key.sign(&[purpose]), &body]);
+        let signature = self.key.sign(&[&Sha256::digest(purpose), &body]);
         URL_SAFE_NO_PAD.encode([&signature[..], &body].concat())
     }
 
     fn verify(&self, purpose: &[u8], ceremony: &str) -> Result<CeremonyState, Failure> {
         let bytes = URL_SAFE_NO_PAD.decode(ceremony).map_err(rejected)?;
         let signed = bytes.split_first_chunk::<32>().filter(|(signature, body)| {
-            self.key.verifies(&[&self.key.sign(&[purpose]), body], &signature[..])
+            self.key.verifies(&[&Sha256::digest(purpose), body], &signature[..])
         });
         let (_, body) = signed.ok_or_else(|| rejected("the ceremony has a wrong signature"))?;
         CeremonyState::from_bytes(&Bytes::copy_from_slice(body)).map_err(rejected)
@@ -316,7 +317,9 @@ mod tests {
 
     #[test]
     fn ceremony_is_valid_for_one_purpose_and_one_cluster() {
-        let [ours, theirs] = [1, 2].map(|key| Passkeys::new(None, HmacKey::new([key; 32])));
+        let [ours, theirs] = [1, 2].map(|key| {
+            Passkeys::new(None, crate::access::keys::ClusterKeys::derived_from(&[key]).passkeys)
+        });
         let ceremony = ours.sign(b"one", vec![7]);
         assert_eq!(ours.verify(b"one", &ceremony).map(|state| state.state), Ok(vec![7].into()));
         assert!(ours.verify(b"two", &ceremony).is_err());

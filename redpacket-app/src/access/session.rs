@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use redpacket_packets::UserId;
 use tercet_machine::TimestampMs;
 
-use crate::access::keys::HmacKey;
+use crate::access::keys::SigningKeys;
 use crate::access::programs::ProgramCredentials;
 use crate::failure::RequestError;
 
@@ -42,7 +42,7 @@ pub(crate) fn claimed_user(token: &str) -> Option<UserId> {
 /// Creates and verifies tokens.
 #[derive(Clone)]
 pub(crate) struct SessionTokens {
-    key: HmacKey,
+    key: SigningKeys,
     programs: ProgramCredentials,
     /// Whether the node runs with `--open-registration`. Then calls need no token.
     is_open_registration: bool,
@@ -51,7 +51,7 @@ pub(crate) struct SessionTokens {
 impl SessionTokens {
     /// `key` must be the same on every node.
     pub(crate) const fn new(
-        key: HmacKey,
+        key: SigningKeys,
         programs: ProgramCredentials,
         is_open_registration: bool,
     ) -> Self {

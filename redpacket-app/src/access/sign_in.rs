@@ -327,7 +327,7 @@ const fn session_attempt_counter(user: UserId) -> PasswordCheck {
 }
 
 /// The username in lower case. Refuses: `UsernameInvalid`.
-fn parse_username(text: &str) -> Result<String, RequestError> {
+pub(crate) fn parse_username(text: &str) -> Result<String, RequestError> {
     let username = text.trim().to_ascii_lowercase();
     let is_valid = USERNAME_BYTES.contains(&username.len())
         && username.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));

@@ -29,11 +29,10 @@ pub(crate) fn status(
         _ if is_packet_shard(shard) => ShardKind::Packets,
         _ => ShardKind::Ledger,
     };
-    let lacks_queue = sets.is_some_and(|sets| {
-        sets.ids().filter_map(|set| sets.local(set)).any(|set| set.queues.is_unanswered())
-    });
+    let served = sets.map(Sets::all_local).unwrap_or_default();
     StatusReply {
-        lacks_queue,
+        lacks_queue: served.iter().any(|set| set.queues.is_unanswered()),
+        has_other_backup: served.iter().any(|set| set.queues.has_other_backup()),
         ..tercet_monitoring::node_status(replica, identity, node_name, kind)
     }
 }

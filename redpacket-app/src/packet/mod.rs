@@ -9,7 +9,6 @@ pub(crate) mod chats;
 pub(crate) mod lists;
 pub(crate) mod open;
 pub(crate) mod retention;
-pub(crate) mod settle;
 pub(crate) mod sweep;
 pub(crate) mod timeline;
 pub(crate) mod user_state;

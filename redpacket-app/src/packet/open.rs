@@ -2,6 +2,14 @@
 //! whether a share is left and reserves nothing. An *open* claims a share and starts its *credit*,
 //! the transfer into the user's wallet.
 //!
+//! ```text
+//!  claim ── the ledger books the credit in time ──────────────────────────────> arrived
+//!      └─── a peak, or a ledger that is slow or down ──> queue "credits" ─────> waiting
+//! ```
+//!
+//! The claim is the durable record of a credit, so "waiting" is also true while the queue is down:
+//! [`super::sweep`] finds every claim that is not booked.
+//!
 //! A popular packet gets far more opens than it has shares. Results that never change are answered
 //! from local rows, and cached by the users' homes (see [`super::visits`]). Only an open that may
 //! still get a share is written to the Raft log. A refusal that may be out of date is confirmed by a
@@ -13,12 +21,12 @@ use redpacket_packets::read::{self, GrabResult};
 use redpacket_packets::{
     Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
 };
+use tokio::time::timeout;
 
 use crate::access::degradation::Degradation;
-use crate::access::load_shedding::RequestClass;
+use crate::access::load_shedding::{LoadShedder, RequestClass};
 use crate::failure::{self, Failure, unexpected};
-use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
-use crate::packet::settle::{CreditStatus, book_or_enqueue};
+use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, QUEUE_CONFIRMATION_WAIT};
 use crate::queues::Queues;
 use crate::sets::{PacketShard, Set, SetCall};
 use crate::tenpay::credit_status::CreditStatusUpdater;
@@ -26,6 +34,15 @@ use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 
 pub(super) const PACKET_UNKNOWN: failure::Refusal =
     failure::Refusal::Packets(Refusal::PacketUnknown);
+
+/// What a user is told about the credit of a share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub(crate) enum CreditStatus {
+    /// The claim is stored, and a worker will book its credit.
+    Waiting = 0,
+    /// The wallet has the money.
+    Arrived = 1,
+}
 
 /// The reply to a grab or an open.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
@@ -77,7 +94,7 @@ impl SetCall for Grab {
                 Ok(OpenOutcome::Available { shares, needs_passphrase })
             }
             GrabResult::Claimed(credit) => {
-                Ok(OpenOutcome::Claimed { credit, status: CreditStatus::Unknown })
+                Ok(OpenOutcome::Claimed { credit, status: CreditStatus::Waiting })
             }
             GrabResult::Refused(refusal) => refuse(shard, packet, refusal),
         }
@@ -144,6 +161,7 @@ pub(crate) struct PacketOpener {
     pub(crate) queues: Queues,
     pub(crate) credit_status: CreditStatusUpdater,
     pub(crate) degradation: Arc<Degradation>,
+    pub(crate) shedder: LoadShedder,
 }
 
 impl PacketOpener {
@@ -159,16 +177,25 @@ impl PacketOpener {
         })
     }
 
+    /// Books a credit, or hands it to the queue. In a peak the reply waits for neither.
     async fn settle(&self, credit: &Credit) -> CreditStatus {
-        book_or_enqueue(move || self.try_book(credit), move || self.try_enqueue(credit)).await
+        let is_in_peak = self.shedder.is_in_peak();
+        let skips_ledger =
+            is_in_peak || self.ledger_writer.is_slow() || self.degradation.has_queued_credits();
+        if !skips_ledger && self.try_book(credit).await {
+            return CreditStatus::Arrived;
+        }
+        let enqueued = tercet_runtime::spawn(self.clone().enqueue(*credit));
+        if !is_in_peak {
+            // Whoever sees "waiting" should find the credit in the queue. The task goes on afterwards.
+            let _ = timeout(QUEUE_CONFIRMATION_WAIT, enqueued).await;
+        }
+        CreditStatus::Waiting
     }
 
     /// Tries to book the credit. Returns whether it has left the escrow within a short timeout, and
     /// was not suspended.
     async fn try_book(&self, credit: &Credit) -> bool {
-        if self.degradation.has_queued_credits() {
-            return false;
-        }
         match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
             Ok(Booking::Settled) => {
                 self.credit_status.mark_credited_later(credit.packet, credit.share);
@@ -191,27 +218,18 @@ impl PacketOpener {
 
     /// Marks a credit for another set once it is delivered, and queues it if that takes long.
     async fn follow_delivery(self, credit: Credit, index: u64) {
-        if self.ledger_writer.wait_delivered(&credit, index).await {
+        if self.ledger_writer.wait_delivered(&credit, index, IMMEDIATE_CREDIT_TIMEOUT).await {
             self.credit_status.mark_credited_later(credit.packet, credit.share);
         } else {
-            self.try_enqueue(&credit).await;
+            self.enqueue(credit).await;
         }
     }
 
-    /// Sends the credit to the queue. Returns whether the queue has confirmed it.
-    async fn try_enqueue(&self, credit: &Credit) -> bool {
-        if let Err(failure) = self.queues.send_credit(credit).await {
-            tracing::warn!(%failure, "the queue does not confirm a credit");
-            return false;
+    /// Sends the credit to the queue. The sweep does so later if this fails.
+    async fn enqueue(self, credit: Credit) {
+        match self.queues.send_credit(&credit).await {
+            Ok(()) => self.credit_status.mark_queued_later(credit.packet, credit.share),
+            Err(failure) => tracing::warn!(%failure, "the queue does not confirm a credit"),
         }
-        // Mark the credit as queued only after the queue has confirmed it, because this status
-        // makes a repeated open return "waiting".
-        let (credit_status, credit) = (self.credit_status.clone(), *credit);
-        tercet_runtime::spawn(async move {
-            if let Err(failure) = credit_status.mark_queued(&credit).await {
-                tracing::debug!(%failure, "status update failed; the sweep will retry");
-            }
-        });
-        true
     }
 }

@@ -8,21 +8,21 @@
 //! The home knows the packet's chat from its copy of the packet. A tap that overtakes the copy is
 //! refused by the packet's set, and repeated once the home has asked for the chat.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{
     CachedResult, ChatId, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash,
-    PacketPhase, Refusal, UserId,
+    PacketPhase, Refusal, Share, UserId,
 };
-use tercet_machine::LoadError;
+use tercet_machine::{LoadError, RowSource, ServerBug};
 use tercet_replica::View;
 
 use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
-use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
-use crate::packet::settle::CreditStatus;
+use crate::packet::open::{CreditStatus, Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::users::name_of;
 use crate::sets::{Set, SetCall};
 use crate::tenpay::ledger_writer::has_arrived;
@@ -94,14 +94,24 @@ impl Set {
         }
     }
 
-    /// Reads a packet that `user` may see. Refuses: `PacketUnknown`, `NotRecipient`.
+    /// Reads a packet that `user` may see. It has the user's own share, unless `may_have_share` is
+    /// false. Refuses: `PacketUnknown`, `NotRecipient`.
     pub(crate) async fn packet_details(
         &self,
-        packet: PacketId,
-        user: UserId,
+        Tap { packet, user }: Tap,
+        may_have_share: bool,
     ) -> Result<PacketView, Failure> {
-        let mut view =
-            self.visit(packet, user, |membership| GetPacket { packet, user, membership }).await?;
+        let mut view = match self.cached_details(packet, user).await? {
+            Some(view) => view,
+            None => {
+                let get = |membership| GetPacket { packet, user, membership, may_have_share };
+                let view = self.visit(packet, user, get).await?;
+                if packet.set() != self.shards.id && is_final(&view) {
+                    self.ended_packets.lock().put(packet, Arc::new(view.clone()));
+                }
+                view
+            }
+        };
         // The packet learns later than the wallet that a credit has arrived.
         let own = (1..).zip(&mut view.shares).find(|(_, share)| share.user == user);
         if let Some((number, share)) = own {
@@ -109,6 +119,33 @@ impl Set {
             share.state = if has_arrived { CreditState::Credited } else { CreditState::Waiting };
         }
         Ok(view)
+    }
+
+    /// The details of an ended packet of another set, if this node has them and the user may see them.
+    /// Once the packet is dropped, so is its copy in this set.
+    async fn cached_details(
+        &self,
+        packet: PacketId,
+        user: UserId,
+    ) -> Result<Option<PacketView>, Failure> {
+        let Some(view) = self.ended_packets.lock().get(&packet).cloned() else { return Ok(None) };
+        let (chat, membership) = self.membership_for(packet, user).await?;
+        let is_visible = chat.is_some() && may_see(&view, user, membership);
+        Ok(is_visible.then(|| PacketView::clone(&view)))
+    }
+
+    /// The chat of a packet, or `None` if this set does not know the packet, and the user's membership.
+    async fn membership_for(
+        &self,
+        packet: PacketId,
+        user: UserId,
+    ) -> Result<(Option<Option<ChatId>>, Option<u64>), Failure> {
+        let read = self.shards.packets.read_bounded_stale(MAX_STALENESS, |state| {
+            let stored = read::packet_in(state.rows, self.shards.id, packet)?;
+            let chat = stored.map(|stored| stored.terms.kind.chat());
+            Ok::<_, LoadError>((chat, membership_in(state.rows, chat.flatten(), user)?))
+        });
+        read.await
     }
 
     /// The user's share, if this node has seen it. Refuses: `SoldOut`.
@@ -131,17 +168,24 @@ impl Set {
     /// that has not arrived is listed as pending, so that the user can spend it.
     async fn status_at_home(&self, credit: &Credit, status: CreditStatus) -> CreditStatus {
         let is_booked = status == CreditStatus::Arrived;
-        if is_booked && credit.packet.set() == self.shards.id {
-            return status;
+        if (is_booked && credit.packet.set() == self.shards.id)
+            || ServerBug::SaysArrivedEarly.is_planted()
+        {
+            return CreditStatus::Arrived;
         }
-        let max_wait = if is_booked { IMMEDIATE_CREDIT_TIMEOUT } else { Duration::ZERO };
+        let can_wait = !self.shedder.is_in_peak() && !self.ledger_writer.is_slow();
+        let max_wait =
+            if is_booked && can_wait { IMMEDIATE_CREDIT_TIMEOUT } else { Duration::ZERO };
         if self.ledger_writer.wait_for_arrival(credit.packet, credit.share, max_wait).await {
             return CreditStatus::Arrived;
         }
-        // No money depends on the index, so the reply need not wait for it.
-        let (pending, credit) = (self.pending.clone(), *credit);
-        tercet_runtime::spawn(async move { pending.add_to_index(&credit).await });
-        if is_booked { CreditStatus::Waiting } else { status }
+        // No money depends on the index, so the reply need not wait for it. An entry costs the ledger as
+        // much as the credit, which a peak has put off.
+        if !self.shedder.is_in_peak() {
+            let (pending, credit) = (self.pending.clone(), *credit);
+            tercet_runtime::spawn(async move { pending.add_to_index(&credit).await });
+        }
+        CreditStatus::Waiting
     }
 
     /// Calls the packet's set with the user's membership in the packet's chat.
@@ -152,15 +196,7 @@ impl Set {
         call: impl Fn(Option<u64>) -> C,
     ) -> Result<C::Reply, Failure> {
         let (shard, sets) = (&self.shards.packets, &self.shards.sets);
-        let membership_in = |rows: &dyn tercet_machine::RowSource, chat: Option<ChatId>| {
-            chat.map_or(Ok(None), |chat| read::membership(rows, chat, user))
-        };
-        let read = shard.read_bounded_stale(MAX_STALENESS, |state| {
-            let stored = read::packet_in(state.rows, self.shards.id, packet)?;
-            let chat = stored.map(|stored| stored.terms.kind.chat());
-            Ok::<_, LoadError>((chat, membership_in(state.rows, chat.flatten())?))
-        });
-        let (chat, membership) = read.await?;
+        let (chat, membership) = self.membership_for(packet, user).await?;
         match sets.call(packet.set(), call(membership)).await {
             Err(failure) if failure == Refusal::NotRecipient.into() => {
                 let chat = match chat {
@@ -169,7 +205,7 @@ impl Set {
                 };
                 // The user may have joined just now.
                 let current =
-                    shard.read_linearizable(|state| membership_in(state.rows, chat)).await?;
+                    shard.read_linearizable(|state| membership_in(state.rows, chat, user)).await?;
                 if current == membership {
                     Err(failure)
                 } else {
@@ -181,12 +217,35 @@ impl Set {
     }
 }
 
+fn membership_in(
+    rows: &dyn RowSource,
+    chat: Option<ChatId>,
+    user: UserId,
+) -> Result<Option<u64>, LoadError> {
+    chat.map_or(Ok(None), |chat| read::membership(rows, chat, user))
+}
+
+fn may_see(view: &PacketView, user: UserId, membership: Option<u64>) -> bool {
+    let terms = &view.packet.terms;
+    view.packet.was_sent_to(membership)
+        || terms.sender == user
+        || terms.kind.is_recipient(user, false)
+        || view.holders().any(|holder| holder == user)
+}
+
+/// Whether nothing about a packet can change any more.
+fn is_final(view: &PacketView) -> bool {
+    matches!(view.progress.phase, PacketPhase::SoldOut | PacketPhase::Refunded)
+        && view.shares.iter().all(Share::is_credited)
+}
+
 /// A packet with its claimed shares. Refuses: `PacketUnknown`, `NotRecipient`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetPacket {
     packet: PacketId,
     user: UserId,
     membership: Option<u64>,
+    may_have_share: bool,
 }
 
 impl SetCall for GetPacket {
@@ -198,23 +257,21 @@ impl SetCall for GetPacket {
     }
 
     async fn run(self, set: &Set) -> Result<PacketView, Failure> {
-        let (Self { packet, user, membership }, shard) = (self, &set.shards.packets);
+        let Self { packet, user, membership, may_have_share } = self;
+        let shard = &set.shards.packets;
         let read = |state: &View<'_, _>| read::packet(state.rows, packet);
         // A user who has just opened the packet must see the share.
         let is_enough = |view: &PacketView| {
-            view.progress.phase != PacketPhase::Live || view.holders().any(|holder| holder == user)
+            !may_have_share
+                || view.progress.phase != PacketPhase::Live
+                || view.holders().any(|holder| holder == user)
         };
         let view = match shard.read_bounded_stale(MAX_STALENESS, read).await?.filter(is_enough) {
             None => shard.read_linearizable(read).await?,
             recent => recent,
         };
         let view = view.ok_or(Refusal::PacketUnknown)?;
-        let terms = &view.packet.terms;
-        let may_see = view.packet.was_sent_to(membership)
-            || terms.sender == user
-            || terms.kind.is_recipient(user, false)
-            || view.holders().any(|holder| holder == user);
-        if may_see { Ok(view) } else { Err(Refusal::NotRecipient.into()) }
+        if may_see(&view, user, membership) { Ok(view) } else { Err(Refusal::NotRecipient.into()) }
     }
 }
 

@@ -31,6 +31,10 @@ use crate::tenpay::ledger_writer::LedgerWriter;
 pub(crate) struct KeyGeneration(u32);
 
 impl KeyGeneration {
+    pub(crate) const fn to_bytes(self) -> [u8; 4] {
+        self.0.to_be_bytes()
+    }
+
     /// Reads the generation from the merchant's row. Without a row the keys were never renewed.
     fn of(row: Option<&PasswordHash>) -> Self {
         let bytes = row.and_then(|PasswordHash(bytes)| <[u8; 4]>::try_from(bytes.as_ref()).ok());
@@ -58,7 +62,7 @@ impl MerchantKeys {
     }
 
     /// The generation as this node has applied it.
-    fn local_generation(&self, merchant: AccountId) -> Result<KeyGeneration, Failure> {
+    pub(crate) fn local_generation(&self, merchant: AccountId) -> Result<KeyGeneration, Failure> {
         let shard = &self.shards.ledger;
         let row = shard.read_local(|state| LedgerView::over(state.rows).password_hash(merchant))?;
         Ok(KeyGeneration::of(row.as_ref()))
@@ -114,6 +118,17 @@ impl MerchantKeys {
         let secret =
             self.webhook_key.sign(&[&merchant.0.to_be_bytes(), &generation.0.to_be_bytes()]);
         format!("whsec_{}", STANDARD.encode(secret))
+    }
+
+    /// The key with which this server proves to the queue that it has published a webhook.
+    pub(crate) fn publisher_key(&self, merchant: AccountId) -> String {
+        format!("{:032x}", self.webhook_key.derive_id(&[b"publisher", &merchant.0.to_be_bytes()]))
+    }
+
+    /// That proof, for one webhook.
+    pub(crate) fn publisher_signature(&self, merchant: AccountId, id: &str, body: &str) -> String {
+        let key = self.publisher_key(merchant).into_bytes().try_into().expect("it has 32 digits");
+        STANDARD.encode(HmacKey::new(key).sign(&[id.as_bytes(), b".", body.as_bytes()]))
     }
 
     /// Whether `key` authorizes calls for `merchant`. Refuses: `BadToken`. Errors: `NotApplied`.

@@ -8,9 +8,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use redpacket_ledger::{
-    AccountId, Effect, IdempotencyKey, LedgerView, Money, Operation, OrderId, OrderPayment,
-    OrderState, RefundOrder, Refusal, TransferId,
+    AccountId, Effect, IdempotencyKey, JournalNumber, LedgerView, Money, Operation, OrderId,
+    OrderPayment, OrderState, RefundOrder, Refusal, TransferId,
 };
 use tercet_machine::TimestampMs;
 
@@ -75,6 +76,29 @@ impl MerchantOrders {
     ) -> Result<RefundView, Failure> {
         let payment = self.read_payment(merchant, order).await?;
         self.refund_view((order, payment), number, Duration::ZERO).await
+    }
+
+    /// Up to `limit` refunds of an order after the journal entry `after`, oldest first. Each has its journal
+    /// entry and the merchant's number. Refuses: `OrderUnknown`, `MerchantDiffers`.
+    pub(crate) async fn list_refunds(
+        &self,
+        merchant: AccountId,
+        order: OrderId,
+        after: JournalNumber,
+        limit: usize,
+    ) -> Result<Vec<(JournalNumber, String, RefundView)>, Failure> {
+        let OrderState::Paid(payment) = self.get(merchant, order).await?.state() else {
+            return Ok(Vec::new());
+        };
+        let read = self.shards.ledger.read_linearizable(|state| {
+            LedgerView::over(state.rows).refunds_of(order, after.next(), limit)
+        });
+        let views = read.await?.into_iter().map(|(entry, number)| async move {
+            let number = String::from_utf8_lossy(&number).into_owned();
+            let view = self.refund_view((order, payment), &number, Duration::ZERO).await?;
+            Ok((entry, number, view))
+        });
+        try_join_all(views).await
     }
 
     /// The payment with which an order was paid. Refuses: `OrderUnpaid`.

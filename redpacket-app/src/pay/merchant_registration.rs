@@ -1,9 +1,11 @@
 //! Registers a merchant: opens its account, and sets its name, addresses and keys.
 
+use redpacket_ledger::limits::MAX_WEBHOOK_URL_BYTES;
 use redpacket_ledger::{AccountId, Effect, Operation, SetMerchant};
 
-use crate::failure::{Failure, after_commit};
+use crate::failure::{Failure, RequestError, after_commit};
 use crate::pay::merchant_profile::{check_name, check_return_url};
+use crate::pay::webhooks::WebhookTarget;
 use crate::sets::Set;
 
 /// The settings of a merchant.
@@ -36,6 +38,9 @@ pub(crate) async fn register(
     }
     let return_url = registration.return_url.as_deref().filter(|url| !url.is_empty());
     return_url.map_or(Ok(()), check_return_url)?;
+    if registration.webhook_url.as_ref().is_some_and(|url| url.len() > MAX_WEBHOOK_URL_BYTES) {
+        return Err(RequestError::WebhookUrlInvalid.into());
+    }
     set.orders.open_merchant(merchant).await?;
     configure(set, merchant, registration).await.map_err(after_commit)
 }
@@ -47,29 +52,24 @@ async fn configure(
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
     let keys = &set.merchant_keys;
-    match registration.webhook_url.as_deref() {
-        None => {}
-        Some("") => set.webhooks.unsubscribe(merchant).await?,
-        Some(url) => {
-            let secret = keys.webhook_secret(merchant, keys.generation(merchant, false).await?);
-            set.webhooks.subscribe(merchant, url, &secret).await?;
-        }
+    // The queue checks the address.
+    if let Some(url) = registration.webhook_url.clone() {
+        let generation = keys.generation(merchant, false).await?;
+        set.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
     }
     let change = Operation::SetMerchant(SetMerchant {
         merchant,
         name: Some(registration.name.clone()).filter(|name| !name.is_empty()),
         return_url: registration.return_url.clone(),
-        has_webhooks: registration.webhook_url.as_ref().map(|url| !url.is_empty()),
+        webhook_url: registration.webhook_url.clone(),
     });
     set.ledger_writer.execute_expecting(change, Effect::Updated).await?;
-    let mut generation = keys.generation(merchant, registration.renew_keys).await?;
-    while set.orders.merchant(merchant).await?.has_webhooks {
-        set.webhooks.set_secret(merchant, &keys.webhook_secret(merchant, generation)).await?;
-        // This may have overwritten the secret of a concurrent renewal.
-        let current = keys.generation(merchant, false).await?;
-        if std::mem::replace(&mut generation, current) == current {
-            break;
-        }
+    let generation = keys.generation(merchant, registration.renew_keys).await?;
+    let url = set.orders.merchant(merchant).await?.webhook_url;
+    // For the webhooks that wait for a retry. If this overwrites a concurrent change, the next webhook
+    // corrects it.
+    if registration.renew_keys && !url.is_empty() {
+        set.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
     }
     Ok(MerchantSecrets {
         key: keys.key(merchant, generation),

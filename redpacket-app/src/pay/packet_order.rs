@@ -21,7 +21,7 @@ pub(crate) enum PacketOrderState {
     Paid,
     /// The packet exists, or has existed.
     Sent,
-    /// The order was cancelled before it was paid.
+    /// The send was refused, so the order is never paid.
     Cancelled,
     /// The unclaimed amount was refunded.
     Refunded,

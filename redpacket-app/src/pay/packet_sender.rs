@@ -13,12 +13,12 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
-use redpacket_packets::Audience;
+use redpacket_packets::{Audience, OrderId};
 use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
 use tercet_machine::{Layout as _, LoadError, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
-use crate::limits::PACKET_CREATION_TIMEOUT;
+use crate::limits::{COMMAND_TIMEOUT, PACKET_CREATION_TIMEOUT};
 use crate::packet::chats::CheckMembers;
 use crate::packet::users::{GetUser, name_of};
 use crate::pay::packet_creator::{NewPayment, PacketCreator};
@@ -96,21 +96,26 @@ impl PacketSender {
     /// same packet, and does not create it again if it was dropped.
     ///
     /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
-    /// ledger's `CheckPassword` and `PayPacket`.
+    /// ledger's `CheckPassword` and `PayPacket`. Each refusal but that of the password uses the order up.
     pub(crate) async fn send(
         &self,
         terms: PacketTerms,
         attempt: PasswordAttempt,
     ) -> Result<SentPacket, Failure> {
         let packet = PacketId::of_order(terms.sender, terms.order);
-        let audience = match self.check_participants(packet, &terms).await {
+        let checked = async {
+            let audience = self.check_participants(packet, &terms).await?;
+            self.check_risk(&terms).await.map(|()| audience)
+        };
+        let audience = match checked.await {
             Ok(audience) => Some(audience),
             // The repeat of a paid order does not fail because somebody has left, or a set is down.
+            Err(Failure::Refused(_)) if self.settle_or_cancel(terms.order).await? => None,
+            Err(refused @ Failure::Refused(_)) => return Err(refused),
             Err(_) if !self.is_new_order(&terms).await? => None,
             Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
             Err(failure) => return Err(failure),
         };
-        self.check_risk(&terms).await?;
         let fence = self.packet_creator.fence()?;
         let is_new = self.pay(packet, &terms, attempt).await?;
         let paid = audience.filter(|_| is_new).map(|audience| NewPayment { fence, audience });
@@ -164,6 +169,14 @@ impl PacketSender {
         Ok(audience)
     }
 
+    /// Returns whether the order is paid. If it is not, it never will be, so that a late copy of a
+    /// refused request is refused too.
+    async fn settle_or_cancel(&self, order: OrderId) -> Result<bool, Failure> {
+        let operation = Operation::SettleOrCancel(order);
+        let effect = self.accounts.ledger_writer.execute(operation, COMMAND_TIMEOUT).await?;
+        Ok(matches!(effect, Effect::Booked(_)))
+    }
+
     async fn is_new_order(&self, terms: &PacketTerms) -> Result<bool, Failure> {
         let status = packet_order::find(&self.shards, terms.order, terms.sender).await?;
         Ok(status.state == PacketOrderState::Absent)
@@ -209,7 +222,7 @@ impl PacketSender {
 
 #[cfg(test)]
 mod tests {
-    use redpacket_packets::{AccountId, Fen, OrderId};
+    use redpacket_packets::{AccountId, Fen};
     use redpacket_packets::{ChatId, UserId};
 
     use super::*;
@@ -227,6 +240,7 @@ mod tests {
         for (total, shares, expected) in table {
             let terms = PacketTerms {
                 order: OrderId(1),
+                reference: OrderId::default(),
                 sender: UserId(1),
                 payer: AccountId(1),
                 kind: PacketType::GroupLucky { chat: ChatId(9) },

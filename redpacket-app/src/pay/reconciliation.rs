@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, stream};
 use redpacket_ledger::limits::MAX_PAGE_ITEMS;
-use redpacket_ledger::{AccountId, LedgerView, StatementLine, StatementOrder, StatementQuery};
+use redpacket_ledger::{
+    AccountId, JournalNumber, LedgerView, OrderId, StatementLine, StatementOrder, StatementQuery,
+};
 use redpacket_packets::limits::YEAR_ZONE_MS as CHINA_UTC_OFFSET_MS;
 use tercet_machine::{LoadError, TimestampMs};
 
@@ -17,7 +19,7 @@ use crate::sets::SetShards;
 use crate::tenpay::statement::{kind_name, subject_of};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen\n";
+const HEADER: &str = "kind,entry,time_ms,order,number,amount_fen,balance_fen,refund\n";
 
 /// The file of a day, in chunks. For a day that has not ended, it has the entries until now, and
 /// its last row is `interim` instead of `closing`. Refuses: `DayInvalid`.
@@ -38,9 +40,9 @@ pub(crate) async fn reconciliation_file(
     if before < from {
         return Err(RequestError::DayInvalid.into());
     }
-    let opening_rows = format!("{HEADER}opening,,{},,,0,{}\n", from.0, opening.0);
+    let opening_rows = format!("{HEADER}opening,,{},,,0,{},\n", from.0, opening.0);
     let kind = if before == day_end { "closing" } else { "interim" };
-    let closing_row = format!("{kind},,{},,,0,{}\n", before.0, closing.0);
+    let closing_row = format!("{kind},,{},,,0,{},\n", before.0, closing.0);
     let mut query = Some(StatementQuery {
         order: StatementOrder::OldestFirst,
         from: Some(from),
@@ -80,11 +82,30 @@ fn read_page(
         let subject = subject_of(shards, line)?;
         let order = subject.order.map_or_else(String::new, |order| format!("{:032x}", order.0));
         let (kind, order_number) = (kind_name(line), csv_text(&subject.order_number));
+        let refund = refund_number(shards, subject.order, *number)?;
         let (number, at, change, balance) = (number.0, entry.at.0, change.0, balance.0);
         // Writing to a String cannot fail.
-        let _ = writeln!(rows, "{kind},{number},{at},{order},{order_number},{change},{balance}");
+        let _ = writeln!(
+            rows,
+            "{kind},{number},{at},{order},{order_number},{change},{balance},{refund}"
+        );
     }
     Ok((rows, page.next.map(|next| StatementQuery { cursor: Some(next), ..query })))
+}
+
+/// The merchant's number for the refund that a journal entry has booked, as a field of the file. Empty for
+/// other entries.
+fn refund_number(
+    shards: &SetShards,
+    order: Option<OrderId>,
+    entry: JournalNumber,
+) -> Result<String, Failure> {
+    let Some(order) = order else { return Ok(String::new()) };
+    let next = shards
+        .ledger
+        .read_local(|state| LedgerView::over(state.rows).refunds_of(order, entry, 1))?;
+    let own = next.into_iter().find(|(booked, _)| *booked == entry);
+    Ok(own.map(|(_, number)| csv_text(&String::from_utf8_lossy(&number))).unwrap_or_default())
 }
 
 /// Quotes a text. One that a spreadsheet would run as a formula gets an apostrophe in front.

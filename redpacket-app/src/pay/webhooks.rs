@@ -7,6 +7,13 @@
 //! They follow the Standard Webhooks specification. The subscription has the merchant's secret, and
 //! the queue signs each attempt with the current time.
 //!
+//! The ledger has the merchant's address, and the subscription is only a copy. Its filter is a hash of the
+//! address and of the generation of the secret. So if the queue has lost the subscription, or has an older
+//! one after a restore, the publish matches nothing, and the subscription is made again.
+//!
+//! The queue signs only what this server has signed with the subscription's publisher key. So the
+//! permission to send to the topic forges no webhook.
+//!
 //! The queue server delivers the requests. Its subscriptions provide leases, exponential backoff
 //! for a day, throttling of slow merchants, a check of the target address, and a dead-letter queue.
 //! A merchant without a webhook polls its orders instead.
@@ -17,17 +24,19 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use redpacket_ledger::{AccountId, LedgerRecord};
+use redpacket_ledger::{AccountId, LedgerRecord, LedgerView};
 use redpacket_packets::SetId;
 use serde_json::json;
-use tercet_client::{Error, Subscription};
+use tercet_client::{Endpoint, Error, Subscription};
 
 use crate::failure::{Failure, RequestError};
 use crate::ids::derive_id;
 use crate::limits::MAX_WEBHOOKS_IN_FLIGHT;
+use crate::pay::merchant_keys::{KeyGeneration, MerchantKeys};
 use crate::queues::Queues;
+use crate::sets::LedgerShard;
 
-/// The queue's refusals for a merchant without a webhook: the topic or the subscription does not
+/// The queue's refusals if it lacks a merchant's subscription: the topic or the subscription does not
 /// exist, the topic has no subscription, none matches, or the topic's name is unknown.
 const NO_WEBHOOK_REFUSALS: [u16; 5] = [51, 55, 63, 64, 20_002];
 /// The queue's refusal of a URL.
@@ -37,6 +46,8 @@ const ENDPOINT_INVALID: u16 = 60;
 #[derive(Clone)]
 pub(crate) struct WebhookPublisher {
     pub(crate) queues: Queues,
+    pub(crate) ledger: Arc<LedgerShard>,
+    pub(crate) keys: MerchantKeys,
     /// Number of events that were dropped because the queue refused them.
     pub(crate) dropped: Arc<AtomicU64>,
 }
@@ -55,8 +66,21 @@ fn topic(merchant: AccountId) -> String {
     format!("webhooks-{}-{:x}", SetId::of(merchant.0), merchant.0 & 0xf)
 }
 
-fn routing_key(merchant: AccountId) -> String {
-    format!("merchant.{:032x}", merchant.0)
+/// Where a merchant's webhooks go, and with which secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WebhookTarget {
+    pub(crate) merchant: AccountId,
+    /// Empty if the merchant has no webhook.
+    pub(crate) url: String,
+    pub(crate) generation: KeyGeneration,
+}
+
+impl WebhookTarget {
+    fn routing_key(&self) -> String {
+        let Self { merchant, url, generation } = self;
+        let hash = derive_id(&[&merchant.0.to_be_bytes(), &generation.to_bytes(), url.as_bytes()]);
+        format!("merchant.{hash:032x}")
+    }
 }
 
 fn subscription_name(merchant: AccountId) -> String {
@@ -64,16 +88,14 @@ fn subscription_name(merchant: AccountId) -> String {
 }
 
 impl WebhookPublisher {
-    /// Sets the URL of a merchant's webhooks. `secret` is used only if the merchant had no URL.
-    /// Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
-    pub(crate) async fn subscribe(
-        &self,
-        merchant: AccountId,
-        url: &str,
-        secret: &str,
-    ) -> Result<(), Failure> {
-        let (name, key) = (subscription_name(merchant), routing_key(merchant));
-        match self.queues.subscribe_url(&topic(merchant), &name, &key, (url, secret)).await {
+    /// Makes the merchant's subscription that of `target`. Without a URL it is removed, with the webhooks
+    /// that wait for a retry. Refuses: `WebhookUrlInvalid`. Errors: `Unknown`.
+    pub(crate) async fn set_target(&self, target: &WebhookTarget) -> Result<(), Failure> {
+        if target.url.is_empty() {
+            let name = subscription_name(target.merchant);
+            return unless_missing(self.queues.unsubscribe(&topic(target.merchant), &name).await);
+        }
+        match self.subscribe(target).await {
             Err(Error::Refused { number: ENDPOINT_INVALID, .. }) => {
                 Err(RequestError::WebhookUrlInvalid.into())
             }
@@ -81,34 +103,58 @@ impl WebhookPublisher {
         }
     }
 
-    /// Sets the secret of a merchant's webhooks, if it has any. Errors: `Unknown`.
-    pub(crate) async fn set_secret(
-        &self,
-        merchant: AccountId,
-        secret: &str,
-    ) -> Result<(), Failure> {
-        let change = Subscription { secret: secret.to_owned(), ..Subscription::default() };
-        let name = subscription_name(merchant);
-        unless_missing(self.queues.change_subscription(&topic(merchant), &name, change).await)
+    async fn subscribe(&self, target: &WebhookTarget) -> Result<(), Error> {
+        let merchant = target.merchant;
+        let settings = Subscription {
+            endpoint: Some(Endpoint::Url(target.url.clone())),
+            filters: vec![target.routing_key()],
+            secret: self.keys.webhook_secret(merchant, target.generation),
+            publisher_key: self.keys.publisher_key(merchant),
+            ..Subscription::default()
+        };
+        self.queues.subscribe_url(&topic(merchant), &subscription_name(merchant), settings).await
     }
 
-    /// Switches a merchant's webhooks off, also those that wait for a retry. Errors: `Unknown`.
-    pub(crate) async fn unsubscribe(&self, merchant: AccountId) -> Result<(), Failure> {
-        unless_missing(
-            self.queues.unsubscribe(&topic(merchant), &subscription_name(merchant)).await,
-        )
+    /// The target as this node has applied it.
+    fn local_target(&self, merchant: AccountId) -> Result<WebhookTarget, Failure> {
+        let stored =
+            self.ledger.read_local(|state| LedgerView::over(state.rows).merchant(merchant))?;
+        let generation = self.keys.local_generation(merchant)?;
+        Ok(WebhookTarget { merchant, url: stored.webhook_url, generation })
+    }
+
+    async fn publish_event(&self, event: WebhookEvent) -> Result<(), Failure> {
+        let target = self.local_target(event.merchant)?;
+        if target.url.is_empty() {
+            return Ok(());
+        }
+        let mut published = self.try_publish(&target, &event).await;
+        if matches!(&published, Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(number))
+        {
+            let merchant = format!("{:032x}", event.merchant.0);
+            tracing::warn!(%merchant, "the queue lacks the subscription of a merchant; making it again");
+            published = async {
+                self.subscribe(&target).await?;
+                self.try_publish(&target, &event).await
+            }
+            .await;
+        }
+        Ok(handle_publish_result(&event, published, &self.dropped)?)
+    }
+
+    async fn try_publish(&self, target: &WebhookTarget, event: &WebhookEvent) -> Result<(), Error> {
+        let WebhookEvent { merchant, id, payload } = event;
+        let signature = self.keys.publisher_signature(*merchant, id, payload);
+        let headers = [("webhook-id", id.clone()), ("publisher-signature", signature)];
+        let body = Bytes::from(payload.clone());
+        self.queues.publish_webhook(&topic(*merchant), target.routing_key(), headers, body).await
     }
 
     /// Publishes the events of outbox records. After an error the caller must publish all of them
     /// again.
     pub(crate) async fn publish(&self, records: Vec<LedgerRecord>) -> Result<(), Failure> {
         let events: Vec<WebhookEvent> = records.iter().filter_map(event_from_record).collect();
-        let publications = events.into_iter().map(|event| async move {
-            let (topic, key) = (topic(event.merchant), routing_key(event.merchant));
-            let body = Bytes::from(event.payload.clone());
-            let published = self.queues.publish_webhook(&topic, key, &event.id, body).await;
-            handle_publish_result(&event, published, &self.dropped).map_err(Failure::from)
-        });
+        let publications = events.into_iter().map(|event| self.publish_event(event));
         futures::stream::iter(publications)
             .buffer_unordered(MAX_WEBHOOKS_IN_FLIGHT)
             .try_collect()
@@ -124,8 +170,7 @@ fn unless_missing(changed: Result<(), Error>) -> Result<(), Failure> {
     }
 }
 
-/// Decides from the result of a publish whether the webhook is done. Having no subscriber counts as
-/// done. An event that the topic refuses, or that this node's key may not publish, is dropped and
+/// Decides from the result of a publish whether the webhook is done. An event that the topic refuses, or that this node's key may not publish, is dropped and
 /// counted: retries would block the events of all other merchants in the outbox. After any other
 /// error, such as a wrong clock or an unknown key, the event is published again.
 fn handle_publish_result(
@@ -134,9 +179,9 @@ fn handle_publish_result(
     dropped: &AtomicU64,
 ) -> Result<(), Error> {
     match published {
-        Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => {
-            tracing::debug!(merchant = event.merchant.0, "the merchant has no webhook");
-            Ok(())
+        // A registration has changed the subscription just now.
+        Err(error @ Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => {
+            Err(error)
         }
         Err(error) if error.is_call_refused() => {
             dropped.fetch_add(1, Ordering::Relaxed);
@@ -193,14 +238,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_webhook_is_retried_or_counted_unless_there_is_no_subscription() {
+    fn refused_webhook_is_retried_or_counted() {
         let refused = |number| Err(Error::Refused { number, text: String::new() });
         let table = [
             (Ok(()), true, 0),
-            (refused(51), true, 0),      // no such topic
-            (refused(63), true, 0),      // no subscription
-            (refused(64), true, 0),      // no matching one
-            (refused(20_002), true, 0),  // no such name
+            (refused(51), false, 0),     // no such topic
+            (refused(63), false, 0),     // no subscription
+            (refused(64), false, 0),     // no matching one
+            (refused(20_002), false, 0), // no such name
             (refused(21), true, 1),      // the subscription's queue is full
             (refused(20_031), true, 1),  // no permission
             (refused(10_002), false, 0), // too many sessions

@@ -1,12 +1,15 @@
 //! Usernames, which the directory shard maps to users, and the choice of a new user's set.
 
 use futures::future::try_join_all;
-use redpacket_packets::directory::{ClaimUsername, user_named};
+use redpacket_packets::directory::{ClaimUsername, DirectoryCommand, user_named};
 use redpacket_packets::{SetId, UserId};
 
 use super::Sets;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
+
+/// Sets count as being of one size if their usernames differ by at most this.
+const MAX_EVEN_DIFFERENCE: u64 = 50;
 
 impl Sets {
     /// The owner of a username, according to this node's replica.
@@ -25,25 +28,29 @@ impl Sets {
         }
     }
 
-    /// Gives a free username to a new user. That user's home is the set
-    /// with the fewest usernames among those that are up. Returns the owner, who may be another user.
+    /// Gives a free username to a new user. That user's home is a set that is
+    /// up; see [`order_for_new_user`]. Returns the owner, who may be another user.
     pub(crate) async fn claim_username(&self, username: &str) -> Result<UserId, Failure> {
         if let Some(owner) = self.find_username(username).await? {
             return Ok(owner);
         }
         self.directory.raft.check_disk_space()?;
-        let user = UserId(self.emptiest_set().await?.id(rand::random()));
+        let user = UserId(self.set_for_new_user().await?.id(rand::random()));
         let claim = ClaimUsername { username: username.to_owned(), user };
-        let owner = self.directory.propose(&claim, COMMAND_TIMEOUT).await?.reply;
+        let owner = self
+            .directory
+            .propose(&DirectoryCommand::ClaimUsername(claim), COMMAND_TIMEOUT)
+            .await?
+            .reply;
         owner.user.ok_or_else(|| unexpected(&owner))
     }
 
-    async fn emptiest_set(&self) -> Result<SetId, Failure> {
-        let mut sets: Vec<SetId> = self.ids().collect();
-        self.directory
-            .raft
-            .with_machine(|directory| sets.sort_by_key(|set| directory.usernames(*set)))?;
-        for set in sets {
+    async fn set_for_new_user(&self) -> Result<SetId, Failure> {
+        let sets: Vec<SetId> = self.ids().collect();
+        let sizes = self.directory.raft.with_machine(|directory| {
+            sets.iter().map(|set| (directory.usernames(*set), *set)).collect()
+        })?;
+        for (_, set) in order_for_new_user(sizes, rand::random_range(0..=sets.len())) {
             let shards = [set.ledger_shard(), set.packet_shard()];
             if shards.iter().all(|shard| self.replica.may_have_leader(*shard))
                 && try_join_all(shards.map(|shard| self.replica.find_leader(shard))).await.is_ok()
@@ -52,5 +59,35 @@ impl Sets {
             }
         }
         Err(Failure::NotApplied("no set has a leader".to_owned()))
+    }
+}
+
+/// Orders sets, each with its number of usernames, by how well they suit a new user. While they are of one
+/// size, the emptiest comes first. Otherwise `turn` decides, from 0 to the number of sets, and the emptiest
+/// has two turns. So a new set catches up without getting all new users, who are the most active ones.
+fn order_for_new_user(mut sets: Vec<(u64, SetId)>, turn: usize) -> Vec<(u64, SetId)> {
+    sets.sort_unstable();
+    if sets
+        .first()
+        .zip(sets.last())
+        .is_some_and(|(emptiest, fullest)| fullest.0 > emptiest.0 + MAX_EVEN_DIFFERENCE)
+    {
+        let chosen = turn % sets.len();
+        sets[..=chosen].rotate_right(1);
+    }
+    sets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_set_gets_twice_as_many_new_users_as_another() {
+        for (sizes, expected) in [([9, 8, 9], [1, 1, 1, 1]), ([900, 901, 0], [2, 0, 1, 2])] {
+            let sets: Vec<_> = sizes.into_iter().zip((0..).map(SetId)).collect();
+            let chosen = [0, 1, 2, 3].map(|turn| order_for_new_user(sets.clone(), turn)[0].1);
+            assert_eq!(chosen, expected.map(SetId));
+        }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) const SHARDS_PER_SET: u32 = 2;
 /// All sets of the cluster, as one node sees them.
 pub(crate) struct Sets {
     replica: Arc<RaftNode>,
-    directory: Shard<DirectoryMachine>,
+    directory: Arc<Shard<DirectoryMachine>>,
     /// The sets that this node serves.
     local: RwLock<BTreeMap<SetId, Arc<Set>>>,
     /// Permits of the requests that wait for a set without a leader. They are few, so that such a
@@ -67,7 +67,7 @@ pub(crate) struct Forwarded {
 }
 
 impl Sets {
-    pub(crate) fn new(replica: Arc<RaftNode>, directory: Shard<DirectoryMachine>) -> Self {
+    pub(crate) fn new(replica: Arc<RaftNode>, directory: Arc<Shard<DirectoryMachine>>) -> Self {
         let waiting = Arc::new(Semaphore::new(MAX_WAITING_FOR_SETS));
         Self { replica, directory, local: RwLock::default(), waiting }
     }
@@ -110,6 +110,13 @@ impl Sets {
     /// A set, if this node serves it.
     pub(crate) fn local(&self, set: SetId) -> Option<Arc<Set>> {
         self.local.read().get(&set).cloned()
+    }
+
+    /// Whether this node serves a set, and its replicas know their leaders.
+    pub(crate) fn can_serve_here(&self, set: SetId) -> bool {
+        self.local(set).is_some_and(|set| {
+            set.shards.ledger.raft.leader().is_some() && set.shards.packets.raft.leader().is_some()
+        })
     }
 
     /// The set for a message that another node has sent to its leader. A former leader refuses such

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use redpacket_ledger::{AccountId, LedgerMachine};
-use redpacket_packets::{PacketsMachine, ResultCache, SetId};
+use redpacket_packets::read::PacketView;
+use redpacket_packets::{PacketId, PacketsMachine, ResultCache, SetId};
 use tercet_machine::ShardId;
 
 use super::Sets;
@@ -14,6 +16,7 @@ use crate::access::password_verifier::PasswordVerifier;
 use crate::app::App;
 use crate::audit::Auditor;
 use crate::failure::Failure;
+use crate::limits::MAX_CACHED_DETAILS;
 use crate::packet::chats::Chats;
 use crate::packet::open::PacketOpener;
 use crate::pay::{
@@ -76,6 +79,8 @@ pub(crate) struct Set {
     pub(crate) packet_opener: PacketOpener,
     /// Results of opens that can no longer change. All sets of the node share them.
     pub(crate) results: Arc<Mutex<ResultCache>>,
+    /// The details of ended packets of other sets.
+    pub(crate) ended_packets: Mutex<LruCache<PacketId, Arc<PacketView>>>,
     pub(crate) orders: MerchantOrders,
     pub(crate) webhooks: WebhookPublisher,
     pub(crate) merchant_keys: MerchantKeys,
@@ -125,8 +130,10 @@ impl Set {
                 queues: queues.clone(),
                 credit_status: credit_status.clone(),
                 degradation: Arc::clone(&app.degradation),
+                shedder: app.admission.shedder.clone(),
             },
             results: Arc::clone(&app.results),
+            ended_packets: Mutex::new(LruCache::sparse(MAX_CACHED_DETAILS)),
             orders: MerchantOrders {
                 shards: shared(),
                 accounts: accounts.clone(),
@@ -135,6 +142,8 @@ impl Set {
             },
             webhooks: WebhookPublisher {
                 queues: queues.clone(),
+                ledger: Arc::clone(&shards.ledger),
+                keys: merchant_keys.clone(),
                 dropped: Arc::clone(&app.dropped_webhooks),
             },
             auditor: Arc::new(Auditor::new(config, shared())),

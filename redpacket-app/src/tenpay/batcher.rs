@@ -10,13 +10,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redpacket_ledger::limits::MAX_BATCH_ITEMS;
 use redpacket_ledger::{
     BatchItem, Command, Effect, JournalNumber, Operation, OperationResult, Reply, ReplyBody,
 };
 use tercet_machine::TimestampMs;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{
@@ -83,14 +84,24 @@ impl BatchRequest {
 #[derive(Clone)]
 pub(crate) struct LedgerBatcher {
     requests: mpsc::Sender<BatchRequest>,
+    proposed_at: ProposedAt,
 }
+
+/// Since when a batch is in flight, and none has ended.
+type ProposedAt = Arc<Mutex<Option<Instant>>>;
 
 impl LedgerBatcher {
     /// Starts the background task of a shard; it ends with the last clone.
     pub(crate) fn start(shard: Arc<LedgerShard>) -> Self {
         let (requests, receiver) = mpsc::channel(MAX_BATCH_REQUESTS_WAITING);
-        tercet_runtime::spawn(run(shard, receiver));
-        Self { requests }
+        let proposed_at = ProposedAt::default();
+        tercet_runtime::spawn(run(shard, receiver, Arc::clone(&proposed_at)));
+        Self { requests, proposed_at }
+    }
+
+    /// For how long a batch has been without an answer.
+    pub(crate) fn waiting_for(&self) -> Duration {
+        self.proposed_at.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Executes operations. The ledger's refusals are part of the reply, not errors. After
@@ -120,14 +131,18 @@ fn encoded_bytes(item: &BatchItem) -> usize {
         Operation::PayPacket(pay) => pay.details.len(),
         Operation::PlaceOrder(place) => place.number.len() + place.subject.len(),
         Operation::SetMerchant(set) => {
-            set.name.iter().chain(&set.return_url).map(String::len).sum()
+            set.name.iter().chain(&set.return_url).chain(&set.webhook_url).map(String::len).sum()
         }
         _ => 0,
     };
     details + OPERATION_BYTES
 }
 
-async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>) {
+async fn run(
+    shard: Arc<LedgerShard>,
+    mut requests: mpsc::Receiver<BatchRequest>,
+    proposed_at: ProposedAt,
+) {
     let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT as usize));
     let mut leftover = None;
     loop {
@@ -145,7 +160,13 @@ async fn run(shard: Arc<LedgerShard>, mut requests: mpsc::Receiver<BatchRequest>
         let (batch, not_in_batch) = collect(first, || requests.try_recv().ok());
         leftover = not_in_batch;
         if !batch.is_empty() {
-            tercet_runtime::spawn(propose(Arc::clone(&shard), batch, permits));
+            proposed_at.lock().get_or_insert_with(Instant::now);
+            tercet_runtime::spawn(propose(
+                Arc::clone(&shard),
+                batch,
+                permits,
+                Arc::clone(&proposed_at),
+            ));
         }
     }
 }
@@ -182,10 +203,12 @@ async fn propose(
     shard: Arc<LedgerShard>,
     mut batch: Vec<BatchRequest>,
     permits: OwnedSemaphorePermit,
+    proposed_at: ProposedAt,
 ) {
     let counts: Vec<usize> = batch.iter().map(|request| request.items.len()).collect();
     let items = batch.iter_mut().flat_map(|request| std::mem::take(&mut request.items)).collect();
     let applied = shard.propose(&Command::Batch(items), COMMAND_TIMEOUT).await;
+    *proposed_at.lock() = None;
     drop(permits);
     let replies = applied.and_then(|applied| split(applied.reply, applied.commit.index, &counts));
     let replies: Vec<Result<LedgerReply, Failure>> = match replies {

@@ -21,7 +21,7 @@ use crate::sets::PacketShard;
 #[derive(Clone)]
 pub(crate) struct CreditStatusUpdater {
     shard: Arc<PacketShard>,
-    background: mpsc::Sender<(PacketId, u16)>,
+    background: mpsc::Sender<Command>,
 }
 
 impl CreditStatusUpdater {
@@ -53,7 +53,16 @@ impl CreditStatusUpdater {
     /// Marks a credit as booked, in the background. If too many updates are waiting, this one is
     /// dropped, and the periodic sweep corrects the status later.
     pub(crate) fn mark_credited_later(&self, packet: PacketId, share: u16) {
-        if self.background.try_send((packet, share)).is_err() {
+        self.update_later(Command::MarkCredited { packet, share });
+    }
+
+    /// The same for a credit that the queue has confirmed.
+    pub(crate) fn mark_queued_later(&self, packet: PacketId, share: u16) {
+        self.update_later(Command::MarkQueued { packet, share });
+    }
+
+    fn update_later(&self, command: Command) {
+        if self.background.try_send(command).is_err() {
             tracing::debug!("too many pending status updates; the sweep will retry");
         }
     }
@@ -71,14 +80,13 @@ impl CreditStatusUpdater {
     }
 }
 
-async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<(PacketId, u16)>) {
+async fn run(shard: Arc<PacketShard>, mut updates: mpsc::Receiver<Command>) {
     let in_flight = Arc::new(Semaphore::new(MAX_STATUS_UPDATES_IN_FLIGHT));
-    while let Some((packet, share)) = updates.recv().await {
+    while let Some(command) = updates.recv().await {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
         let shard = Arc::clone(&shard);
         tercet_runtime::spawn(async move {
-            let command = Command::MarkCredited { packet, share };
-            if let Err(failure) = update(&shard, Urgency::Background, command).await {
+            if let Err(failure) = update(&shard, Urgency::Deferred, command).await {
                 tracing::debug!(%failure, "status update failed; the sweep will retry");
             }
             drop(permit);

@@ -27,8 +27,9 @@ use redpacket_packets::Credit;
 use tercet_client::Delivery;
 use tercet_machine::Layout as _;
 
+use crate::access::load_shedding::LoadShedder;
 use crate::failure::Failure;
-use crate::limits::WORKER_CREDIT_TIMEOUT;
+use crate::limits::{MAX_PEAK_PAUSE, WORKER_CREDIT_TIMEOUT, WORKER_DELIVERY_TIMEOUT};
 use crate::queues::CREDITS;
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
@@ -38,6 +39,7 @@ pub(crate) struct CreditWorker {
     pub(crate) ledger_writer: LedgerWriter,
     pub(crate) credit_status: CreditStatusUpdater,
     pub(crate) pending: PendingCredits,
+    pub(crate) shedder: LoadShedder,
 }
 
 impl CreditWorker {
@@ -47,6 +49,8 @@ impl CreditWorker {
             tracing::warn!(queue = CREDITS, "dropped a message without a share");
             return Ok(());
         };
+        // In a peak the node's time is for the opens. The backlog drains afterwards.
+        self.shedder.wait_out_peak(MAX_PEAK_PAUSE).await;
         let Some((credit, state)) = self.credit_status.find(share).await? else {
             let (packet, share) = (share.packet.bits(), share.share);
             tracing::warn!(packet, share, "dropped a credit without a claim");
@@ -60,7 +64,10 @@ impl CreditWorker {
         let (packet, share) = (credit.packet.bits(), credit.share);
         match self.ledger_writer.credit(credit, WORKER_CREDIT_TIMEOUT).await {
             Ok(Booking::Sent { index })
-                if !self.ledger_writer.wait_delivered(credit, index).await =>
+                if !self
+                    .ledger_writer
+                    .wait_delivered(credit, index, WORKER_DELIVERY_TIMEOUT)
+                    .await =>
             {
                 Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
             }

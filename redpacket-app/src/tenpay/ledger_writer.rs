@@ -123,10 +123,20 @@ impl LedgerWriter {
         }
     }
 
-    /// Waits a short time until the user's set has a credit that was [`Booking::Sent`].
-    pub(crate) async fn wait_delivered(&self, credit: &Credit, index: u64) -> bool {
+    /// Whether the ledger has kept a write waiting for longer than an open would wait.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.batcher.waiting_for() >= IMMEDIATE_CREDIT_TIMEOUT
+    }
+
+    /// Waits until the user's set has a credit that was [`Booking::Sent`].
+    pub(crate) async fn wait_delivered(
+        &self,
+        credit: &Credit,
+        index: u64,
+        max_wait: Duration,
+    ) -> bool {
         let target = credit.user.set().ledger_shard();
-        self.shards.ledger.wait_delivered(index, target, IMMEDIATE_CREDIT_TIMEOUT).await
+        self.shards.ledger.wait_delivered(index, target, max_wait).await
     }
 
     /// Waits until a share for a user of this set is booked. Returns whether it is in the wallet.

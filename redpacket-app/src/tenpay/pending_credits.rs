@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use crate::failure;
 use crate::failure::Failure;
 use crate::limits::{
-    COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT,
+    COMMAND_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT, PENDING_INDEX_TIMEOUT,
 };
 use crate::sets::SetShards;
 use crate::sets::{Set, SetCall};
@@ -78,8 +78,7 @@ impl PendingCredits {
         let key = PendingCreditKey { account, source, share: ledger_share(credit) };
         let addition = AddPendingCredit { key, money: Money::cny(credit.fen.0) };
         let operation = Operation::AddPendingCredit(addition);
-        if let Err(failure) = self.ledger_writer.execute(operation, IMMEDIATE_CREDIT_TIMEOUT).await
-        {
+        if let Err(failure) = self.ledger_writer.execute(operation, PENDING_INDEX_TIMEOUT).await {
             tracing::debug!(%failure, "a pending credit is not indexed yet");
         }
     }
@@ -215,8 +214,7 @@ impl PendingCredits {
         let (packet, share) = (key.share.packet.bits(), key.share.share);
         tracing::warn!(packet, share, "a pending credit has no claim: removing it from the index");
         let operation = Operation::RemovePendingCredit(key);
-        if let Err(failure) = self.ledger_writer.execute(operation, IMMEDIATE_CREDIT_TIMEOUT).await
-        {
+        if let Err(failure) = self.ledger_writer.execute(operation, PENDING_INDEX_TIMEOUT).await {
             tracing::debug!(%failure, "cannot remove a pending credit from the index");
         }
     }

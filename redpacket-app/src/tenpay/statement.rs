@@ -70,8 +70,8 @@ pub(crate) async fn subjects_of(
     let mut subjects =
         lines.iter().map(|line| subject_of(shards, line)).collect::<Result<Vec<_>, _>>()?;
     let mut foreign: BTreeMap<SetId, Vec<OrderId>> = BTreeMap::new();
-    for line in lines.iter().filter(|line| line.kind == EntryKind::Payment) {
-        foreign.entry(SetId::of(line.entry.memo)).or_default().push(OrderId(line.entry.memo));
+    for order in lines.iter().filter_map(order_of) {
+        foreign.entry(SetId::of(order.0)).or_default().push(order);
     }
     foreign.remove(&shards.id);
     let calls = foreign.into_iter().map(|(set, orders)| {
@@ -84,7 +84,19 @@ pub(crate) async fn subjects_of(
             |subject: &&mut LineSubject| subject.packet.is_none() && subject.order == found.order;
         subjects.iter_mut().filter(of_order).for_each(|subject| subject.clone_from(&found));
     }
+    for (subject, line) in subjects.iter_mut().zip(lines) {
+        if line.kind == EntryKind::Reversal && subject.order_number.is_empty() {
+            *subject = LineSubject::default();
+        }
+    }
     Ok(subjects)
+}
+
+/// The order that a line may be about. A reversal keeps the memo of its transfer, which is an order id only
+/// if that was a payment.
+fn order_of(line: &StatementLine) -> Option<OrderId> {
+    let may_have_order = matches!(line.kind, EntryKind::Payment | EntryKind::Reversal);
+    (may_have_order && line.entry.memo != 0).then_some(OrderId(line.entry.memo))
 }
 
 /// Looks up orders of the set's merchants.
@@ -109,9 +121,8 @@ impl SetCall for GetOrderSubjects {
 
 /// Looks up the packet or order of a line in local rows.
 pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<LineSubject, Failure> {
-    if line.kind == EntryKind::Payment {
-        // The memo of an order's payment or refund holds the order id.
-        return order_subject(shards, OrderId(line.entry.memo));
+    if let Some(order) = order_of(line) {
+        return order_subject(shards, order);
     }
     let packet = match (line.entry.key, line.entry.credit) {
         (IdempotencyKey::Order(_), AccountKey::Escrow(packet))
@@ -130,7 +141,7 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
         };
         Ok::<_, tercet_machine::LoadError>(LineSubject {
             packet: Some(packet),
-            order: Some(terms.order),
+            order: Some(terms.reference),
             order_number: String::new(),
             merchant_name: String::new(),
             title: terms.greeting,

@@ -24,8 +24,8 @@ use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, assert_refused, with_t
 use crate::http_api::hex_id;
 use crate::node::{Node, id, start};
 use crate::phone::{
-    CHAT, acting_for, balance_fen, create_chat, direct_packet, lucky_packet, phone_id, refusal,
-    register,
+    CHAT, acting_for, balance_fen, create_chat, direct_packet, lucky_packet, packet_of, phone_id,
+    refusal, register,
 };
 
 const SENDER: u128 = 1;
@@ -59,7 +59,8 @@ async fn fixture(node: &Node, channel: &Channel) -> (String, i64) {
     ] {
         phone.send(&sender, &packet, "").await.expect("sent");
     }
-    let share = phone.open(&acting_for(RECIPIENT), HALF_OPENED.to_be_bytes(), "").await;
+    let share =
+        phone.open(&acting_for(RECIPIENT), packet_of(SENDER, HALF_OPENED).to_be_bytes(), "").await;
     let share_fen = share.expect("opened").fen;
     let close = CloseAccountRequest { account: id(CLOSED_USER) };
     LedgerClient::new(channel.clone()).close_account(close).await.expect("closed");
@@ -83,7 +84,7 @@ async fn assert_unchanged(node: &Node, channel: &Channel, share_fen: i64) {
 
 /// The body of a request to open or grab a packet.
 fn open_body(user: u128, packet: u128, passphrase: &str) -> Value {
-    json!({ "user": hex_id(user), "packet": hex_id(packet), "passphrase": passphrase })
+    json!({ "user": hex_id(user), "packet": hex_id(packet_of(SENDER, packet)), "passphrase": passphrase })
 }
 
 /// The body of a request to send a valid packet, with the members of `change` replaced.

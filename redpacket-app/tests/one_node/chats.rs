@@ -9,6 +9,7 @@ use crate::codes;
 use crate::grpc_helpers::OTHER_SET;
 use crate::http_api::{HttpResponse, hex_id};
 use crate::node::{Node, WAIT_TIMEOUT};
+use crate::phone::packet_of;
 
 const CHAT: u128 = 9;
 const OK: (u16, u16) = (200, 0);
@@ -51,16 +52,20 @@ pub(crate) fn create_chat(node: &Node, members: &[u128]) -> String {
     invitation
 }
 
-/// Sends the packet with the id `number << 8`.
+/// Sends a packet with the order id `number << 8`.
 fn send(node: &Node, user: u128, number: u128) -> (u16, u16) {
     let packet =
         json!({ "order": hex_id(number << 8), "kind": "lucky", "total_fen": 100, "shares": 3 });
     post(node, "/api/send", user, packet).status_and_code()
 }
 
-/// The results of looking at a packet, grabbing it and opening it.
+/// The results of looking at a packet of user 1, grabbing it and opening it.
 fn take(node: &Node, user: u128, number: u128) -> [(u16, u16); 3] {
-    let packet = hex_id(number << 8);
+    take_packet(node, user, packet_of(1, number << 8))
+}
+
+fn take_packet(node: &Node, user: u128, packet: u128) -> [(u16, u16); 3] {
+    let packet = hex_id(packet);
     let shown = get(node, "/api/packet", user, &format!("packet={packet}"));
     let call = |path| post(node, path, user, json!({ "packet": packet }));
     [shown, call("/api/grab"), call("/api/open")].map(|response| response.status_and_code())
@@ -142,7 +147,7 @@ fn a_removed_member_loses_the_chat_and_keeps_the_own_packets() {
     }
     assert_eq!(send(&node, 2, 4), NOT_MEMBER);
     assert_eq!(send(&node, 2, 3), OK, "a paid order is not refused");
-    assert_eq!([take(&node, 2, 1), take(&node, 3, 3)], [[OK; 3]; 2]);
+    assert_eq!([take(&node, 2, 1), take_packet(&node, 3, packet_of(2, 3 << 8))], [[OK; 3]; 2]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::codes::{
 };
 use crate::grpc_helpers::{assert_refused, degrade};
 use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT, start};
+use crate::phone::packet_of;
 
 /// A number of chats that does not fit into one page of 100.
 const CHATS: usize = 103;
@@ -140,7 +141,7 @@ fn errors_have_one_format_and_no_effect() {
 
     let oversized = format!("{{\"user\": \"{}\"}}", "0".repeat(1 << 20));
     let open = |user: u128, passphrase: &str| {
-        json!({ "user": hex_id(user), "packet": hex_id(0x500), "passphrase": passphrase })
+        json!({ "user": hex_id(user), "packet": hex_id(packet_of(1, 0x500)), "passphrase": passphrase })
             .to_string()
     };
     let table = [
@@ -165,7 +166,7 @@ fn errors_have_one_format_and_no_effect() {
         ("POST", "/api/open".to_owned(), open(2, "no idea"), 403, PACKET_PASSPHRASE_WRONG),
         (
             "GET",
-            format!("/api/packet?user={}&packet={}", hex_id(3), hex_id(0x500)),
+            format!("/api/packet?user={}&packet={}", hex_id(3), hex_id(packet_of(1, 0x500))),
             String::new(),
             403,
             NOT_RECIPIENT,
@@ -198,7 +199,10 @@ fn errors_have_one_format_and_no_effect() {
     }
     let balance = node.get(&format!("/api/balance?user={}", hex_id(1)), Some(&token));
     assert_eq!((balance.status, balance.body["balance_fen"].as_i64()), (200, Some(9_900)));
-    let shown = node.get(&format!("/api/packet?user={}&packet={}", hex_id(2), hex_id(0x500)), None);
+    let shown = node.get(
+        &format!("/api/packet?user={}&packet={}", hex_id(2), hex_id(packet_of(1, 0x500))),
+        None,
+    );
     assert_eq!(shown.body["packet"]["shares_left"], 1, "no refused open has taken the share");
 
     for _ in 0..4 {
@@ -335,7 +339,8 @@ fn event_stream_sends_a_state_only_after_a_change() {
     let (third_id, state) = read_event(&mut stream);
     assert_ne!(second_id, third_id, "a known state is not sent again");
     assert!(
-        state["balance"]["balance_fen"] == 400 || state["sent"][0]["packet"] == hex_id(0x500),
+        state["balance"]["balance_fen"] == 400
+            || state["sent"][0]["packet"] == hex_id(packet_of(1, 0x500)),
         "{state}"
     );
 }

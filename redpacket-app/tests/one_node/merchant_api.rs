@@ -78,12 +78,13 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     node.wait_until("the file has the refund", || files().contains("order_refunded"));
     let files = files();
     let rows: Vec<&str> = files.lines().filter(|row| row.starts_with("order_")).collect();
-    // The last three columns are the order number, the amount and the balance.
-    let expected = ["\"A\",300,300", "\"B,\"\"2\"\"\",450,750", "\"C\",70,820", "\"A\",-100,720"];
+    // The last columns are the order number, the amount, the balance and the refund number.
+    let expected =
+        [r#""A",300,300,"#, r#""B,""2""",450,750,"#, r#""C",70,820,"#, r#""A",-100,720,"R""#];
     let last_columns: Vec<&str> = rows.iter().filter_map(|row| row.splitn(5, ',').nth(4)).collect();
     assert_eq!(last_columns, expected, "{files}");
     let interim_row = files.lines().find(|row| row.starts_with("interim,"));
-    assert!(interim_row.is_some_and(|row| row.ends_with(",0,720")), "{files}");
+    assert!(interim_row.is_some_and(|row| row.ends_with(",0,720,")), "{files}");
     let previous_day = file_at(placed_ms - DAY_MS).text;
     assert!(
         previous_day.contains("\nclosing,") && !previous_day.contains("order_"),
@@ -106,6 +107,14 @@ fn orders_are_listed_and_the_reconciliation_file_matches_the_ledger() {
     assert_eq!(column(&statement("category=transfers").body["lines"], "kind"), json!(["funded"]));
     assert_eq!(statement(&format!("from_ms={}", placed_ms + DAY_MS)).body["lines"], json!([]));
     assert_eq!(statement("category=none").status_and_code(), (400, BAD_FIELD));
+
+    post("refund", json!({ "number": "A", "refund": "Q", "amount_fen": 1 }));
+    let first = get("refunds", "number=A&limit=1", &key).body;
+    let next = first["next"].as_str().expect("a cursor");
+    let rest = get("refunds", &format!("number=A&cursor={next}"), &key).body;
+    let numbers = [&first, &rest].map(|page| column(&page["refunds"], "refund"));
+    assert_eq!((numbers, &rest["next"]), ([json!(["R"]), json!(["Q"])], &json!("")));
+    assert_eq!(get("refunds", "number=D", &key).body["refunds"], json!([]));
 }
 
 #[test]

@@ -12,8 +12,6 @@ use crate::node::Node;
 /// Payments without a packet are refunded after a second.
 const FLAGS: [&str; 3] = ["--open-registration", "--orphaned-after-ms", "1000"];
 const PACKET_SHARDS: [u32; 2] = [2, 4];
-/// The packet's id is the order's id without its lowest byte. That byte is not 0 here, so the two
-/// ids differ.
 const ORDER: u128 = 0x507;
 
 fn balance(node: &Node) -> Option<i64> {
@@ -51,8 +49,8 @@ async fn payment_without_a_packet_is_refunded_once() {
     );
     let listed = node.get(&format!("/api/sent?user={}", hex_id(1)), None).body["packets"].clone();
     assert_eq!(
-        (&listed[0]["order"], &listed[0]["left_fen"]),
-        (&json!(hex_id(ORDER)), &json!(0)),
+        (&listed[0]["packet"], &listed[0]["left_fen"]),
+        (&sent.body["packet"], &json!(0)),
         "{listed}"
     );
     assert_eq!(

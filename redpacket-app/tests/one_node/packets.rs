@@ -129,7 +129,11 @@ async fn refused_packet_has_no_effect() {
         (1, lucky_packet(0x500, 2, 3), SHARE_BELOW_ONE_FEN),
         (1, lucky_packet(0x500, 1200, 3), SHARE_ABOVE_LIMIT),
         (2, valid.clone(), USER_UNKNOWN),
-        (1, NewPacket { chat: Some(8_u128.to_be_bytes()), ..valid.clone() }, CHAT_UNKNOWN),
+        (
+            1,
+            NewPacket { chat: Some(8_u128.to_be_bytes()), ..lucky_packet(0x501, 9, 3) },
+            CHAT_UNKNOWN,
+        ),
         // The packet costs more than the sender's balance.
         (1, valid.clone(), from_ledger(INSUFFICIENT_FUNDS)),
     ];
@@ -137,8 +141,11 @@ async fn refused_packet_has_no_effect() {
         let sent = phone.send(&acting_for(sender), &packet, "").await;
         assert_eq!(refusal(sent), Some(code), "{packet:?}");
     }
+    phone.top_up(&session, [1; 16], 1_000).await.expect("topped up");
+    let late_copy = phone.send(&session, &valid, "").await;
+    assert_eq!(refusal(late_copy), Some(from_ledger(INSUFFICIENT_FUNDS)), "a refusal is final");
     let order = phone.order(&session, valid.order).await.expect("a reply");
-    assert_eq!(order.state, PacketOrderState::Absent);
+    assert_eq!(order.state, PacketOrderState::Cancelled);
 }
 
 #[tokio::test]
@@ -164,7 +171,7 @@ async fn daily_limit_applies_to_packets() {
         (0x5000, 1_501, Some(from_ledger(PAYMENT_LIMIT))),
         (0x5100, 1_000, None),
         (0x5200, 801, Some(from_ledger(DAY_LIMIT))),
-        (0x5200, 800, None),
+        (0x5300, 800, None),
     ] {
         let sent = phone.send(&session, &lucky_packet(order, fen, 3), "").await;
         assert_eq!(refusal(sent), code, "{order:x}: {fen} fen");

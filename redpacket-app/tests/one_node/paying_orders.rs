@@ -18,14 +18,14 @@ use serde_json::json;
 use tonic::transport::Channel;
 
 use crate::codes::{
-    ALREADY_EXISTS, ID_REUSED, LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED,
-    PAY_PASSWORD_WRONG, SHARE_ABOVE_LIMIT, from_ledger,
+    LOCKED_OUT, MAX_BALANCE_EXCEEDED, PAY_PASSWORD_NEEDED, PAY_PASSWORD_WRONG, SHARE_ABOVE_LIMIT,
+    from_ledger,
 };
 use crate::grpc_helpers::{OTHER_SET, assert_audit_passes, with_token};
 use crate::http_api::hex_id;
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
 use crate::pending_credits::wait_for_suspense_item;
-use crate::phone::{acting_for, balance_fen, direct_packet, phone_id, refusal, register};
+use crate::phone::{acting_for, balance_fen, direct_packet, phone_id, register};
 
 const PASSWORD: &str = "135790";
 /// After this many wrong passwords, a user is locked out for a while.
@@ -224,38 +224,24 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     assert_audit_passes(channel).await;
 }
 
-/// The number of order ids for which two payers race.
-const RACES: u128 = 8;
-
 #[tokio::test]
-async fn only_one_of_two_payers_with_the_same_order_is_debited() {
+async fn neighbouring_order_ids_and_those_of_other_users_do_not_collide() {
     let (node, channel) = start(&["--open-registration"]).await;
-    // In another set, the order would be another packet.
     let other_payer = 2;
     let phone = node.phone();
     let first_payer = register(&phone, PAYER, 1_000).await;
     let second_payer = register(&phone, other_payer, 1_000).await;
-    let mut expected_fen = [1_000_i64; 2];
-    for order in (1..=RACES).map(|number| number << 8) {
+    for order in 1..=8 {
         let first_packet = direct_packet(order, other_payer, 10);
         let second_packet = direct_packet(order, PAYER, 10);
         let (first, second) = tokio::join!(
             phone.send(&first_payer, &first_packet, ""),
             phone.send(&second_payer, &second_packet, "")
         );
-        let is_sent = [first, second].map(|answer| match refusal(answer) {
-            None => true,
-            Some(code) => {
-                // The winner's packet exists, or so far only its payment.
-                assert!([ALREADY_EXISTS, from_ledger(ID_REUSED)].contains(&code), "{code}");
-                false
-            }
-        });
-        assert_ne!(is_sent[0], is_sent[1], "exactly one payer gets order {order:x}");
-        expected_fen = [0, 1].map(|index| expected_fen[index] - 10 * i64::from(is_sent[index]));
+        assert_ne!(first.expect("sent").packet, second.expect("sent").packet);
     }
-    for (user, expected_fen) in [PAYER, other_payer].into_iter().zip(expected_fen) {
-        assert_eq!(balance_fen(&phone, user).await, expected_fen, "user {user}");
+    for user in [PAYER, other_payer] {
+        assert_eq!(balance_fen(&phone, user).await, 1_000 - 8 * 10, "user {user}");
     }
     assert_audit_passes(channel).await;
 }

@@ -60,7 +60,11 @@ async fn open_pending_shares(phone: &PhoneClient, users: &[u128]) -> Vec<i64> {
     let orders = (5_u128..).map(|number| number << 8);
     for (user, order) in users.iter().zip(orders) {
         let credit = send_and_open(phone, order, *user).await;
-        assert_eq!(credit, CreditState::Unknown, "there is no queue to confirm the credit");
+        assert_eq!(
+            credit,
+            CreditState::Waiting,
+            "the claim is stored, although no queue confirms the credit"
+        );
     }
     // Pending credits are indexed asynchronously.
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -1,6 +1,7 @@
 //! Helpers for the tests that use the typed client of the phone's API.
 
 use redpacket_client::phone::{NewPacket, PacketKind, PhoneClient, PhoneError, Session};
+use redpacket_packets::{OrderId, PacketId, UserId};
 
 use crate::node::{Node, PROGRAM_CREDENTIAL, WAIT_TIMEOUT};
 
@@ -40,6 +41,16 @@ pub(crate) async fn create_chat(phone: &PhoneClient, owner: u128, members: &[u12
         let joined = phone.join_chat(&acting_for(*member), chat.chat, invitation).await;
         assert_eq!(joined.expect("joined").members, count);
     }
+}
+
+/// The order that the servers derive from the id that its sender has chosen.
+pub(crate) fn order_of(sender: u128, reference: u128) -> u128 {
+    OrderId::of_sender(UserId(sender), OrderId(reference)).0
+}
+
+/// The packet that `sender` gets for an order id.
+pub(crate) fn packet_of(sender: u128, reference: u128) -> u128 {
+    PacketId::of_order(UserId(sender), OrderId(order_of(sender, reference))).bits()
 }
 
 /// A packet with random shares for [`CHAT`].

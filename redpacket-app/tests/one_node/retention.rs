@@ -8,6 +8,7 @@ use crate::codes::PACKET_UNKNOWN;
 use crate::grpc_helpers::{OTHER_SET, assert_audit_passes};
 use crate::http_api::hex_id;
 use crate::node::Node;
+use crate::phone::packet_of;
 
 const FLAGS: [&str; 3] = ["--open-registration", "--packet-retention-ms", "1000"];
 
@@ -37,7 +38,7 @@ async fn dropped_packets_are_never_paid_again() {
     for packet in [&opened, &expired, &live] {
         assert_eq!(node.post("/api/send", packet, None).status, 200);
     }
-    let open = json!({ "user": hex_id(2), "packet": hex_id(0x100) });
+    let open = json!({ "user": hex_id(2), "packet": hex_id(packet_of(1, 0x100)) });
     assert_eq!(node.post("/api/open", &open, None).status, 200);
     let get = |node: &Node, path: &str, user| {
         node.get(&format!("/api/{path}user={}", hex_id(user)), None).body
@@ -71,7 +72,7 @@ async fn dropped_packets_are_never_paid_again() {
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");
     let audit = assert_audit_passes(endpoint.connect().await.expect("the node answers")).await;
     assert_eq!((audit.packets, audit.fen_in, audit.fen_out, audit.credits_now), (4, 1_200, 600, 1));
-    let open = json!({ "user": hex_id(2), "packet": hex_id(OTHER_SET + 0x100) });
+    let open = json!({ "user": hex_id(2), "packet": hex_id(packet_of(stranger, 0x100)) });
     assert_eq!(node.post("/api/open", &open, None).status, 200);
     node.wait_until("the share has arrived", || get(&node, "balance?", 2)["balance_fen"] == 1_600);
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc)).expect("an address");

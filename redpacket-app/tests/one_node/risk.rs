@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::codes::TOO_RISKY;
 use crate::grpc_helpers::{assert_audit_passes, with_token};
 use crate::node::{Node, WAIT_TIMEOUT, id, start};
-use crate::phone::{direct_packet, phone_id, refusal, register};
+use crate::phone::{direct_packet, order_of, phone_id, refusal, register};
 
 const PAYER: u128 = 1;
 const MERCHANT: u128 = 0x51;
@@ -188,7 +188,7 @@ async fn packets_are_assessed_once_and_a_refused_one_is_not_paid() {
     let assessed = |order, amount_fen| AssessRequest {
         user: id(PAYER),
         merchant: bytes::Bytes::new(),
-        order: id(order),
+        order: id(order_of(PAYER, order)),
         amount_fen,
     };
     assert_eq!(*risk.requests.lock(), [assessed(0x100, 666), assessed(0x200, 100)]);

@@ -14,6 +14,7 @@
 //! share number for a credit, and the packet for a refund. So the ledger books each of these
 //! transfers once. Invariant: the derivation never changes.
 
+use sha2::{Digest as _, Sha256};
 use tercet_machine::{DecodeError, Layout, Reader, ShardId, Writer};
 
 /// A set: a ledger shard and a packet shard on the same nodes. Sets are numbered from 0.
@@ -103,6 +104,19 @@ pub struct OrderId(pub u128);
 
 tercet_machine::newtype!(OrderId(u128));
 
+impl OrderId {
+    /// The order for which `sender` has chosen the id `reference`. It is a hash of both, so neither
+    /// neighbouring ids nor those of different users give the same order or the same packet.
+    #[must_use]
+    pub fn of_sender(sender: UserId, reference: Self) -> Self {
+        let hash = Sha256::new_with_prefix("packet order")
+            .chain_update(sender.0.to_be_bytes())
+            .chain_update(reference.0.to_be_bytes())
+            .finalize();
+        Self(hash.first_chunk().map_or(0, |half| u128::from_be_bytes(*half)))
+    }
+}
+
 /// A customer's account in the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u128);
@@ -140,8 +154,7 @@ impl PacketId {
     }
 
     /// The packet that `sender` pays for with `order`. It is in the sender's set, and has the other
-    /// bits of the order except the lowest byte. Of two orders that get the same packet id, the
-    /// ledger refuses the second.
+    /// bits of the order except the lowest byte; see [`OrderId::of_sender`].
     #[must_use]
     pub fn of_order(sender: UserId, order: OrderId) -> Self {
         Self::new(sender.set().id(order.0))

@@ -4,7 +4,7 @@ import { html, useEffect, useState } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { Envelope, coverClass } from "./envelope.js";
 import { shortTime, yuan } from "./format.js";
-import { navigate, session, useStore, userState } from "./state.js";
+import { navigate, session, soldOutPackets, useStore, userState } from "./state.js";
 import { t } from "./text.js";
 import { Avatar, Icon, LoadMore, Loading, Screen, useLoad } from "./ui.js";
 
@@ -61,13 +61,27 @@ function messagesOf(item, user) {
   return messages;
 }
 
+/** The server does not know the state of a packet of another set. The clock and the user's taps tell it. */
+function useStateOf(packet) {
+  const soldOut = useStore(soldOutPackets);
+  const [, setNow] = useState(0);
+  const leftMs = packet.expires_ms - Date.now();
+  useEffect(() => {
+    const timer = leftMs > 0 ? setTimeout(() => setNow(Date.now()), leftMs + 1) : undefined;
+    return () => clearTimeout(timer);
+  });
+  if (packet.state !== "unknown") return packet.state;
+  if (soldOut.includes(packet.packet)) return "sold-out";
+  return leftMs > 0 ? "live" : "expired";
+}
+
 function PacketCard({ item, user, onOpen }) {
   const { packet } = item;
+  const state = useStateOf(packet);
   const isOpened = item.claims.some((claim) => claim.user === user);
   let status = "";
   if (isOpened) status = t("opened");
-  // The state of a packet of another set is unknown until the user taps it.
-  else if (!["live", "unknown"].includes(packet.state)) status = t(packet.state);
+  else if (state !== "live") status = t(state);
   else if (!item.is_for_user) status = t("forOthers");
   const open = () => (isOpened ? navigate(`packet/${packet.packet}`) : onOpen(packet));
   return html`

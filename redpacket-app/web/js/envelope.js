@@ -3,13 +3,14 @@
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { post, sleep } from "./api.js";
 import { yuan } from "./format.js";
-import { lastOpened, navigate, preferences, session, showToast } from "./state.js";
+import { lastOpened, navigate, preferences, session, showToast, soldOutPackets } from "./state.js";
 import { ERROR, errorText, t } from "./text.js";
 import { Avatar, Dialog, Icon, useLoad } from "./ui.js";
 
 export const COVERS = ["red", "gold", "night", "spring"];
 const OPEN_TIMEOUT_MS = 60_000;
 const ANIMATION_MS = 500;
+const MAX_SOLD_OUT_PACKETS = 500;
 /** Refusals after which the user can never open the packet. */
 const FINAL_ERRORS = [ERROR.notYours, ERROR.soldOut, ERROR.expired];
 
@@ -75,6 +76,10 @@ export function Envelope({ packet, onClose }) {
   }
 
   const error = openError ?? grabError;
+  useEffect(() => {
+    if (error?.refusal !== ERROR.soldOut || soldOutPackets.value.includes(packet.packet)) return;
+    soldOutPackets.set([packet.packet, ...soldOutPackets.value].slice(0, MAX_SOLD_OUT_PACKETS));
+  }, [error]);
   const canOpen = grab && !grab.claim && !FINAL_ERRORS.includes(error?.refusal);
   const title = t("packetFrom", packet.sender_name);
   return html`

@@ -12,9 +12,9 @@ export const yuan = (fen) => `¥${decimal(fen).replace(/\B(?=(\d{3})+\.)/g, ",")
 
 export const signed = (fen) => (fen > 0 ? "+" : "") + decimal(fen);
 
-/** Fen from a text in yuan; NaN if it is invalid. */
+/** Fen from a text in yuan; NaN if it is invalid. Chinese keyboards type full-width characters. */
 export function parseYuan(text) {
-  const match = /^(\d{0,9})(?:[.,](\d{0,2}))?$/.exec(text.trim());
+  const match = /^(\d{0,9})(?:[.,。](\d{0,2}))?$/.exec(text.normalize("NFKC").trim());
   return match ? Number(match[1]) * 100 + Number((match[2] ?? "").padEnd(2, "0")) : NaN;
 }
 

@@ -82,7 +82,7 @@ export function Packet({ args: [id] }) {
     ["live", "expired"].includes(packet.state) ||
     claims.some((claim) => claim.user === user && claim.credit !== "arrived");
   const { data: details, error } = useLoad(
-    () => get("/api/packet", { packet: id }),
+    () => get("/api/packet", { packet: id, opened: lastOpened.value?.packet.packet === id }),
     [state],
     (details) => (isChanging(details) ? POLL_MS : 0),
   );

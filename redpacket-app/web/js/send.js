@@ -37,6 +37,9 @@ function PacketForm({ chat, members, recipient, next }) {
 
   function submit({ greeting, passphrase, cover }) {
     checkTerms(kind, shares, total);
+    if (!recipient && shares > members.length) {
+      throw new InputError(t("moreSharesThanMembers", members.length));
+    }
     const fields = {
       kind,
       shares,

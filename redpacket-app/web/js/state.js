@@ -66,6 +66,8 @@ export const preferences = new PersistentStore("preferences", {
 });
 /** The reply of /api/settings. */
 export const serverSettings = new PersistentStore("serverSettings", {});
+/** The ids of the newest packets that a tap has found sold out. Only a packet's set knows that. */
+export const soldOutPackets = new PersistentStore("soldOutPackets", []);
 /** The last event of /api/events; null before the first one. */
 export const userState = new Store(null);
 export const isOffline = new Store(false);

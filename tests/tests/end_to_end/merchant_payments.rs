@@ -30,6 +30,9 @@ use tonic::{Request, Response, Status};
 use crate::fixtures::{id, in_set, phone_client, register};
 use crate::topics::WebhookReceiver;
 
+#[cfg(feature = "slow")]
+mod operations;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INITIAL_BALANCE_FEN: i64 = 100_000;
 const PASSWORD: &str = "135790";

@@ -265,8 +265,9 @@ fn limits_and_schedules_are_applied_and_exported_and_pauses_stay() {
     let queue = operator.json("queue describe work");
     assert_eq!(
         json!([queue["paused"], queue["max_in_flight"], queue["tenant_limits"]]),
-        json!([true, 0, {"acme": "paused"}])
+        json!([true, 0, {}])
     );
+    assert!(queue["overrides"].to_string().contains("acme"), "{queue}");
     let resumed = write("resumed.toml", "queues.work.paused = false");
     let diff = operator.text(&format!("apply -f {resumed} --prune --yes"));
     assert!(diff.contains("delete schedule report of queue work\n"), "{diff}");

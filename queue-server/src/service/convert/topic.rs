@@ -277,6 +277,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
                 .map(|address| address.queue)
                 .unwrap_or_default(),
             secret: String::new(),
+            publisher_key: String::new(),
             filter_policy: Some(attributes.filter_policy),
             filter_scope: filter_scope.into(),
             metadata: attributes.metadata.entries().clone(),

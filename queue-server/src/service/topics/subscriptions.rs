@@ -18,7 +18,9 @@ use tercet_replica::RaftGroup;
 use tercet_telemetry::AuditKind;
 use tokio::sync::OwnedRwLockWriteGuard;
 
-use crate::push::{generate_secret, is_valid_secret};
+use crate::push::{
+    bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
+};
 use crate::service::convert::{self, ReplacedFields};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
@@ -105,7 +107,8 @@ pub(in crate::service) async fn set_subscription_in(
         let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
         let current = current.await?.map(|status| status.attributes.secret);
         let current = current.and_then(|secret| service.node().cluster_keys.decrypt(&secret));
-        Some(requested.secret.clone()).filter(|secret| Some(secret) != current.as_ref())
+        Some(bind_secret(&requested.secret, &requested.publisher_key))
+            .filter(|secret| Some(secret) != current.as_ref())
     };
     let replaced = ReplacedFields {
         filters: call.set_filters,
@@ -214,7 +217,10 @@ fn new_secret(
     subscription: &Subscription,
 ) -> ServiceResult<EncryptedSecret> {
     if !subscription.secret.is_empty() {
-        return service.node().cluster_keys.encrypt(&subscription.secret);
+        return service
+            .node()
+            .cluster_keys
+            .encrypt(&bind_secret(&subscription.secret, &subscription.publisher_key));
     }
     let secret = service.node().cluster_keys.encrypt(&generate_secret());
     let is_pushed = matches!(subscription.endpoint, Some(Endpoint::Url(_)));
@@ -294,6 +300,7 @@ fn stored_secret(leader: ShardLeader<'_>, topic: &str, name: &str) -> ServiceRes
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status
         .and_then(|status| service.node().cluster_keys.decrypt(&status.attributes.secret))
+        .map(|stored| split_secret(&stored).0.to_owned())
         .unwrap_or_default())
 }
 
@@ -343,6 +350,11 @@ fn checked_subscription(subscription: Option<Subscription>) -> ServiceResult<Sub
     ensure_honoured(
         wire.secret.is_empty() || is_valid_secret(&wire.secret),
         "secret must be whsec_ followed by 24 to 32 bytes in base64",
+    )?;
+    ensure_honoured(
+        wire.publisher_key.is_empty()
+            || (is_valid_publisher_key(&wire.publisher_key) && !wire.secret.is_empty()),
+        "publisher_key must be 16 to 44 visible ASCII characters, and needs a secret",
     )?;
     Ok(wire)
 }

@@ -183,6 +183,18 @@ impl PhoneClient {
         self.get(session, "/api/packet", &format!("&packet={}", hex(packet))).await?.parse()
     }
 
+    /// As [`Self::packet`], for a user who has not just opened it. The reply may be a second old, and
+    /// costs the servers less.
+    pub async fn look_at(
+        &self,
+        session: &Session,
+        packet: Id,
+    ) -> Result<PacketDetails, PhoneError> {
+        self.get(session, "/api/packet", &format!("&packet={}&opened=false", hex(packet)))
+            .await?
+            .parse()
+    }
+
     /// The packets that the user has sent.
     pub async fn sent(&self, session: &Session, page: Page<'_>) -> Result<SentList, PhoneError> {
         self.get(session, "/api/sent", &page_query(page)).await?.parse()

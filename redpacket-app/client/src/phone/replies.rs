@@ -115,10 +115,10 @@ pub enum CreditState {
     Arrived,
     /// It waits in a queue and will be booked later.
     Waiting,
-    /// The share is taken, and the reply does not tell the state of its credit. Open it again.
+    /// The reply to a grab does not tell the state of the credit.
     #[default]
-    #[serde(alias = "")]
-    Unknown,
+    #[serde(rename = "")]
+    Untold,
 }
 
 /// A claimed share.

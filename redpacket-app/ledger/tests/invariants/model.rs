@@ -88,15 +88,14 @@ impl Model {
             // Temporary refusals are stored, so that a later repeat cannot succeed.
             Err(
                 Refusal::HoldUnknown
+                | Refusal::PaymentLimit
+                | Refusal::DayLimit
                 | Refusal::DebitUnknown
                 | Refusal::CreditUnknown
                 | Refusal::DebitFrozen
                 | Refusal::InsufficientFunds
                 | Refusal::MaxBalanceExceeded,
-            ) => !matches!(
-                operation,
-                Operation::PayPacket(_) | Operation::CreditShare(_) | Operation::RefundPacket(_)
-            ),
+            ) => !matches!(operation, Operation::CreditShare(_) | Operation::RefundPacket(_)),
             Err(_) => false,
         };
         if let Some(key) = key.filter(|_| is_stored) {
@@ -138,7 +137,11 @@ impl Model {
             Operation::PayPacket(body) => self.pay_packet(body),
             Operation::SettleOrCancel(order) => {
                 let cancel = || (None, Ok("cancelled"));
-                self.results.entry(IdempotencyKey::Order(*order)).or_insert_with(cancel).1
+                self.results
+                    .entry(IdempotencyKey::Order(*order))
+                    .or_insert_with(cancel)
+                    .1
+                    .or(Ok("refused"))
             }
             Operation::CreditShare(body) => self.credit_share(body),
             Operation::RefundPacket(RefundPacket { packet, payer, money, .. }) => {
@@ -327,6 +330,7 @@ pub(crate) fn effect_name(effect: Effect) -> &'static str {
         Effect::Voided => "voided",
         Effect::Cancelled => "cancelled",
         Effect::Updated => "restricted",
+        Effect::Refused(_) => "refused",
         other => panic!("the model does not know {other:?}"),
     }
 }

@@ -587,18 +587,19 @@ fn an_order_that_is_placed_after_the_leaders_scan_is_not_skipped() {
 #[test]
 fn a_merchant_keeps_the_fields_that_are_not_set() {
     let mut shard = Shard::with_accounts(HERE);
-    let set = |merchant, name: Option<&str>, return_url: Option<&str>, has_webhooks| {
-        let [name, return_url] = [name, return_url].map(|text| text.map(str::to_owned));
+    let set = |merchant, name: Option<&str>, return_url: Option<&str>, webhook_url| {
+        let [name, return_url, webhook_url] =
+            [name, return_url, webhook_url].map(|text| text.map(str::to_owned));
         Operation::SetMerchant(SetMerchant {
             merchant: AccountId(merchant),
             name,
             return_url,
-            has_webhooks,
+            webhook_url,
         })
     };
     let long = "x".repeat(513);
     for (operation, expected) in [
-        (set(SHOP, Some("Tea"), Some("a"), Some(true)), Ok(Effect::Updated)),
+        (set(SHOP, Some("Tea"), Some("a"), Some("w")), Ok(Effect::Updated)),
         (set(SHOP, None, Some("b"), None), Ok(Effect::Updated)),
         (set(ANN, Some("Ann"), None, None), refused(Refusal::NotMerchant)),
         (set(SHOP, Some(&long[..129]), None, None), refused(Refusal::DetailsTooLarge)),
@@ -606,7 +607,11 @@ fn a_merchant_keeps_the_fields_that_are_not_set() {
     ] {
         assert_eq!(shard.apply(operation), expected);
     }
-    let row = Merchant { name: "Tea".to_owned(), return_url: "b".to_owned(), has_webhooks: true };
-    assert_eq!(hex(&row), "05035465610501620401", "the golden bytes");
+    let row = Merchant {
+        name: "Tea".to_owned(),
+        return_url: "b".to_owned(),
+        webhook_url: "w".to_owned(),
+    };
+    assert_eq!(hex(&row), "0503546561050162050177", "the golden bytes");
     assert_eq!(shard.view().merchant(AccountId(SHOP)), Ok(row));
 }

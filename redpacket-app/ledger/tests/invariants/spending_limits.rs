@@ -29,9 +29,9 @@ fn a_day_begins_at_midnight_in_china() {
         // Hours since midnight, order, fen, result, spent on that day.
         (0, 11, 60, Ok(()), 60),
         (23, 12, 41, Err(Refusal::DayLimit), 60),
-        (23, 12, 40, Ok(()), 100),
+        (23, 15, 40, Ok(()), 100),
         (23, 13, 1, Err(Refusal::DayLimit), 100),
-        (24, 13, 1, Ok(()), 1),
+        (24, 16, 1, Ok(()), 1),
         (49, 14, 100, Ok(()), 100),
     ];
     for (hours, order, fen, expected, expected_spent) in table {
@@ -56,10 +56,10 @@ fn repeats_and_refunds_do_not_change_the_spent_amount() {
     assert_eq!(spent(&shard, ANN), 50);
     shard.apply(refund(11, ANN, 50)).expect("the refund succeeds");
     assert_eq!(shard.apply(pay(12, 12, ANN, 11)), refused(Refusal::DayLimit));
-    // A refused payment can succeed on another day, because its refusal was not stored.
     shard.now += 48 * HOUR_MS;
-    assert_eq!(shard.apply(pay(12, 12, ANN, 11)), booked(4));
-    assert_eq!(shard.apply(settle(12)), booked(4));
+    assert_eq!(shard.apply(pay(12, 12, ANN, 11)), refused(Refusal::DayLimit), "a late copy");
+    assert_eq!(shard.apply(pay(13, 13, ANN, 11)), booked(4));
+    assert_eq!(shard.apply(settle(13)), booked(4));
     shard.check();
 }
 
@@ -117,7 +117,7 @@ fn a_limit_ignores_transfers_holds_and_withdrawals_and_can_be_removed() {
         shard.apply(other).expect("the limit does not apply to this operation");
     }
     assert_eq!(shard.apply(pay(12, 12, ANN, 11)), refused(Refusal::PaymentLimit));
-    shard.apply(pay(12, 12, ANN, 10)).expect("exactly the limit is allowed");
+    shard.apply(pay(14, 14, ANN, 10)).expect("exactly the limit is allowed");
     shard.apply(limit(ANN, 0, 15)).expect("the limit is changed");
     assert_eq!(
         shard.apply(pay(13, 13, ANN, 6)),
@@ -125,7 +125,7 @@ fn a_limit_ignores_transfers_holds_and_withdrawals_and_can_be_removed() {
         "today's payments count towards the new limit"
     );
     shard.apply(limit(ANN, 0, 0)).expect("the limit is removed");
-    shard.apply(pay(13, 13, ANN, 300)).expect("there is no limit");
+    shard.apply(pay(15, 15, ANN, 300)).expect("there is no limit");
     shard.check();
 }
 
@@ -138,7 +138,7 @@ fn a_failed_chain_does_not_count() {
     assert_eq!(results, [refused(Refusal::LinkedFailed), refused(Refusal::DayLimit)]);
     assert_eq!((spent(&shard, ANN), shard.balance(ANN)), (0, 1_000));
     let results =
-        shard.batch(vec![(LINKED, pay(11, 11, ANN, 60)), (UNLINKED, pay(12, 12, ANN, 40))]);
+        shard.batch(vec![(LINKED, pay(13, 13, ANN, 60)), (UNLINKED, pay(14, 14, ANN, 40))]);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(spent(&shard, ANN), 100);
     shard.check();

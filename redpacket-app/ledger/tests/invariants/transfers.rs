@@ -39,7 +39,7 @@ fn repeats_move_no_money() {
 }
 
 #[test]
-fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
+fn a_refused_transfer_or_packet_stays_refused() {
     let mut shard = Shard::with_accounts(HERE);
     let insufficient = refused(Refusal::InsufficientFunds);
     let operations =
@@ -63,10 +63,10 @@ fn a_refused_transfer_stays_refused_but_a_packet_can_be_retried() {
         }
     }
     assert_eq!(shard.apply(transfer(2, BEN, ANN, 11)), refused(Refusal::IdReused));
-    assert_eq!(shard.apply(packet), booked(3));
+    assert_eq!(shard.apply(packet), insufficient);
     assert_eq!(
         shard.apply(transfer(9, BEN, ANN, 10)),
-        booked(4),
+        booked(3),
         "the transfer succeeds under another id"
     );
     shard.check();

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use redpacket_packets::directory::{ClaimUsername, DirectoryMachine};
+use redpacket_packets::directory::{ClaimUsername, DirectoryCommand, DirectoryMachine};
 use redpacket_packets::retention::SettledPacket;
 use redpacket_packets::{
     AccountId, Audience, ChatId, Command, Credit, Fen, OpenPacket, PacketId, PacketTerms, Refund,
@@ -157,7 +157,10 @@ fn copies_have_golden_bytes() {
 
 #[test]
 fn usernames_have_golden_bytes() {
-    let claim = ClaimUsername { username: "li".to_owned(), user: UserId(SetId(1).id(2)) };
+    let claim = DirectoryCommand::ClaimUsername(ClaimUsername {
+        username: "li".to_owned(),
+        user: UserId(SetId(1).id(2)),
+    });
     let mut store = MemoryStore::default();
     let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("it loads");
     let reply = store.run(&mut host, LogIndex(1), TimestampMs(1), &claim).expect("it is applied");
@@ -198,7 +201,7 @@ const COPIES: [&str; 16] = [
     "530000 = 0000019b75233401",
 ];
 const USERNAMES: [&str; 4] =
-    ["05026c6905100001[13]02", "05100001[13]02", "106c69 = 05100001[13]02", "11 = 05020101"];
+    ["051605026c6905100001[13]02", "05100001[13]02", "106c69 = 05100001[13]02", "11 = 05020101"];
 
 const COMMANDS: [&str; 18] = [
     "05160510[15]0205026c69",

@@ -1,7 +1,7 @@
 //! A login (a user's credentials and sessions) is replaced only by its next revision, and usernames
 //! are unique.
 
-use redpacket_packets::directory::{ClaimUsername, DirectoryMachine, user_named};
+use redpacket_packets::directory::{ClaimUsername, DirectoryCommand, DirectoryMachine, user_named};
 use redpacket_packets::limits::MAX_NAME_BYTES;
 use redpacket_packets::{Login, Refusal, Reply, SetId, UserId, read};
 use tercet_machine::{LogIndex, MemoryStore, ShardId};
@@ -44,10 +44,29 @@ fn a_username_keeps_its_first_owner_and_is_counted_once() {
     };
     let mut host = load(&store);
     for (index, (username, user, owner)) in (1..).zip(table) {
-        let claim = ClaimUsername { username: username.to_owned(), user };
+        let claim =
+            DirectoryCommand::ClaimUsername(ClaimUsername { username: username.to_owned(), user });
         let reply = store.run(&mut host, LogIndex(index), START, &claim).expect("it is applied");
         assert_eq!((reply.user, user_named(&store, username)), (owner, Ok(owner)), "{claim:?}");
         assert_eq!(load(&store).machine(), host.machine());
     }
     assert_eq!([0, 1, 2].map(|set| host.machine().usernames(SetId(set))), [1, 2, 0]);
+}
+
+#[test]
+fn the_data_key_is_replaced_only_by_one_who_has_read_it() {
+    let mut store = MemoryStore::default();
+    let too_long = "x".repeat(257);
+    let table =
+        [("", "a", "a"), ("", "b", "a"), ("a", "", "a"), ("a", &too_long, "a"), ("a", "c", "c")];
+    for (index, (previous, wrapped, expected)) in (1..).zip(table) {
+        let load = |store: &MemoryStore| {
+            store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("the rows load")
+        };
+        let [previous, wrapped] = [previous, wrapped].map(|text| text.to_owned().into());
+        let command = DirectoryCommand::StoreKey { previous, wrapped };
+        let mut host = load(&store);
+        store.run(&mut host, LogIndex(index), START, &command).expect("it is applied");
+        assert_eq!(load(&store).machine().wrapped_key(), expected.as_bytes());
+    }
 }

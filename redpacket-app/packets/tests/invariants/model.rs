@@ -184,6 +184,7 @@ impl Model {
         }
         let terms = PacketTerms {
             order,
+            reference: redpacket_packets::OrderId::default(),
             sender,
             payer,
             kind: PacketType::Direct { recipient: sender },

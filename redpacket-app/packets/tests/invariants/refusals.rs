@@ -249,6 +249,7 @@ fn a_create_is_checked_in_the_documented_order() {
     let long = "x".repeat(500);
     let mut invalid_terms = PacketTerms {
         order: order(1),
+        reference: redpacket_packets::OrderId::default(),
         sender: UserId(99),
         greeting: long.clone(),
         cover: long,

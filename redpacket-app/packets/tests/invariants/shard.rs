@@ -172,6 +172,7 @@ pub(crate) fn open(packet: PacketId, user: u128) -> Command {
 pub(crate) fn terms(number: u128, kind: PacketType, total: i64, shares: u16) -> PacketTerms {
     PacketTerms {
         order: order(number),
+        reference: OrderId::default(),
         sender: SENDER,
         payer: account(SENDER),
         kind,

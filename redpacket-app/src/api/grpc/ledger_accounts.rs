@@ -7,15 +7,16 @@ use redpacket_ledger::{
     StatementOrder, StatementQuery,
 };
 use redpacket_proto::ledger::v1::{
-    BalanceAtReply, BalanceAtRequest, CloseAccountReply, CloseAccountRequest, GetAccountReply,
-    GetAccountRequest, OpenAccountReply, OpenAccountRequest, RestrictAccountReply,
-    RestrictAccountRequest, StatementReply, StatementRequest,
+    BalanceAtReply, BalanceAtRequest, CloseAccountReply, CloseAccountRequest, FindAccountReply,
+    FindAccountRequest, GetAccountReply, GetAccountRequest, OpenAccountReply, OpenAccountRequest,
+    RestrictAccountReply, RestrictAccountRequest, StatementReply, StatementRequest,
 };
 use tercet_machine::TimestampMs;
 
 use super::convert::home_of;
 use super::decode;
 use super::encode_ledger as encode;
+use crate::access::sign_in::parse_username;
 use crate::api::fields::page_size;
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
@@ -143,4 +144,14 @@ fn staleness(max_stale_ms: u64) -> Result<Duration, Failure> {
     } else {
         Ok(Duration::from_millis(max_stale_ms))
     }
+}
+
+/// Refuses: `UsernameInvalid`, `AccountUnknown`.
+pub(super) async fn find(
+    app: &App,
+    request: &FindAccountRequest,
+) -> Result<FindAccountReply, Failure> {
+    let user = app.sets.find_username(&parse_username(&request.username)?).await?;
+    let account = user.ok_or(redpacket_ledger::Refusal::AccountUnknown)?.account();
+    Ok(FindAccountReply { account: account.0.to_be_bytes().to_vec().into() })
 }

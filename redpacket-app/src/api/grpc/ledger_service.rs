@@ -8,13 +8,14 @@ use redpacket_ledger::Operation;
 use redpacket_proto::ledger::v1::ledger_server::Ledger;
 use redpacket_proto::ledger::v1::{
     BalanceAtReply, BalanceAtRequest, BatchReply, BatchRequest, CloseAccountReply,
-    CloseAccountRequest, FollowJournalRequest, FundRequest, GetAccountReply, GetAccountRequest,
-    GetPaymentLimitsReply, GetPaymentLimitsRequest, GetTransferReply, GetTransferRequest,
-    HoldReply, HoldRequest, JournalReply, JournalRequest, LimitPaymentsReply, LimitPaymentsRequest,
-    ListSuspenseItemsReply, ListSuspenseItemsRequest, OpenAccountReply, OpenAccountRequest,
-    PostRequest, RestrictAccountReply, RestrictAccountRequest, RetrySuspenseItemRequest,
-    StatementReply, StatementRequest, TransferReply, TransferRequest, VoidReply, VoidRequest,
-    WatchAccountReply, WatchAccountRequest, WithdrawRequest,
+    CloseAccountRequest, FindAccountReply, FindAccountRequest, FollowJournalRequest, FundRequest,
+    GetAccountReply, GetAccountRequest, GetPaymentLimitsReply, GetPaymentLimitsRequest,
+    GetTransferReply, GetTransferRequest, HoldReply, HoldRequest, JournalReply, JournalRequest,
+    LimitPaymentsReply, LimitPaymentsRequest, ListSuspenseItemsReply, ListSuspenseItemsRequest,
+    OpenAccountReply, OpenAccountRequest, PostRequest, RestrictAccountReply,
+    RestrictAccountRequest, RetrySuspenseItemRequest, StatementReply, StatementRequest,
+    TransferReply, TransferRequest, VoidReply, VoidRequest, WatchAccountReply, WatchAccountRequest,
+    WithdrawRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -126,6 +127,10 @@ impl Ledger for ApiService {
 
     async fn get_account(&self, request: Request<GetAccountRequest>) -> Reply<GetAccountReply> {
         reply(accounts::get(self.app_for_program(&request)?, request.get_ref()).await)
+    }
+
+    async fn find_account(&self, request: Request<FindAccountRequest>) -> Reply<FindAccountReply> {
+        reply(accounts::find(self.app_for_program(&request)?, request.get_ref()).await)
     }
 
     async fn balance_at(&self, request: Request<BalanceAtRequest>) -> Reply<BalanceAtReply> {

@@ -33,6 +33,8 @@ pub(super) struct PhoneQuery {
     pub(super) order: String,
     pub(super) cursor: String,
     pub(super) limit: u32,
+    /// Whether the user may have a share of the packet.
+    pub(super) opened: Option<bool>,
 }
 
 /// The body of a `POST`. Each call uses some of the fields.
@@ -70,8 +72,10 @@ pub(super) struct NewPacket {
 impl NewPacket {
     /// Everything that the sender has chosen. Refuses: `BadId`, `BadKind`, `BadField`.
     pub(super) fn terms(&self, sender: UserId) -> Decoded<PacketTerms> {
+        let reference = OrderId(id(&self.order)?);
         Ok(PacketTerms {
-            order: OrderId(id(&self.order)?),
+            order: OrderId::of_sender(sender, reference),
+            reference,
             sender,
             payer: sender.account(),
             kind: self.kind()?,

@@ -21,7 +21,7 @@ use crate::failure::RequestError;
 use crate::limits::MAX_QR_TEXT_BYTES;
 use crate::packet::chats::ChatView;
 use crate::packet::lists::ReceivedShare;
-use crate::packet::settle::CreditStatus;
+use crate::packet::open::CreditStatus;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
 use crate::packet::user_state::ListedItem;
 use crate::pay::merchant_orders::OrderView;
@@ -124,7 +124,6 @@ pub(super) fn own_claim(credit: &Credit, status: Option<CreditStatus>) -> ClaimJ
         credit: match status {
             Some(CreditStatus::Arrived) => "arrived",
             Some(CreditStatus::Waiting) => "waiting",
-            Some(CreditStatus::Unknown) => "unknown",
             None => "",
         },
         credit_id: id_to_hex(credit.id().0),
@@ -157,7 +156,7 @@ fn packet(id: PacketId, packet: Packet, progress: Option<PacketProgress>) -> imp
     let terms = packet.terms;
     object! {
         packet: id_to_hex(id.bits()),
-        order: id_to_hex(terms.order.0),
+        order: id_to_hex(terms.reference.0),
         sender: id_to_hex(terms.sender.0),
         kind: kind_name(&terms.kind),
         sender_name: packet.sender_name,

@@ -7,10 +7,10 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::IntoResponse as _;
 use futures::{Stream, StreamExt as _};
-use redpacket_ledger::{AccountId, Money, OrderId};
+use redpacket_ledger::{AccountId, JournalNumber, Money, OrderId};
 use redpacket_packets::SetId;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tercet_net::SharedBudget;
 
 use super::call::HttpCall;
@@ -18,7 +18,7 @@ use super::decode;
 use super::json::{self, JsonReply, id_to_hex, list, object};
 use crate::api::fields::{NewOrder, merchant_number, page_size};
 use crate::app::App;
-use crate::failure::Failure;
+use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, RECONCILIATION_FILE_BYTES};
 use crate::pay::merchant_orders::OrderView;
 use crate::pay::merchant_refunds::RefundView;
@@ -64,19 +64,19 @@ fn order_with_link(app: &App, order: OrderView) -> JsonReply {
 }
 
 /// `number` is the merchant's own number for the refund.
-fn refund_reply(order: OrderId, number: &str, refund: &RefundView) -> JsonReply {
+fn refund_json(order: OrderId, number: &str, refund: &RefundView) -> impl Serialize + use<> {
     let state = match refund.state {
         SettlementState::Settled => "arrived",
         SettlementState::InTransit => "in_transit",
         SettlementState::Suspended => "suspended",
     };
-    json::reply(object! {
+    object! {
         order: id_to_hex(order.0),
-        refund: number,
+        refund: number.to_owned(),
         amount_fen: refund.money.amount.0,
         state: state,
         at_ms: refund.at.0,
-    })
+    }
 }
 
 /// Checks the merchant's key. Refuses: `BadId`, `SetUnknown`, `BadToken`. Errors: `Elsewhere`.
@@ -132,7 +132,7 @@ pub(super) async fn refund_order(call: HttpCall) -> JsonReply {
     let number = merchant_number(&fields.refund)?;
     let refund =
         set.orders.refund(merchant, order, (number, Money::cny(fields.amount_fen))).await?;
-    refund_reply(order, number, &refund)
+    json::reply(refund_json(order, number, &refund))
 }
 
 pub(super) async fn refund(call: HttpCall) -> JsonReply {
@@ -140,7 +140,23 @@ pub(super) async fn refund(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
     let number = merchant_number(&fields.refund)?;
-    refund_reply(order, number, &set.orders.get_refund(merchant, order, number).await?)
+    json::reply(refund_json(order, number, &set.orders.get_refund(merchant, order, number).await?))
+}
+
+pub(super) async fn refunds(call: HttpCall) -> JsonReply {
+    let fields: MerchantFields = call.query()?;
+    let (merchant, set) = authorize(&call, &fields.merchant).await?;
+    let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
+    let limit = page_size(fields.limit, MAX_PAGE_ITEMS)?;
+    let after = match fields.cursor.as_str() {
+        "" => 0,
+        cursor => cursor.parse().map_err(|_| RequestError::BadField)?,
+    };
+    let refunds = set.orders.list_refunds(merchant, order, JournalNumber(after), limit).await?;
+    let last = refunds.last().filter(|_| refunds.len() == limit);
+    let next = last.map_or_else(String::new, |(entry, ..)| entry.0.to_string());
+    let refunds = list(refunds, |(_, number, refund)| refund_json(order, &number, &refund));
+    json::reply(object! { refunds: refunds, next: next })
 }
 
 pub(super) async fn orders(call: HttpCall) -> JsonReply {

@@ -21,12 +21,14 @@ use std::sync::Arc;
 
 pub(super) use self::error::ErrorResponse;
 pub(super) use self::routes::calls;
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use redpacket_packets::SetId;
+use serde::Deserialize;
 use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
 use tercet_proto::traces;
 use tercet_telemetry::MetricsAccess;
@@ -97,14 +99,26 @@ async fn traced(request: Request, next: Next) -> Response {
     next.run(request).instrument(span).await
 }
 
+/// The query of `/readyz`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReadinessQuery {
+    /// The node must also serve this set itself. So a load balancer finds a set's nodes, also after a move.
+    set: Option<u16>,
+}
+
 async fn ready(
     State(app_cell): State<AppCell>,
     Extension(shutdown): Extension<Shutdown>,
+    Query(query): Query<ReadinessQuery>,
 ) -> (StatusCode, String) {
-    let reasons = match app_cell.get() {
+    let reasons = match (app_cell.get(), query.set.map(SetId)) {
         _ if shutdown.is_announced() => vec!["the node is stopping".to_owned()],
-        None => vec!["the node is starting".to_owned()],
-        Some(app) => {
+        (None, _) => vec!["the node is starting".to_owned()],
+        (Some(app), Some(set)) if !app.sets.can_serve_here(set) => {
+            vec![format!("this node does not serve set {set}")]
+        }
+        (Some(app), _) => {
             app.replica.wait_for_lookups().await;
             app.not_ready_reasons()
         }

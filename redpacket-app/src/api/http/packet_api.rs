@@ -34,7 +34,7 @@ pub(super) async fn send(call: HttpCall) -> JsonReply {
 pub(super) async fn order(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
     let (_admitted, sender, set) = call.admit(&query.user, RequestClass::Money).await?;
-    let order = OrderId(decode::id(&query.order)?);
+    let order = OrderId::of_sender(sender, OrderId(decode::id(&query.order)?));
     json::reply(json::packet_order(packet_order::find(&set.shards, order, sender).await?))
 }
 
@@ -78,7 +78,8 @@ pub(super) async fn packet(call: HttpCall) -> JsonReply {
     // The reply also shows whether a credit has arrived, so this call has the priority of a grab
     // instead of that of a list.
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Grab).await?;
-    let details = set.packet_details(decode::packet(&query.packet)?, user).await?;
+    let tap = Tap { packet: decode::packet(&query.packet)?, user };
+    let details = set.packet_details(tap, query.opened.unwrap_or(true)).await?;
     json::reply(json::details(details))
 }
 

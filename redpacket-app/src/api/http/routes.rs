@@ -103,6 +103,7 @@ fn routes() -> Vec<Route> {
         Route::post("/api/merchant/close", merchant_api::close_order),
         Route::post("/api/merchant/refund", merchant_api::refund_order),
         Route::get("/api/merchant/refund", merchant_api::refund),
+        Route::get("/api/merchant/refunds", merchant_api::refunds),
         Route::get("/api/merchant/reconciliation", merchant_api::reconciliation),
     ]
 }

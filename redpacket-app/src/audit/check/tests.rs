@@ -104,6 +104,7 @@ impl Cluster {
     fn create(&mut self, packet: u128) {
         let terms = PacketTerms {
             order: redpacket_packets::OrderId(packet << 8),
+            reference: redpacket_packets::OrderId::default(),
             sender: UserId(users()[0]),
             payer: AccountId(users()[0]),
             kind: PacketType::GroupEqual { chat: CHAT },

@@ -51,8 +51,7 @@ async fn start(data: &TempDir) -> Arc<SetShards> {
     std::fs::write(marker, "").expect("the file is written");
     let ledger = open(&node, SET.ledger_shard()).await;
     let packets = open(&node, SET.packet_shard()).await;
-    let directory =
-        Arc::into_inner(open(&node, ShardId::DIRECTORY).await).expect("it is not shared");
+    let directory = open(&node, ShardId::DIRECTORY).await;
     Arc::new(SetShards { id: SET, ledger, packets, sets: Arc::new(Sets::new(node, directory)) })
 }
 
@@ -91,6 +90,7 @@ async fn refunds_that_hang_do_not_delay_credits() {
         ledger_writer: ledger_writer.clone(),
         credit_status: credit_status.clone(),
         pending: PendingCredits::new(Arc::clone(&shards), ledger_writer.clone()),
+        shedder: crate::access::load_shedding::LoadShedder::default(),
     });
     let sweep = ClaimSweep {
         shard: Arc::clone(shard),
@@ -109,6 +109,7 @@ async fn refunds_that_hang_do_not_delay_credits() {
     let packet = PacketId::of_order(sender, order);
     let terms = Box::new(PacketTerms {
         order,
+        reference: redpacket_packets::OrderId::default(),
         sender,
         payer: sender.account(),
         kind: PacketType::Direct { recipient: user },

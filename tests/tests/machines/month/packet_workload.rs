@@ -30,6 +30,7 @@ impl Run<PacketsMachine> {
         let order = OrderId(u128::from(scatter(self.round * 1_000 + number)) << 8);
         let terms = PacketTerms {
             order,
+            reference: redpacket_packets::OrderId::default(),
             sender: USER,
             payer: AccountId(1),
             kind: PacketType::GroupLucky { chat: CHAT },

@@ -22,3 +22,4 @@ mod planted_bugs;
 mod probes;
 mod run;
 mod seeds;
+mod set_moves;

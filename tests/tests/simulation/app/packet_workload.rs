@@ -7,7 +7,9 @@ use futures::future::try_join_all;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range, random_ratio};
 use redpacket_client::Id;
-use redpacket_client::phone::{NewPacket, PacketKind, PhoneClient, PhoneError, Session};
+use redpacket_client::phone::{
+    CreditState, NewPacket, PacketKind, PhoneClient, PhoneError, Sent, Session, StatementLineKind,
+};
 use redpacket_ledger::{AccountKey, IdempotencyKey};
 use redpacket_packets::{OrderId, PacketId, UserId};
 use tokio::task::JoinHandle;
@@ -23,6 +25,8 @@ use crate::harness::world::pause;
 const OPENERS: usize = 2;
 /// Users choose the packet to open among this many of the newest.
 const RECENT_PACKETS: usize = 4;
+/// The most that one page of a statement has.
+const STATEMENT_LINES: u32 = 100;
 const CHAT_ID: Id = CHAT.0.to_be_bytes();
 
 pub(crate) fn phone_client(nodes: impl IntoIterator<Item = u64>) -> PhoneClient {
@@ -78,7 +82,9 @@ impl Phones {
         *self.sessions.keys().choose(&mut rand::rng()).expect("there are users")
     }
 
-    fn random_packet(&self, sender: UserId, order: OrderId) -> NewPacket {
+    fn random_packet(&self, sender: UserId) -> NewPacket {
+        // Neighbouring ids must not collide.
+        let order = OrderId(self.run.world.next_number().into());
         let recipient = self.random_user();
         let is_direct = recipient != sender && random_ratio(1, 5);
         let shares = if is_direct { 1 } else { random_range(1..=4) };
@@ -97,28 +103,34 @@ impl Phones {
     async fn send_packets(self: Rc<Self>) {
         while !self.run.is_healed() {
             let sender = self.random_user();
-            let order = OrderId(u128::from(self.run.world.next_number()) << 8);
-            let packet = PacketId::of_order(sender, order);
-            let request = self.random_packet(sender, order);
-            let total_fen = request.total_fen;
-            let shares = u16::try_from(request.shares).expect("a few shares");
-            self.run
-                .history
-                .borrow_mut()
-                .purchases
-                .insert(packet, PacketPurchase { total_fen, shares });
-            self.run.history.borrow_mut().purchased.push(packet);
-            let outcome = match self.client().send(&self.sessions[&sender], &request, "").await {
-                Ok(_) => Outcome::Booked(None),
-                Err(error) if error.may_have_happened() => Outcome::Unknown,
-                Err(_) => Outcome::Refused,
-            };
-            let debit = AccountKey::Customer(sender.account());
-            let posting = Posting { debit, credit: AccountKey::Escrow(packet), fen: total_fen };
-            let key = (sender.set().ledger_shard(), IdempotencyKey::Order(order));
-            self.run.history.borrow_mut().record(key, posting, outcome);
+            let _ = self.send(sender, &self.random_packet(sender)).await;
             pause(100..1_000).await;
         }
+    }
+
+    /// Sends a packet, and adds it to the history.
+    async fn send(&self, sender: UserId, request: &NewPacket) -> Result<Sent, PhoneError> {
+        let order = OrderId::of_sender(sender, OrderId(u128::from_be_bytes(request.order)));
+        let packet = PacketId::of_order(sender, order);
+        let total_fen = request.total_fen;
+        let shares = u16::try_from(request.shares).expect("a few shares");
+        self.run
+            .history
+            .borrow_mut()
+            .purchases
+            .insert(packet, PacketPurchase { total_fen, shares });
+        self.run.history.borrow_mut().purchased.push(packet);
+        let sent = self.client().send(&self.sessions[&sender], request, "").await;
+        let outcome = match &sent {
+            Ok(_) => Outcome::Booked(None),
+            Err(error) if error.may_have_happened() => Outcome::Unknown,
+            Err(_) => Outcome::Refused,
+        };
+        let debit = AccountKey::Customer(sender.account());
+        let posting = Posting { debit, credit: AccountKey::Escrow(packet), fen: total_fen };
+        let key = (sender.set().ledger_shard(), IdempotencyKey::Order(order));
+        self.run.history.borrow_mut().record(key, posting, outcome);
+        sent
     }
 
     fn recent_packet(&self) -> Option<PacketId> {
@@ -136,8 +148,17 @@ impl Phones {
             let id = packet.bits().to_be_bytes();
             match self.client().open(&self.sessions[&user], id, "").await {
                 Ok(claim) => {
-                    let opened = &mut self.run.history.borrow_mut().opened;
-                    opened.entry((packet, user)).or_default().push(claim);
+                    let has_arrived = claim.credit == CreditState::Arrived;
+                    self.run
+                        .history
+                        .borrow_mut()
+                        .opened
+                        .entry((packet, user))
+                        .or_default()
+                        .push(claim);
+                    if has_arrived {
+                        self.check_arrival(user, id).await;
+                    }
                 }
                 Err(PhoneError::Refused { status: 400 | 401, text, .. }) => {
                     self.run.world.report(format!("unexpected: an open is refused: {text}"));
@@ -148,7 +169,23 @@ impl Phones {
         }
     }
 
-    /// Lets users leave the chat, and mostly join it again. The invariants hold whatever the replies.
+    /// "Arrived" means that the wallet has the money. A statement is a linearizable read.
+    async fn check_arrival(&self, user: UserId, packet: Id) {
+        let statement = self.client().statement(&self.sessions[&user], 0, STATEMENT_LINES).await;
+        let Some(statement) = statement.ok().filter(|statement| statement.next == 0) else {
+            return;
+        };
+        let mut shares =
+            statement.lines.iter().filter(|it| it.kind == StatementLineKind::ShareReceived);
+        if !shares.any(|line| line.packet == Some(packet)) {
+            self.run
+                .world
+                .report(format!("arrival: {user:?} was told of a share that the wallet lacks"));
+        }
+    }
+
+    /// Lets users leave the chat, and mostly join it again. The invariants hold whatever the replies. A send
+    /// that is refused meanwhile is repeated afterwards, as a late copy would be.
     async fn change_members(self: Rc<Self>) {
         while !self.run.is_healed() {
             let user = self.random_user();
@@ -156,10 +193,17 @@ impl Phones {
             if user != OWNER {
                 let _ = self.client().leave_chat(&self.sessions[&user], CHAT_ID).await;
             }
+            let packet = self.random_packet(user);
+            let is_refused = self.send(user, &packet).await.is_err_and(|it| it.refusal().is_some());
             pause(100..600).await;
             if random_ratio(3, 4) {
                 let _ =
                     self.client().join_chat(&self.sessions[&user], CHAT_ID, self.invitation).await;
+            }
+            if is_refused && self.send(user, &packet).await.is_ok() {
+                self.run
+                    .world
+                    .report(format!("outcome: a refused send of {user:?} has succeeded later"));
             }
         }
     }

@@ -12,6 +12,7 @@ use tercet_machine::{
     Context, Key, Layout as _, Machine as _, MachineBug, Rows, ServerBug, ShardId, Writer,
     plant_in_machine,
 };
+use tercet_proto::admin::v1::PauseWritesRequest;
 use tokio::time::sleep;
 
 use super::plan::Plan;
@@ -42,6 +43,8 @@ enum LedgerBug {
     BooksPartialChains,
     /// Acknowledges some credits of shares without booking them.
     DropsCredits,
+    /// Does not store that the order of a refused send is used up.
+    ForgetsRefusals,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +145,10 @@ impl MachineBug<LedgerMachine> for LedgerBug {
             {
                 pretend_booking(machine, context)
             }
+            (Self::ForgetsRefusals, Operation::SettleOrCancel(_), 1) => {
+                let body = ReplyBody::Batch(vec![Ok(Effect::Cancelled)]);
+                Reply { body, ..pretend_booking(machine, context) }
+            }
             (_, Operation::Transfer(transfer), 1) => {
                 self.transfer(machine, context, *transfer, rows)
             }
@@ -232,6 +239,7 @@ detects! {
     overdrafts: LedgerBug::Overdraws, ["overdraft"];
     partial_chains: LedgerBug::BooksPartialChains, ["refused", "chain"];
     dropped_credits: LedgerBug::DropsCredits, ["credit", "refund"];
+    forgotten_refusals: LedgerBug::ForgetsRefusals, ["outcome"];
     second_shares: PacketBug::GivesSecondShares, ["packet"];
     overstated_shares: PacketBug::OverstatesShares, ["open"];
     dropped_notices: PacketBug::DropsNotices, ["copy", "receipt", "totals"];
@@ -271,4 +279,20 @@ fn synced_writes_that_all_disks_lose() {
         cluster.heal_all();
     };
     assert_reported(&["lost"], |seed| run_plan(Plan::quiet(seed), || (), lose_entries));
+}
+
+#[test]
+fn a_share_that_is_said_to_have_arrived_too_early() {
+    let stall_ledger = async |cluster: &Cluster| {
+        let shard = SetId(1).ledger_shard().0;
+        let (leader, _) = cluster.status().await.leader(shard).expect("a leader");
+        let pause = PauseWritesRequest { shard, timeout_ms: 3_000 };
+        cluster.call(leader, &pause).await.expect("a pause without faults");
+        sleep(Duration::from_secs(4)).await;
+    };
+    assert_reported(&["arrival"], |seed| {
+        run_plan(Plan::quiet(seed), || ServerBug::SaysArrivedEarly.plant(), stall_ledger)
+    });
+    let report = run_plan(Plan::quiet(1), || (), stall_ledger);
+    assert!(report.violations.is_empty(), "{report}");
 }
