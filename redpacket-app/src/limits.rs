@@ -83,7 +83,8 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an open waits for the queue to confirm its credit.
 pub(crate) const QUEUE_CONFIRMATION_WAIT: Duration = Duration::from_millis(300);
-/// How long a worker holds a credit back in a peak. So a peak that does not end only slows credits down.
+/// In a peak, a worker holds a credit back until it has been in the queue for this long. So a peak that does
+/// not end only delays credits.
 pub(crate) const MAX_PEAK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a worker waits until the user's set has a credit.
 pub(crate) const WORKER_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -25,7 +25,7 @@ use tercet_admin::backup::Restoration;
 use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Error, FilterKind,
     GetQueueReply, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
-    RetryStrategy, Subscription, SubscriptionChange, TopicAttributes,
+    RetryStrategy, Subscription, SubscriptionChange, SubscriptionState, TopicAttributes,
 };
 use tercet_machine::Layout as _;
 use tercet_net::CertReloader;
@@ -100,8 +100,8 @@ impl Queues {
                 let reply = client.get_queue(&self.name(CREDITS)).await;
                 let is_answer = matches!(reply, Ok(_) | Err(Error::Refused { .. }));
                 self.is_unanswered.store(!is_answer, Ordering::Relaxed);
-                if let (Some(own), Ok(reply)) = (&own, reply) {
-                    self.compare_backups(own, &reply);
+                if let Ok(reply) = reply {
+                    self.compare_backups(own.as_ref(), &reply);
                 }
                 tokio::time::sleep(if is_answer { WATCH_INTERVAL } else { RETRY_FIRST }).await;
             }
@@ -112,12 +112,12 @@ impl Queues {
         }
     }
 
-    fn compare_backups(&self, own: &Restoration, reply: &GetQueueReply) {
+    fn compare_backups(&self, own: Option<&Restoration>, reply: &GetQueueReply) {
         let of_queue = Restoration::parse(&reply.restored_from);
-        let differs = of_queue.is_some_and(|it| it.conflicts_with(own, reply.now_ms));
+        let differs = Restoration::conflict(own, of_queue.as_ref(), reply.now_ms);
         if !self.has_other_backup.swap(differs, Ordering::Relaxed) && differs {
             tracing::error!(
-                "the queue and the payment server were restored from different backups: no money is \
+                "the queue and the payment server were not restored from the same backup: no money is \
                  wrong, but webhooks may be missing, or name payments that this ledger does not have"
             );
         }
@@ -228,23 +228,34 @@ impl Queues {
         let subscription = Subscription {
             strategy: RetryStrategy::ExponentialDecay.into(),
             format: ContentFormat::Simplified.into(),
+            state: SubscriptionState::Confirmed.into(),
+            filter_policy: Some(String::new()),
             dead_letter_queue: self.name(DEAD_WEBHOOKS),
-            ..settings.clone()
+            ..settings
         };
         self.create_topic(topic).await?;
         // The background task that creates this queue may not be done yet.
         self.try_create_queue(&self.name(DEAD_WEBHOOKS)).await?;
-        match self.client.subscribe(topic, name, subscription).await {
+        match self.client.subscribe(topic, name, subscription.clone()).await {
             Err(Error::Refused { number: SUBSCRIPTION_EXISTS, .. }) => {
                 let change = SubscriptionChange {
-                    filters: Some(settings.filters.clone()),
-                    subscription: settings,
+                    filters: Some(subscription.filters.clone()),
+                    subscription,
                     ..SubscriptionChange::default()
                 };
                 self.client.set_subscription(topic, name, change).await
             }
             subscribed => subscribed.map(|_| ()),
         }
+    }
+
+    /// The settings of a subscription, without its secret.
+    pub(crate) async fn subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<Subscription, Error> {
+        Ok(self.client.get_subscription(topic, name).await?.subscription.unwrap_or_default())
     }
 
     /// Removes a subscription with the messages that it has not delivered.

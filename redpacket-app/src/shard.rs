@@ -258,11 +258,17 @@ impl<M: AppMachine> Shard<M> {
         max_age: Duration,
         read: impl Fn(&View<'_, M>) -> Result<T, E>,
     ) -> Result<T, Failure> {
-        let is_recent = self.caught_up_at.lock().is_some_and(|began| began.elapsed() <= max_age);
-        if !is_recent {
-            self.catch_up().await?;
+        let called = Instant::now();
+        if !self.has_caught_up(called, max_age) {
+            // A request for the commit index that is under way may be recent enough.
+            self.catch_up_unless(|| self.has_caught_up(called, max_age)).await?;
         }
         self.read_local(read)
+    }
+
+    /// Whether this node has applied everything that was acknowledged `max_age` before `at`.
+    fn has_caught_up(&self, at: Instant, max_age: Duration) -> bool {
+        self.caught_up_at.lock().is_some_and(|began| at.duration_since(began) < max_age)
     }
 
     /// Reads what this node has applied. Errors: `NotApplied` if the shard has halted.
@@ -290,10 +296,15 @@ impl<M: AppMachine> Shard<M> {
     /// Waits until this node has applied everything that was acknowledged before this call. Errors:
     /// `NotApplied`.
     pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
+        self.catch_up_unless(|| false).await
+    }
+
+    /// As [`Self::catch_up`], unless `is_enough` holds when the requests of earlier reads have ended.
+    async fn catch_up_unless(&self, is_enough: impl Fn() -> bool) -> Result<(), Failure> {
         let read_number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut covered =
             timeout(READ_TIMEOUT, self.reads_covered.lock()).await.map_err(|_| behind_leader())?;
-        if *covered >= read_number {
+        if *covered >= read_number || is_enough() {
             return Ok(());
         }
         let (last_covered_read, began) = (self.reads_begun.load(Ordering::SeqCst), Instant::now());

@@ -118,11 +118,12 @@ impl Restoration {
         Some(Self { backup: backup.to_owned(), at_ms: at_ms.parse().ok()? })
     }
 
-    /// Whether the two are from different backups, and one of them is recent.
+    /// Whether one of two nodes was restored recently, and the other from another backup, or not at all.
     #[must_use]
-    pub fn conflicts_with(&self, other: &Self, now_ms: u64) -> bool {
-        let age_ms = now_ms.saturating_sub(self.at_ms.max(other.at_ms));
-        self.backup != other.backup && age_ms < MISMATCH_REPORTED_MS
+    pub fn conflict(one: Option<&Self>, other: Option<&Self>, now_ms: u64) -> bool {
+        let is_recent = |it: &Self| now_ms.saturating_sub(it.at_ms) < MISMATCH_REPORTED_MS;
+        one.map(|it| &it.backup) != other.map(|it| &it.backup)
+            && (one.is_some_and(is_recent) || other.is_some_and(is_recent))
     }
 }
 

@@ -123,7 +123,7 @@ impl HealthReport {
         let statuses = || responding.iter().map(|(_, status)| *status);
         if statuses().any(|status| status.has_other_backup) {
             self.warnings.push(
-                "the queue and the payment server were restored from different backups, so webhooks may \
+                "the queue and the payment server were not restored from the same backup, so webhooks may \
                  be missing or wrong; restore both from one backup, or tell the merchants to reconcile"
                     .to_owned(),
             );

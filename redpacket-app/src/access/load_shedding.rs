@@ -38,6 +38,9 @@ const SMOOTHING: Duration = Duration::from_millis(100);
 const MIN_WAITING_REQUESTS: usize = 16;
 /// From this delay on the node is in a peak. That is before it sheds a grab or an open.
 const PEAK_DELAY: Duration = Duration::from_millis(10);
+/// A peak lasts this long after a grab was shed. Shedding makes the delay drop again and again, and an open
+/// that began in such a gap would wait for a ledger that has no time for it.
+const PEAK_HOLD: Duration = Duration::from_secs(1);
 /// Other users are shed after this time. Units: nanoseconds.
 const SHUFFLE_NANOS: u64 = 30_000_000_000;
 
@@ -101,6 +104,8 @@ struct Load {
     /// Requests that are being processed.
     running: usize,
     shed: [u64; RequestClass::NAMES.len()],
+    /// When a grab was last shed.
+    grab_shed_at: Option<Instant>,
 }
 
 /// Counts a request as running until it is dropped.
@@ -138,6 +143,9 @@ impl LoadShedder {
             return Ok(());
         }
         load.shed[class as usize] += 1;
+        if class == RequestClass::Grab {
+            load.grab_shed_at = Some(now);
+        }
         // The retries are spread over a second.
         let spread = u64::try_from(Duration::from_secs_f64(position).as_millis()).unwrap_or(0);
         Err(Failure::Busy { after_ms: BUSY_RETRY_AFTER_MS + spread })
@@ -165,7 +173,8 @@ impl LoadShedder {
 
     /// Whether the node has more requests than it can handle, so that credits should wait.
     pub(crate) fn is_in_peak(&self) -> bool {
-        self.delay() >= PEAK_DELAY
+        let (now, load) = (Instant::now(), self.0.lock());
+        load.delay(now) >= PEAK_DELAY || load.grab_shed_at.is_some_and(|at| now - at < PEAK_HOLD)
     }
 
     /// Waits until a peak is over, but at most for `max_wait`.

@@ -177,11 +177,12 @@ impl PacketOpener {
         })
     }
 
-    /// Books a credit, or hands it to the queue. In a peak the reply waits for neither.
+    /// Books a credit, or hands it to the queue. In a peak the reply waits for neither, unless the queue is down.
     async fn settle(&self, credit: &Credit) -> CreditStatus {
         let is_in_peak = self.shedder.is_in_peak();
-        let skips_ledger =
-            is_in_peak || self.ledger_writer.is_slow() || self.degradation.has_queued_credits();
+        let skips_ledger = (is_in_peak && !self.queues.is_unanswered())
+            || self.ledger_writer.is_slow()
+            || self.degradation.has_queued_credits();
         if !skips_ledger && self.try_book(credit).await {
             return CreditStatus::Arrived;
         }

@@ -86,7 +86,9 @@ impl ClaimSweep {
                 sweep::unqueued(rows, after, until, SWEEP_BATCH)
             });
             let (late, Some(page_end)) = page? else { break };
-            self.enqueue(&late).await?;
+            if self.queues.is_unanswered() || self.enqueue(&late).await.is_err() {
+                self.book(&late).await?;
+            }
             *queued_up_to = Some(page_end);
             // Yield explicitly: if the page had nothing to queue, nothing above has awaited IO.
             yield_now().await;
@@ -102,8 +104,17 @@ impl ClaimSweep {
             if late.is_empty() {
                 return Ok(());
             }
-            self.enqueue(&late).await?;
+            if let Err(failure) = self.enqueue(&late).await {
+                // A suspended credit stays late, so the next page waits for the next sweep.
+                return self.book(&late).await.and(Err(failure));
+            }
         }
+    }
+
+    /// Books credits without the queue.
+    async fn book(&self, credits: &[Credit]) -> Result<(), Failure> {
+        let bookings = credits.iter().map(|credit| self.credit_worker.book(credit));
+        join_all(bookings).await.into_iter().collect()
     }
 
     /// Runs `find` for claims that are older than `min_age_ms`, unless all claims are credited;
@@ -121,11 +132,8 @@ impl ClaimSweep {
 
     /// Queues credits, then marks them as queued.
     async fn enqueue(&self, credits: &[Credit]) -> Result<(), Failure> {
-        if let Err(error) = self.queues.send_credits(credits).await {
-            // The next sweep finds those that fail again.
-            join_all(credits.iter().map(|credit| self.credit_worker.book(credit))).await;
-            return Err(Failure::NotApplied(error.to_string()));
-        }
+        let sent = self.queues.send_credits(credits).await;
+        sent.map_err(|error| Failure::NotApplied(error.to_string()))?;
         let updates = credits.iter().map(|credit| self.credit_status.mark_queued(credit));
         join_all(updates).await.into_iter().collect()
     }

@@ -165,7 +165,7 @@ impl Set {
     }
 
     /// The status of a credit in the user's wallet, from its status in the packet's set. A credit
-    /// that has not arrived is listed as pending, so that the user can spend it.
+    /// that has not arrived is listed as pending, so that the user can spend it, except in a peak.
     async fn status_at_home(&self, credit: &Credit, status: CreditStatus) -> CreditStatus {
         let is_booked = status == CreditStatus::Arrived;
         if (is_booked && credit.packet.set() == self.shards.id)

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
-use redpacket_packets::{Audience, OrderId};
+use redpacket_packets::Audience;
 use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
 use tercet_machine::{Layout as _, LoadError, TimestampMs};
 
@@ -110,7 +110,7 @@ impl PacketSender {
         let audience = match checked.await {
             Ok(audience) => Some(audience),
             // The repeat of a paid order does not fail because somebody has left, or a set is down.
-            Err(Failure::Refused(_)) if self.settle_or_cancel(terms.order).await? => None,
+            Err(Failure::Refused(_)) if self.settle_or_cancel(&terms).await? => None,
             Err(refused @ Failure::Refused(_)) => return Err(refused),
             Err(_) if !self.is_new_order(&terms).await? => None,
             Err(Failure::Unknown(reason)) => return Err(Failure::NotApplied(reason)),
@@ -171,8 +171,14 @@ impl PacketSender {
 
     /// Returns whether the order is paid. If it is not, it never will be, so that a late copy of a
     /// refused request is refused too.
-    async fn settle_or_cancel(&self, order: OrderId) -> Result<bool, Failure> {
-        let operation = Operation::SettleOrCancel(order);
+    async fn settle_or_cancel(&self, terms: &PacketTerms) -> Result<bool, Failure> {
+        // A stored refusal is a new row.
+        if let Err(no_space) = self.shards.ledger.raft.check_disk_space()
+            && self.is_new_order(terms).await?
+        {
+            return Err(no_space.into());
+        }
+        let operation = Operation::SettleOrCancel(terms.order);
         let effect = self.accounts.ledger_writer.execute(operation, COMMAND_TIMEOUT).await?;
         Ok(matches!(effect, Effect::Booked(_)))
     }
@@ -222,8 +228,7 @@ impl PacketSender {
 
 #[cfg(test)]
 mod tests {
-    use redpacket_packets::{AccountId, Fen};
-    use redpacket_packets::{ChatId, UserId};
+    use redpacket_packets::{AccountId, ChatId, Fen, OrderId, UserId};
 
     use super::*;
 

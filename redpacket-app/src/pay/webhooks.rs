@@ -8,8 +8,8 @@
 //! the queue signs each attempt with the current time.
 //!
 //! The ledger has the merchant's address, and the subscription is only a copy. Its filter is a hash of the
-//! address and of the generation of the secret. So if the queue has lost the subscription, or has an older
-//! one after a restore, the publish matches nothing, and the subscription is made again.
+//! address and of the generation of the secret. It is compared before each publish. So if the queue has lost the
+//! subscription, or has an older one after a restore, it is made again.
 //!
 //! The queue signs only what this server has signed with the subscription's publisher key. So the
 //! permission to send to the topic forges no webhook.
@@ -27,7 +27,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use redpacket_ledger::{AccountId, LedgerRecord, LedgerView};
 use redpacket_packets::SetId;
 use serde_json::json;
-use tercet_client::{Endpoint, Error, Subscription};
+use tercet_client::{ContentFormat, Endpoint, Error, Subscription, SubscriptionState};
 
 use crate::failure::{Failure, RequestError};
 use crate::ids::derive_id;
@@ -39,6 +39,8 @@ use crate::sets::LedgerShard;
 /// The queue's refusals if it lacks a merchant's subscription: the topic or the subscription does not
 /// exist, the topic has no subscription, none matches, or the topic's name is unknown.
 const NO_WEBHOOK_REFUSALS: [u16; 5] = [51, 55, 63, 64, 20_002];
+/// How often an event is published that matches no subscription.
+const PUBLISH_ATTEMPTS: usize = 3;
 /// The queue's refusal of a URL.
 const ENDPOINT_INVALID: u16 = 60;
 
@@ -80,6 +82,13 @@ impl WebhookTarget {
         let Self { merchant, url, generation } = self;
         let hash = derive_id(&[&merchant.0.to_be_bytes(), &generation.to_bytes(), url.as_bytes()]);
         format!("merchant.{hash:032x}")
+    }
+
+    fn is_served_by(&self, stored: &Subscription) -> bool {
+        stored.filters == [self.routing_key()]
+            && stored.filter_policy().is_empty()
+            && stored.state() == SubscriptionState::Confirmed
+            && stored.format() == ContentFormat::Simplified
     }
 }
 
@@ -124,25 +133,36 @@ impl WebhookPublisher {
     }
 
     async fn publish_event(&self, event: WebhookEvent) -> Result<(), Failure> {
-        let target = self.local_target(event.merchant)?;
-        if target.url.is_empty() {
-            return Ok(());
-        }
-        let mut published = self.try_publish(&target, &event).await;
-        if matches!(&published, Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(number))
-        {
-            let merchant = format!("{:032x}", event.merchant.0);
-            tracing::warn!(%merchant, "the queue lacks the subscription of a merchant; making it again");
-            published = async {
-                self.subscribe(&target).await?;
-                self.try_publish(&target, &event).await
+        let mut published = Ok(());
+        // A registration may change the subscription between the check and the publish.
+        for _ in 0..PUBLISH_ATTEMPTS {
+            let target = self.local_target(event.merchant)?;
+            if target.url.is_empty() {
+                return Ok(());
             }
-            .await;
+            published = self.try_publish(&target, &event).await;
+            if !published.as_ref().is_err_and(is_missing) {
+                break;
+            }
         }
         Ok(handle_publish_result(&event, published, &self.dropped)?)
     }
 
+    /// Makes the subscription again, unless it is that of `target`.
+    async fn repair(&self, target: &WebhookTarget) -> Result<(), Error> {
+        let merchant = target.merchant;
+        match self.queues.subscription(&topic(merchant), &subscription_name(merchant)).await {
+            Ok(stored) if target.is_served_by(&stored) => return Ok(()),
+            Err(error) if !is_missing(&error) => return Err(error),
+            _ => {}
+        }
+        let merchant = format!("{:032x}", merchant.0);
+        tracing::warn!(%merchant, "the queue lacks the subscription of a merchant; making it again");
+        self.subscribe(target).await
+    }
+
     async fn try_publish(&self, target: &WebhookTarget, event: &WebhookEvent) -> Result<(), Error> {
+        self.repair(target).await?;
         let WebhookEvent { merchant, id, payload } = event;
         let signature = self.keys.publisher_signature(*merchant, id, payload);
         let headers = [("webhook-id", id.clone()), ("publisher-signature", signature)];
@@ -162,10 +182,14 @@ impl WebhookPublisher {
     }
 }
 
+fn is_missing(error: &Error) -> bool {
+    matches!(error, Error::Refused { number, .. } if NO_WEBHOOK_REFUSALS.contains(number))
+}
+
 /// A subscription that does not exist needs no change.
 fn unless_missing(changed: Result<(), Error>) -> Result<(), Failure> {
     match changed {
-        Err(Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => Ok(()),
+        Err(error) if is_missing(&error) => Ok(()),
         changed => Ok(changed?),
     }
 }
@@ -179,10 +203,6 @@ fn handle_publish_result(
     dropped: &AtomicU64,
 ) -> Result<(), Error> {
     match published {
-        // A registration has changed the subscription just now.
-        Err(error @ Error::Refused { number, .. }) if NO_WEBHOOK_REFUSALS.contains(&number) => {
-            Err(error)
-        }
         Err(error) if error.is_call_refused() => {
             dropped.fetch_add(1, Ordering::Relaxed);
             let merchant = format!("{:032x}", event.merchant.0);
@@ -242,12 +262,9 @@ mod tests {
         let refused = |number| Err(Error::Refused { number, text: String::new() });
         let table = [
             (Ok(()), true, 0),
-            (refused(51), false, 0),     // no such topic
-            (refused(63), false, 0),     // no subscription
-            (refused(64), false, 0),     // no matching one
-            (refused(20_002), false, 0), // no such name
-            (refused(21), true, 1),      // the subscription's queue is full
-            (refused(20_031), true, 1),  // no permission
+            (refused(64), true, 1), // no subscription matches, even after its repair
+            (refused(21), true, 1), // the subscription's queue is full
+            (refused(20_031), true, 1), // no permission
             (refused(10_002), false, 0), // too many sessions
             (refused(20_027), false, 0), // unknown key
             (refused(20_029), false, 0), // wrong clock

@@ -21,6 +21,7 @@
 //! so unacknowledged messages would pile up in the queue.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use redpacket_ledger::ShareId;
 use redpacket_packets::Credit;
@@ -50,7 +51,9 @@ impl CreditWorker {
             return Ok(());
         };
         // In a peak the node's time is for the opens. The backlog drains afterwards.
-        self.shedder.wait_out_peak(MAX_PEAK_PAUSE).await;
+        let now_ms = tercet_replica::system_wall_nanos() / 1_000_000;
+        let age = Duration::from_millis(now_ms.saturating_sub(delivery.message.enqueued_ms));
+        self.shedder.wait_out_peak(MAX_PEAK_PAUSE.saturating_sub(age)).await;
         let Some((credit, state)) = self.credit_status.find(share).await? else {
             let (packet, share) = (share.packet.bits(), share.share);
             tracing::warn!(packet, share, "dropped a credit without a claim");

@@ -1,7 +1,8 @@
 //! A *pending credit* is a share that a user has opened and that is not booked into the wallet yet.
 //! The ledger keeps an index of them for each account. Their sum is shown with the balance. If the
 //! balance is too low for a payment, the payer's pending credits are booked first. So a user can
-//! spend a share at once, even while its credit waits in the queue.
+//! spend a share at once, even while its credit waits in the queue. In a peak nothing is indexed, and a
+//! share can be spent only when it has arrived.
 //!
 //! The index holds no money: each credit is paid once, from the packet's escrow. The index may also
 //! be wrong: after a recovery from the loss of a majority of nodes, it can name a claim that no

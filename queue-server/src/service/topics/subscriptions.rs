@@ -293,14 +293,15 @@ pub(in crate::service) async fn get_subscription_in(
 
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
 /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
-/// from the state machine. It is empty if the subscription was removed meanwhile.
+/// from the state machine. It is empty if the subscription was removed meanwhile, or has a publisher
+/// key: the repeat of an old call must not show a secret that the publisher has stored since.
 fn stored_secret(leader: ShardLeader<'_>, topic: &str, name: &str) -> ServiceResult<String> {
     let ShardLeader { service, shard } = leader;
     let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status
         .and_then(|status| service.node().cluster_keys.decrypt(&status.attributes.secret))
-        .map(|stored| split_secret(&stored).0.to_owned())
+        .filter(|stored| split_secret(stored).1.is_empty())
         .unwrap_or_default())
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
-use tercet_client::NewPublication;
+use tercet_client::{Endpoint, NewPublication, QueueAttributes, Subscription, SubscriptionChange};
 use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
 use tokio::task::block_in_place;
 
@@ -76,6 +77,11 @@ async fn a_new_session_key_keeps_orders_passwords_and_the_keys_of_merchants() {
     }
     assert_eq!(app.balance(USER).await, INITIAL_BALANCE_FEN - 2 * PRICE_FEN);
     restart(&cluster, "a1", OLD_KEY).expect_err("a node with the former key starts");
+
+    // A node that has missed the last two steps does not bring the former key back.
+    restart(&cluster, "a1", &format!("{OLD_KEY},{NEW_KEY}")).expect("the node starts");
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    restart(&cluster, "a2", NEW_KEY).expect("the data key is under the new key again");
 }
 
 async fn next_order_number(endpoint: &mut WebhookReceiver, shop: &Shop<'_>) -> String {
@@ -120,6 +126,21 @@ async fn a_publish_to_the_topic_causes_no_webhook() {
         buy(&app, &shop, number).await.expect("pay");
         assert_eq!(next_order_number(&mut endpoint, &shop).await, number);
     }
+
+    // The subscription is repaired, although another one still takes each publish.
+    queue.create_queue("tap", QueueAttributes::default()).await.expect("create a queue");
+    let tap = Subscription {
+        endpoint: Some(Endpoint::Queue("tap".to_owned())),
+        filters: vec!["#".to_owned()],
+        ..Subscription::default()
+    };
+    queue.subscribe(&topic, "tap", tap).await.expect("subscribe");
+    let policy = Some(r#"{"never":["matches"]}"#.to_owned());
+    let subscription = Subscription { filter_policy: policy, ..Subscription::default() };
+    let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
+    queue.set_subscription(&topic, &name, change).await.expect("set a policy");
+    buy(&app, &shop, "C").await.expect("pay");
+    assert_eq!(next_order_number(&mut endpoint, &shop).await, "C");
 }
 
 fn back_up(cluster: &LocalCluster, path: &Path) {
@@ -140,10 +161,11 @@ async fn webhooks_survive_an_older_queue_and_health_names_the_two_backups() {
     back_up(&cluster, &newer);
     drop(cluster);
 
-    for (of_queue, is_reported) in [(&newer, false), (&older, true)] {
-        let queue_flag = format!("--queue-flag=--restore={}", of_queue.display());
-        let cluster =
-            start("1", &[&queue_flag, &format!("--app-flag=--restore={}", newer.display())]);
+    for (of_queue, is_reported) in [(Some(&newer), false), (Some(&older), true), (None, true)] {
+        let queue_flag = of_queue.map(|it| format!("--queue-flag=--restore={}", it.display()));
+        let app_flag = format!("--app-flag=--restore={}", newer.display());
+        let flags: Vec<&str> = queue_flag.iter().chain([&app_flag]).map(String::as_str).collect();
+        let cluster = start("1", &flags);
         let app = AppConnections::new(&cluster);
         add_payer(&app).await;
         let shop = Shop {
@@ -156,8 +178,8 @@ async fn webhooks_survive_an_older_queue_and_health_names_the_two_backups() {
         buy(&app, &shop, &number).await.expect("pay");
         assert_eq!(next_order_number(&mut endpoint, &shop).await, number);
         // A node asks the queue every two seconds.
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
         let health = output_text(&block_in_place(|| cluster.run(&["cluster", "health"])));
-        assert_eq!(health.contains("different backups"), is_reported, "{health}");
+        assert_eq!(health.contains("the same backup"), is_reported, "{health}");
     }
 }
