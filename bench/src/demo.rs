@@ -190,7 +190,7 @@ async fn pause_ledger(
         match timeout(COUNT_INTERVAL, &mut pause).await {
             Ok(paused) => return Ok((paused?.outage, most_queued)),
             Err(_) => {
-                most_queued = most_queued.max(sets.queued_credits(&queues).await.unwrap_or(0))
+                most_queued = most_queued.max(sets.queued_credits(&queues).await.unwrap_or(0));
             }
         }
     }

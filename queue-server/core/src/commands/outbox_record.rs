@@ -15,6 +15,7 @@ use crate::storage::keys;
 
 /// A record from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "a record is encoded at once, and never kept")]
 pub(crate) enum OutboxRecord {
     /// Messages for one queue of the other shard. It rejects all that follow a rejected one, so
     /// they keep their order.

@@ -270,7 +270,7 @@ pub(crate) async fn create_all(run: &Run) -> Result<(), String> {
         for Subscription { queue, attributes, .. } in topic.subscriptions() {
             match queue {
                 Queue::Subscriber => {
-                    subscriber::subscribe_to(run, topic.name(), attributes).await?
+                    subscriber::subscribe_to(run, topic.name(), attributes).await?;
                 }
                 Queue::Undelivered => subscribe_deleted_queue(run, topic).await?,
                 _ => {
