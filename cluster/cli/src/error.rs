@@ -40,7 +40,9 @@ pub enum Error {
         node: String,
     },
     /// The node is running.
-    #[error("node {node} is already running (pid {pid})")]
+    #[error(
+        "node {node} is already running (pid {pid}); after SIGTERM it needs some seconds to stop"
+    )]
     NodeRunning {
         /// The node.
         node: String,

@@ -104,15 +104,15 @@ fn describe_origin(origin: &Origin) -> (Value, String) {
 pub(crate) fn with_content(record: Record, attributes: &[MessageAttribute], body: &[u8]) -> Record {
     let record =
         record.with("attributes", attributes.iter().map(attribute_json).collect::<Vec<_>>()).wide();
-    let text = String::from_utf8_lossy(body);
+    let (name, text) = match std::str::from_utf8(body) {
+        Ok(text) => ("body", text.to_owned()),
+        Err(_) => ("body_base64", STANDARD.encode(body)),
+    };
     let mut preview: String = text.chars().take(BODY_CHARS_SHOWN).collect();
     if preview.len() < text.len() {
         preview += &format!("… ({} bytes)", body.len());
     }
-    match std::str::from_utf8(body) {
-        Ok(body) => record.with_text("body", body, preview),
-        Err(_) => record.with_text("body_base64", STANDARD.encode(body), preview),
-    }
+    record.with_text(name, text, preview)
 }
 
 fn attribute_json(MessageAttribute { name, data_type, value }: &MessageAttribute) -> Value {
@@ -137,6 +137,7 @@ mod tests {
         let record = |body: &[u8]| with_content(Record::default(), &[], body);
         assert_eq!(record(b"plain").json()["body"], "plain");
         assert_eq!(record(b"\xff\x00").json()["body_base64"], "/wA=");
+        assert!(Output::Text.table(&[record(b"\xff\x00")]).ends_with("/wA="));
         let long = record(&[b'x'; 5000]);
         assert_eq!(long.json()["body"].as_str().map(str::len), Some(5000));
         assert!(Output::Text.table(&[long]).ends_with("… (5000 bytes)"));
