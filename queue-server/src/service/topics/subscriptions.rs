@@ -98,18 +98,23 @@ pub(in crate::service) async fn set_subscription_in(
     )?;
     // Without a cluster key, a push could not be signed.
     new_secret(service, &requested)?;
-    let secret = if call.renew_secret {
-        Some(generate_secret())
-    } else if requested.secret.is_empty() {
-        None
-    } else {
-        // Storing the current secret again would displace the previous one.
+    let mut secret = None;
+    if call.renew_secret || !requested.secret.is_empty() {
         let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
         let current = current.await?.map(|status| status.attributes.secret);
         let current = current.and_then(|secret| service.node().cluster_keys.decrypt(&secret));
-        Some(bind_secret(&requested.secret, &requested.publisher_key))
-            .filter(|secret| Some(secret) != current.as_ref())
-    };
+        let is_bound = current.as_ref().is_some_and(|it| !split_secret(it).1.is_empty());
+        ensure_honoured(
+            !is_bound || !requested.publisher_key.is_empty(),
+            "the secret of this subscription belongs to its publisher, who has to change it",
+        )?;
+        let new = match call.renew_secret {
+            true => generate_secret(),
+            false => bind_secret(&requested.secret, &requested.publisher_key),
+        };
+        // Storing the current secret again would displace the previous one.
+        secret = Some(new).filter(|new| Some(new) != current.as_ref());
+    }
     let replaced = ReplacedFields {
         filters: call.set_filters,
         dead_letter: call.set_dead_letter_queue,
