@@ -146,6 +146,9 @@ async fn run_demo(
     has_shop: bool,
 ) -> Result<(DemoReport, String), Error> {
     output::note("Starting three queue servers and three payment servers on this machine");
+    output::note(
+        "The users are in two sets, each with its own ledger; a share may go from one to the other",
+    );
     let cluster =
         local::up(directory, &LocalClusterOptions { app: true, ..LocalClusterOptions::default() })
             .await?;
@@ -168,7 +171,7 @@ async fn run_demo(
     let (paused, most_queued) = pause_ledger(directory, &cluster).await?;
     note("It works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
     sleep_until_percent(70).await;
-    note("The leader of the ledger is killed");
+    note("The leader of a ledger is killed");
     let ledger_kill = inject(Outage::KillLedger, directory, &cluster).await?;
     note("It is running again");
     sleep_until_percent(100).await;

@@ -179,10 +179,10 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
         reply.items.iter().map(|item| item_record(item, is_complete)).collect();
     let totals = Record::default()
         .with("packets", reply.packets)
-        .with_money("fen_in", reply.fen_in)
-        .with_money("fen_out", reply.fen_out)
-        .with("credits_now", reply.credits_now)
-        .with("credits_queued", reply.credits_queued)
+        .with_money("paid_in", reply.fen_in)
+        .with_money("paid_out", reply.fen_out)
+        .with("booked_directly", reply.credits_now)
+        .with("booked_from_queue", reply.credits_queued)
         .with_duration("longest_wait_ms", reply.longest_wait_ms);
     if output == Output::Json {
         let mut json = totals.json();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use redpacket_packets::directory::{DirectoryCommand, DirectoryMachine};
 use tokio::time::sleep;
 
-use super::keys::{DataKey, SessionKeys};
+use super::keys::{DataKey, Fingerprint, SessionKeys};
 use crate::failure::Failure;
 use crate::limits::COMMAND_TIMEOUT;
 use crate::shard::Shard;
@@ -21,8 +21,8 @@ type Directory = Shard<DirectoryMachine>;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the session key of this node is not that of the cluster's data; give it the key of the other \
-     nodes, or of the backup. To replace a key, give both, as NEW,OLD: see docs/operate/payments.md. \
-     Data that was written without a key, with --open-registration, cannot get one later"
+     nodes, or of the backup. A cluster that began without a key (--open-registration) cannot get \
+     one later. To replace a key, see docs/operate/payments.md"
 )]
 pub(crate) struct WrongSessionKey;
 
@@ -55,7 +55,12 @@ async fn read_or_create(
 ) -> Result<Bytes, Failure> {
     directory.catch_up().await?;
     if stored(directory)?.is_empty() {
-        replace(directory, Bytes::new(), session_keys.wrap(DataKey::random())).await?;
+        replace(
+            directory,
+            Bytes::new(),
+            session_keys.wrap(DataKey::random(), Fingerprint::default()),
+        )
+        .await?;
         directory.catch_up().await?;
     }
     stored(directory)
@@ -66,48 +71,31 @@ async fn replace(directory: &Directory, previous: Bytes, wrapped: Bytes) -> Resu
     directory.propose(&command, COMMAND_TIMEOUT).await.map(drop)
 }
 
-/// Encrypts the data key under this node's first session key, once the directory has a leader, and then keeps
-/// it readable for this node. It ends only if this node has started from an old replica, and the others have
-/// meanwhile gone over to a key that it lacks.
+/// Encrypts the data key under this node's first session key, once the directory has a leader. It ends only
+/// if this node has started from an old replica, and the others have meanwhile gone over to a key that it lacks.
 pub(crate) async fn maintain(directory: &Directory, session_keys: &SessionKeys) -> WrongSessionKey {
-    let key = loop {
-        match rewrap(directory, session_keys).await {
-            Ok(Some(key)) => break key,
-            Ok(None) => return WrongSessionKey,
-            Err(failure) => tracing::debug!(%failure, "cannot check the data key; retrying"),
-        }
-        sleep(CHECK_INTERVAL).await;
-    };
-    // A node that has missed a rotation starts with a retired key in the first place.
-    let mut applied = directory.raft.applied_index();
-    loop {
-        match stored(directory) {
-            Ok(previous) if session_keys.unwrap(&previous).is_none() => {
-                tracing::warn!(
-                    "another node has a first session key that this node lacks; give all nodes the same keys"
-                );
-                if let Err(failure) = replace(directory, previous, session_keys.wrap(key)).await {
-                    tracing::debug!(%failure, "cannot encrypt the data key again; retrying");
-                }
-            }
-            _ if applied.changed().await.is_err() => return std::future::pending().await,
-            _ => {}
-        }
+    while let Err(failure) = rewrap(directory, session_keys).await {
+        tracing::debug!(%failure, "cannot check the data key; retrying");
         sleep(CHECK_INTERVAL).await;
     }
+    if stored(directory).is_ok_and(|wrapped| session_keys.unwrap(&wrapped).is_none()) {
+        return WrongSessionKey;
+    }
+    std::future::pending().await
 }
 
-/// Returns the data key, or `None` if no session key decrypts it.
-async fn rewrap(
-    directory: &Directory,
-    session_keys: &SessionKeys,
-) -> Result<Option<DataKey>, Failure> {
+async fn rewrap(directory: &Directory, session_keys: &SessionKeys) -> Result<(), Failure> {
     directory.catch_up().await?;
     let previous = stored(directory)?;
-    let Some(unwrapped) = session_keys.unwrap(&previous) else { return Ok(None) };
-    if !unwrapped.is_current {
-        tracing::info!("encrypting the data key under the first session key");
-        replace(directory, previous, session_keys.wrap(unwrapped.key)).await?;
+    let Some(unwrapped) = session_keys.unwrap(&previous).filter(|it| !it.is_current) else {
+        return Ok(());
+    };
+    if session_keys.is_retired_in(&previous) {
+        tracing::warn!(
+            "the first session key of this node was replaced; give it the keys as NEW,OLD"
+        );
+        return Ok(());
     }
-    Ok(Some(unwrapped.key))
+    tracing::info!("encrypting the data key under the first session key");
+    replace(directory, previous, session_keys.wrap(unwrapped.key, unwrapped.by)).await
 }

@@ -112,6 +112,15 @@ impl DataKey {
 pub(crate) struct UnwrappedKey {
     pub(crate) key: DataKey,
     pub(crate) is_current: bool,
+    pub(crate) by: Fingerprint,
+}
+
+/// The public name of a session key.
+pub(crate) type Fingerprint = [u8; 4];
+
+fn fingerprint_of(root: &HmacKey) -> Fingerprint {
+    let [a, b, c, d, ..] = root.sign(&[b"tercet fingerprint", &[1]]);
+    [a, b, c, d]
 }
 
 /// The session keys that the operator has given to this node.
@@ -151,24 +160,35 @@ impl SessionKeys {
         Ok(Self::new(current, others))
     }
 
-    /// Encrypts the data key under the first key, as the nonce and then the AES-256-GCM.
-    pub(crate) fn wrap(&self, DataKey(key): DataKey) -> Bytes {
+    /// Encrypts the data key under the first key, which replaces the key `retired`. The result is the nonce, the
+    /// AES-256-GCM, and `retired`.
+    pub(crate) fn wrap(&self, DataKey(key): DataKey, retired: Fingerprint) -> Bytes {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut bytes = key.to_vec();
         cipher_of(&self.roots.current)
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
             .expect("a key is short");
-        [&nonce[..], &bytes].concat().into()
+        [&nonce[..], &bytes, &retired].concat().into()
+    }
+
+    /// Whether the first key is the one that was replaced last. A node that has missed that must not undo it.
+    pub(crate) fn is_retired_in(&self, wrapped: &[u8]) -> bool {
+        wrapped.ends_with(&fingerprint_of(&self.roots.current))
     }
 
     /// Returns `None` if none of these keys has encrypted it.
     pub(crate) fn unwrap(&self, wrapped: &[u8]) -> Option<UnwrappedKey> {
+        let (wrapped, _) = wrapped.split_last_chunk::<{ size_of::<Fingerprint>() }>()?;
         let (nonce, ciphertext) = wrapped.split_first_chunk()?;
         self.roots.all().enumerate().find_map(|(position, root)| {
             let mut bytes = ciphertext.to_vec();
             let nonce = Nonce::assume_unique_for_key(*nonce);
             let key = cipher_of(root).open_in_place(nonce, Aad::empty(), &mut bytes).ok()?;
-            Some(UnwrappedKey { key: DataKey(*key.first_chunk()?), is_current: position == 0 })
+            Some(UnwrappedKey {
+                key: DataKey(*key.first_chunk()?),
+                is_current: position == 0,
+                by: fingerprint_of(root),
+            })
         })
     }
 }
@@ -290,11 +310,13 @@ mod tests {
         let data_key = DataKey::random();
         let [old, both, new] = [("old", &[][..]), ("new", &["old"]), ("new", &[])]
             .map(|(current, others)| SessionKeys::new(current, others));
-        let wrapped = old.wrap(data_key);
+        let wrapped = old.wrap(data_key, Fingerprint::default());
         assert!(new.unwrap(&wrapped).is_none() && old.unwrap(&wrapped[1..]).is_none());
         let unwrapped = both.unwrap(&wrapped).expect("it has the old key");
         assert!(!unwrapped.is_current);
-        let unwrapped = new.unwrap(&both.wrap(unwrapped.key)).expect("the new key has wrapped it");
+        let wrapped = both.wrap(unwrapped.key, unwrapped.by);
+        assert!(old.is_retired_in(&wrapped) && !both.is_retired_in(&wrapped));
+        let unwrapped = new.unwrap(&wrapped).expect("the new key has wrapped it");
         assert!(unwrapped.is_current && unwrapped.key.0 == data_key.0);
 
         let [old, both, new] = [old, both, new].map(|keys| ClusterKeys::new(&keys, data_key));

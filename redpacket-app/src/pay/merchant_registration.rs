@@ -4,6 +4,7 @@ use redpacket_ledger::limits::MAX_WEBHOOK_URL_BYTES;
 use redpacket_ledger::{AccountId, Effect, Operation, SetMerchant};
 
 use crate::failure::{Failure, RequestError, after_commit};
+use crate::limits::QUEUE_SEND_TIMEOUT;
 use crate::pay::merchant_profile::{check_name, check_return_url};
 use crate::pay::webhooks::WebhookTarget;
 use crate::sets::Set;
@@ -66,10 +67,11 @@ async fn configure(
     set.ledger_writer.execute_expecting(change, Effect::Updated).await?;
     let generation = keys.generation(merchant, registration.renew_keys).await?;
     let url = set.orders.merchant(merchant).await?.webhook_url;
-    // For the webhooks that wait for a retry. If this overwrites a concurrent change, the next webhook
-    // corrects it.
+    // For the webhooks that wait for a retry. The old key has ended, so the merchant gets the new one
+    // even if the queue is down. The next webhook corrects the subscription.
     if registration.renew_keys && !url.is_empty() {
-        set.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
+        let target = WebhookTarget { merchant, url, generation };
+        let _ = tokio::time::timeout(QUEUE_SEND_TIMEOUT, set.webhooks.set_target(&target)).await;
     }
     Ok(MerchantSecrets {
         key: keys.key(merchant, generation),

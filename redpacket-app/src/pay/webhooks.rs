@@ -86,6 +86,7 @@ impl WebhookTarget {
 
     fn is_served_by(&self, stored: &Subscription) -> bool {
         stored.filters == [self.routing_key()]
+            && matches!(&stored.endpoint, Some(Endpoint::Url(url)) if *url == self.url)
             && stored.filter_policy().is_empty()
             && stored.state() == SubscriptionState::Confirmed
             && stored.format() == ContentFormat::Simplified

@@ -179,10 +179,13 @@ pub(super) fn listed_packet((cursor, item): ListedItem<PacketItem>) -> impl Seri
 }
 
 /// A packet with its claims.
-pub(super) fn details(view: PacketView) -> impl Serialize {
+pub(super) fn details(view: PacketView, viewer: UserId) -> impl Serialize {
     let claims = list((1..).zip(view.shares), |(number, share)| {
         let claim = stored_claim(view.id, share.user, share.claim(number), share.is_credited());
-        ClaimJson { name: share.name, ..claim }
+        // Only a user's own set knows whether the wallet has taken a credit that was delivered there.
+        let is_known = share.user == viewer || share.user.set() == view.id.set();
+        let credit = if is_known { claim.credit } else { "" };
+        ClaimJson { name: share.name, credit, ..claim }
     });
     let has_luckiest = view.progress.luckiest(&view.packet).is_some();
     let luckiest = view.progress.largest.filter(|_| has_luckiest);

@@ -80,7 +80,7 @@ pub(super) async fn packet(call: HttpCall) -> JsonReply {
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Grab).await?;
     let tap = Tap { packet: decode::packet(&query.packet)?, user };
     let details = set.packet_details(tap, query.opened.unwrap_or(true)).await?;
-    json::reply(json::details(details))
+    json::reply(json::details(details, user))
 }
 
 pub(super) async fn sent(call: HttpCall) -> JsonReply {

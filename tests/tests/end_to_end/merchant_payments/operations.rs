@@ -80,8 +80,8 @@ async fn a_new_session_key_keeps_orders_passwords_and_the_keys_of_merchants() {
 
     // A node that has missed the last two steps does not bring the former key back.
     restart(&cluster, "a1", &format!("{OLD_KEY},{NEW_KEY}")).expect("the node starts");
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    restart(&cluster, "a2", NEW_KEY).expect("the data key is under the new key again");
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    restart(&cluster, "a2", NEW_KEY).expect("the data key is still under the new key");
 }
 
 async fn next_order_number(endpoint: &mut WebhookReceiver, shop: &Shop<'_>) -> String {
@@ -127,6 +127,10 @@ async fn a_publish_to_the_topic_causes_no_webhook() {
         assert_eq!(next_order_number(&mut endpoint, &shop).await, number);
     }
 
+    let rotation = ["subscription", "rotate-secret", &topic, &name];
+    let refusal = output_text(&block_in_place(|| cluster.run(&rotation)));
+    assert!(refusal.contains("belongs to its publisher"), "{refusal}");
+
     // The subscription is repaired, although another one still takes each publish.
     queue.create_queue("tap", QueueAttributes::default()).await.expect("create a queue");
     let tap = Subscription {
@@ -141,6 +145,14 @@ async fn a_publish_to_the_topic_causes_no_webhook() {
     queue.set_subscription(&topic, &name, change).await.expect("set a policy");
     buy(&app, &shop, "C").await.expect("pay");
     assert_eq!(next_order_number(&mut endpoint, &shop).await, "C");
+
+    let elsewhere =
+        Some(Endpoint::Url(format!("{}/other", WebhookReceiver::listen(200).await.url)));
+    let subscription = Subscription { endpoint: elsewhere, ..Subscription::default() };
+    let change = SubscriptionChange { subscription, ..SubscriptionChange::default() };
+    queue.set_subscription(&topic, &name, change).await.expect("divert it");
+    buy(&app, &shop, "D").await.expect("pay");
+    assert_eq!(next_order_number(&mut endpoint, &shop).await, "D");
 }
 
 fn back_up(cluster: &LocalCluster, path: &Path) {

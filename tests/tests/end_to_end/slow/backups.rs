@@ -221,7 +221,7 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     payments.args(["check", "payments", "--secs", "5", "--dir"]).arg(cluster.path());
     let mut payments = payments.stdout(Stdio::null()).spawn().expect("start the payment load");
     wait_for_audit(&cluster, "the first opened shares", |audit| {
-        audit["credits_now"].as_u64() > Some(0)
+        audit["booked_directly"].as_u64() > Some(0)
     });
 
     let backups = temp_dir();
