@@ -8,6 +8,7 @@ pub mod attributes;
 pub mod codec;
 pub mod controls;
 pub mod credentials;
+mod grants;
 pub mod ids;
 pub mod limits;
 pub mod outcome;

@@ -12,6 +12,11 @@ use tercet_net::{ListenerFlags, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
+use crate::oidc::IssuerConfig;
+
+const NO_CLUSTER_KEY: &str = "messages are encrypted, so the node needs --cluster-key; create the key \
+                              files with: tercet key init operator.key";
+
 /// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
 /// has fsynced it.
 #[derive(Clone, Debug, Parser)]
@@ -54,7 +59,7 @@ pub struct Config {
     #[arg(long)]
     pub push_ca: Vec<PathBuf>,
     /// URL by which subscribers reach the cluster's HTTP address, for the links in notifications of
-    /// SNS. Default: the URL by which the subscription was made, or the message is received.
+    /// SNS. Default: this node's own.
     #[arg(long, value_name = "URL", value_parser = parse_base_url)]
     pub public_url: Option<String>,
     /// URL that notifications of SNS name as the folder of their certificate, for libraries that
@@ -84,11 +89,16 @@ pub struct Config {
     /// create other key pairs. The same on every node; only its owner may read it.
     #[arg(long)]
     pub operator_key: Option<PathBuf>,
-    /// File with the cluster key, under which the secrets of key pairs and subscriptions are stored.
-    /// The same on every node; only its owner may read it. If it is given more than once, the first
-    /// encrypts new secrets, and all decrypt.
-    #[arg(long = "cluster-key", value_name = "FILE")]
-    pub cluster_keys: Vec<PathBuf>,
+    /// File with the cluster key, which protects all messages and stored secrets. The same on every node;
+    /// only its owner may read it. During a rotation it has a second line, with the new key.
+    #[arg(long, value_name = "FILE")]
+    pub cluster_key: Option<PathBuf>,
+    /// An issuer of OpenID Connect whose tokens roles may trust: its URL, and then any of ca=FILE (its
+    /// certificate authority), token=FILE (a bearer token, for Kubernetes), keys=URL (instead of the
+    /// discovery), console=CLIENT_ID (people sign in to the console there), secret=FILE (of that client) and
+    /// scope=NAME (a further scope), separated by spaces. Repeatable.
+    #[arg(long = "oidc-issuer", value_name = "ISSUER")]
+    pub oidc_issuers: Vec<IssuerConfig>,
     /// Address or network of trusted proxies, such as 10.0.0.0/8. They may name their clients by the
     /// PROXY protocol or by X-Forwarded-* headers, and must do one of both. Repeatable.
     #[arg(long = "proxy", value_name = "NETWORK")]
@@ -181,9 +191,9 @@ pub enum PushAllow {
 /// A protection that clients of SQS can ask for, and that Tercet does not give.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protection {
-    /// A KMS key, or encryption that SQS manages.
-    Encryption,
-    /// A queue policy with a statement that denies access.
+    /// A key of KMS. Messages are encrypted under the cluster's own keys.
+    KmsKey,
+    /// A policy with a statement that denies access. The one that demands TLS is always enforced.
     DenyPolicy,
 }
 
@@ -211,7 +221,10 @@ impl Config {
             is_plain: self.plain,
             local_only: &self.local_only_flags(),
         };
-        check_listeners(&listeners, &flags).err()
+        let lacks_key = self.cluster_key.is_none() && !self.keyless && !self.local_key;
+        check_listeners(&listeners, &flags)
+            .err()
+            .or_else(|| lacks_key.then(|| NO_CLUSTER_KEY.to_owned()))
     }
 
     /// The given flags that are for local clusters only.
@@ -291,6 +304,8 @@ mod tests {
             "127.0.0.1:2",
             "--tcp",
             "127.0.0.1:3",
+            "--cluster-key",
+            "k",
         ];
         Config::try_parse_from(required_flags.iter().chain(args)).expect("the flags are valid")
     }

@@ -7,6 +7,7 @@
 //!  api/cmq_* ────┤              └─> other nodes, by forwarded calls ──────┘
 //!  api/console ──┘
 //!                    push ── POST ──> HTTP subscribers of topics
+//!                    oidc ── GET ───> issuers of the tokens by which roles are assumed
 //! ```
 //!
 //! The state machine in `tercet-queue-core` makes all decisions about messages. The one in
@@ -17,6 +18,7 @@ mod config;
 mod dev;
 mod node;
 mod node_replacement;
+mod oidc;
 mod program;
 mod push;
 mod recover;
@@ -28,6 +30,7 @@ mod tls_listeners;
 
 pub use config::Config;
 pub use dev::{DevInit, DevOptions};
+pub use oidc::IssuerConfig;
 pub use program::{run_dev, run_server};
 #[cfg(feature = "simulation")]
 pub use serve::run_simulated;

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use tercet_admin::backup::RESTORATION_FILE;
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
-use tercet_queue_core::{EncryptedSecret, QueueMachine};
+use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
 use tercet_replica::{RaftGroup, RaftNode, Replicas, Role, ShardStatus, StartError};
 use tercet_runtime::FairPool;
@@ -19,7 +19,7 @@ use crate::config::{Config, Protection};
 use crate::service::metrics::consumers::Consumers;
 use crate::service::metrics::request_counters::RequestCounters;
 use crate::service::metrics::samples::QueueSamples;
-use crate::service::{ClusterKeys, Quotas, take_teams_in_turn};
+use crate::service::{ClusterKeys, DataKeys, NO_DATA_KEY, Quotas, take_teams_in_turn};
 use crate::sns::Notifier;
 use crate::tls_listeners::TlsListeners;
 
@@ -29,7 +29,9 @@ pub(crate) struct Node {
     replica: Arc<RaftNode>,
     /// See [`Config::ignore`].
     pub(crate) ignored_protections: Vec<Protection>,
-    pub(crate) cluster_keys: ClusterKeys,
+    /// The URLs of the issuers that roles may trust.
+    pub(crate) oidc_issuers: Vec<String>,
+    pub(crate) data_keys: Arc<DataKeys>,
     /// The content of [`RESTORATION_FILE`]. Empty if this node was not restored.
     pub(crate) restored_from: String,
     pub(crate) notifier: Arc<Notifier>,
@@ -69,7 +71,8 @@ impl Node {
                 Arc::clone(&pool),
             )),
             cluster_id: OnceLock::new(),
-            cluster_keys,
+            oidc_issuers: config.oidc_issuers.iter().map(|issuer| issuer.url.clone()).collect(),
+            data_keys: Arc::new(DataKeys::new(cluster_keys)),
             quotas: Arc::default(),
             pool,
             request_counters: Arc::default(),
@@ -88,8 +91,15 @@ impl Node {
         // This is called once, so neither value is set yet.
         let _ =
             self.directory.set(self.replica.open_directory(config.shards, config.replicas).await?);
+        self.replica.expect_timer_sources();
         let replicas = self.replica.host_shards(|_| true).await?;
-        tercet_runtime::spawn(take_teams_in_turn(replicas.clone(), Arc::clone(&self.quotas)));
+        let (quotas, data_keys) = (Arc::clone(&self.quotas), Arc::clone(&self.data_keys));
+        tercet_runtime::spawn(take_teams_in_turn(
+            replicas.clone(),
+            quotas,
+            data_keys,
+            self.directory().cloned(),
+        ));
         let _ = self.queue_shards.set(replicas);
         self.replica.start_serving();
         self.replica.reclaim_leadership();
@@ -171,24 +181,12 @@ impl Node {
 
     /// Why this node is not ready; see [`RaftNode::not_ready_reasons`].
     pub(crate) fn not_ready_reasons(&self) -> Vec<String> {
-        match self.replicas() {
-            Some(_) => self.replica.not_ready_reasons(),
-            None => vec!["the node is still opening its shards".to_owned()],
+        if self.replicas().is_none() {
+            return vec!["the node is still opening its shards".to_owned()];
         }
-    }
-
-    /// The number of secrets in this node's replicas that its cluster keys cannot decrypt.
-    pub(crate) fn undecryptable_secrets(&self) -> u32 {
-        let is_foreign = |secret: &&EncryptedSecret| !self.cluster_keys.can_decrypt(secret);
-        let of_pairs = self.directory().map(|directory| {
-            directory.with_machine(|machine| {
-                machine.key_pairs().map(|pair| &pair.secret).filter(is_foreign).count()
-            })
-        });
-        let of_pushes = self.shards().into_iter().map(|shard| {
-            shard.with_machine(|machine| machine.push_secrets().filter(is_foreign).count())
-        });
-        of_pushes.chain(of_pairs).flatten().sum::<usize>().try_into().unwrap_or(u32::MAX)
+        let mut reasons = self.replica.not_ready_reasons();
+        reasons.extend(self.data_keys.current().is_none().then(|| NO_DATA_KEY.to_owned()));
+        reasons
     }
 
     /// The shards that are halted on this node, as lines for `/readyz`.

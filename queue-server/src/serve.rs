@@ -24,12 +24,13 @@ use crate::api::{
 use crate::config::Config;
 use crate::node::Node;
 use crate::node_replacement;
+use crate::oidc::Federation;
 use crate::push;
 use crate::restore::restore;
 use crate::service::metrics::samples::sample_queues;
 use crate::service::{
-    ClusterKeys, ForwardedCalls, KeyFileError, KeyRing, QueueService, QuotaMonitor,
-    read_operator_key, run_schedules,
+    ClusterKeys, DataKeyKeeper, ForwardedCalls, KeyFileError, KeyRing, QueueService, QuotaMonitor,
+    WrongClusterKey, read_operator_key, run_schedules,
 };
 use crate::tls_listeners::TlsListeners;
 
@@ -53,6 +54,9 @@ pub(crate) enum RunError {
     /// A key file cannot be used.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
+    /// The cluster key is not that of the data.
+    #[error(transparent)]
+    ClusterKey(#[from] WrongClusterKey),
     /// The replica does not start.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -152,7 +156,8 @@ pub(crate) async fn serve(
     let cluster_keys = ClusterKeys::read(&config)?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
-    let push_tls = push::TlsClient::new(&config.push_ca).map_err(RunError::Config)?;
+    let push_tls = push::TlsClient::new(&config.push_ca)
+        .map_err(|it| RunError::Config(format!("--push-ca {it}")))?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     let Listeners { grpc, http, tcp } = listeners;
@@ -180,6 +185,7 @@ pub(crate) async fn serve(
         Arc::clone(&tls_listeners),
         cluster_keys,
     ));
+    let data_key_keeper = DataKeyKeeper::new(Arc::clone(&node), &config.data);
     tercet_runtime::spawn(tls_listeners.identity.clone().watch());
     let (stop, stopped) = watch::channel(false);
     let keys =
@@ -195,7 +201,10 @@ pub(crate) async fn serve(
         tercet_runtime::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
-    let console = Console::new(service.clone(), Arc::clone(&keys), &config).router();
+    let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
+    let federation = Arc::new(federation.map_err(RunError::Config)?);
+    let console =
+        Console::new(service.clone(), Arc::clone(&keys), &config).router(Arc::clone(&federation));
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
     if let Some(tcp) = tcp {
         tercet_runtime::spawn(serve_tcp(
@@ -207,7 +216,11 @@ pub(crate) async fn serve(
     }
     let others =
         http_router(service.clone(), metrics_access).merge(cmq_http).merge(console).merge(routes);
-    let http_api = HttpApi { guard: Guard::new(&config), sqs: sqs.with_chaos(chaos), others };
+    let http_api = HttpApi {
+        guard: Guard::new(&config),
+        sqs: sqs.with_chaos(chaos).with_federation(federation),
+        others,
+    };
     let http_served =
         http_api.serve((http, tls_listeners.http.clone()), limiter, node.shutdown().clone());
     tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
@@ -217,7 +230,6 @@ pub(crate) async fn serve(
         tercet_runtime::spawn(service.clone().prune());
         tercet_runtime::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
         tercet_runtime::spawn(run_schedules(service.clone()));
-        warn_of_foreign_secrets(&node);
         let replace_after = Some(Duration::from_secs(config.replace_after_s))
             .filter(|replace_after| !replace_after.is_zero());
         tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
@@ -236,6 +248,7 @@ pub(crate) async fn serve(
     };
     tokio::select! {
         served = serve => served?,
+        wrong = data_key_keeper.run() => return Err(wrong.into()),
         reason = replica.failed() => return Err(RunError::Failed(reason)),
     }
     replica.stop().await;
@@ -244,17 +257,6 @@ pub(crate) async fn serve(
         Ok(Ok(result)) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
-    }
-}
-
-fn warn_of_foreign_secrets(node: &Node) {
-    let count = node.undecryptable_secrets();
-    if count > 0 {
-        tracing::warn!(
-            count,
-            "secrets cannot be decrypted: their key pairs are refused, and their subscriptions keep \
-             their messages. Start with the --cluster-key that encrypted them, or rotate them"
-        );
     }
 }
 

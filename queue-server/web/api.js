@@ -65,7 +65,9 @@ async function request(path, init, timeoutMs, sent = authorization) {
   }
   // A late response to an earlier key pair must not end the current session.
   if (response.status === 401 && sent === authorization) {
-    endSession(sent && "The key pair is no longer accepted. Sign in again.");
+    endSession(
+      sent && "The key pair is no longer accepted, or the session has ended. Sign in again.",
+    );
   }
   let body;
   try {

@@ -7,7 +7,7 @@ import { formatMinute } from "./format.js";
 import { Checkbox, DialogButton, Field, FormDialog } from "./forms.js";
 import { Table } from "./table.js";
 
-const PERMISSIONS = ["read", "send", "receive", "manage"];
+const PERMISSIONS = ["read", "send", "receive", "subscribe", "operate", "manage"];
 
 /** A grant as `tercet key` writes it. */
 const formatGrant = (grant) =>
@@ -105,7 +105,7 @@ function RevokeDialog({ id, onClose }) {
   <//>`;
 }
 
-function Actions({ id }) {
+function Actions({ id, isRole }) {
   return html`<div class="toolbar">
     <${DialogButton}
       label="Permissions"
@@ -113,7 +113,7 @@ function Actions({ id }) {
       dialog=${GrantDialog}
       id=${id}
     />
-    <${DialogButton} label="Rotate" description="Rotate ${id}" dialog=${RotateDialog} id=${id} />
+    ${!isRole && html`<${DialogButton} label="Rotate" description="Rotate ${id}" dialog=${RotateDialog} id=${id} />`}
     <${DialogButton}
       label="Revoke"
       description="Revoke ${id}"
@@ -129,8 +129,7 @@ function Expiry({ ms }) {
   return html`${formatMinute(ms)} ${ms <= Date.now() && html`<${Badge} kind="bad">expired<//>`}`;
 }
 
-function SecretStatus({ undecryptable, rotated_ms, created_ms }) {
-  if (undecryptable) return html`<${Badge} kind="bad">cannot be decrypted; rotate it<//>`;
+function SecretStatus({ rotated_ms, created_ms }) {
   return formatMinute(rotated_ms || created_ms);
 }
 
@@ -138,7 +137,8 @@ const COLUMNS = [
   {
     title: "Key pair",
     value: ({ id, name }) => name || id,
-    cell: ({ id, name }) => html`${name && html`<div>${name}</div>`}<code>${id}</code>`,
+    cell: ({ id, name, trusts }) =>
+      html`${(name || trusts) && html`<div>${name || trusts}</div>`}<code>${id}</code>`,
   },
   {
     title: "Permissions",
@@ -160,7 +160,10 @@ const COLUMNS = [
     value: (key) => key.last_used_ms,
     cell: (key) => (key.last_used_ms ? formatMinute(key.last_used_ms) : "never"),
   },
-  { title: "Actions", cell: ({ id }) => html`<${Actions} id=${id} />` },
+  {
+    title: "Actions",
+    cell: ({ id, trusts }) => html`<${Actions} id=${id} isRole=${Boolean(trusts)} />`,
+  },
 ];
 
 export function KeysPage() {

@@ -43,7 +43,7 @@ function OverrideNote({ queue, details, override: { tenant, name, value, until_m
   return html`<div class="note toolbar">
     <span class="grow">${`Override: ${subject} is ${value}, ${end}.`}</span>
     ${
-      details.may_manage &&
+      details.may_operate &&
       html`<${ActionButton}
         label="Remove"
         description="Remove the override of ${subject}"
@@ -77,10 +77,15 @@ function Buttons({ queue, details }) {
   const button = (label, dialog, className = "") =>
     html`<${DialogButton} ...${{ label, dialog, queue, attributes, fields }} class=${className} />`;
   const tests = [button("Send", SendDialog), button("Receive", ReceiveDialog)];
-  if (!mayManage) return tests;
+  if (!details.may_operate) return tests;
   const toggle = () => post("queue/pause", { queue, paused: !details.paused });
+  const pause = html`<${ActionButton}
+    label=${details.paused ? "Resume" : "Pause"}
+    action=${toggle}
+  />`;
+  if (!mayManage) return [pause, ...tests, button("Redrive", RedriveDialog)];
   return [
-    html`<${ActionButton} label=${details.paused ? "Resume" : "Pause"} action=${toggle} />`,
+    pause,
     button("Edit", EditQueueDialog),
     ...tests,
     button("Redrive", RedriveDialog),
@@ -89,7 +94,7 @@ function Buttons({ queue, details }) {
   ];
 }
 
-/** The parts that need the permission to manage the queue. */
+/** The parts that need the permission to operate the queue. */
 function Inspection({ queue, details }) {
   const { data, error } = usePolling(() => get("queue/inspect", { queue }), 2000);
   return html`
@@ -102,7 +107,7 @@ function Inspection({ queue, details }) {
         <${Tenants} queue=${queue} details=${details} inspection=${data} />
       </div>`
     }
-    <${MessageList} queue=${queue} />
+    ${details.may_manage && html`<${MessageList} queue=${queue} />`}
     ${data && html`<${Schedules} inspection=${data} />`}
   `;
 }
@@ -111,7 +116,8 @@ export function QueuePage({ params: [queue = ""] }) {
   const { data, error } = usePolling(() => get("queue", { queue }), 1000);
   const hidden = html`<${Card}>
     <p class="muted">
-      Messages, consumers and graphs are shown to key pairs that may manage this queue.
+      Consumers and graphs are shown to those who may operate this queue, and messages to those who
+      may manage it.
     </p>
   <//>`;
   return html`
@@ -124,7 +130,7 @@ export function QueuePage({ params: [queue = ""] }) {
       html`
         <${Notes} queue=${queue} details=${data} />
         <${Counters} details=${data} />
-        ${data.may_manage ? html`<${Inspection} queue=${queue} details=${data} />` : hidden}
+        ${data.may_operate ? html`<${Inspection} queue=${queue} details=${data} />` : hidden}
         <${Settings} details=${data} />
       `
     }

@@ -1,9 +1,36 @@
-// The page that asks for a key pair, and the header's part that shows it.
+// The page that asks for a key pair or offers single sign-on, and the header's part that shows the caller.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { signIn, signOut } from "./api.js";
+import { get, signIn, signOut } from "./api.js";
 import { Card, ErrorNote, PageHeader } from "./components.js";
 import { Field, formValues } from "./forms.js";
+import { beginSignIn, finishSignIn } from "./sso.js";
+
+/** The button for single sign-on, if the cluster has it, and then a choice if several roles trust the person. */
+function SingleSignOn({ onSignedIn, onError }) {
+  const [issuer, setIssuer] = useState(/** @type {any} */ ({}));
+  const [sessions, setSessions] = useState(/** @type {any[]} */ ([]));
+  const choose = ({ id, secret }) => signIn(id, secret).then(onSignedIn, onError);
+  useEffect(() => {
+    get("sso", {}, 10_000).then(setIssuer, onError);
+    finishSignIn().then((all) => (all.length === 1 ? choose(all[0]) : setSessions(all)), onError);
+  }, []);
+  if (!issuer.endpoint) return null;
+  const roles = sessions.map(
+    (session) =>
+      html`<button type="button" onClick=${() => choose(session)}>
+        Continue as ${session.role}
+      </button>`,
+  );
+  const begin = html`<button
+    type="button"
+    class="primary"
+    onClick=${() => beginSignIn(issuer).catch(onError)}
+  >
+    Use single sign-on
+  </button>`;
+  return html`<${Card}><div class="stack">${roles.length > 0 ? roles : begin}</div><//>`;
+}
 
 /** `reason` is the refusal that has ended the previous session, if there was one. */
 export function SignInPage({ reason, onSignedIn }) {
@@ -27,6 +54,10 @@ export function SignInPage({ reason, onSignedIn }) {
   }
   return html`<main class="sign-in">
     <${PageHeader} title="Sign in to Tercet" />
+    <${SingleSignOn}
+      onSignedIn=${onSignedIn}
+      onError=${(error) => setState({ error: error.message })}
+    />
     <${Card}>
       <form class="stack" onSubmit=${submit}>
         <${Field} label="Key id" name="id" autocomplete="username" required />

@@ -75,7 +75,7 @@ class Queues(Case):
                 "MessageRetentionPeriod": "345600",
                 "QueueArn": f"arn:aws:sqs:{region}:000000000000:{url.rsplit('/', 1)[1]}",
                 "ReceiveMessageWaitTimeSeconds": "0",
-                "SqsManagedSseEnabled": "false",
+                "SqsManagedSseEnabled": "true",
                 "VisibilityTimeout": "30",
             },
         )
@@ -85,8 +85,7 @@ class Queues(Case):
 
         deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:*"}
         for setting, given in [
-            ("encryption", {"KmsMasterKeyId": "k"}),
-            ("encryption", {"SqsManagedSseEnabled": "true"}),
+            ("kms-key", {"KmsMasterKeyId": "k"}),
             ("deny-policy", {"Policy": json.dumps({"Statement": deny})}),
             ("deny-policy", {"Policy": json.dumps({"Statement": [{"Effect": "Allow"}, deny]})}),
         ]:
@@ -101,6 +100,8 @@ class Queues(Case):
         self.refused("InvalidAttributeName", "FifoQueue", set_attributes, FifoQueue="false")
         self.refused("InvalidAttributeName", "Unknown Attribute Foo.", attributes, url, "Foo")
         self.assertEqual(attributes(url, *changed), changed)
+        self.assertEqual(attributes(url)["SqsManagedSseEnabled"], "true")
+        set_attributes(SqsManagedSseEnabled="false")
         self.assertEqual(attributes(url)["SqsManagedSseEnabled"], "false")
         set_attributes(Policy="", KmsMasterKeyId="")
         self.assertEqual(attributes(url, *changed), {"VisibilityTimeout": "0"})

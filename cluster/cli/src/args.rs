@@ -18,6 +18,7 @@ use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
 use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, RecoverCommand};
+use crate::role::{self, RoleCommand};
 use crate::run::{self, RunOptions};
 use crate::schedule::{self, ScheduleCommand};
 use crate::status;
@@ -101,6 +102,9 @@ pub(crate) enum TercetCommand {
     /// Key pairs of programs, and their permissions.
     #[command(subcommand)]
     Key(KeyCommand),
+    /// Roles: short-lived credentials for pods and people.
+    #[command(subcommand)]
+    Role(RoleCommand),
     /// Limits for the queues and topics that match a pattern.
     #[command(subcommand)]
     Quota(QuotaCommand),
@@ -204,6 +208,7 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,
+        TercetCommand::Role(command) => role::run(options, command).await,
         TercetCommand::Quota(command) => quota::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
         TercetCommand::Backup(command) => Box::pin(backup::run(options, command)).await,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Subcommand};
 use tercet_proto::admin::v1::{
     CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
-    RotateKeyRequest, UpdateKeyRequest,
+    RotateDataKeyRequest, RotateKeyRequest, UpdateKeyRequest,
 };
 use tercet_proto::credentials::Authorized;
 use tercet_proto::rpc;
@@ -28,7 +28,7 @@ use crate::units::{self, millis};
 pub(crate) enum KeyCommand {
     /// Create the key files of a new cluster: the operator's key pair, and cluster.key beside it.
     ///
-    /// The key pair has all permissions. The cluster key encrypts the stored secrets. Pass the
+    /// The key pair has all permissions. The cluster key protects all messages. Pass the
     /// files to every node with --operator-key and --cluster-key. An existing file is kept.
     #[command(after_help = "Example: tercet key init operator.key")]
     Init {
@@ -49,10 +49,11 @@ To use the key pair with --key, save it in a file with mode 600:
         /// When it expires: a duration from now such as 90d, or an RFC 3339 time. Default: never.
         #[arg(long, value_name = "WHEN", value_parser = units::expiry_ms)]
         expires: Option<u64>,
-        /// Permissions: PATTERN=read,send,receive,manage. `orders*` matches a prefix, `*`
+        /// Permissions: PATTERN=read,send,receive,subscribe,operate,manage. `orders*` matches a prefix, `*`
         /// everything. `read` shows settings and counts, but no messages; every other permission
-        /// includes it. Without any, the key can only read the status of nodes. Repeatable.
-        #[arg(long = "grant", value_name = "GRANT", value_parser = parse_grant)]
+        /// includes it. `subscribe` covers one's own subscriptions. `operate` pauses, limits and
+        /// redrives. `manage` includes both. Without any, the key can only read the status of nodes. Repeatable.
+        #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<KeyGrant>,
     },
     /// List all key pairs without their secrets.
@@ -82,13 +83,19 @@ To use the key pair with --key, save it in a file with mode 600:
         #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
         overlap: Duration,
     },
+    /// Encrypt new messages with a new data key, and finish a rotation of the cluster key.
+    ///
+    /// To replace the cluster key, first append the new key to its file on each node, and restart the
+    /// nodes one by one. After this command they need only the new key. No client is affected.
+    #[command(after_help = "Example: tercet key rotate-data")]
+    RotateData,
     /// Change the permissions of a key pair for some patterns. The other permissions stay.
     #[command(after_help = "Example: tercet key grant AKIDx --grant orders=send")]
     Grant {
         /// Id of the key pair.
         id: String,
         /// New permissions for a pattern, as for `create`. `PATTERN=` removes them. Repeatable.
-        #[arg(long = "grant", value_name = "GRANT", value_parser = parse_grant, required = true)]
+        #[arg(long = "grant", value_name = "GRANT", required = true)]
         grants: Vec<KeyGrant>,
     },
     /// Delete a key pair.
@@ -99,23 +106,6 @@ To use the key pair with --key, save it in a file with mode 600:
         #[command(flatten)]
         confirmation: Confirmation,
     },
-}
-
-/// Parses `PATTERN=read,send,receive,manage`. The list of permissions may be empty.
-fn parse_grant(text: &str) -> Result<KeyGrant, String> {
-    let (pattern, permissions) =
-        text.split_once('=').ok_or("write PATTERN=read,send,receive,manage")?;
-    let mut grant = KeyGrant { pattern: pattern.to_owned(), ..KeyGrant::default() };
-    for permission in permissions.split(',').filter(|_| !permissions.is_empty()) {
-        match permission {
-            "read" => grant.read = true,
-            "send" => grant.send = true,
-            "receive" => grant.receive = true,
-            "manage" => grant.manage = true,
-            other => return Err(format!("{other:?} is not one of read, send, receive, manage")),
-        }
-    }
-    Ok(grant)
 }
 
 /// Runs a command.
@@ -137,7 +127,9 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         }
         KeyCommand::List => {
             let keys = list(&options.cluster.queue_channel().await?).await.map_err(to_error)?;
-            output.list(&keys.iter().map(key_record).collect::<Vec<_>>());
+            output.list(
+                &keys.iter().filter(|key| key.trust.is_none()).map(key_record).collect::<Vec<_>>(),
+            );
         }
         KeyCommand::Update { id, name, expires } => {
             let channel = options.cluster.queue_channel().await?;
@@ -151,6 +143,17 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             let secret = rpc::call(&channel, &request).await.map_err(to_error)?.secret;
             let record = Record::default().with("id", id).with("secret", secret.as_str());
             output.result(&secret, &record);
+        }
+        KeyCommand::RotateData => {
+            let channel = options.cluster.queue_channel().await?;
+            let reply = rpc::call(&channel, &RotateDataKeyRequest {}).await.map_err(to_error)?;
+            let text = format!(
+                "data key {} created. The nodes now need only the last line of the cluster key's file \
+                 (fingerprint {}); keep earlier lines for as long as you keep earlier backups",
+                reply.data_keys, reply.cluster_key,
+            );
+            let record = Record::default().with("data_keys", reply.data_keys);
+            output.result(&text, &record.with("cluster_key", reply.cluster_key));
         }
         KeyCommand::Grant { id, grants } => {
             let channel = options.cluster.queue_channel().await?;
@@ -169,7 +172,7 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
     Ok(true)
 }
 
-async fn list(channel: &Authorized) -> Result<Vec<Key>, Status> {
+pub(crate) async fn list(channel: &Authorized) -> Result<Vec<Key>, Status> {
     let keys = all_pages(|after| async move {
         let page = rpc::call(channel, &ListKeysRequest { after, limit: LIST_PAGE_SIZE }).await?;
         Ok((page.keys, page.next))
@@ -228,29 +231,19 @@ fn create_private(file: &Path, text: &str) -> Result<bool, Error> {
 }
 
 fn key_record(key: &Key) -> Record {
-    let grants = key.grants.iter().map(|grant| {
-        let permissions = [
-            (grant.read, "read"),
-            (grant.send, "send"),
-            (grant.receive, "receive"),
-            (grant.manage, "manage"),
-        ];
-        let permissions =
-            permissions.iter().filter(|(is_given, _)| *is_given).map(|(_, name)| *name);
-        format!("{}={}", grant.pattern, permissions.collect::<Vec<_>>().join(","))
-    });
-    let undecryptable = if key.undecryptable { "yes; rotate it" } else { "-" };
+    let grants = key.grants.iter().map(KeyGrant::to_string);
     Record::default()
         .with("id", key.id.as_str())
         .with("name", key.name.as_str())
         .with("grants", grants.collect::<Vec<_>>())
         .with_time("expires_ms", key.expires_ms)
         .with_time("last_used_ms", key.last_used_ms)
-        .with_text("undecryptable", key.undecryptable, undecryptable)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::str::FromStr as _;
+
     use super::*;
 
     #[test]
@@ -261,15 +254,15 @@ mod tests {
             receive: true,
             ..KeyGrant::default()
         };
-        assert_eq!(parse_grant("or*=send,receive"), Ok(send_and_receive.clone()));
+        assert_eq!(KeyGrant::from_str("or*=send,receive"), Ok(send_and_receive.clone()));
         let no_permissions = KeyGrant { pattern: "or*".to_owned(), ..KeyGrant::default() };
-        assert_eq!(parse_grant("or*="), Ok(no_permissions));
+        assert_eq!(KeyGrant::from_str("or*="), Ok(no_permissions));
         for bad in ["", "or*", "or*=dance", "or*=send,"] {
-            assert!(parse_grant(bad).is_err(), "{bad:?}");
+            assert!(KeyGrant::from_str(bad).is_err(), "{bad:?}");
         }
         let key = Key { id: "AKIDx".to_owned(), grants: vec![send_and_receive], ..Key::default() };
         assert_eq!(key_record(&key).json()["grants"][0], "or*=send,receive");
-        assert_eq!(parse_grant("*=read").map(|grant| grant.read), Ok(true));
+        assert_eq!(KeyGrant::from_str("*=read").map(|grant| grant.read), Ok(true));
     }
 
     #[test]

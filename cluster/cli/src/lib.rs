@@ -37,6 +37,7 @@ pub mod output;
 mod queue;
 mod quota;
 mod recover;
+mod role;
 mod run;
 mod schedule;
 mod status;

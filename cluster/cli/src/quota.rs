@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use tercet_proto::admin::v1::{
-    DeleteQuotaRequest, ListQuotasRequest, Quota, QuotaStatus, SetQuotaRequest,
+    DeleteQuotaRequest, ListQuotasRequest, PushDestinations, Quota, QuotaStatus, SetQuotaRequest,
 };
 use tercet_proto::credentials::Authorized;
 use tercet_proto::rpc;
@@ -21,7 +21,8 @@ pub(crate) enum QuotaCommand {
     /// Every quota that matches a name applies. What exists already is kept, even above a limit.
     #[command(after_help = "Examples:
   tercet quota set 'billing-*' --queues 100 --stored-bytes 10GiB --sends-per-second 5000
-  tercet quota set 'billing-*' --sends-per-second none")]
+  tercet quota set 'billing-*' --sends-per-second none
+  tercet quota set 'billing-*' --push-to 'hooks.example.com,10.1.0.0/16'")]
     Set {
         /// A name, or a prefix followed by `*`.
         pattern: String,
@@ -40,7 +41,7 @@ pub(crate) enum QuotaCommand {
 }
 
 /// The limits to change.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct LimitOptions {
     /// Maximum number of queues, or `none`.
@@ -52,6 +53,10 @@ pub(crate) struct LimitOptions {
     /// Maximum number of messages sent or published in a second, or `none`.
     #[arg(long, value_name = "N", value_parser = parse_count)]
     sends_per_second: Option<Limit>,
+    /// Where its topics may push: hosts, *.DOMAIN and networks, also private ones, separated by commas;
+    /// `nowhere`; or `anywhere` that the nodes allow.
+    #[arg(long, value_name = "LIST")]
+    push_to: Option<String>,
 }
 
 impl LimitOptions {
@@ -62,6 +67,14 @@ impl LimitOptions {
             max_queues: merge(self.queues, quota.max_queues),
             max_stored_bytes: merge(self.stored_bytes, quota.max_stored_bytes),
             max_sends_per_s: merge(self.sends_per_second, quota.max_sends_per_s),
+            push_to: match self.push_to.as_deref() {
+                None => quota.push_to,
+                Some("anywhere") => None,
+                Some("nowhere") => Some(PushDestinations::default()),
+                Some(list) => {
+                    Some(PushDestinations { entries: list.split(',').map(str::to_owned).collect() })
+                }
+            },
         }
     }
 }
@@ -120,12 +133,21 @@ fn size_text(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".to_owned(), format_bytes)
 }
 
+fn push_text(destinations: Option<&PushDestinations>) -> String {
+    match destinations.map(|it| it.entries.join(",")) {
+        None => "anywhere".to_owned(),
+        Some(list) if list.is_empty() => "nowhere".to_owned(),
+        Some(list) => list,
+    }
+}
+
 fn limits_record(quota: &Quota) -> Record {
     Record::default()
         .with("pattern", quota.pattern.as_str())
         .with("max_queues", quota.max_queues)
         .with_text("max_stored_bytes", quota.max_stored_bytes, size_text(quota.max_stored_bytes))
         .with("max_sends_per_s", quota.max_sends_per_s)
+        .with("push_to", push_text(quota.push_to.as_ref()))
 }
 
 fn status_record(status: QuotaStatus) -> Record {
@@ -138,6 +160,7 @@ fn status_record(status: QuotaStatus) -> Record {
         .with_text("max_stored_bytes", quota.max_stored_bytes, size_text(quota.max_stored_bytes))
         .with("sends_per_s", status.sends_per_s)
         .with("max_sends_per_s", quota.max_sends_per_s)
+        .with("push_to", push_text(quota.push_to.as_ref()))
 }
 
 #[cfg(test)]
@@ -151,8 +174,10 @@ mod tests {
             max_queues,
             max_stored_bytes,
             max_sends_per_s,
+            push_to: None,
         };
         let limits = LimitOptions {
+            push_to: None,
             queues: None,
             stored_bytes: parse_size("1KiB").ok(),
             sends_per_second: parse_count("none").ok(),

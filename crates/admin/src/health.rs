@@ -111,15 +111,6 @@ impl HealthReport {
         if times.clone().max() > times.min().map(|min| min + MAX_TIME_DIFFERENCE_MS) {
             self.add(&format!("the {kind}"), Problem::TimesDiffer);
         }
-        for (node, status) in
-            responding.iter().filter(|(_, status)| status.undecryptable_secrets > 0)
-        {
-            self.warnings.push(format!(
-                "node {node} cannot decrypt {} secrets of key pairs and subscriptions; start it with \
-                 the --cluster-key that encrypted them, or rotate them",
-                status.undecryptable_secrets
-            ));
-        }
         let statuses = || responding.iter().map(|(_, status)| *status);
         if statuses().any(|status| status.has_other_backup) {
             self.warnings.push(

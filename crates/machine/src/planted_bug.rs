@@ -32,6 +32,10 @@ pub enum ServerBug {
     HidesLimits,
     /// An open says "arrived" as soon as its share is claimed.
     SaysArrivedEarly,
+    /// The leader proposes a send without sealing it.
+    LeaksPlaintext,
+    /// A flow goes on after its creator has lost the permission.
+    FlowsOutliveRights,
 }
 
 #[cfg(feature = "simulation")]
@@ -44,7 +48,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -55,6 +59,8 @@ impl ServerBug {
         Self::SchedulesBlockEachOther,
         Self::HidesLimits,
         Self::SaysArrivedEarly,
+        Self::LeaksPlaintext,
+        Self::FlowsOutliveRights,
     ];
 
     /// Gives this bug to all nodes on this thread.

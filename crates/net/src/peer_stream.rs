@@ -41,6 +41,8 @@ pub struct PeerInfo {
     pub protection: Protection,
     /// The proxies that the listener trusts.
     pub proxies: TrustedProxies,
+    /// Whether the connection uses TLS.
+    pub has_tls: bool,
 }
 
 impl PeerInfo {
@@ -65,6 +67,15 @@ impl PeerInfo {
         Some(self.proxies.client_address(peer, forwarded.iter().map(|value| &**value)))
     }
 
+    /// Whether the client has used TLS for a request with these headers, to this server or to a trusted proxy.
+    #[must_use]
+    pub fn client_has_tls(&self, headers: &HeaderMap) -> bool {
+        match headers.get("x-forwarded-proto").filter(|_| self.is_proxy()) {
+            Some(scheme) => scheme == "https",
+            None => self.has_tls,
+        }
+    }
+
     /// The `caller` in audit logs, such as `certificate client operator`. Only local peers may make
     /// audited calls without credentials, so a peer without a certificate is `loopback`.
     #[must_use]
@@ -82,6 +93,7 @@ impl PeerStream {
             names: Arc::default(),
             protection: stream.protection(),
             proxies,
+            has_tls: false,
         };
         Self { transport: Transport::Plain(stream), peer }
     }
@@ -94,6 +106,7 @@ impl PeerStream {
             names: leaf.map(names).unwrap_or_default().into(),
             protection: tcp.protection(),
             proxies,
+            has_tls: true,
         };
         Self { transport: Transport::Tls(Box::new(stream)), peer }
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -124,6 +124,8 @@ pub struct RaftNode {
     pub(crate) is_stopping: tokio::sync::RwLock<bool>,
     /// See [`Self::not_ready_reasons`].
     pub(crate) was_ready: AtomicBool,
+    /// See [`Self::expect_timer_sources`].
+    expects_timer_sources: AtomicBool,
     /// Receives the reason when the node fails. See [`Self::failed`].
     pub(crate) failed: watch::Sender<Option<String>>,
     scrubber: Scrubber,
@@ -220,6 +222,7 @@ impl RaftNode {
             shards,
             is_stopping: tokio::sync::RwLock::default(),
             was_ready: AtomicBool::new(false),
+            expects_timer_sources: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             scrubber,
             _lock: lock,
@@ -305,6 +308,11 @@ impl RaftNode {
         }
     }
 
+    /// Makes the replicas that open from now on run no timers before [`RaftGroup::set_timer_source`].
+    pub fn expect_timer_sources(&self) {
+        self.expects_timer_sources.store(true, Ordering::Relaxed);
+    }
+
     async fn open_shard<M: Machine>(
         &self,
         id: ShardId,
@@ -327,6 +335,8 @@ impl RaftNode {
             clock: Arc::clone(&self.clock),
             metadata: self.metadata.clone(),
             is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
+            expects_timer_source: id != ShardId::DIRECTORY
+                && self.expects_timer_sources.load(Ordering::Relaxed),
             failed: self.failed.clone(),
         };
         let shard: RaftGroup<M> = setup.open().await?;

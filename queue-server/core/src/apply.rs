@@ -32,6 +32,7 @@ use crate::shard::advance_ids::advance_ids;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 use crate::timers::turns::TeamTurns;
+use crate::transfer::tick_policy::NoPolicy;
 
 impl QueueMachine {
     /// Applies a command to one queue. Refuses it if the queue is missing, deleted or migrated.
@@ -253,7 +254,7 @@ impl Machine for QueueMachine {
     }
 
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
-        self.next_tick(rows, now, &mut TeamTurns::default(), |_| "")
+        self.next_tick(rows, now, &mut TeamTurns::default(), |_| "", &NoPolicy)
     }
 
     fn is_provisional(reply: &Reply) -> bool {

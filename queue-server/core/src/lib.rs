@@ -67,6 +67,7 @@ pub use model::delay::DelayKey;
 pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
+pub use model::flow::Flow;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin, UniqueMode};
 pub use model::message_attributes::{MessageAttribute, append_attributes};
@@ -82,7 +83,7 @@ pub use model::schedule::Schedule;
 pub use model::secret::EncryptedSecret;
 pub use model::subscription::{
     DeliveryFailure, NotifyFormat, SubscriptionAttributes, SubscriptionChanges,
-    SubscriptionEndpoint, SubscriptionState,
+    SubscriptionEndpoint, SubscriptionState, is_url,
 };
 pub use model::topic::{SignatureVersion, TopicAttributes, TopicChanges};
 pub use model::totals::QueueTotals;
@@ -96,3 +97,4 @@ pub use storage::keys::queue_of_key;
 pub use timers::turns::TeamTurns;
 pub use topic::matcher::{TopicFilters, TopicMatcher};
 pub use topic::read::{EndpointQueue, PushBacklog, SubscriptionStatus, TopicStatus};
+pub use transfer::tick_policy::{NoPolicy, TickPolicy};

@@ -314,6 +314,8 @@ pub const MAX_LIST_ITEMS: usize = 128;
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 128;
 /// Bytes of a command for a queue or topic that carries no messages and no metadata.
 pub const MAX_SMALL_COMMAND_BYTES: usize = 16 * 1024;
+/// What the server adds to a body when it seals it.
+pub const SEAL_BYTES: usize = 40;
 /// Bytes of an encrypted secret.
 pub const MAX_SECRET_BYTES: usize = 192;
 

@@ -4,6 +4,7 @@
 use tercet_machine::{ShardId, Tagged};
 use tercet_queue_core::{NameKind, QueueLocation};
 
+use crate::data_keys::WrappedKeys;
 use crate::key_pairs::{KeyCommand, KeyRefusal};
 use crate::limits::MAX_DIRECTORY_COMMAND_BYTES;
 use crate::quotas::Quota;
@@ -36,7 +37,7 @@ pub struct AssignLocation {
     pub colocate_with: String,
 }
 
-/// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 7.
+/// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum DirectoryRefusal {
     /// The name is invalid.
@@ -55,6 +56,10 @@ pub enum DirectoryRefusal {
     QuotaMissing = 12,
     /// The command is larger than any valid one.
     CommandTooLarge = 13,
+    /// The data keys are no longer those that the command was made from.
+    DataKeysChanged = 14,
+    /// The limit on data keys is reached.
+    TooManyDataKeys = 15,
 }
 
 bilrost::empty_state_via_for_overwrite!(DirectoryRefusal);
@@ -86,6 +91,22 @@ pub enum DirectoryCommand {
         /// Its token before the queue was found missing. After a later assignment the report is
         /// ignored.
         token: u64,
+    },
+    /// Wraps the data keys again, or adds some. The value has the revision that it replaces. Reply: `Done`.
+    /// Refuses: `DataKeysChanged`, `TooManyDataKeys`.
+    #[bilrost(12)]
+    SetDataKeys(WrappedKeys),
+    /// Stores what the policy of a queue or topic denies to calls without TLS, so that each node can check
+    /// it. Reply: `Done`.
+    #[bilrost(tag(13), message)]
+    RequireTls {
+        /// What the name belongs to.
+        kind: NameKind,
+        /// The name.
+        name: String,
+        /// A bit set of [`crate::Permission`]s.
+        #[bilrost(encoding(varint))]
+        permissions: u8,
     },
 }
 

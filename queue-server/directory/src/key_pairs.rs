@@ -13,6 +13,7 @@ use tercet_queue_core::limits::MAX_NAME_CHARS;
 use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
 
 use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
+use crate::roles::{Trust, is_role_id};
 
 /// The first byte of the row key of a key pair.
 const ROW: u8 = 0x22;
@@ -20,7 +21,9 @@ const ROW: u8 = 0x22;
 const ALL_PERMISSIONS: u8 = Permission::Send as u8
     | Permission::Receive as u8
     | Permission::Manage as u8
-    | Permission::Read as u8;
+    | Permission::Read as u8
+    | Permission::Subscribe as u8
+    | Permission::Operate as u8;
 /// The prefix of every key id. Source: CMQ's error 10450.
 const ID_PREFIX: &str = "AKID";
 
@@ -32,10 +35,14 @@ pub enum Permission {
     Send = 1,
     /// Receive messages, and ack, extend or release them.
     Receive = 2,
-    /// Create, change, delete, purge, rewind, and look at messages.
+    /// Create, change, delete, purge, rewind, and look at messages. It includes the last two.
     Manage = 4,
     /// See settings and counts, but no message. Every other permission includes this one.
     Read = 8,
+    /// Subscribe to a topic, and change or remove one's own subscriptions.
+    Subscribe = 16,
+    /// Pause, limit and redrive, without seeing a message.
+    Operate = 32,
 }
 
 /// Permissions on all queues with names that match a pattern.
@@ -69,6 +76,8 @@ pub struct KeyPair {
     pub expires: Option<TimestampMs>,
     /// When it was last used, to within [`crate::limits::KEY_USE_INTERVAL_MS`].
     pub last_used: Option<TimestampMs>,
+    /// Set for a role. Its secret is shown to nobody, and signs its sessions.
+    pub trust: Option<Trust>,
 }
 
 impl Tagged for KeyPair {}
@@ -85,7 +94,14 @@ impl Grant {
     }
 
     const fn includes(&self, permission: Permission) -> bool {
-        matches!(permission, Permission::Read) || self.permissions & permission as u8 != 0
+        let enough = match permission {
+            Permission::Read => ALL_PERMISSIONS,
+            Permission::Subscribe | Permission::Operate => {
+                permission as u8 | Permission::Manage as u8
+            }
+            _ => permission as u8,
+        };
+        self.permissions & enough != 0
     }
 }
 
@@ -169,6 +185,18 @@ pub enum KeyCommand {
         /// Their public halves.
         ids: Vec<String>,
     },
+    /// Creates a role. The other commands treat it as a pair. Refuses: `RoleInvalid`, and as `Create`.
+    #[bilrost(tag(8), message)]
+    CreateRole {
+        /// `role/` and its name.
+        id: String,
+        /// What signs its sessions.
+        secret: EncryptedSecret,
+        /// Its permissions.
+        grants: Vec<Grant>,
+        /// Who may assume it.
+        trust: Trust,
+    },
 }
 
 tercet_machine::tagged_enum!(KeyCommand::Revoke { id });
@@ -184,6 +212,8 @@ pub enum KeyRefusal {
     KeyMissing = 6,
     /// The limit on key pairs is reached.
     TooManyKeys = 7,
+    /// The name of a role, or whom it trusts, is invalid.
+    RoleInvalid = 8,
 }
 
 bilrost::empty_state_via_for_overwrite!(KeyRefusal);
@@ -195,9 +225,13 @@ impl fmt::Display for KeyRefusal {
                 "a key has at most 64 grants, each on a name or on a prefix followed by *, and a \
                  name of at most 80 characters"
             }
-            Self::KeyExists => "a key with this id already exists",
-            Self::KeyMissing => "no key has this id",
+            Self::KeyExists => "a key pair or role with this id already exists",
+            Self::KeyMissing => "no key pair or role has this id",
             Self::TooManyKeys => "the limit on keys is reached",
+            Self::RoleInvalid => {
+                "a role has a name of up to 64 letters, digits and +=,.@_-, an issuer, an audience, a \
+                 subject with at most one *, and sessions of 1 minute to 12 hours"
+            }
         })
     }
 }
@@ -236,6 +270,26 @@ impl KeyPairs {
         }
     }
 
+    /// Refuses: `KeyInvalid`, `KeyExists`, `TooManyKeys`.
+    fn new_pair(
+        &self,
+        now: TimestampMs,
+        id: String,
+        secret: EncryptedSecret,
+        grants: Vec<Grant>,
+    ) -> Result<KeyPair, KeyRefusal> {
+        if !secret.is_valid() || grants.len() > MAX_GRANTS || !grants.iter().all(Grant::is_valid) {
+            return Err(KeyRefusal::KeyInvalid);
+        }
+        if self.0.contains_key(&id) {
+            return Err(KeyRefusal::KeyExists);
+        }
+        if self.0.len() >= MAX_KEY_PAIRS {
+            return Err(KeyRefusal::TooManyKeys);
+        }
+        Ok(KeyPair { id, secret, grants, created: now, rotated: now, ..KeyPair::default() })
+    }
+
     /// For the refusals, see [`KeyCommand`].
     pub(crate) fn apply(
         &mut self,
@@ -245,28 +299,16 @@ impl KeyPairs {
     ) -> Result<(), KeyRefusal> {
         let pair = match command {
             KeyCommand::Create { id, secret, grants, name, expires } => {
-                let are_grants_valid =
-                    grants.len() <= MAX_GRANTS && grants.iter().all(Grant::is_valid);
-                if !is_key_id(&id) || !secret.is_valid() || !are_grants_valid || !is_key_name(&name)
-                {
+                if !is_key_id(&id) || !is_key_name(&name) {
                     return Err(KeyRefusal::KeyInvalid);
                 }
-                if self.0.contains_key(&id) {
-                    return Err(KeyRefusal::KeyExists);
+                KeyPair { name, expires, ..self.new_pair(now, id, secret, grants)? }
+            }
+            KeyCommand::CreateRole { id, secret, grants, trust } => {
+                if !is_role_id(&id) || !trust.is_valid() {
+                    return Err(KeyRefusal::RoleInvalid);
                 }
-                if self.0.len() >= MAX_KEY_PAIRS {
-                    return Err(KeyRefusal::TooManyKeys);
-                }
-                KeyPair {
-                    id,
-                    secret,
-                    grants,
-                    created: now,
-                    rotated: now,
-                    name,
-                    expires,
-                    ..KeyPair::default()
-                }
+                KeyPair { trust: Some(trust), ..self.new_pair(now, id, secret, grants)? }
             }
             KeyCommand::Rotate { id, secret, overlap_ms } => {
                 if !secret.is_valid() {

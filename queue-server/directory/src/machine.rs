@@ -9,7 +9,7 @@
 //! ```text
 //!  0x20 name of a queue -> `NameRow`      0x22 key pairs, see `key_pairs`
 //!  0x21 name of a topic -> `NameRow`      0x25 quotas, see `quotas`
-//!  0x24                 -> `DirectoryRow`
+//!  0x24                 -> `DirectoryRow`  0x26 data keys, see `data_keys`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,7 @@ use tercet_queue_core::{
 use crate::command::{
     AssignLocation, Assignment, DirectoryCommand, DirectoryRefusal, DirectoryReply,
 };
+use crate::data_keys::WrappedKeys;
 use crate::key_pairs::{KeyPair, KeyPairs, Permission};
 use crate::limits::{MAX_NAMES, MAX_TICK_NAME_CHECKS, NAME_CHECK_DELAY_MS};
 use crate::quotas::{Quota, Quotas};
@@ -49,6 +50,9 @@ struct NameRow {
     /// Quotas do not count the name before this time, because its queue was reported missing. A
     /// name that is still there then has a queue after all.
     unused_until: TimestampMs,
+    /// See [`DirectoryCommand::RequireTls`].
+    #[bilrost(encoding(varint))]
+    needs_tls: u8,
 }
 
 impl Tagged for NameRow {}
@@ -79,6 +83,7 @@ pub struct DirectoryMachine {
     /// the kind, the name in lower case, and the name itself.
     mixed_case: BTreeSet<(NameKind, String, String)>,
     keys: KeyPairs,
+    data_keys: WrappedKeys,
     quotas: Quotas,
 }
 
@@ -118,6 +123,12 @@ impl DirectoryMachine {
         self.locations.get(&(kind, name.to_owned())).copied()
     }
 
+    /// The permissions on a name that only calls with TLS may use, as a bit set.
+    #[must_use]
+    pub fn needs_tls(&self, kind: NameKind, name: &str) -> u8 {
+        self.name(kind, name).map_or(0, |row| row.needs_tls)
+    }
+
     /// The number of names in use, at most [`MAX_NAMES`].
     #[must_use]
     pub fn name_count(&self) -> usize {
@@ -144,6 +155,12 @@ impl DirectoryMachine {
     /// All key pairs, in the order of their ids.
     pub fn key_pairs(&self) -> impl Iterator<Item = &KeyPair> {
         self.keys.all()
+    }
+
+    /// The data keys.
+    #[must_use]
+    pub const fn data_keys(&self) -> &WrappedKeys {
+        &self.data_keys
     }
 
     /// All quotas, in the order of their patterns.
@@ -223,7 +240,15 @@ impl DirectoryMachine {
         self.row.cluster_id.get_or_insert(seed);
         self.observe(location.shard, token, rows);
         let check_at = Some(now.plus(NAME_CHECK_DELAY_MS));
-        let row = NameRow { location, first_token, token, check_at, unused_until: TimestampMs(0) };
+        let needs_tls = assigned.map_or(0, |row| row.needs_tls);
+        let row = NameRow {
+            location,
+            first_token,
+            token,
+            check_at,
+            unused_until: TimestampMs(0),
+            needs_tls,
+        };
         self.put_name(command.kind, &command.name, row, rows);
         Ok(Assignment { location, token })
     }
@@ -365,7 +390,9 @@ impl Machine for DirectoryMachine {
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let keys = KeyPairs::load(rows)?;
-        let mut directory = Self { keys, quotas: Quotas::load(rows)?, ..Self::default() };
+        let data_keys = WrappedKeys::load(rows)?;
+        let mut directory =
+            Self { keys, data_keys, quotas: Quotas::load(rows)?, ..Self::default() };
         for (kind, key_prefix) in [(NameKind::Queue, QUEUE_ROW), (NameKind::Topic, TOPIC_ROW)] {
             scan_kind(rows, key_prefix, &mut |key, value| {
                 directory.insert(kind, read_name(key)?, NameRow::from_bytes(value)?);
@@ -392,6 +419,9 @@ impl Machine for DirectoryMachine {
         }
         match command {
             DirectoryCommand::SetQuota(quota) => DirectoryReply::Done(self.quotas.set(quota, rows)),
+            DirectoryCommand::SetDataKeys(keys) => {
+                DirectoryReply::Done(self.data_keys.set(keys, rows))
+            }
             DirectoryCommand::DeleteQuota(pattern) => {
                 DirectoryReply::Done(self.quotas.delete(&pattern, rows))
             }
@@ -401,6 +431,12 @@ impl Machine for DirectoryMachine {
             }
             DirectoryCommand::AssignLocation(command) => {
                 DirectoryReply::Location(self.assign_location(context, &command, rows))
+            }
+            DirectoryCommand::RequireTls { kind, name, permissions } => {
+                if let Some(row) = self.name(kind, &name) {
+                    self.put_name(kind, &name, NameRow { needs_tls: permissions, ..row }, rows);
+                }
+                DirectoryReply::Done(Ok(()))
             }
             DirectoryCommand::Tick => {
                 self.tick(context.now, rows);

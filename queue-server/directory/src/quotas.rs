@@ -9,7 +9,7 @@ use tercet_machine::{Layout as _, LoadError, RowSource, Rows, Tagged, key_with_n
 use tercet_queue_core::is_pattern;
 
 use crate::command::DirectoryRefusal;
-use crate::limits::MAX_QUOTAS;
+use crate::limits::{MAX_PUSH_DESTINATIONS, MAX_QUOTAS};
 
 /// The first byte of the row key of a quota.
 const ROW: u8 = 0x25;
@@ -25,6 +25,9 @@ pub struct Quota {
     pub max_stored_bytes: Option<u64>,
     /// Messages that are sent or published in a second.
     pub max_sends_per_s: Option<u64>,
+    /// The hosts and networks to which its topics may push. The server interprets them.
+    #[bilrost(encoding(packed))]
+    pub push_to: Option<Vec<String>>,
 }
 
 impl Tagged for Quota {}
@@ -50,7 +53,10 @@ impl Quotas {
 
     pub(crate) fn set(&mut self, quota: Quota, rows: &mut Rows) -> Result<(), DirectoryRefusal> {
         let has_room = self.0.len() < MAX_QUOTAS || self.0.contains_key(&quota.pattern);
-        if !is_pattern(&quota.pattern) || !has_room {
+        if !is_pattern(&quota.pattern)
+            || !has_room
+            || quota.push_to.as_ref().is_some_and(|list| list.len() > MAX_PUSH_DESTINATIONS)
+        {
             return Err(DirectoryRefusal::QuotaInvalid);
         }
         rows.put(key_with_name(ROW, &quota.pattern), quota.to_bytes());

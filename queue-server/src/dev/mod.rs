@@ -171,7 +171,7 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
         (if options.keys { "--local-key" } else { "--keyless" }).to_owned(),
     ];
     let fixed_flags = "--plain --push-allow=loopback --push-allow=private --replace-after-s=0 \
-                       --min-disk-free-bytes=134217728 --ignore=encryption --ignore=deny-policy \
+                       --min-disk-free-bytes=134217728 --ignore=kms-key --ignore=deny-policy \
                        --proxy=0.0.0.0/0 --proxy=::/0";
     let flags = flags.iter().map(String::as_str).chain(fixed_flags.split_whitespace());
     let config = Config::try_parse_from(flags);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::destinations::Destinations;
 use crate::config::PushAllow;
 
 /// Decides to which addresses this node may push.
@@ -24,6 +25,10 @@ pub(crate) struct AddressFilter {
     private: bool,
     /// The addresses of the cluster's nodes. Never allowed.
     nodes: Arc<RwLock<BTreeSet<SocketAddr>>>,
+    /// What the quotas of a topic list. That may be private, and nothing else is allowed.
+    destinations: Destinations,
+    /// For the URLs that the operator has configured, any address is allowed.
+    is_open: bool,
 }
 
 /// The class of an address.
@@ -41,7 +46,22 @@ impl AddressFilter {
     pub(crate) fn new(allowed: &[PushAllow]) -> Self {
         let allows = |class| allowed.contains(&class);
         let (loopback, private) = (allows(PushAllow::Loopback), allows(PushAllow::Private));
-        Self { loopback, private, nodes: Arc::default() }
+        Self { loopback, private, ..Self::default() }
+    }
+
+    /// Allows every address.
+    pub(super) fn open() -> Self {
+        Self { is_open: true, ..Self::default() }
+    }
+
+    /// The filter for a topic with these destinations.
+    pub(super) fn restricted_to(&self, destinations: Destinations) -> Self {
+        Self { private: self.private || destinations.are_listed(), destinations, ..self.clone() }
+    }
+
+    /// Whether a connection to `host` at `address` is allowed.
+    pub(super) fn allows_host(&self, host: &str, address: SocketAddr) -> bool {
+        self.is_open || (self.allows(address) && self.destinations.allow(host, Some(address.ip())))
     }
 
     /// Rejects these addresses and, unless they are loopback addresses, all other ports of their
@@ -57,7 +77,7 @@ impl AddressFilter {
             || !address.ip().is_loopback() && nodes.iter().any(|node| node.ip() == address.ip())
     }
 
-    /// Whether pushes to `address` are allowed.
+    /// Whether the class of `address` is allowed.
     pub(super) fn allows(&self, address: SocketAddr) -> bool {
         if self.is_node(address) {
             return false;

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::address_filter::AddressFilter;
+use super::destinations::Destinations;
 use super::error::PostError;
 use super::resolver::Resolver;
 use super::tls_client::TlsClient;
@@ -51,6 +52,10 @@ impl Connector {
         Self { filter, tls, resolver: Arc::new(resolver), open: Arc::default() }
     }
 
+    pub(super) fn restricted_to(&self, destinations: Destinations) -> Self {
+        Self { filter: self.filter.restricted_to(destinations), ..self.clone() }
+    }
+
     /// About how many connections are open or being opened.
     pub(super) fn open_connections(&self) -> usize {
         Arc::strong_count(&self.open)
@@ -75,7 +80,7 @@ impl Connector {
         let addresses = self.resolver.lookup(host).await?.into_iter();
         let addresses = addresses.map(|address| SocketAddr::new(address, port));
         let mut last_error = PostError::AddressNotAllowed;
-        for address in addresses.filter(|address| self.filter.allows(*address)) {
+        for address in addresses.filter(|address| self.filter.allows_host(host, *address)) {
             match TcpStream::connect(address).await {
                 Ok(stream) => {
                     // Without it, a request is only slower.

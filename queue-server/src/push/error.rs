@@ -9,7 +9,7 @@ pub(super) enum PostError {
     #[error("the endpoint is not an http or https URL")]
     InvalidUrl,
     /// The address filter rejects all addresses of the endpoint.
-    #[error("the endpoint's address is not allowed; see --push-allow")]
+    #[error("the endpoint's address is not allowed; see --push-allow, and: tercet quota list")]
     AddressNotAllowed,
     /// Name resolution or the connection failed.
     #[error("the endpoint cannot be reached: {0}")]

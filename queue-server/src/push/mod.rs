@@ -20,6 +20,7 @@
 
 mod address_filter;
 mod connector;
+mod destinations;
 mod error;
 mod notification;
 mod post;
@@ -29,6 +30,8 @@ mod tls_client;
 mod worker;
 
 pub(crate) use address_filter::AddressFilter;
+pub(crate) use destinations::{Destinations, check_destinations};
+pub(crate) use post::PushClient;
 pub(crate) use signature::{
     bind_secret, generate_secret, is_valid_publisher_key, is_valid_secret, split_secret,
 };

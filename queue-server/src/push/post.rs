@@ -2,23 +2,27 @@
 //!
 //! Redirects are not followed.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
-use http::{HeaderValue, Request, Response, Uri};
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioTimer;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
 use super::address_filter::AddressFilter;
 use super::connector::Connector;
+use super::destinations::Destinations;
 use super::error::PostError;
 use super::notification::Post;
 use super::resolver::Resolver;
@@ -35,14 +39,20 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// While more connections are open, each is closed after its push.
 const MAX_KEPT_CONNECTIONS: usize = 512;
+/// The lists of destinations for which a client is kept.
+const MAX_RESTRICTED_CLIENTS: usize = 32;
+/// The limit for a body that is fetched.
+const MAX_FETCHED_BYTES: usize = 1024 * 1024;
 
 /// The HTTP client of a node. Clones share its connections.
 #[derive(Clone)]
-pub(super) struct PushClient {
+pub(crate) struct PushClient {
     pooled: Client<Connector, Full<Bytes>>,
     /// Opens a connection for each request.
     unpooled: Client<Connector, Full<Bytes>>,
     connector: Connector,
+    /// Topics with listed destinations share no connection with others.
+    restricted: Arc<Mutex<BTreeMap<Destinations, Self>>>,
 }
 
 /// Runs the tasks of the client's connections.
@@ -57,7 +67,42 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Execut
 
 impl PushClient {
     pub(super) fn new(filter: AddressFilter, tls: TlsClient, resolver: Resolver) -> Self {
-        let connector = Connector::new(filter, tls, resolver);
+        Self::over(Connector::new(filter, tls, resolver))
+    }
+
+    /// A client for the URLs of the node's configuration, which may have any address.
+    pub(crate) fn unfiltered(tls: TlsClient) -> Self {
+        Self::new(AddressFilter::open(), tls, Resolver::default())
+    }
+
+    /// The client for a topic with these destinations.
+    pub(super) fn restricted_to(&self, destinations: Destinations) -> Self {
+        if !destinations.are_listed() {
+            return self.clone();
+        }
+        let mut clients = self.restricted.lock();
+        if clients.len() >= MAX_RESTRICTED_CLIENTS && !clients.contains_key(&destinations) {
+            clients.pop_first();
+        }
+        let new = |destinations: &Destinations| {
+            Self::over(self.connector.restricted_to(destinations.clone()))
+        };
+        clients.entry(destinations).or_insert_with_key(new).clone()
+    }
+
+    /// Returns the status and the body of the response. The error is a text for the operator.
+    pub(crate) async fn fetch(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let response =
+            self.unpooled.request(request).await.map_err(|it| post_error(&it).to_string())?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_FETCHED_BYTES).collect().await;
+        Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
+    }
+
+    fn over(connector: Connector) -> Self {
         let mut builder = Client::builder(Executor);
         builder
             .pool_timer(TokioTimer::new())
@@ -65,7 +110,7 @@ impl PushClient {
             .http1_max_buf_size(MAX_RESPONSE_BYTES);
         let pooled = builder.build(connector.clone());
         let unpooled = builder.pool_max_idle_per_host(0).build(connector.clone());
-        Self { pooled, unpooled, connector }
+        Self { pooled, unpooled, connector, restricted: Arc::default() }
     }
 
     /// Succeeds if the subscriber responds with 2xx.
@@ -131,7 +176,6 @@ fn build_request(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures::future::join_all;

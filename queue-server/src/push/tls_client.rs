@@ -19,7 +19,7 @@ impl TlsClient {
     /// Trusts the system's authorities and those in `files` (PEM). Fails if a file is unreadable or
     /// has no certificate.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, String> {
-        tercet_tls::web_connector(files).map(Self).map_err(|reason| format!("--push-ca {reason}"))
+        tercet_tls::web_connector(files).map(Self)
     }
 
     /// Performs the handshake with `host`. Fails with `Untrusted` if TLS rejects the peer, and with

@@ -43,6 +43,7 @@ use super::post::{POST_TIMEOUT, PushClient};
 use super::resolver::Resolver;
 use super::tls_client::TlsClient;
 use crate::node::Node;
+use crate::service::Rights;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::sns::delivery_policy::DeliveryPolicy;
 use crate::sns::{self, SUBJECT, SnsNotification, links};
@@ -242,6 +243,7 @@ struct Subscriber {
     /// What each request takes of the budget.
     bytes_per_push: u32,
     name: String,
+    /// With the URL in clear.
     attributes: SubscriptionAttributes,
     /// The current secret and, during a rotation, the previous one.
     secrets: Vec<String>,
@@ -250,17 +252,22 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Also returns `None` if the secret cannot be decrypted. The messages then wait.
+    /// Also returns `None` if the secret cannot be decrypted, or if the creator has lost its permission. The
+    /// messages then wait.
     fn find(
         view: &View<'_, QueueMachine>,
         queue: QueueId,
         node: &Node,
         cluster_id: u64,
     ) -> Option<Self> {
+        view.machine.flow_of(queue).filter(|flow| Rights::of(node).allow_flow(flow))?;
         let status = view.machine.subscription_status(queue)?;
         let bytes_per_push = status.max_message_bytes.max(MIN_BYTES_PER_PUSH);
         let (topic_id, topic, name) = (status.topic, status.topic_name, status.name);
-        let (now, attributes, keys) = (view.now, status.attributes, &node.cluster_keys);
+        let (now, mut attributes, keys) = (view.now, status.attributes, &node.data_keys);
+        if let SubscriptionEndpoint::Http { url } = &mut attributes.endpoint {
+            *url = keys.decrypt(&attributes.sealed_url)?;
+        }
         // A removed subscription may outlive its topic.
         let of_topic = view
             .machine
@@ -398,10 +405,13 @@ impl Pusher {
             return Vec::new();
         };
         let Reply::Received { deliveries, .. } = applied.reply else { return Vec::new() };
-        let stored = match self
-            .shard
-            .read_stale(|view| view.machine.delivered(view.rows, subscriber.queue, &deliveries))
-        {
+        let stored = match self.shard.read_stale(|view| {
+            view.machine.delivered(
+                &self.node.data_keys.opened(view.rows),
+                subscriber.queue,
+                &deliveries,
+            )
+        }) {
             Ok(Ok(stored)) => stored,
             Ok(Err(failure)) => {
                 tracing::error!(%failure, "cannot read the messages for a subscriber");
@@ -527,7 +537,9 @@ impl Pusher {
                 return true;
             }
         };
-        let posted = self.client.post(url, content).await;
+        let client =
+            self.client.restricted_to(self.node.quotas.push_destinations(&subscriber.topic));
+        let posted = client.post(url, content).await;
         if posted.is_ok() {
             self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);
         }

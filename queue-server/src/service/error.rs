@@ -103,11 +103,6 @@ pub(crate) enum ServiceRefusal {
     QuotaInvalid = 39,
     #[error("no quota has this pattern; see: tercet quota list")]
     QuotaMissing = 40,
-    #[error(
-        "this node has no cluster key, so it cannot store a secret; create one with `tercet key \
-         init`, and start every node with --cluster-key"
-    )]
-    NoClusterKey = 41,
     #[error("a field of the request would have no effect")]
     FieldUnusable = 42,
     #[error("the link is invalid, or its subscription no longer exists")]
@@ -116,6 +111,14 @@ pub(crate) enum ServiceRefusal {
     ControlInvalid = 45,
     #[error("the cron expression or the time zone is invalid")]
     ScheduleInvalid = 47,
+    #[error("a node lacks the cluster key under which the data keys would be wrapped")]
+    ClusterKeyMissing = 48,
+    #[error("a cluster has at most 1,000 data keys")]
+    TooManyDataKeys = 49,
+    #[error("{}", KeyRefusal::RoleInvalid)]
+    RoleInvalid = 50,
+    #[error("no such subscription or dead-letter policy leads into this queue")]
+    InflowMissing = 51,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -238,6 +241,7 @@ impl From<KeyRefusal> for ServiceError {
             KeyRefusal::KeyExists => ServiceRefusal::KeyExists,
             KeyRefusal::KeyMissing => ServiceRefusal::KeyMissing,
             KeyRefusal::TooManyKeys => ServiceRefusal::TooManyKeys,
+            KeyRefusal::RoleInvalid => ServiceRefusal::RoleInvalid,
         }
         .into()
     }
@@ -250,6 +254,10 @@ impl From<DirectoryRefusal> for ServiceError {
             DirectoryRefusal::QuotaExceeded => ServiceRefusal::QueueQuotaExceeded.into(),
             DirectoryRefusal::QuotaInvalid => ServiceRefusal::QuotaInvalid.into(),
             DirectoryRefusal::QuotaMissing => ServiceRefusal::QuotaMissing.into(),
+            DirectoryRefusal::DataKeysChanged => {
+                Self::not_applied("the data keys have just changed; retry")
+            }
+            DirectoryRefusal::TooManyDataKeys => ServiceRefusal::TooManyDataKeys.into(),
             DirectoryRefusal::CommandTooLarge => Refusal::CommandTooLarge.into(),
             DirectoryRefusal::ShareExceeded => ServiceRefusal::DirectoryFull.because(
                 "the team of this name has its share of the cluster's names; delete unused queues",
@@ -343,7 +351,7 @@ fn grpc_code(number: u16) -> Code {
         |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
         grpc_code_of_machine_refusal(*refusal)
-    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::NoClusterKey]) {
+    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::ClusterKeyMissing]) {
         Code::FailedPrecondition
     } else if number == TOO_MANY_SESSIONS
         || is_one_of(&[

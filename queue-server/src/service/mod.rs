@@ -62,13 +62,19 @@ pub(crate) use self::access::caller::{Caller, DEV_CALLER, Origin};
 pub(crate) use self::access::cluster_key::ClusterKeys;
 #[cfg(test)]
 pub(crate) use self::access::cluster_key::LOCAL_CLUSTER_KEY;
+pub(crate) use self::access::data_keys::{DataKeys, NO_DATA_KEY};
+pub(crate) use self::access::flows::Rights;
 pub(crate) use self::access::key_file::{KeyFileError, read_operator_key};
 #[cfg(test)]
 pub(crate) use self::access::key_ring::pair;
 pub(crate) use self::access::key_ring::{KeyError, KeyRing, LOCAL_KEY};
 pub(crate) use self::access::permissions::RequiredPermission;
+pub(crate) use self::access::rate_limits::RateLimits;
+pub(crate) use self::access::resource_policy::Denials;
+pub(crate) use self::access::session::{Session, SessionCredentials};
 pub(crate) use self::calls::forwarded_calls::ForwardedCalls;
 pub(crate) use self::calls::operations::ServiceOperation;
+pub(crate) use self::cluster::data_keys::{DataKeyKeeper, WrongClusterKey};
 pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::cluster::nodes::{change_member, cluster_placement, overview, statuses};
 pub(crate) use self::cluster::quotas::quota_statuses;

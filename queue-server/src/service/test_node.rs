@@ -55,6 +55,7 @@ impl TestNode {
         let (test_node, config) = Self::starting_with_shards(shards);
         let node = test_node.service.node();
         node.open_shards(&config).await.expect("the shards open");
+        tercet_runtime::spawn(super::DataKeyKeeper::new(Arc::clone(node), &config.data).run());
         let until = Instant::now() + Duration::from_secs(20);
         while !node.not_ready_reasons().is_empty() {
             assert!(Instant::now() < until, "{:?}", node.not_ready_reasons());

@@ -66,7 +66,7 @@ pub(crate) struct Notifier {
     public_url: Option<String>,
     own_url: String,
     certificate_url: Option<String>,
-    /// The first signs. Without a cluster key there is none, and notifications are not signed.
+    /// The first signs.
     signers: Vec<Signer>,
     pool: Arc<FairPool>,
 }
@@ -78,9 +78,18 @@ impl Notifier {
         pool: Arc<FairPool>,
     ) -> Self {
         let scheme = if config.tls.is_some() && !config.plain { "https" } else { "http" };
+        let member = config.members().remove(&config.node).unwrap_or_default();
+        let own_url = match member.rsplit_once(':').filter(|_| config.http.ip().is_unspecified()) {
+            Some((host, _)) => format!("{scheme}://{host}:{}", config.http.port()),
+            None => format!("{scheme}://{}", config.http),
+        };
         Self {
-            public_url: config.public_url.clone(),
-            own_url: format!("{scheme}://{}", config.http),
+            // A client names the host by which it has called. Only a test server believes it.
+            public_url: config
+                .public_url
+                .clone()
+                .or_else(|| (!config.is_dev).then(|| own_url.clone())),
+            own_url,
             certificate_url: config.certificate_url.clone(),
             signers: seeds.map(Signer::new).collect(),
             pool,
@@ -112,7 +121,7 @@ impl Notifier {
     fn signer_of(&self, notification: &SnsNotification) -> Option<&Signer> {
         let is_signed =
             notification.sequence.is_none() && notification.signature != SignatureVersion::Unsigned;
-        self.signers.first().filter(|_| is_signed)
+        self.signers.last().filter(|_| is_signed)
     }
 
     fn to_json(&self, notification: &SnsNotification) -> String {

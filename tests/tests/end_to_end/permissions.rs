@@ -25,7 +25,7 @@ const KEY_WRONG: u16 = API_REFUSALS + 27;
 ///
 /// The keys `s`, `r` and `m` may send to, receive from and manage the queue `orders`, respectively.
 /// The key `o` has all permissions, but only on other queues. The key `v` may read all queues. The
-/// operator may call all methods.
+/// keys `u` and `p` may subscribe to and operate `orders`. The operator may call all methods.
 type MethodCase = (&'static str, Bytes, &'static str);
 
 /// Builds a list of [`MethodCase`]s from lines of the form `"Method" "letters" request;`.
@@ -48,11 +48,11 @@ fn queue_methods() -> Vec<MethodCase> {
     let name = || "orders".to_owned();
     rows! {
         ["queue.v1.Queue"]
-        "OpenSession" "srmov" OpenSessionRequest { shard: 1 };
-        "Locate" "srmv" LocateRequest { queue: name(), ..LocateRequest::default() };
+        "OpenSession" "srmovup" OpenSessionRequest { shard: 1 };
+        "Locate" "srmvup" LocateRequest { queue: name(), ..LocateRequest::default() };
         "CreateQueue" "m" CreateQueueRequest { queue: name(), ..CreateQueueRequest::default() };
-        "ListQueues" "srmov" ListQueuesRequest::default();
-        "GetQueue" "srmv" GetQueueRequest { queue: name() };
+        "ListQueues" "srmovup" ListQueuesRequest::default();
+        "GetQueue" "srmvup" GetQueueRequest { queue: name() };
         "SetQueueAttributes" "m" SetQueueAttributesRequest { queue: name(), ..Default::default() };
         "DeleteQueue" "m" DeleteQueueRequest { queue: name(), ..DeleteQueueRequest::default() };
         "PurgeQueue" "m" PurgeQueueRequest { queue: name(), ..PurgeQueueRequest::default() };
@@ -72,54 +72,56 @@ fn queue_methods() -> Vec<MethodCase> {
         "Peek" "m" PeekRequest {
             queue: name(), state: MessageState::Visible.into(), ..Default::default()
         };
-        "Exchange" "srmov" ExchangeRequest::default();
+        "Exchange" "srmovup" ExchangeRequest::default();
 
         ["queue.v1.Topics"]
         "CreateTopic" "m" CreateTopicRequest { topic: name(), ..CreateTopicRequest::default() };
-        "ListTopics" "srmov" ListTopicsRequest::default();
-        "GetTopic" "srmv" GetTopicRequest { topic: name() };
+        "ListTopics" "srmovup" ListTopicsRequest::default();
+        "GetTopic" "srmvup" GetTopicRequest { topic: name() };
         "SetTopicAttributes" "m" SetTopicAttributesRequest { topic: name(), ..Default::default() };
         "DeleteTopic" "m" DeleteTopicRequest { topic: name(), ..DeleteTopicRequest::default() };
-        "Subscribe" "m" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
-        "ListSubscriptions" "srmv" ListSubscriptionsRequest { topic: name(), ..Default::default() };
-        "GetSubscription" "srmv" GetSubscriptionRequest { topic: name(), name: name() };
-        "SetSubscription" "m" SetSubscriptionRequest { topic: name(), ..Default::default() };
-        "Unsubscribe" "m" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
+        "Subscribe" "mu" SubscribeRequest { topic: name(), name: name(), ..Default::default() };
+        "ListSubscriptions" "srmvup" ListSubscriptionsRequest { topic: name(), ..Default::default() };
+        "GetSubscription" "srmvup" GetSubscriptionRequest { topic: name(), name: name() };
+        "SetSubscription" "mu" SetSubscriptionRequest { topic: name(), ..Default::default() };
+        "Unsubscribe" "mu" UnsubscribeRequest { topic: name(), ..UnsubscribeRequest::default() };
         "Publish" "s" PublishRequest { topic: name(), ..PublishRequest::default() };
 
         ["queue.v1.History"]
         "Search" "m" SearchRequest { queue: name(), ..SearchRequest::default() };
         "Explain" "m" ExplainRequest { queue: name(), id: 1 };
-        "ListEvents" "srmv" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
+        "ListEvents" "srmvup" ListEventsRequest { queue: name(), ..ListEventsRequest::default() };
         "Rewind" "m" RewindRequest { queue: name(), ..RewindRequest::default() };
-        "ListDeadLetterSources" "srmv" ListDeadLetterSourcesRequest {
+        "ListDeadLetterSources" "srmvup" ListDeadLetterSourcesRequest {
             queue: name(), ..Default::default()
         };
-        "StartRedrive" "m" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
-        "StopRedrive" "m" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
-        "GetRedrive" "srmv" GetRedriveRequest { queue: name() };
+        "ListInflows" "m" ListInflowsRequest { queue: name(), ..Default::default() };
+        "CutInflow" "m" CutInflowRequest { queue: name(), source: "source".to_owned() };
+        "StartRedrive" "mp" StartRedriveRequest { queue: name(), ..StartRedriveRequest::default() };
+        "StopRedrive" "mp" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
+        "GetRedrive" "srmvup" GetRedriveRequest { queue: name() };
 
-        "InspectQueue" "m" InspectQueueRequest { queue: name() };
+        "InspectQueue" "mp" InspectQueueRequest { queue: name() };
         "ChangeMessages" "m" ChangeMessagesRequest { queue: name(), ..Default::default() };
 
         ["queue.v1.Schedules"]
         "PutSchedule" "" PutScheduleRequest { queue: name(), schedule: None };
         "ListSchedules" "m" ListSchedulesRequest { queue: name() };
         "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name() };
-        "PauseSchedule" "m" PauseScheduleRequest { queue: name(), ..Default::default() };
+        "PauseSchedule" "mp" PauseScheduleRequest { queue: name(), ..Default::default() };
         "RunSchedule" "m" RunScheduleRequest { queue: name(), ..Default::default() };
 
         ["queue.v1.Migrations"]
         "MigrateQueue" "" MigrateQueueRequest { queue: name(), shard: 99, ..Default::default() };
         "CancelMigration" "" CancelMigrationRequest { queue: name(), ..Default::default() };
-        "GetMigration" "srmv" GetMigrationRequest { queue: name() };
+        "GetMigration" "srmvup" GetMigrationRequest { queue: name() };
     }
 }
 
 fn admin_methods() -> Vec<MethodCase> {
     rows! {
         ["admin.v1.Admin"]
-        "Status" "srmov" StatusRequest {};
+        "Status" "srmovup" StatusRequest {};
         "TransferLeader" "" TransferLeaderRequest { shard: 99, to: String::new() };
         "StateHash" "" StateHashRequest::default();
         "OutboxStatus" "v" OutboxStatusRequest {};
@@ -138,9 +140,11 @@ fn admin_methods() -> Vec<MethodCase> {
         "ResumeWrites" "" ResumeWritesRequest { shard: 99 };
         ["admin.v1.Quotas"]
         "SetQuota" "" tercet_proto::admin::v1::SetQuotaRequest::default();
-        "ListQuotas" "srmov" tercet_proto::admin::v1::ListQuotasRequest {};
+        "ListQuotas" "srmovup" tercet_proto::admin::v1::ListQuotasRequest {};
         "DeleteQuota" "" tercet_proto::admin::v1::DeleteQuotaRequest::default();
         ["admin.v1.Keys"]
+        "RotateDataKey" "" tercet_proto::admin::v1::RotateDataKeyRequest::default();
+        "CreateRole" "" CreateRoleRequest::default();
         "UpdateKey" "" tercet_proto::admin::v1::UpdateKeyRequest::default();
         "CreateKey" "" CreateKeyRequest::default();
         "ListKeys" "" ListKeysRequest::default();
@@ -217,6 +221,8 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
         ('m', create_key(&node, "ord*=manage")),
         ('o', create_key(&node, "other*=send,receive,manage")),
         ('v', create_key(&node, "*=read")),
+        ('u', create_key(&node, "orders=subscribe")),
+        ('p', create_key(&node, "orders=operate")),
     ];
     let mut anonymous = RawClient::connect(&node.grpc, None).await;
     let mut wrong_secret =
@@ -262,11 +268,12 @@ async fn each_method_checks_its_permission_and_changes_are_audited() {
 async fn check_audit_log(node: &SingleNode, methods: &[MethodCase], admin: &mut RawClient) {
     const CREATE: &str = "/tercet.admin.v1.Keys/CreateKey";
     let read_only_prefixes = ["Get", "List", "Inspect", "Audit", "StateHash"];
-    let management_methods = methods.iter().filter(|(_, _, allowed)| ["", "m"].contains(allowed));
+    let management_methods =
+        methods.iter().filter(|(_, _, allowed)| ["", "m", "mu", "mp"].contains(allowed));
     let operations = management_methods.filter_map(|(rpc, ..)| rpc.rsplit('/').next());
     let expected: BTreeSet<&str> = operations
         .filter(|operation| !read_only_prefixes.iter().any(|read| operation.starts_with(read)))
-        .chain(["Authenticate"])
+        .chain(["Authenticate", "ListSchedules"])
         .collect();
     let audit_entries = audit_entries(node);
     let logged = audit_entries

@@ -1,15 +1,14 @@
-//! Teams share a node: quotas, key pairs, the cluster key and the audit log.
+//! Teams share a node: quotas, key pairs and the audit log.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use serde_json::{Value, json};
 use tercet_proto::credentials::Credentials;
 use tercet_proto::queue::v1::*;
-use tercet_tests::local::{binary, output_text, temp_dir};
+use tercet_tests::local::{output_text, temp_dir};
 use tercet_tests::raw_grpc::RawClient;
 use tercet_tests::single_node::SingleNode;
 use tokio::io::AsyncWriteExt as _;
@@ -163,51 +162,6 @@ async fn a_reading_key_sees_its_queues_but_no_message_until_it_expires() {
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     let expired = call!(reader, "GetQueue", GetQueueRequest { queue: queue() }).await;
     assert_refused(expired, Code::Unauthenticated, "expired");
-}
-
-fn contains(folder: &Path, wanted: &[u8]) -> bool {
-    std::fs::read_dir(folder).expect("list the folder").flatten().any(|entry| {
-        let has = |bytes: Vec<u8>| bytes.windows(wanted.len()).any(|window| window == wanted);
-        if entry.path().is_dir() {
-            contains(&entry.path(), wanted)
-        } else {
-            std::fs::read(entry.path()).is_ok_and(has)
-        }
-    })
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_has_no_secret_and_another_cluster_key_costs_no_message() {
-    let folders = [temp_dir(), temp_dir()];
-    let [first_key, second_key] = folders.each_ref().map(|folder| {
-        let mut init = std::process::Command::new(binary("tercet"));
-        assert!(
-            init.args(["key", "init"])
-                .arg(folder.path().join("o.key"))
-                .output()
-                .expect("run")
-                .status
-                .success()
-        );
-        folder.path().join("cluster.key").display().to_string()
-    });
-    let node = SingleNode::with_keys(&["--cluster-key", &first_key]).wait_until_ready();
-    let key = create_key(&node, &["--grant", "*=send,receive,manage"]);
-    let mut client = RawClient::connect(&node.grpc, Some(&key)).await;
-    create(&mut client, "orders").await.expect("create");
-    send(&mut client, "orders", 10).await.expect("send");
-    let backup = folders[0].path().join("backup");
-    operate(&node, &["backup", "create", &backup.display().to_string()]);
-    assert!(contains(&backup, &key.id().as_bytes()[8..]), "the search finds what is stored");
-    assert!(!contains(&backup, key.secret().as_bytes()));
-
-    let node = node.restart_with_keys(&["--cluster-key", &second_key]).wait_until_ready();
-    let mut client = RawClient::connect(&node.grpc, Some(&key)).await;
-    assert_refused(send(&mut client, "orders", 10).await, Code::Unauthenticated, "--cluster-key");
-    let status = output_text(&node.run(&["cluster", "status"], Some(&node.operator_key())));
-    assert!(status.contains("cannot decrypt"), "{status}");
-    let rotated = Credentials::new(key.id(), operate(&node, &["key", "rotate", key.id()]).trim());
-    consume(&mut RawClient::connect(&node.grpc, Some(&rotated)).await, "orders", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -365,7 +319,9 @@ async fn a_reading_key_changes_nothing_and_gets_no_body_in_any_api() {
         let answer = http.call(&request).await;
         let is_done = answer.status == 200 && !answer.body.contains(r#""message":"("#);
         let is_read = reads.iter().any(|start| action.starts_with(start));
-        if !(if is_read { is_done } else { answer.body.contains(denial) }) {
+        // A create of what exists changes nothing; `least_privilege.rs` has those cases.
+        let is_repeat = action.starts_with("Create") && !denial.starts_with('(');
+        if !is_repeat && !(if is_read { is_done } else { answer.body.contains(denial) }) {
             wrong.push((action, answer));
         }
     }
@@ -396,7 +352,9 @@ async fn a_reading_key_changes_nothing_and_gets_no_body_in_any_api() {
         });
         let query = format!("{path}?queue=evil-q&topic=evil-t&id=1");
         let answer = http.call(&console_request(&key, host, &query, form)).await;
-        if answer.status != if reads.contains(&path.as_str()) { 200 } else { 403 } {
+        let refusal =
+            if ["/queue/create", "/topic/create"].contains(&path.as_str()) { 409 } else { 403 };
+        if answer.status != if reads.contains(&path.as_str()) { 200 } else { refusal } {
             wrong.push((path, answer));
         }
     }

@@ -2,6 +2,7 @@
 //! calls as any other program. Each queue is stored in one shard.
 
 mod attributes;
+mod inflows;
 mod inspect;
 mod messages;
 mod overrides;
@@ -145,6 +146,22 @@ pub(crate) enum QueueCommand {
         #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
         to: u64,
     },
+    /// List the subscriptions and dead-letter policies that lead into a queue, and who made them.
+    #[command(after_help = "Example: tercet queue inflows orders")]
+    Inflows {
+        /// Name of the queue.
+        queue: String,
+    },
+    /// End a subscription or a dead-letter policy that leads into your queue, also that of another team.
+    #[command(after_help = "Example: tercet queue cut orders events/orders")]
+    Cut {
+        /// Name of the queue.
+        queue: String,
+        /// The source, as `tercet queue inflows` shows it.
+        source: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
     /// Move dead letters back to their queues, or messages to another queue.
     #[command(subcommand)]
     Redrive(RedriveCommand),
@@ -168,6 +185,11 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             output.details(&describe(&client, &queue).await?);
         }
         QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
+        QueueCommand::Inflows { queue } => inflows::list(options, &queue).await?,
+        QueueCommand::Cut { queue, source, confirmation } => {
+            confirmation.confirm(&format!("End the flow from {source} into {queue}?"))?;
+            inflows::cut(options, queue, source).await?;
+        }
         QueueCommand::Override(change) => overrides::change(&client, output, change).await?,
         QueueCommand::Pause { subject, duration } => {
             set_paused(&client, output, subject, true, duration).await?;

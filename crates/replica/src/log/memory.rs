@@ -107,6 +107,13 @@ impl MemoryDisk {
         }
     }
 
+    /// Whether the synced log or the flushed rows have these bytes.
+    pub(crate) fn contains(&self, wanted: &[u8]) -> bool {
+        let image = self.synced.lock();
+        let mut files = image.values().flat_map(|shard| shard.frames.values().chain([&shard.rows]));
+        files.any(|bytes| bytes.windows(wanted.len()).any(|window| window == wanted))
+    }
+
     /// Repairs all damage.
     pub(crate) fn repair(&self) {
         self.damaged.lock().clear();

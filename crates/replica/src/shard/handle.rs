@@ -107,6 +107,7 @@ pub(super) struct ShardInner<M: Machine> {
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
     /// See [`RaftGroup::set_timer_source`].
     pub timer_source: OnceLock<Box<dyn TimerSource<M>>>,
+    pub expects_timer_source: bool,
 }
 
 /// Chooses a leader's commands for expired timers, with knowledge that the state machine lacks.

@@ -178,6 +178,9 @@ fn expires_soon<M: Machine>(shard: &RaftGroup<M>) -> bool {
 
 /// Proposes commands for expired timers until a proposal fails. Returns whether none is left.
 async fn propose_due<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    if shard.0.expects_timer_source && shard.0.timer_source.get().is_none() {
+        return false;
+    }
     for _ in 0..MAX_TIMER_COMMANDS_PER_ROUND {
         let now = shard.0.clock.now();
         let due = shard.with_host(|host, rows| match shard.0.timer_source.get() {

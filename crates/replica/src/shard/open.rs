@@ -68,6 +68,8 @@ pub(crate) struct ShardSetup {
     pub metadata: NodeMetadata,
     /// The shard was recovered, and refuses writes until it has been checked.
     pub is_read_only: bool,
+    /// No timer runs before [`RaftGroup::set_timer_source`].
+    pub expects_timer_source: bool,
     /// Receives the reason if the replica fails.
     pub failed: watch::Sender<Option<String>>,
 }
@@ -137,6 +139,7 @@ impl ShardSetup {
             snapshot_send_permit: Arc::new(Semaphore::new(1)),
             tasks: Mutex::default(),
             timer_source: std::sync::OnceLock::new(),
+            expects_timer_source: self.expects_timer_source,
         }));
         self.router.add(self.id, Arc::new(RpcHandler::new(shard.clone())));
         let mut tasks = vec![tercet_runtime::spawn(proposer.run(shard.0.closed.subscribe()))];

@@ -280,6 +280,7 @@ impl<M: Machine> SimulatedCluster<M> {
             clock: Arc::new(ClusterClock::new(wall)),
             metadata: NodeMetadata::latest(),
             is_read_only: false,
+            expects_timer_source: false,
             failed: state.failed.clone(),
         };
         match setup.open().await {

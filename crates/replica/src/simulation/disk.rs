@@ -122,6 +122,12 @@ impl SimulatedDisk {
         Some(self.open_rows.lock().get(&shard)?.upgrade()?)
     }
 
+    /// Whether a thief of the disk finds these bytes in the log or in the rows.
+    #[must_use]
+    pub fn contains(&self, wanted: &[u8]) -> bool {
+        self.content.contains(wanted)
+    }
+
     /// Makes the next write of the log panic, as a bug would.
     pub fn panic_on_next_write(&self) {
         self.panics_on_write.store(true, Ordering::Relaxed);

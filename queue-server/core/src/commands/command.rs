@@ -14,7 +14,9 @@ use crate::commands::topic_command::TopicCommand;
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::attributes::{AttributeChanges, Attributes};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
-use crate::model::message::{Header, UniqueMode};
+use crate::model::message::{Header, UniqueMode, size};
+use crate::model::message_attributes::{check_body, plain_len};
+use crate::model::refusal::Refusal;
 use crate::model::schedule::Schedule;
 
 /// A command. Each variant documents its reply, and its refusals in order of precedence. Those
@@ -381,9 +383,21 @@ pub struct NewMessage {
     pub unique_key: String,
     /// What the unique key means.
     pub unique_mode: UniqueMode,
+    /// Set if the body is sealed: the size that counts towards the limit of the queue.
+    pub sealed_size: Option<u32>,
 }
 
 impl NewMessage {
+    /// Bytes of its plaintext and its headers.
+    pub(crate) fn size(&self) -> usize {
+        size(plain_len(&self.body, self.sealed_size), &self.headers)
+    }
+
+    /// Refuses: as [`check_body`].
+    pub(crate) fn check_body(&self, max_bytes: u32) -> Result<(), Refusal> {
+        check_body(&self.body, self.attribute_bytes, self.sealed_size, max_bytes)
+    }
+
     /// Whether it does not belong to the default lane.
     pub(crate) fn needs_own_lane(&self) -> bool {
         self.priority != PRIORITY_DEFAULT || !self.tenant.is_empty() || !self.group.is_empty()
@@ -410,6 +424,7 @@ impl Default for NewMessage {
             deliver_at: TimestampMs(0),
             unique_key: String::new(),
             unique_mode: UniqueMode::default(),
+            sealed_size: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::limits::{
     MAX_CORRECTED_DELAYS, MAX_ERASED_EVENTS, MAX_FORWARD_BATCH, MAX_MIGRATION_DEDUP_IDS,
     MAX_MIGRATION_MESSAGES, MAX_REDRIVE_CANDIDATES, MAX_TICK_DEDUP_IDS,
 };
+use crate::model::address::BlockedReason;
 use crate::model::delay::DelayKey;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::storage::keys;
@@ -181,6 +182,16 @@ pub enum DueWork {
         /// The queue.
         queue: QueueId,
     },
+    /// The leader does not let messages leave the queue now. The later items of the tick move none.
+    #[bilrost(tag(20), message)]
+    Block {
+        /// The queue.
+        queue: QueueId,
+        /// Why.
+        reason: BlockedReason,
+        /// Whether this concerns the copies that a subscription forwards, and not dead letters.
+        is_forward: bool,
+    },
 }
 
 tercet_machine::tagged_enum!(DueWork::Erase { queue });
@@ -260,6 +271,7 @@ impl DueWork {
             | Self::ResumeLanes { .. }
             | Self::RateSlots { .. }
             | Self::EndOverrides { .. }
+            | Self::Block { .. }
             | Self::ForwardBatch { .. }
             | Self::CorrectDelays { .. }
             | Self::EndSubscription { .. }

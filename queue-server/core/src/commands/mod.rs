@@ -7,5 +7,6 @@ pub(crate) mod due_work;
 pub(crate) mod message_change;
 pub(crate) mod migration;
 pub(crate) mod outbox_record;
+mod sealing;
 mod sizes;
 pub(crate) mod topic_command;

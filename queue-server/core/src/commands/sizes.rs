@@ -16,8 +16,8 @@ use crate::limits::{
 };
 use crate::model::attributes::AttributeChanges;
 use crate::model::filter::keys::{check_tags, is_routing_key};
-use crate::model::message::{Header, headers_fit, size};
-use crate::model::message_attributes::check_body;
+use crate::model::message::{Header, headers_fit};
+use crate::model::message_attributes::{check_body, plain_len};
 use crate::model::refusal::Refusal;
 use crate::model::subscription::SubscriptionEndpoint;
 use crate::model::topic::{TopicAttributes, TopicChanges};
@@ -40,7 +40,8 @@ impl Command {
                 let copies = options.deduplicating.len().saturating_mul(messages.len());
                 Refusal::CommandTooLarge.unless(
                     copies <= MAX_PREFETCHED_COPIES
-                        && options.missing.len() <= MAX_SUBSCRIPTIONS_PER_TOPIC,
+                        && options.missing.len().max(options.checked.len())
+                            <= MAX_SUBSCRIPTIONS_PER_TOPIC,
                 )?;
                 Refusal::PublishTooLarge.unless(options.matches.copies() <= MAX_PUBLISH_COPIES)
             }
@@ -144,11 +145,17 @@ fn check_batch<M>(
     Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)
 }
 
-fn check_content(body: &Bytes, attribute_bytes: u32, headers: &[Header]) -> Result<(), Refusal> {
+fn check_content(
+    body: &Bytes,
+    attribute_bytes: u32,
+    sealed_size: Option<u32>,
+    headers: &[Header],
+) -> Result<(), Refusal> {
     let max_bytes = MAX_MESSAGE_BYTES_UPPER_BOUND;
-    Refusal::BodyTooLarge
-        .unless(body.len() <= ATTRIBUTE_FRAMING_BYTES.saturating_add(max_bytes as usize))?;
-    check_body(body, attribute_bytes, max_bytes)?;
+    Refusal::BodyTooLarge.unless(
+        plain_len(body, sealed_size) <= ATTRIBUTE_FRAMING_BYTES.saturating_add(max_bytes as usize),
+    )?;
+    check_body(body, attribute_bytes, sealed_size, max_bytes)?;
     Refusal::HeadersOutOfRange.unless(headers_fit(headers))
 }
 
@@ -160,12 +167,17 @@ fn check_labels(tenant: &str, group: &str, dedup_id: &str) -> Result<(), Refusal
 
 fn check_send(messages: &[NewMessage]) -> Result<(), Refusal> {
     let check = |message: &NewMessage| {
-        check_content(&message.body, message.attribute_bytes, &message.headers)?;
+        check_content(
+            &message.body,
+            message.attribute_bytes,
+            message.sealed_size,
+            &message.headers,
+        )?;
         Refusal::PriorityOutOfRange.unless(message.priority <= MAX_PRIORITY)?;
         check_id(&message.unique_key)?;
         check_labels(&message.tenant, &message.group, &message.dedup_id)
     };
-    check_batch(messages, check, |message| size(&message.body, &message.headers))
+    check_batch(messages, check, NewMessage::size)
 }
 
 fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
@@ -173,7 +185,7 @@ fn check_publish(messages: &[Publication]) -> Result<(), Refusal> {
         let is_protocol = |name: &String| SubscriptionEndpoint::PROTOCOLS.contains(&name.as_str());
         Refusal::ProtocolUnknown.unless(message.protocol_bodies.keys().all(is_protocol))?;
         for body in message.bodies() {
-            check_content(body, message.attribute_bytes, &message.headers)?;
+            check_content(body, message.attribute_bytes, message.sealed_size, &message.headers)?;
         }
         check_labels(&message.tenant, &message.group, &message.dedup_id)?;
         Refusal::PriorityOutOfRange.unless(message.priority <= Some(MAX_PRIORITY))?;

@@ -9,6 +9,7 @@ use tercet_machine::TimestampMs;
 
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{Header, UniqueMode, size};
+use crate::model::message_attributes::plain_len;
 use crate::model::redrive::RedriveOptions;
 use crate::model::refusal::Refusal;
 use crate::model::subscription::{SubscriptionAttributes, SubscriptionChanges};
@@ -171,6 +172,8 @@ pub struct Publication {
     pub unique_key: String,
     /// See [`crate::NewMessage::unique_mode`].
     pub unique_mode: UniqueMode,
+    /// See [`crate::NewMessage::sealed_size`]. It is that of the largest body.
+    pub sealed_size: Option<u32>,
 }
 
 /// How messages are published. The leader fills the lists, see
@@ -189,6 +192,8 @@ pub struct PublishOptions {
     pub deduplicating: Vec<QueueId>,
     /// The subscriptions that get the messages.
     pub matches: Matches,
+    /// The subscriptions whose copies only a tick may pass on, because the leader has to check each.
+    pub checked: Vec<QueueId>,
 }
 
 /// What the filters of a topic say about the messages of a publish; see [`crate::TopicMatcher`].
@@ -231,10 +236,10 @@ impl Matches {
 impl Publication {
     /// Bytes of its bodies, headers, tags and routing key.
     pub(crate) fn size(&self) -> usize {
-        let others = self.protocol_bodies.values().map(Bytes::len);
+        let others = self.protocol_bodies.values().map(|body| plain_len(body, self.sealed_size));
         let parts = self.tags.iter().map(String::len).chain(others);
         let bytes = parts.fold(self.routing_key.len(), usize::saturating_add);
-        size(&self.body, &self.headers).saturating_add(bytes)
+        size(plain_len(&self.body, self.sealed_size), &self.headers).saturating_add(bytes)
     }
 
     pub(crate) fn bodies(&self) -> impl Iterator<Item = &Bytes> {

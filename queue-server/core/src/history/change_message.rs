@@ -151,7 +151,7 @@ impl QueueMachine {
             // The target has migrated since the lookup.
             Ok(None) => return Err(Refusal::MessageMissing),
             Err(BlockedReason::QueueMissing) => return Err(Refusal::RedriveTargetMissing),
-            Err(BlockedReason::QueueFull) => return Err(Refusal::TargetFull),
+            Err(_) => return Err(Refusal::TargetFull),
         };
         let (seq, lease) = match found {
             Found::Visible(seq) | Found::Parked(seq) => (seq, None),

@@ -51,8 +51,7 @@ impl QueueMachine {
         while let Some(state) = STATES.get(measurement.state) {
             let page = self.read_after(rows, queue, *state, measurement.after, MAX_LIST_ITEMS)?;
             for row in page.iter().filter_map(|(_, view)| Some(&view.as_ref()?.message)) {
-                let bytes = size(&bytes::Bytes::new(), &row.headers)
-                    .saturating_add(row.body_bytes as usize);
+                let bytes = size(row.body_bytes as usize, &row.headers);
                 measurement.seen = measurement.seen.plus_message(bytes);
             }
             if page.len() >= MAX_LIST_ITEMS {

@@ -39,6 +39,10 @@ pub enum BlockedReason {
     QueueMissing = 1,
     /// The queue is full.
     QueueFull = 2,
+    /// The key pair or role that made the flow may no longer use it.
+    RightEnded = 3,
+    /// A quota of the queue allows no more now.
+    OverQuota = 4,
 }
 
 bilrost::empty_state_via_for_overwrite!(BlockedReason);
@@ -71,6 +75,11 @@ impl core::fmt::Display for BlockedReason {
         f.write_str(match self {
             Self::QueueMissing => "the queue does not exist",
             Self::QueueFull => "the queue is full",
+            Self::RightEnded => {
+                "suspended, because the key pair or role that set this up has lost its permission; \
+                 grant it again, or set this up again with another one"
+            }
+            Self::OverQuota => "the queue's quota allows no more now",
         })
     }
 }

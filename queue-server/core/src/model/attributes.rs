@@ -145,6 +145,8 @@ attributes! {
     backoff: Backoff = Backoff::default();
     /// Whether nothing is delivered.
     is_paused: bool = false;
+    /// Who has set the dead-letter policy; see [`crate::Flow::creator`].
+    dead_letter_creator: String = String::new();
 }
 
 /// When undecided half messages are checked with their producers.

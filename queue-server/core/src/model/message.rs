@@ -2,7 +2,6 @@
 //! commands to send, receive and ack do not read this row. Messages that have nothing but a body
 //! are called *plain*, and share rows (see `packed_messages`).
 
-use bytes::Bytes;
 use tercet_machine::{Layout, Rows, ShardId, Tagged, TimestampMs};
 
 use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
@@ -22,7 +21,7 @@ pub struct MessageRow {
     /// When it entered this queue: after its delay, or as a dead letter. The retention counts from
     /// here.
     pub enqueued: TimestampMs,
-    /// Size of its stored body, which ends with its attributes.
+    /// Size of its stored body, with its attributes and its seal.
     pub body_bytes: u32,
     /// Size of its encoded attributes, or 0 if it has none.
     pub attribute_bytes: u32,
@@ -184,9 +183,9 @@ pub(crate) fn headers_fit(headers: &[Header]) -> bool {
 }
 
 /// Size of a message: body and headers. Units: bytes.
-pub(crate) fn size(body: &Bytes, headers: &[Header]) -> usize {
+pub(crate) fn size(body_bytes: usize, headers: &[Header]) -> usize {
     let header_bytes = |header: &Header| header.name.len().saturating_add(header.value.len());
-    headers.iter().fold(body.len(), |bytes, header| bytes.saturating_add(header_bytes(header)))
+    headers.iter().fold(body_bytes, |bytes, header| bytes.saturating_add(header_bytes(header)))
 }
 
 /// Reads the prefetched row of a message. Returns `None` if it does not exist.

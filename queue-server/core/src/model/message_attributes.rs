@@ -8,11 +8,14 @@
 //! They are stored after the body, so rows stay small, and they follow the body to other queues and
 //! shards. They are appended before the command is proposed, not when it is applied,
 //! because a stored body has to be one contiguous slice of its log entry.
+//!
+//! The server then *seals* both together; see [`crate::Command::sealed`]. So whoever splits a stored body
+//! has opened it first.
 
 use bytes::Bytes;
 use tercet_machine::{Layout, Writer};
 
-use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES};
+use crate::limits::{MAX_ATTRIBUTE_NAME_BYTES, MAX_MESSAGE_ATTRIBUTES, SEAL_BYTES};
 use crate::model::message::{Header, MessageRow};
 use crate::model::refusal::Refusal;
 
@@ -60,23 +63,41 @@ fn decode(stored: &Bytes, attribute_bytes: u32) -> (usize, Option<Vec<MessageAtt
     (body_bytes, Vec::from_bytes(&stored.slice(body_bytes..)).ok())
 }
 
-/// Checks a body with its attributes. Their names, types and values count towards `max_bytes`, as
-/// in SQS.
+/// The size of a body with the names, types and values of its attributes, as SQS counts it.
+fn counted_bytes(body_bytes: usize, attributes: &[MessageAttribute]) -> u32 {
+    let sizes =
+        attributes.iter().flat_map(|it| [it.name.len(), it.data_type.len(), it.value.len()]);
+    sizes.fold(body_bytes, usize::saturating_add).try_into().unwrap_or(u32::MAX)
+}
+
+/// The size of a body that is not sealed yet, as the limit of a queue counts it.
+pub(crate) fn size_before_sealing(stored: &Bytes, attribute_bytes: u32) -> u32 {
+    let (body_bytes, attributes) = decode(stored, attribute_bytes);
+    counted_bytes(body_bytes, &attributes.unwrap_or_default())
+}
+
+/// The length of a stored body without its seal. `sealed_size` is set if it has one.
+pub(crate) const fn plain_len(stored: &Bytes, sealed_size: Option<u32>) -> usize {
+    if sealed_size.is_some() { stored.len().saturating_sub(SEAL_BYTES) } else { stored.len() }
+}
+
+/// Checks a body with its attributes. A sealed one was checked before, so only its `sealed_size` is
+/// compared with `max_bytes`.
 ///
 /// Refuses: `BodyEmpty`, `BodyTooLarge`, `HeadersOutOfRange`.
 pub(crate) fn check_body(
     stored: &Bytes,
     attribute_bytes: u32,
+    sealed_size: Option<u32>,
     max_bytes: u32,
 ) -> Result<(), Refusal> {
+    if let Some(size) = sealed_size {
+        return Refusal::BodyTooLarge.unless(size <= max_bytes);
+    }
     let (body_bytes, attributes) = decode(stored, attribute_bytes);
-    let sizes = attributes.iter().flatten();
-    let sizes = sizes.flat_map(|attribute| {
-        [attribute.name.len(), attribute.data_type.len(), attribute.value.len()]
-    });
-    let bytes = sizes.fold(body_bytes, usize::saturating_add);
     Refusal::BodyEmpty.unless(body_bytes > 0)?;
-    Refusal::BodyTooLarge.unless(u32::try_from(bytes).is_ok_and(|bytes| bytes <= max_bytes))?;
+    let bytes = counted_bytes(body_bytes, attributes.as_deref().unwrap_or_default());
+    Refusal::BodyTooLarge.unless(bytes <= max_bytes)?;
     let fits = |attribute: &MessageAttribute| {
         (1..=MAX_ATTRIBUTE_NAME_BYTES).contains(&attribute.name.len())
             && attribute.data_type.len() <= MAX_ATTRIBUTE_NAME_BYTES

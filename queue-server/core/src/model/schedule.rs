@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_machine::{Tagged, TimestampMs};
 
 use crate::limits::{MAX_SCHEDULE_BYTES, SCHEDULE_OVERHEAD_BYTES};
-use crate::model::message_attributes::{MessageAttribute, split_stored};
+use crate::model::message_attributes::{MessageAttribute, plain_len, split_stored};
 use crate::model::names::{is_fifo, is_queue_name};
 use crate::model::refusal::Refusal;
 
@@ -37,15 +37,19 @@ pub struct Schedule {
     pub skips_next: bool,
     /// An operator has paused it. It stays so when it is replaced.
     pub is_paused: bool,
+    /// See [`crate::NewMessage::sealed_size`].
+    pub sealed_size: Option<u32>,
+    /// See [`crate::Flow::creator`].
+    pub creator: String,
 }
 
 impl Tagged for Schedule {}
 
 impl Schedule {
-    /// The template of the body, and the attributes.
+    /// Splits its opened body into the template and the attributes.
     #[must_use]
-    pub fn split_body(&self) -> (Bytes, Vec<MessageAttribute>) {
-        split_stored(self.body.clone(), self.attribute_bytes)
+    pub fn split_body(&self, opened: Bytes) -> (Bytes, Vec<MessageAttribute>) {
+        split_stored(opened, self.attribute_bytes)
     }
 
     /// Whether it has a message to send at `now`.
@@ -62,13 +66,14 @@ impl Schedule {
     /// What it counts towards the metadata of its shard.
     pub(crate) fn bytes(&self) -> usize {
         let texts = [&self.name, &self.cron, &self.time_zone, &self.group].map(String::len);
-        let body = self.body.len().saturating_add(SCHEDULE_OVERHEAD_BYTES);
+        let body = plain_len(&self.body, self.sealed_size).saturating_add(SCHEDULE_OVERHEAD_BYTES);
         texts.into_iter().fold(body, usize::saturating_add)
     }
 
     /// Refuses: `NameInvalid`, `ScheduleOutOfRange`.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         Refusal::NameInvalid.unless(is_queue_name(&self.name) && !is_fifo(&self.name))?;
-        Refusal::ScheduleOutOfRange.unless(self.body.len() <= MAX_SCHEDULE_BYTES)
+        Refusal::ScheduleOutOfRange
+            .unless(plain_len(&self.body, self.sealed_size) <= MAX_SCHEDULE_BYTES)
     }
 }

@@ -4,7 +4,7 @@ use core::fmt::{self, Debug, Formatter};
 
 use crate::limits::MAX_SECRET_BYTES;
 
-/// A secret that the server has encrypted under the cluster key. It is never printed.
+/// A secret that the server has encrypted. It is never printed.
 #[derive(Clone, Default, PartialEq, Eq, bilrost::Message)]
 pub struct EncryptedSecret(String);
 

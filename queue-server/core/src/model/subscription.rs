@@ -13,6 +13,7 @@ use crate::limits::{
 use crate::model::address::{BlockedReason, QueueAddress, check_shard};
 use crate::model::attributes::{Attributes, DeadLetterCount, DeadLetterPolicy};
 use crate::model::filter::policy::FilterScope;
+use crate::model::flow::Flow;
 use crate::model::ids::TopicId;
 use crate::model::metadata::Metadata;
 use crate::model::names::is_fifo;
@@ -31,7 +32,8 @@ pub enum SubscriptionEndpoint {
     /// To a URL. The server receives from the subscription's queue and pushes the messages.
     #[bilrost(tag(2), message)]
     Http {
-        /// Starts with `http://` or `https://` and contains no spaces.
+        /// Starts with `http://` or `https://` and contains no spaces. The server stores only the host and a
+        /// keyed hash here; see [`SubscriptionAttributes::sealed_url`].
         url: String,
     },
 }
@@ -106,6 +108,10 @@ pub struct SubscriptionAttributes {
     pub metadata: Metadata,
     /// Whether its subscriber wants the messages.
     pub state: SubscriptionState,
+    /// The whole URL of its endpoint, which may contain a password or a token.
+    pub sealed_url: EncryptedSecret,
+    /// See [`Flow::creator`].
+    pub creator: String,
 }
 
 /// Changes to the attributes of a subscription. A field that is `None` leaves its attribute
@@ -136,6 +142,10 @@ pub struct SubscriptionChanges {
     pub metadata: BTreeMap<String, Option<String>>,
     /// See [`SubscriptionAttributes::state`].
     pub state: Option<SubscriptionState>,
+    /// See [`SubscriptionAttributes::sealed_url`].
+    pub sealed_url: Option<EncryptedSecret>,
+    /// See [`SubscriptionAttributes::creator`].
+    pub creator: Option<String>,
 }
 
 /// The failed deliveries of a subscription since the last successful one.
@@ -190,6 +200,8 @@ impl SubscriptionAttributes {
             filter_scope: FilterScope::default(),
             metadata: Metadata::default(),
             state: SubscriptionState::default(),
+            sealed_url: EncryptedSecret::default(),
+            creator: String::new(),
         }
     }
 
@@ -207,6 +219,25 @@ impl SubscriptionAttributes {
             filter_scope: changes.filter_scope.unwrap_or(self.filter_scope),
             metadata: self.metadata.changed(changes.metadata),
             state: changes.state.unwrap_or(self.state),
+            sealed_url: changes.sealed_url.unwrap_or_else(|| self.sealed_url.clone()),
+            creator: changes.creator.unwrap_or_else(|| self.creator.clone()),
+        }
+    }
+
+    /// The flow of a subscription with these attributes.
+    #[must_use]
+    pub fn flow<'a>(&'a self, topic: &'a str, name: &'a str) -> Flow<'a> {
+        let endpoint = match &self.endpoint {
+            SubscriptionEndpoint::Queue(address) => Some(address.queue.as_str()),
+            SubscriptionEndpoint::Http { .. } => None,
+        };
+        let dead_letters = self.dead_letter.as_ref().map(|address| address.queue.as_str());
+        Flow {
+            creator: &self.creator,
+            source: topic,
+            subscription: Some(name),
+            endpoint,
+            dead_letters,
         }
     }
 
@@ -349,7 +380,9 @@ impl SubscriptionEndpoint {
     }
 }
 
-fn is_url(url: &str) -> bool {
+/// Whether a subscription may push to this URL, as far as its form tells.
+#[must_use]
+pub fn is_url(url: &str) -> bool {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let is_allowed = |byte: u8| byte.is_ascii_graphic() || !byte.is_ascii();
     url.len() <= MAX_URL_BYTES

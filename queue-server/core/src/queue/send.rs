@@ -15,7 +15,7 @@ use crate::limits::{MAX_DELAY_MS, MAX_HALF_MESSAGES_PER_QUEUE};
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
 use crate::model::message::MessageRow;
-use crate::model::message_attributes::check_body;
+use crate::model::message_attributes::plain_len;
 use crate::model::queue_kind::QueueKind;
 use crate::model::refusal::Refusal;
 use crate::model::reply::{Accepted, Reply};
@@ -144,12 +144,11 @@ impl Queue {
         if group.is_empty() { 0 } else { totals.sent.saturating_add(totals.arrived) }
     }
 
-    /// Counts the bytes of a new message, and returns them.
-    pub(crate) fn count_sent_bytes(&mut self, body: &Bytes) -> u32 {
-        let bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+    /// Counts the plaintext of a new message, and returns the size of its stored body.
+    pub(crate) fn count_sent_bytes(&mut self, body: &Bytes, sealed_size: Option<u32>) -> u32 {
         let totals = &mut self.counters.totals;
-        totals.sent_bytes = totals.sent_bytes.saturating_add(bytes.into());
-        bytes
+        totals.sent_bytes = totals.sent_bytes.saturating_add(plain_len(body, sealed_size) as u64);
+        u32::try_from(body.len()).unwrap_or(u32::MAX)
     }
 
     /// Stores a message of a send. Returns its position, or 0 if it has none yet.
@@ -166,7 +165,7 @@ impl Queue {
             deliver_at: message.deliver_at,
             unique_key: message.unique_key,
             unique_mode: message.unique_mode,
-            ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body))
+            ..MessageRow::plain(id, sent, self.count_sent_bytes(&message.body, message.sealed_size))
         };
         rows.keep_body(id.body(), message.body);
         if message.is_half {
@@ -288,6 +287,6 @@ impl Queue {
         let max_bytes = self.definition.attributes.max_message_bytes;
         let delay_ms = self.delay_ms(message.delay_ms).max(message.deliver_at.since(now));
         Refusal::DelayOutOfRange.unless(delay_ms <= MAX_DELAY_MS)?;
-        check_body(&message.body, message.attribute_bytes, max_bytes)
+        message.check_body(max_bytes)
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod advance_ids;
 pub(crate) mod blocked;
 pub(crate) mod busy_queues;
+mod flows;
 pub(crate) mod id_pool;
 pub(crate) mod migrations;
 mod name_release;

@@ -40,9 +40,8 @@ impl QueueMachine {
         queue: QueueId,
         message: &NewMessage,
     ) -> Result<(), Refusal> {
-        self.attributes(queue).map_or(Ok(()), |attributes| {
-            check_body(&message.body, message.attribute_bytes, attributes.max_message_bytes)
-        })
+        self.attributes(queue)
+            .map_or(Ok(()), |attributes| message.check_body(attributes.max_message_bytes))
     }
 
     /// For the refusals, see [`crate::Command::PutSchedule`].
@@ -55,7 +54,7 @@ impl QueueMachine {
     ) -> Result<Reply, Refusal> {
         let queue = self.live_queue(id).ok_or_else(|| self.refusal_for_missing(id))?;
         let max_bytes = queue.definition.attributes.max_message_bytes;
-        check_body(&schedule.body, schedule.attribute_bytes, max_bytes)?;
+        check_body(&schedule.body, schedule.attribute_bytes, schedule.sealed_size, max_bytes)?;
         let old = queue.schedules.get(&schedule.name);
         Refusal::ScheduleOutOfRange
             .unless(old.is_some() || queue.schedules.len() < MAX_SCHEDULES_PER_QUEUE)?;

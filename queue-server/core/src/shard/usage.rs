@@ -14,7 +14,6 @@ use crate::limits::{
     MAX_SUBSCRIPTIONS, MAX_TOPICS, MESSAGE_OVERHEAD_BYTES,
 };
 use crate::model::ids::QueueId;
-use crate::model::message::size;
 use crate::model::pattern::{matches_pattern, pattern_prefix};
 use crate::model::refusal::Refusal;
 use crate::model::schedule::Schedule;
@@ -63,10 +62,10 @@ impl Command {
         };
         match self {
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
-                Some(sum(&mut messages.iter().map(|message| size(&message.body, &message.headers))))
+                Some(sum(&mut messages.iter().map(NewMessage::size)))
             }
             Self::RunSchedule { run, .. } => {
-                Some(MessageVolume::default().plus_message(run.message.body.len()))
+                Some(MessageVolume::default().plus_message(run.message.size()))
             }
             Self::Topic(TopicCommand::Publish { messages, options, .. }) => {
                 let copies = messages.iter().zip(&options.matches.recipients);

@@ -36,10 +36,14 @@ impl QueueMachine {
         Refusal::CountOutOfRange.unless((1..=MAX_TICK_ITEMS).contains(&items.len()))?;
         let mut applied: u32 = 0;
         let mut readied = BTreeSet::new();
+        let mut blocked = BTreeSet::new();
         for item in items {
+            if let DueWork::Block { queue, is_forward: false, .. } = item {
+                blocked.insert(queue);
+            }
             let outcomes = match item {
                 DueWork::Redrive { queue, batch } => self.redrive(context, queue, batch, rows),
-                item => vec![self.apply_item(context, item, rows)],
+                item => vec![self.apply_item(context, item, &blocked, rows)],
             };
             for outcome in &outcomes {
                 if let WorkOutcome::Readied(queue) = outcome {
@@ -53,8 +57,14 @@ impl QueueMachine {
         Ok(Reply::Ticked { applied, readied: readied.into_iter().collect() })
     }
 
-    /// Applies any item but a redrive.
-    fn apply_item(&mut self, context: &Context, item: DueWork, rows: &mut Rows) -> WorkOutcome {
+    /// Applies any item but a redrive. The `blocked` queues keep their dead letters.
+    fn apply_item(
+        &mut self,
+        context: &Context,
+        item: DueWork,
+        blocked: &BTreeSet<QueueId>,
+        rows: &mut Rows,
+    ) -> WorkOutcome {
         let now = context.now;
         let row = item.position().and_then(|(id, seq)| self.queues.get(&id)?.message(seq, rows));
         match (item, row) {
@@ -62,6 +72,9 @@ impl QueueMachine {
                 let outcome = self.change_live(queue, |it| {
                     it.end_expired_lease(context, delivery, seq, &row, rows)
                 });
+                if blocked.contains(&queue) {
+                    return outcome;
+                }
                 self.move_if_dead_letter(
                     context,
                     queue,
@@ -72,6 +85,9 @@ impl QueueMachine {
             }
             (DueWork::Wake { queue, seq }, Some(row)) => {
                 let outcome = self.change_live(queue, |it| it.wake(seq, row.enqueued, now, rows));
+                if blocked.contains(&queue) {
+                    return outcome;
+                }
                 self.move_if_dead_letter(
                     context,
                     queue,
@@ -134,6 +150,14 @@ impl QueueMachine {
             (DueWork::EndOverrides { queue }, _) => {
                 self.change_live(queue, |it| it.end_overrides(now, rows))
             }
+            (DueWork::Block { queue, reason, is_forward }, _) => self.change_live(queue, |it| {
+                if is_forward {
+                    it.record_forward_failure(now, reason);
+                } else {
+                    it.block_dead_letters(reason, now);
+                }
+                WorkOutcome::Done
+            }),
             (DueWork::RateSlots { queue }, _) => {
                 self.change_any(queue, rows, |it, _| it.end_due_slots(now))
             }

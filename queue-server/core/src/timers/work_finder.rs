@@ -23,6 +23,7 @@ use crate::limits::{
     MIN_TICK_SHARE, tick_budget,
 };
 use crate::migration::batch::next_migration_batch;
+use crate::model::address::BlockedReason;
 use crate::model::delay::DelayKey;
 use crate::model::ids::QueueId;
 use crate::model::redrive::RedriveJob;
@@ -35,6 +36,7 @@ use crate::storage::keys::DedupPack;
 use crate::timers::due_times::WorkKind;
 use crate::timers::turns::TeamTurns;
 use crate::transfer::body_reader::BodyReader;
+use crate::transfer::tick_policy::TickPolicy;
 
 /// The most items that [`WorkFinder::expired_in_lane`] returns.
 const EXPIRY_ITEMS_PER_LANE: usize = 2;
@@ -48,8 +50,9 @@ impl QueueMachine {
         now: TimestampMs,
         turns: &mut TeamTurns,
         team_of: impl Fn(&str) -> &'a str,
+        policy: &dyn TickPolicy,
     ) -> Result<Option<Command>, StoreFailure> {
-        let mut finder = WorkFinder::new(self, rows, now);
+        let mut finder = WorkFinder::new(self, rows, now, policy);
         let due = finder
             .due_queues()
             .into_iter()
@@ -76,6 +79,7 @@ struct WorkFinder<'a> {
     machine: &'a QueueMachine,
     rows: &'a dyn RowSource,
     now: TimestampMs,
+    policy: &'a dyn TickPolicy,
     bodies: BodyReader<'a>,
     /// The migrations that have something to send.
     migrations: BTreeMap<QueueId, &'a OutgoingMigration>,
@@ -89,12 +93,18 @@ struct WorkFinder<'a> {
 }
 
 impl<'a> WorkFinder<'a> {
-    fn new(machine: &'a QueueMachine, rows: &'a dyn RowSource, now: TimestampMs) -> Self {
+    fn new(
+        machine: &'a QueueMachine,
+        rows: &'a dyn RowSource,
+        now: TimestampMs,
+        policy: &'a dyn TickPolicy,
+    ) -> Self {
         let sending = machine.outgoing.values().filter(|migration| migration.phase.is_sending());
         Self {
             machine,
             rows,
             now,
+            policy,
             bodies: BodyReader::new(rows),
             migrations: sending.map(|migration| (migration.queue, migration)).collect(),
             items: Vec::new(),
@@ -146,7 +156,8 @@ impl<'a> WorkFinder<'a> {
         let before = self.spent;
         for (kind, kinds_left) in with_number_left(self.due_kinds(queue)) {
             let left = before.saturating_add(share).saturating_sub(self.spent);
-            let items = self.find(kind, queue, share_of(left, kinds_left).max(1))?;
+            let mut items = self.find(kind, queue, share_of(left, kinds_left).max(1))?;
+            self.block_unless_admitted(id, kind, &mut items)?;
             if !items.is_empty() {
                 let served = self.served.entry(kind).or_default();
                 *served = served.saturating_add(1);
@@ -155,6 +166,70 @@ impl<'a> WorkFinder<'a> {
             self.items.extend(items);
         }
         Ok(self.spent > before)
+    }
+
+    /// Puts a `Block` before the first of a queue's items whose message may not enter its target.
+    fn block_unless_admitted(
+        &self,
+        queue: QueueId,
+        kind: WorkKind,
+        items: &mut Vec<DueWork>,
+    ) -> Result<(), StoreFailure> {
+        let Some(flow) = self.machine.flow_of(queue).filter(|_| !items.is_empty()) else {
+            return Ok(());
+        };
+        let is_forward = kind == WorkKind::Forwards;
+        let target = match kind {
+            WorkKind::Forwards => flow.endpoint,
+            WorkKind::Leases
+            | WorkKind::Wake
+            | WorkKind::ParkedDeadLetters
+            | WorkKind::DeadLettersByAge => flow.dead_letters,
+            _ => None,
+        };
+        let Some(target) = target else { return Ok(()) };
+        let refused = if !self.policy.is_permitted(&flow) {
+            Some((0, BlockedReason::RightEnded))
+        } else if self.policy.is_metered(flow.source, target) {
+            let first = self.first_over_quota(queue, flow.source, target, items)?;
+            first.map(|index| (index, BlockedReason::OverQuota))
+        } else {
+            None
+        };
+        if let Some((index, reason)) = refused {
+            items.insert(index, DueWork::Block { queue, reason, is_forward });
+        }
+        Ok(())
+    }
+
+    /// Counts the messages of `items` against the quotas of `target`. Returns the first item that is refused.
+    fn first_over_quota(
+        &self,
+        queue: QueueId,
+        source: &str,
+        target: &str,
+        items: &[DueWork],
+    ) -> Result<Option<usize>, StoreFailure> {
+        for (index, item) in items.iter().enumerate() {
+            let seqs = match item {
+                DueWork::Forward { seq, .. } | DueWork::DeadLetter { seq, .. } => vec![*seq],
+                DueWork::ForwardBatch { copies, .. } => {
+                    copies.iter().map(|(seq, _)| *seq).collect()
+                }
+                // These may make a dead letter, which the next measurement of the quota counts.
+                DueWork::Lease { .. } | DueWork::Wake { .. }
+                    if !self.policy.has_room(source, target) =>
+                {
+                    return Ok(Some(index));
+                }
+                _ => continue,
+            };
+            let rows = self.machine.messages(self.rows, queue, &seqs)?;
+            if !rows.iter().flatten().all(|row| self.policy.admit(source, target, row.body_bytes)) {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
     }
 
     /// The items of one kind, for up to `count` messages.
@@ -175,7 +250,7 @@ impl<'a> WorkFinder<'a> {
             }
             WorkKind::Redrive => {
                 let Some(job) = machine.redrives.get(&id) else { return Ok(Vec::new()) };
-                let batch = machine.redrive_batch(queue, job, &mut self.bodies)?;
+                let batch = machine.redrive_batch(queue, job, &mut self.bodies, self.policy)?;
                 batch.map(|batch| DueWork::Redrive { queue: id, batch }).into_iter().collect()
             }
             WorkKind::EndOverrides => vec![DueWork::EndOverrides { queue: id }],

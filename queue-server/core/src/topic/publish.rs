@@ -171,8 +171,13 @@ impl QueueMachine {
             unique_mode: message.unique_mode,
             ..MessageRow::plain(accepted.id, context.now, 0)
         };
-        let Some(copy) = self.add_copy(context, id, row, body, rows) else { return };
-        let Some(address) = self.endpoint_queue(id) else { return };
+        let Some(copy) = self.add_copy(context, id, row, body, message.sealed_size, rows) else {
+            return;
+        };
+        let Some(address) = self.endpoint_queue(id).filter(|_| !options.checked.contains(&id))
+        else {
+            return;
+        };
         if options.missing.contains(&id) && self.queue_id(&address.queue).is_none() {
             self.reject_copy(context, id, copy, rows);
         } else if self.live_queue(id).is_some_and(|queue| queue.count() == 1) {
@@ -214,6 +219,7 @@ impl QueueMachine {
         queue: QueueId,
         row: MessageRow,
         body: Bytes,
+        sealed_size: Option<u32>,
         rows: &mut Rows,
     ) -> Option<WaitingMessage> {
         self.change_queue(queue, |queue| {
@@ -222,7 +228,8 @@ impl QueueMachine {
             }
             let id = queue.accept(context, "", "", rows).ok()?.id;
             queue.remove_replaced(&row, context.now, rows);
-            let row = MessageRow { id, body_bytes: queue.count_sent_bytes(&body), ..row };
+            let row =
+                MessageRow { id, body_bytes: queue.count_sent_bytes(&body, sealed_size), ..row };
             rows.keep_body(id.body(), body);
             let event = NewEvent::new(context.now, id, EventKind::Sent, 0);
             let seq = queue.enqueue(row.clone(), None, event, rows);
@@ -234,7 +241,12 @@ impl QueueMachine {
 /// Refuses: `BodyTooLarge`, `MessageGroupMissing`, `DedupIdMissing`, `TopicNotFifo`.
 fn check_publication(topic: &TopicDefinition, message: &Publication) -> Result<(), Refusal> {
     for body in message.bodies() {
-        check_body(body, message.attribute_bytes, topic.attributes.max_message_bytes)?;
+        check_body(
+            body,
+            message.attribute_bytes,
+            message.sealed_size,
+            topic.attributes.max_message_bytes,
+        )?;
     }
     if !is_fifo(&topic.name) {
         return Refusal::TopicNotFifo

@@ -193,15 +193,6 @@ impl QueueMachine {
         })
     }
 
-    /// The secrets with which pushes are signed.
-    pub fn push_secrets(&self) -> impl Iterator<Item = &EncryptedSecret> {
-        let attributes =
-            self.topics.subscriptions.values().map(|subscription| &subscription.attributes);
-        let pushed =
-            attributes.filter(|attributes| attributes.queue_kind() != QueueKind::Forwarded);
-        pushed.map(|attributes| &attributes.secret)
-    }
-
     /// The subscriptions with messages that can be pushed now.
     #[must_use]
     pub fn pushable(&self) -> Vec<PushBacklog> {

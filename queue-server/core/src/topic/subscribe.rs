@@ -206,7 +206,7 @@ impl QueueMachine {
         let published = subscription.and_then(|it| self.topic_origin(it, accepted));
         if published.is_some() && !notice.is_empty() {
             let row = MessageRow { published, ..MessageRow::plain(accepted.id, context.now, 0) };
-            self.add_copy(context, id, row, notice, rows);
+            self.add_copy(context, id, row, notice, None, rows);
             self.renew_queue_ids(id, rows);
         }
     }

@@ -192,7 +192,15 @@ impl Queue {
         }
     }
 
-    /// Stores why the dead letter `id` could not move, and since when none can.
+    /// Stores why no dead letter can move, and since when.
+    pub(crate) fn block_dead_letters(&mut self, reason: BlockedReason, now: TimestampMs) {
+        if self.counters.dead_letter_blocked.replace(reason).is_none() {
+            self.counters.dead_letter_blocked_since = now;
+        }
+        self.postpone_dead_letters(now);
+    }
+
+    /// As [`Self::block_dead_letters`], after the dead letter `id` was rejected.
     pub(super) fn record_dead_letter_blocked(
         &mut self,
         id: MessageId,
@@ -200,10 +208,7 @@ impl Queue {
         now: TimestampMs,
         rows: &mut Rows,
     ) {
-        if self.counters.dead_letter_blocked.replace(reason).is_none() {
-            self.counters.dead_letter_blocked_since = now;
-        }
-        self.postpone_dead_letters(now);
+        self.block_dead_letters(reason, now);
         let retry_at = self.counters.dead_letter_retry_at;
         self.record_event(NewEvent::new(now, id, EventKind::DeadLetterBlocked, retry_at.0), rows);
     }

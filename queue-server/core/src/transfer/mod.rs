@@ -6,3 +6,4 @@ pub(crate) mod forward;
 pub(crate) mod local;
 pub(crate) mod redrive_job;
 pub(crate) mod remote;
+pub(crate) mod tick_policy;

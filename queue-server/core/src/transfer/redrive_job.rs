@@ -30,6 +30,7 @@ use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 use crate::transfer::body_reader::{BodyForTick, BodyReader};
 use crate::transfer::local::LeavingMessage;
+use crate::transfer::tick_policy::TickPolicy;
 
 /// The result for one message.
 enum CandidateOutcome {
@@ -96,6 +97,7 @@ impl QueueMachine {
         queue: &Queue,
         job: &RedriveJob,
         bodies: &mut BodyReader,
+        policy: &dyn TickPolicy,
     ) -> Result<Option<RedriveBatch>, StoreFailure> {
         let seqs = queue.visible_from(job.cursor, MAX_REDRIVE_SCAN);
         let reaches_end = seqs.len() < MAX_REDRIVE_SCAN;
@@ -124,12 +126,11 @@ impl QueueMachine {
                 if row.attribute_bytes == 0 {
                     continue;
                 }
-                match bodies.read(row.id)? {
-                    BodyForTick::Found(body) if row.has_attributes(&body, wanted) => {
-                        read_body = Some(body);
-                    }
-                    _ => continue,
+                let BodyForTick::Found(body) = bodies.read(row.id)? else { continue };
+                if !policy.open(&body).is_some_and(|opened| row.has_attributes(&opened, wanted)) {
+                    continue;
                 }
+                read_body = Some(body);
             }
             let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
             let is_remote = target.is_some_and(|target| self.is_remote(target));

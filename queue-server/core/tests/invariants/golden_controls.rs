@@ -120,6 +120,16 @@ fn format_of_modes_overrides_and_paused_schedules_is_stable() {
             "6d09040205016e04030409",
         ),
         (Command::Tick { items: vec![DueWork::EndOverrides { queue }] }, "290605044d020402"),
+        (
+            Command::Tick {
+                items: vec![DueWork::Block {
+                    queue,
+                    reason: tercet_queue_core::BlockedReason::RightEnded,
+                    is_forward: true,
+                }],
+            },
+            "290a05085106040204030401",
+        ),
     ]);
 }
 

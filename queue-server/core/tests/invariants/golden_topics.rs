@@ -39,6 +39,8 @@ fn subscription() -> SubscriptionAttributes {
         filter_scope: FilterScope::Body,
         metadata: with_metadata(metadata_changes()).metadata,
         state: SubscriptionState::Pending,
+        sealed_url: EncryptedSecret::default(),
+        creator: String::new(),
     }
 }
 
@@ -95,6 +97,8 @@ fn format_of_topic_commands_is_stable() {
         filter_scope: Some(FilterScope::Attributes),
         metadata: metadata_changes(),
         state: Some(SubscriptionState::Cancelled),
+        sealed_url: None,
+        creator: None,
     };
     let message = Publication {
         body: Bytes::from_static(b"hi"),
@@ -112,8 +116,15 @@ fn format_of_topic_commands_is_stable() {
     let recipients =
         vec![Recipients { queues: vec![QueueId(2), QueueId(4)] }, Recipients::default()];
     let matches = Matches { revision: 5, recipients, is_too_costly: true };
-    let options =
-        PublishOptions { key: name(), allows_unmatched: true, missing, deduplicating, matches };
+    let checked = vec![QueueId(4)];
+    let options = PublishOptions {
+        key: name(),
+        allows_unmatched: true,
+        missing,
+        deduplicating,
+        matches,
+        checked,
+    };
     check(&[
         (TopicCommand::Create { name: name(), attributes, token: 0 }, "5121511f050174051a0480ff0e043c040204010504016b017605023a74040204010401"),
         (TopicCommand::Set { name: name(), changes }, "51225520050174051b083c04000506016b030101760503016b0005023a74040204010401"),
@@ -129,7 +140,7 @@ fn format_of_topic_commands_is_stable() {
         (TopicCommand::Unsubscribe { topic: name(), name: "s".to_owned() }, "51086506050174050173"),
         (
             TopicCommand::Publish { topic: TopicId(1), messages: vec![message], options },
-            "5144694204010525050268690401050605016b05017605016105017205017405016705016405060373717301710517050174040104020403050c040505040502020401000401",
+            "5146694404010525050268690401050605016b05017605016105017205017405016705016405060373717301710519050174040104020403050c0405050405020204010004010404",
         ),
         (
             TopicCommand::Redrive { queue: QueueId(2), options: redrive_options() },

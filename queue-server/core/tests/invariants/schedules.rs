@@ -29,6 +29,8 @@ pub(crate) fn schedule(name: &str) -> Schedule {
         is_held: false,
         skips_next: false,
         is_paused: false,
+        sealed_size: None,
+        creator: String::new(),
     }
 }
 

@@ -35,7 +35,13 @@ impl Leader {
     fn tick(&mut self) {
         let Self { test, turns } = self;
         let team_of = |name: &str| if name.starts_with('a') { "a*" } else { "b*" };
-        let tick = test.machine().next_tick(&test.store, test.now, turns, team_of);
+        let tick = test.machine().next_tick(
+            &test.store,
+            test.now,
+            turns,
+            team_of,
+            &tercet_queue_core::NoPolicy,
+        );
         test.run_without_reload(&tick.expect("rows can be read").expect("the burst has not ended"));
         test.advance_ms(10);
     }

@@ -1,10 +1,10 @@
 //! The bytes of commands, replies and rows. Stored data has them, so they must not change.
 
 use tercet_machine::{Layout as _, LogIndex, MemoryStore, ShardId, TimestampMs};
-use tercet_queue_core::QueueLocation;
+use tercet_queue_core::{NameKind, QueueLocation};
 use tercet_queue_directory::{
     Assignment, DirectoryCommand, DirectoryMachine, DirectoryRefusal, DirectoryReply, KeyCommand,
-    KeyRefusal,
+    KeyRefusal, Trust, WrappedKey, WrappedKeys,
 };
 
 use crate::commands::{assign, create, grant, secret};
@@ -33,6 +33,36 @@ fn formats_are_stable() {
         ),
         (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
         (DirectoryCommand::Tick, "1d00"),
+        (
+            DirectoryCommand::Key(KeyCommand::CreateRole {
+                id: "role/a".to_owned(),
+                secret: secret("s"),
+                grants: grant("q", 48),
+                trust: Trust {
+                    issuer: "i".to_owned(),
+                    audience: "a".to_owned(),
+                    claim: "c".to_owned(),
+                    subject: "s".to_owned(),
+                    max_session_s: 60,
+                },
+            }),
+            "212621240506726f6c652f61050301017305050501710430050e050169050161050163050173043c",
+        ),
+        (
+            DirectoryCommand::SetDataKeys(WrappedKeys {
+                revision: 2,
+                keys: vec![WrappedKey { id: 7, key: secret("k") }],
+            }),
+            "310b040205070407050301016b",
+        ),
+        (
+            DirectoryCommand::RequireTls {
+                kind: NameKind::Topic,
+                name: "t".to_owned(),
+                permissions: 1,
+            },
+            "350704020501740401",
+        ),
     ];
     for (command, golden) in commands {
         assert_eq!(hex(&command.to_bytes()), golden.replace(' ', ""), "{command:?}");

@@ -24,7 +24,7 @@ fn keys_can_be_created_changed_and_revoked_and_are_stored() {
         (create("AKIDb", "", vec![]), Err(KeyRefusal::KeyInvalid)),
         (create("AKIDb", "s", grant("", 1)), Err(KeyRefusal::KeyInvalid)),
         (create("AKIDb", "s", grant("a*b", 1)), Err(KeyRefusal::KeyInvalid)),
-        (create("AKIDb", "s", grant("a", 16)), Err(KeyRefusal::KeyInvalid)),
+        (create("AKIDb", "s", grant("a", 64)), Err(KeyRefusal::KeyInvalid)),
         (DirectoryCommand::Key(missing), Err(KeyRefusal::KeyMissing)),
         (DirectoryCommand::Key(rotate), Ok(())),
         (DirectoryCommand::Key(change), Ok(())),

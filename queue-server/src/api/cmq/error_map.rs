@@ -40,9 +40,6 @@ pub(crate) fn error_of(error: &ServiceError, kind: NameKind) -> CmqError {
         ServiceError::Refused { text, .. } if error.is(ServiceRefusal::StorageQuotaExceeded) => {
             codes::QUEUE_FULL.because(text)
         }
-        ServiceError::Refused { text, .. } if error.is(ServiceRefusal::NoClusterKey) => {
-            codes::REQUEST.because(text)
-        }
         ServiceError::Refused { number, .. } => refusal_error((*number).into()),
     }
 }
@@ -61,7 +58,9 @@ pub(crate) fn authentication_error(error: KeyError) -> CmqError {
     match error {
         KeyError::Unknown => codes::NO_SECRET_ID.into(),
         KeyError::WrongSecret => codes::SIGNATURE.into(),
-        KeyError::Expired | KeyError::Undecryptable => codes::SIGNATURE.because(&error.to_string()),
+        KeyError::Expired | KeyError::SessionExpired => {
+            codes::SIGNATURE.because(&error.to_string())
+        }
         KeyError::NotReady => codes::THROTTLED.because(&error.to_string()),
     }
 }

@@ -89,12 +89,12 @@ actions! {
     DeleteTopic changes: Manage on "topicName", delete_topic;
     PublishMessage changes: Send on "topicName", publish_message;
     BatchPublishMessage changes: Send on "topicName", batch_publish_message;
-    Subscribe changes: Manage on "topicName", subscribe;
+    Subscribe changes: Subscribe on "topicName", subscribe;
     ListSubscriptionByTopic reads: Read on "topicName", list_subscription_by_topic;
-    SetSubscriptionAttributes changes: Manage on "topicName", set_subscription_attributes;
+    SetSubscriptionAttributes changes: Subscribe on "topicName", set_subscription_attributes;
     GetSubscriptionAttributes reads: Read on "topicName", get_subscription_attributes;
-    Unsubscribe changes: Manage on "topicName", unsubscribe;
-    ClearSubscriptionFilterTags changes: Manage on "topicName", clear_subscription_filter_tags;
+    Unsubscribe changes: Subscribe on "topicName", unsubscribe;
+    ClearSubscriptionFilterTags changes: Subscribe on "topicName", clear_subscription_filter_tags;
     QueryQueueRoute reads: Read on "queueName", query_queue_route;
     QueryTopicRoute reads: Read on "topicName", query_topic_route;
     ClearQueue changes: Manage on "queueName", clear_queue;

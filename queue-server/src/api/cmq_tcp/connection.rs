@@ -266,8 +266,11 @@ impl Connection {
         let Some(auth) = request.auth.take() else {
             return self.respond(&failed(&request, &codes::REQUEST.into()), None).await;
         };
-        let origin =
-            Origin { protocol: "cmq-tcp", address: self.peer.address.map(|peer| peer.ip()) };
+        let origin = Origin {
+            protocol: "cmq-tcp",
+            address: self.peer.address.map(|peer| peer.ip()),
+            has_tls: self.peer.has_tls,
+        };
         let log_failure =
             |error: &CmqError| self.keys.log_failure(origin, &auth.secret_id, &error.text);
         match log_in(&auth, &self.keys, origin).inspect_err(log_failure) {

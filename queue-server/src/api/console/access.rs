@@ -78,14 +78,23 @@ impl AccessControl {
         Ok(caller)
     }
 
+    /// Checks a POST that asks for a credential, and so has none.
+    pub(super) fn check_sign_in(&self, headers: &HeaderMap) -> Result<(), Denied> {
+        self.check_encryption(headers).and_then(|()| check_origin(headers))
+    }
+
+    fn check_encryption(&self, headers: &HeaderMap) -> Result<(), Denied> {
+        let is_encrypted =
+            self.is_encrypted || header_text(headers, "x-forwarded-proto") == "https";
+        is_encrypted.then_some(()).ok_or(Denied::Unencrypted)
+    }
+
     fn check_key(
         &self,
         headers: &HeaderMap,
         origin: Origin,
     ) -> Result<(Caller, Option<Credentials>), Denied> {
-        if !self.is_encrypted && header_text(headers, "x-forwarded-proto") != "https" {
-            return Err(Denied::Unencrypted);
-        }
+        self.check_encryption(headers)?;
         let credentials =
             Credentials::from_header(header_text(headers, header::AUTHORIZATION.as_str()));
         let credentials = credentials.ok_or(Denied::NoKey)?;

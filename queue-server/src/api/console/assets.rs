@@ -26,7 +26,7 @@ embed_files! {
     SCRIPT "queues.js", SCRIPT "queue.js", SCRIPT "queue-dialogs.js", SCRIPT "messages.js",
     SCRIPT "message.js", SCRIPT "topics.js", SCRIPT "keys.js", SCRIPT "audit.js",
     SCRIPT "sign-in.js", SCRIPT "quotas.js", SCRIPT "attention.js", SCRIPT "graphs.js",
-    SCRIPT "inspection.js", SCRIPT "settings.js", SCRIPT "message-dialogs.js",
+    SCRIPT "inspection.js", SCRIPT "settings.js", SCRIPT "message-dialogs.js", SCRIPT "sso.js",
     SCRIPT "vendor/preact.js", SCRIPT "vendor/uplot.js", CSS "vendor/uplot.css",
 }
 

@@ -25,17 +25,23 @@ struct GrantForm {
     receive: bool,
     manage: bool,
     read: bool,
+    subscribe: bool,
+    operate: bool,
 }
 
 impl From<GrantForm> for KeyGrant {
-    fn from(GrantForm { pattern, send, receive, manage, read }: GrantForm) -> Self {
-        Self { pattern, send, receive, manage, read }
+    fn from(
+        GrantForm { pattern, send, receive, manage, read, subscribe, operate }: GrantForm,
+    ) -> Self {
+        Self { pattern, send, receive, manage, read, subscribe, operate }
     }
 }
 
 impl From<KeyGrant> for GrantForm {
-    fn from(KeyGrant { pattern, send, receive, manage, read }: KeyGrant) -> Self {
-        Self { pattern, send, receive, manage, read }
+    fn from(
+        KeyGrant { pattern, send, receive, manage, read, subscribe, operate }: KeyGrant,
+    ) -> Self {
+        Self { pattern, send, receive, manage, read, subscribe, operate }
     }
 }
 
@@ -60,7 +66,7 @@ pub(super) async fn list(
             "rotated_ms": key.rotated_ms,
             "expires_ms": key.expires_ms,
             "last_used_ms": key.last_used_ms,
-            "undecryptable": key.undecryptable,
+            "trusts": key.trust.map(|it| format!("{} of {}", it.subject, it.issuer)),
         })
     });
     Ok(Json(json!({"keys": keys.collect::<Vec<_>>(), "next": page.next})))

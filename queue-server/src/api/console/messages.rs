@@ -2,6 +2,7 @@
 //! operator can delete, retry and move messages by their ids, and can send, receive, acknowledge and
 //! release a message as a test.
 
+use crate::service::AuditEntry;
 use axum::extract::Query;
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use tercet_proto::queue::v1::{
     MessageState, NewMessage, PeekedMessage, ReceiptResult, ReceiveRequest, ReleaseRequest,
     SearchRequest, SendRequest,
 };
+use tercet_telemetry::AuditKind;
 
 use super::cluster::now_ms;
 use super::convert;
@@ -190,8 +192,18 @@ pub(super) async fn receive(
     Json(QueueForm { queue }): Json<QueueForm>,
 ) -> JsonResult {
     let wait_ms = Some(0);
-    let call = ReceiveRequest { queue, max_messages: 1, wait_ms, ..ReceiveRequest::default() };
+    let call = ReceiveRequest {
+        queue: queue.clone(),
+        max_messages: 1,
+        wait_ms,
+        ..ReceiveRequest::default()
+    };
     let message = console.call(call).await?.messages.pop();
+    // The receive of a program has no entry, but here a person sees the body.
+    if let Some(message) = &message {
+        let subject = format!("{queue}: {}", console.message_id(message.id, message.enqueued_ms));
+        AuditEntry::new(&console.caller, "Receive", &subject, AuditKind::Read).finish(None);
+    }
     let receipt = message.as_ref().map(|message| message.receipt.to_string());
     let message = message.map(|message| {
         let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };

@@ -25,6 +25,7 @@ mod peers;
 mod queues;
 mod redrives;
 mod request;
+mod sso;
 mod topics;
 
 use std::sync::Arc;
@@ -41,10 +42,12 @@ pub(crate) use self::request::Console;
 use self::request::ConsoleRequest;
 use super::http::{peer_ip, protect_connection};
 use crate::api::http::origin_of;
+use crate::oidc::Federation;
 
 impl Console {
     /// The routes of the console. Every change is a POST.
-    pub(crate) fn router(self) -> Router {
+    pub(crate) fn router(self, federation: Arc<Federation>) -> Router {
+        let console = Arc::new(self);
         let api = Router::new()
             .route("/sign-in", post(async |console| keys::record_session(&console, "SignIn")))
             .route("/sign-out", post(async |console| keys::record_session(&console, "SignOut")))
@@ -82,7 +85,7 @@ impl Console {
             .route("/key/grant", post(keys::grant))
             .route("/key/rotate", post(keys::rotate))
             .route("/key/revoke", post(keys::revoke))
-            .route_layer(from_fn_with_state(Arc::new(self), authenticate));
+            .route_layer(from_fn_with_state(Arc::clone(&console), authenticate));
         Router::new()
             .route("/console", get(async || assets::page()))
             .route("/console/{file}", get(async |Path(file): Path<String>| assets::file(&file)))
@@ -90,6 +93,7 @@ impl Console {
                 "/console/vendor/{file}",
                 get(async |Path(file): Path<String>| assets::file(&format!("vendor/{file}"))),
             )
+            .merge(sso::router(console, federation))
             .nest("/console/api", api)
             .route_layer(map_response(set_security_headers))
     }

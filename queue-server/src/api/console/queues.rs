@@ -63,6 +63,7 @@ pub(super) async fn show(
         scope: None,
     };
     let sources = console.call(call).await?.queues;
+    let may_operate = console.caller.may(Permission::Operate, &queue);
     let may_manage = console.caller.may(Permission::Manage, &queue);
     let redrive = console.call(GetRedriveRequest { queue }).await?;
     let mut details = convert::queue(&reply);
@@ -71,6 +72,7 @@ pub(super) async fn show(
         fields.insert("now_ms".to_owned(), json!(now_ms(&console)));
         fields.insert("dead_letter_sources".to_owned(), json!(sources));
         fields.insert("may_manage".to_owned(), json!(may_manage));
+        fields.insert("may_operate".to_owned(), json!(may_operate));
         fields.insert("redrive".to_owned(), convert::redrive(&redrive));
     }
     Ok(Json(details))

@@ -77,6 +77,7 @@ impl ConsoleRequest {
     pub(super) fn caller_json(&self) -> Value {
         let pair = self.caller.with_pair(|pair| (pair.id.clone(), pair.name.clone()));
         let (id, name) = pair.ok().flatten().unwrap_or_default();
+        let name = self.caller.session().map_or(name, |session| session.subject.clone());
         serde_json::json!({"id": id, "name": name, "is_admin": self.caller.may(Permission::Manage, "")})
     }
 

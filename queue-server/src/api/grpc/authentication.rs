@@ -63,7 +63,11 @@ impl CallAuthentication {
     /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
     /// `KeyWrong`. Errors: `RateLimited`.
     fn caller(&self, headers: &HeaderMap, peer: &PeerInfo) -> ServiceResult<Caller> {
-        let origin = Origin { protocol: "grpc", address: peer.client_address(headers) };
+        let origin = Origin {
+            protocol: "grpc",
+            address: peer.client_address(headers),
+            has_tls: peer.client_has_tls(headers),
+        };
         let header = headers.get(AUTHORIZATION);
         let credentials = header.and_then(|header| Credentials::from_header(header.to_str().ok()?));
         let caller = match (header, &credentials) {

@@ -23,7 +23,11 @@ pub(crate) fn peer_ip(parts: &Parts) -> IpAddr {
 /// How a request of `protocol` has arrived.
 pub(crate) fn origin_of(parts: &Parts, protocol: &'static str) -> Origin {
     let peer = parts.extensions.get::<PeerInfo>();
-    Origin { protocol, address: peer.and_then(|peer| peer.client_address(&parts.headers)) }
+    Origin {
+        protocol,
+        address: peer.and_then(|peer| peer.client_address(&parts.headers)),
+        has_tls: peer.is_some_and(|peer| peer.client_has_tls(&parts.headers)),
+    }
 }
 
 /// Protects the connection of an authenticated request from eviction.

@@ -11,6 +11,7 @@ use tercet_net::{SharedBudget, cross_site, foreign_site, is_own_host};
 
 use super::HttpConnection;
 use crate::api::limits::{KEY_SHARE_BYTES, REQUEST_BUDGET_BYTES};
+use crate::api::sqs::Sqs;
 use crate::config::Config;
 
 /// Headers that count only if a trusted proxy has sent them.
@@ -103,7 +104,9 @@ impl Guard {
         if self.config.is_dev {
             return self.dev_refusal(request).map(|reason| format!("{reason}\n"));
         }
-        let is_checked = self.config.http.ip().is_loopback() && !self.config.plain;
+        let is_checked = self.config.http.ip().is_loopback()
+            && !self.config.plain
+            && !returns_from_sign_on(request);
         is_checked.then(|| cross_site(request)).flatten().map(|reason| format!("{reason}\n"))
     }
 
@@ -136,4 +139,12 @@ impl Guard {
         (!is_safe && !matches!(path, "/healthz" | "/readyz"))
             .then_some("this host name may belong to a web page; if it is the server's, start it with --advertise NAME")
     }
+}
+
+/// Whether a browser may be coming back from an issuer, with the code of a single sign-on in the query. It gets
+/// only the console's page, which checks that it has begun that sign-on.
+fn returns_from_sign_on(request: &Request) -> bool {
+    request.method() == Method::GET
+        && request.uri().path() == "/console"
+        && !Sqs::recognizes(request)
 }

@@ -14,7 +14,7 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_proto::queue::v1::QueueAttributes;
 use tercet_proto::sqs::sequence_number;
-use tercet_queue_core::is_queue_name;
+use tercet_queue_core::{NameKind, is_queue_name};
 use tercet_queue_directory::Permission;
 use tokio::time::timeout;
 
@@ -220,6 +220,14 @@ impl SqsCall<'_> {
 
     /// Checks that the caller has `permission` on the queue or topic `name`.
     pub(super) fn authorize(&self, permission: Permission, name: &str) -> SqsResult<()> {
+        self.authorize_grant(permission, name)?;
+        let kind =
+            if self.protocol == SqsProtocol::Sns { NameKind::Topic } else { NameKind::Queue };
+        Ok(self.service.check_transport(self.caller, self.action, kind, permission, name)?)
+    }
+
+    /// As [`Self::authorize`], for a queue that this call only names as a target.
+    pub(super) fn authorize_grant(&self, permission: Permission, name: &str) -> SqsResult<()> {
         let authorized =
             self.caller.authorize(self.action, &RequiredPermission::one(permission, name));
         authorized.map_err(|error| match SqsError::from(error) {

@@ -86,6 +86,12 @@ error_kinds! {
     TooManyTopics: "", "TopicLimitExceeded", FORBIDDEN;
     TooManySubscriptions: "", "SubscriptionLimitExceeded", FORBIDDEN;
     TooManyFilterPolicies: "", "FilterPolicyLimitExceeded", FORBIDDEN;
+    ExpiredToken: "ExpiredTokenException", "ExpiredToken", FORBIDDEN;
+    // Only STS has the next four.
+    InvalidIdentityToken: "", "InvalidIdentityToken", BAD_REQUEST;
+    ExpiredIdentityToken: "", "ExpiredTokenException", BAD_REQUEST;
+    IssuerUnreachable: "", "IDPCommunicationError", BAD_REQUEST;
+    Throttling: "", "Throttling", BAD_REQUEST;
     InternalFailure: "InternalFailure", "InternalFailure", INTERNAL_SERVER_ERROR;
     ServiceUnavailable: "InternalFailure", "ServiceUnavailable", SERVICE_UNAVAILABLE;
 }

@@ -1,4 +1,4 @@
-//! The APIs of Amazon SQS and SNS, and STS's GetCallerIdentity, for unmodified AWS clients.
+//! The APIs of Amazon SQS and SNS, and two actions of STS, for unmodified AWS clients.
 //!
 //! ```text
 //!  request ─> key id, time ─> body ─> signature ─> rate limit ─> JSON or query ─> typed parameters
@@ -33,6 +33,7 @@ mod sns;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod web_identity;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
@@ -64,9 +65,10 @@ use self::signers::Signers;
 use super::budget::{ApiBudgets, REQUEST_BUDGET_EXHAUSTED};
 use super::http::{BodyBuffers, HttpConnection, head_bytes};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
+use crate::oidc::Federation;
 use crate::service::{
     CallClass, Caller, DEV_CALLER, KeyError, KeyRing, OVERLOADED, Origin, QueueService,
-    ServiceError,
+    ServiceError, Session,
 };
 use crate::sns::{DEFAULT_REGION, random_uuid};
 
@@ -89,6 +91,7 @@ pub(crate) struct Sqs {
     unsigned_buffers: BodyBuffers,
     budgets: ApiBudgets,
     chaos: Option<Arc<Chaos>>,
+    federation: Option<Arc<Federation>>,
 }
 
 /// A request on its way to its response. The later fields are filled in as it is decoded.
@@ -126,12 +129,18 @@ impl Sqs {
             unsigned_buffers: BodyBuffers::new(MAX_REQUEST_BYTES),
             budgets: ApiBudgets::new(),
             chaos: None,
+            federation: None,
         }
     }
 
     /// For a test server.
     pub(crate) fn with_chaos(self, chaos: Option<Arc<Chaos>>) -> Self {
         Self { chaos, ..self }
+    }
+
+    /// Lets clients assume roles.
+    pub(crate) fn with_federation(self, federation: Arc<Federation>) -> Self {
+        Self { federation: Some(federation), ..self }
     }
 
     /// Whether the head of a request shows that it is for this API.
@@ -163,12 +172,16 @@ impl Sqs {
             Ok(ChargedBody { bytes, permit }) => {
                 let has = |name| has_parameter(query, name) || has_parameter(&bytes, name);
                 let is_query = has("Action") && !has("SecretId");
+                let assumes_role = [query, &bytes].into_iter().any(web_identity::is_requested);
                 let mut request = Request::from_parts(parts, bytes.into());
                 if !is_query {
                     return Err(request);
                 }
                 // The body stays charged while its request waits for the node's start.
                 request.extensions_mut().insert(Arc::new(permit));
+                if assumes_role {
+                    request.extensions_mut().insert(web_identity::AssumesRole);
+                }
                 Ok(request)
             }
             Err(error) => {
@@ -196,6 +209,7 @@ impl Sqs {
             origin: Origin {
                 protocol: "sqs",
                 address: connection.peer.client_address(&parts.headers),
+                has_tls: connection.peer.client_has_tls(&parts.headers),
             },
             protocol,
             is_body_read: false,
@@ -220,6 +234,9 @@ impl Sqs {
             {
                 return self.follow_link(exchange, body).boxed().await;
             }
+            Err(_) if parts.extensions.get::<web_identity::AssumesRole>().is_some() => {
+                return self.assume_role(exchange, body).boxed().await;
+            }
             Err(_) => {}
         }
         let region = claimed.as_ref().map(|claimed| claimed.region).ok();
@@ -230,7 +247,9 @@ impl Sqs {
         let shedder = self.service.load_shedder();
         // A refusal must cost little, so it precedes the signature check and the parameters.
         let key_id = claimed.as_ref().map_or("", |claimed| claimed.key_id);
-        let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { key_id };
+        let session = claimed.as_ref().ok().and_then(|claimed| Session::claimed_by(claimed.token));
+        let claimed_name = session.as_ref().map_or(key_id, |session| &session.role);
+        let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { claimed_name };
         if is_json && shedder.sheds(claimed_name, CallClass::of_action(target)) {
             exchange.is_body_read = self.buffers.discard(body).boxed().await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
@@ -305,7 +324,7 @@ impl Sqs {
     ) -> SqsResult<AdmittedBody> {
         self.wait_for_start().await;
         let Exchange { connection, parts, origin, .. } = *exchange;
-        let key_id = claimed.as_ref().map_or("", |claimed| claimed.key_id);
+        let key_id = claimed.as_ref().map_or("", SigV4::signer);
         let log_failure = |error: &SqsError| {
             if error.kind.is_sender_fault() {
                 self.keys.log_failure(origin, key_id, error.kind.query_code());
@@ -390,7 +409,19 @@ impl Sqs {
             return Ok(None);
         }
         let signature = claimed?;
-        self.keys.check_id(signature.key_id).map_err(|_| self.unknown_key())?;
+        let owner = Session::claimed_by(signature.token).map(|session| session.key_id);
+        if !signature.token.is_empty() && owner.as_deref() != Some(signature.key_id) {
+            return Err(SqsErrorKind::InvalidClientTokenId.because(
+                "The security token included in the request is invalid. It must come from this cluster's \
+                 AssumeRoleWithWebIdentity; a key pair has none.",
+            ));
+        }
+        self.keys.check_id(signature.signer()).map_err(|error| match error {
+            KeyError::SessionExpired => SqsErrorKind::ExpiredToken
+                .because("The security token included in the request is expired"),
+            KeyError::NotReady => ServiceError::from(error).into(),
+            _ => self.unknown_key(),
+        })?;
         signature.check_claims(parts)?;
         Ok(Some(signature))
     }

@@ -116,7 +116,7 @@ impl SqsCall<'_> {
     }
 
     async fn source_queue<'a>(&self, arn: &'a str) -> SqsResult<&'a str> {
-        self.existing_queue("SourceArn", arn, Permission::Manage).await
+        self.existing_queue("SourceArn", arn, Permission::Operate).await
     }
 
     /// Returns the queue in `arn`, after checking the caller's permission and that the queue

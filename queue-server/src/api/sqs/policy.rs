@@ -1,5 +1,5 @@
 //! AddPermission and RemovePermission, which edit the attribute `Policy`. The policy is stored and
-//! returned, not enforced: access depends on the grants of key pairs alone.
+//! returned. It grants nothing: access depends on the grants of key pairs and roles.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

@@ -15,9 +15,9 @@ use super::actions::SqsCall;
 use super::errors::{SqsError, SqsErrorKind, SqsResult, echo};
 use super::ids::queue_in_arn;
 use super::params::{Entries, Scalar, texts};
-use super::policy::take_statements;
 use super::request::decode_json;
 use crate::config::Protection;
+use crate::service::Denials;
 
 pub(super) const MAX_MESSAGE_BYTES: u32 = 1_048_576;
 pub(super) const MAX_VISIBILITY_S: u32 = 43_200;
@@ -268,7 +268,7 @@ impl SqsCall<'_> {
             stored_or(POLICY, ""),
             stored_or(KMS_KEY, ""),
             stored_or(KMS_PERIOD, KMS_PERIOD_DEFAULT),
-            stored_or(MANAGED_SSE, "false"),
+            stored_or(MANAGED_SSE, "true"),
         ]);
         if is_fifo(queue) {
             let scope = if attributes.dedup_per_group() { "messageGroup" } else { "queue" };
@@ -311,14 +311,18 @@ impl SqsCall<'_> {
     pub(super) fn check_protections<'v>(&self, value: impl Fn(&str) -> &'v str) -> SqsResult<()> {
         let ignored = &self.service.node().ignored_protections;
         for (name, protection, is_requested) in [
-            (KMS_KEY, Protection::Encryption, !value(KMS_KEY).is_empty()),
-            (MANAGED_SSE, Protection::Encryption, value(MANAGED_SSE) == "true"),
-            (POLICY, Protection::DenyPolicy, has_deny_statement(value(POLICY))),
+            (KMS_KEY, Protection::KmsKey, !value(KMS_KEY).is_empty()),
+            (POLICY, Protection::DenyPolicy, Denials::of(value(POLICY)).has_others),
         ] {
             if is_requested && !ignored.contains(&protection) {
                 let (lack, setting) = match protection {
-                    Protection::Encryption => ("does not encrypt messages", "encryption"),
-                    Protection::DenyPolicy => ("does not enforce Deny statements", "deny-policy"),
+                    Protection::KmsKey => {
+                        ("encrypts all messages, but not with keys of KMS", "kms-key")
+                    }
+                    Protection::DenyPolicy => (
+                        "enforces no Deny statement but the one for aws:SecureTransport false",
+                        "deny-policy",
+                    ),
                 };
                 let reason = format!(
                     "Tercet {lack}. An operator can let it accept the attribute without effect, \
@@ -351,6 +355,8 @@ impl SqsCall<'_> {
         }
         if let (Some(policy), Some(text)) = (&change.set.dead_letter, given.get("RedrivePolicy"))
             && !policy.queue.is_empty()
+            // Others can only repeat the creation of a queue that has this policy.
+            && self.caller.may(Permission::Manage, queue)
         {
             self.check_dead_letter_target(queue, &policy.queue, text).await?;
         }
@@ -364,7 +370,7 @@ impl SqsCall<'_> {
         policy: &str,
     ) -> SqsResult<()> {
         let invalid = |reason: &str| SqsError::invalid_value("RedrivePolicy", policy, reason);
-        self.authorize(Permission::Send, target)?;
+        self.authorize_grant(Permission::Send, target)?;
         let missing = || invalid("Dead letter target does not exist.");
         let attributes =
             self.read_attributes(target).await.map_err(|error| error.or_if_no_queue(missing))?;
@@ -440,12 +446,6 @@ fn parse_allowed_sources(text: &str) -> SqsResult<Option<Vec<String>>> {
 
 fn unknown_attribute(name: &str) -> SqsError {
     SqsErrorKind::InvalidAttributeName.because(format!("Unknown Attribute {}.", echo(name)))
-}
-
-fn has_deny_statement(policy: &str) -> bool {
-    let statements = take_statements(&mut serde_json::from_str(policy).unwrap_or_default());
-    let mut effects = statements.iter().filter_map(|statement| statement["Effect"].as_str());
-    effects.any(|effect| effect.eq_ignore_ascii_case("Deny"))
 }
 
 fn invalid_attribute(name: &str, reason: &str) -> SqsError {

@@ -66,7 +66,8 @@ impl SqsCall<'_> {
                  length"
             }));
         }
-        self.authorize(Permission::Manage, queue)?;
+        // For a new queue the service needs more.
+        self.authorize(Permission::Read, queue)?;
         let defaults = QueueAttributes::default();
         let change = self.parse_change(queue, &given, &defaults).await?;
         let mut attributes = change.applied_to(defaults);

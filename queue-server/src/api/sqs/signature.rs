@@ -49,6 +49,8 @@ pub(super) struct SigV4<'a> {
     /// The key id and the scope.
     pub(super) credential: &'a str,
     pub(super) key_id: &'a str,
+    /// The token of a session, or empty.
+    pub(super) token: &'a str,
     pub(super) region: &'a str,
     pub(super) service: &'a str,
     /// `date/region/service/aws4_request`.
@@ -119,9 +121,12 @@ impl<'a> SigV4<'a> {
         };
         let timestamp = if is_presigned { field("Date")? } else { header(parts, "x-amz-date") };
         let (signed_headers, signature) = (field("SignedHeaders")?, field("Signature")?);
+        let in_header = Some(header(parts, "x-amz-security-token")).filter(|it| !it.is_empty());
+        let token = in_header.or_else(|| parameter("X-Amz-Security-Token")).unwrap_or_default();
         Ok(Self {
             credential,
             key_id,
+            token,
             region,
             service,
             scope,
@@ -130,6 +135,11 @@ impl<'a> SigV4<'a> {
             signature,
             is_presigned,
         })
+    }
+
+    /// What the key ring knows the signer by: the token of a session, or the id of a key pair.
+    pub(super) const fn signer(&self) -> &'a str {
+        if self.token.is_empty() { self.key_id } else { self.token }
     }
 
     /// Checks the signed headers and the scope, which needs neither the secret nor the body.

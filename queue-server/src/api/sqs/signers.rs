@@ -22,7 +22,8 @@ const MAX_CREDENTIAL_BYTES: usize = 256;
 pub(super) struct Signers(RwLock<BTreeMap<String, (SigningKey, Caller)>>);
 
 impl Signers {
-    /// As [`KeyRing::authenticate`], for a signature of `string_to_sign`.
+    /// As [`KeyRing::authenticate`], for a signature of `string_to_sign`. The token of a session must have been
+    /// checked, and must name the key id.
     pub(super) fn authenticate(
         &self,
         keys: &Arc<KeyRing>,
@@ -32,13 +33,14 @@ impl Signers {
     ) -> Result<Caller, KeyError> {
         let known = self.0.read().get(signature.credential).cloned();
         if let Some((key, caller)) = known
+            && caller.session().is_some() != signature.token.is_empty()
             && signature.is_signed_with(string_to_sign, &key)
             && let Some(caller) = caller.renew(origin)
         {
             return Ok(caller);
         }
         let mut proven_key = None;
-        let caller = keys.authenticate(origin, signature.key_id, |secret| {
+        let caller = keys.authenticate(origin, signature.signer(), |secret| {
             let key = signature.signing_key(secret);
             proven_key = signature.is_signed_with(string_to_sign, &key).then_some(key);
             proven_key.is_some()

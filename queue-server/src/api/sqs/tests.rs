@@ -285,7 +285,8 @@ async fn only_signed_requests_of_permitted_keys_are_served() {
         (by_sender("GetQueueUrl", "orders"), "200 - -"),
         (by_sender("GetQueueAttributes", "orders"), "200 - -"),
         (by_sender("ReceiveMessage", "orders"), denied),
-        (by_sender("CreateQueue", "orders"), denied),
+        (by_sender("CreateQueue", "orders"), "200 - -"),
+        (by_sender("CreateQueue", "bills"), denied),
         (by_sender("TagQueue", "orders"), denied),
         (by_sender("SendMessage", "bills"), denied),
         (by_sender("GetQueueUrl", "missing"), denied),
@@ -549,7 +550,7 @@ async fn sns_refuses_what_it_would_not_honour() {
         (create.to_owned(), "<TopicArn>"),
         (
             format!("{create}&Attributes.entry.1.key=KmsMasterKeyId&Attributes.entry.1.value=k"),
-            "--ignore encryption",
+            "--ignore kms-key",
         ),
         (format!("{set}&AttributeName=Policy&AttributeValue={deny}"), "--ignore deny-policy"),
         (

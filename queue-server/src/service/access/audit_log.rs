@@ -8,7 +8,7 @@ use crate::service::error::ServiceError;
 
 /// What the audit log records of a request: its kind and its subject.
 ///
-/// Invariant: a subject holds names and numbers, never an address or a secret.
+/// Invariant: a subject holds names, numbers and hosts, never a whole URL or a secret.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Audit {
     /// The request may change something.
@@ -27,7 +27,7 @@ impl AuditEntry {
     /// `kind` applies unless the call is known to have failed.
     pub(crate) fn new(caller: &Caller, operation: &str, subject: &str, kind: AuditKind) -> Self {
         let event = AuditEvent {
-            caller: caller.name().to_owned(),
+            caller: caller.audit_name(),
             address: caller.origin.address,
             operation: operation.trim_end_matches("Request").to_owned(),
             subject: subject.to_owned(),
@@ -47,9 +47,9 @@ impl AuditEntry {
         }
     }
 
-    /// Replaces the subject. The id of a new key, for example, is known only from the reply.
-    pub(in crate::service) fn set_subject(&mut self, subject: String) {
-        self.event.subject = subject;
+    /// Adds to the subject what only the reply tells, such as the id of a new key.
+    pub(in crate::service) fn add_detail(&mut self, detail: &str) {
+        self.event.subject.push_str(detail);
     }
 }
 

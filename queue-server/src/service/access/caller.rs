@@ -13,6 +13,7 @@ use tercet_telemetry::AuditKind;
 use crate::service::access::audit_log::AuditEntry;
 use crate::service::access::key_ring::KeyRing;
 use crate::service::access::permissions::RequiredPermission;
+use crate::service::access::session::Session;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 
 /// The session owner that all callers without a key pair share. See [`Caller::session_owner`].
@@ -28,11 +29,13 @@ pub(crate) struct Origin {
     pub(crate) protocol: &'static str,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
+    /// Whether the client has used TLS.
+    pub(crate) has_tls: bool,
 }
 
 impl Origin {
     /// A call of the server itself.
-    pub(crate) const LOCAL: Self = Self { protocol: "grpc", address: None };
+    pub(crate) const LOCAL: Self = Self { protocol: "grpc", address: None, has_tls: true };
 }
 
 /// A client of the service.
@@ -49,6 +52,8 @@ pub(crate) struct Caller {
 struct AuthenticatedKey {
     keys: Arc<KeyRing>,
     secret: EncryptedSecret,
+    /// Set if the caller has assumed a role.
+    session: Option<Session>,
 }
 
 impl Caller {
@@ -61,9 +66,14 @@ impl Caller {
         keys: Arc<KeyRing>,
         id: &str,
         secret: EncryptedSecret,
+        session: Option<Session>,
         origin: Origin,
     ) -> Self {
-        Self { name: id.into(), origin, key: Some(Arc::new(AuthenticatedKey { keys, secret })) }
+        Self {
+            name: id.into(),
+            origin,
+            key: Some(Arc::new(AuthenticatedKey { keys, secret, session })),
+        }
     }
 
     /// The same caller for another request that proves the same secret. Returns `None` if that
@@ -72,9 +82,30 @@ impl Caller {
         self.with_pair(|_| ()).is_ok().then_some(Self { origin, ..self })
     }
 
-    /// The caller's name in the audit log. For a caller with a key pair, this is the pair's id.
+    /// Whose limits the caller shares. For a caller with a key pair or a role, this is its id.
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn session(&self) -> Option<&Session> {
+        self.key.as_ref()?.session.as_ref()
+    }
+
+    /// The caller in the audit log: its name, and who has assumed the role.
+    pub(crate) fn audit_name(&self) -> String {
+        self.session()
+            .map_or_else(|| self.name().to_owned(), |it| format!("{} as {}", it.subject, it.role))
+    }
+
+    /// What a flow remembers of this caller; see [`tercet_queue_core::Flow::creator`].
+    pub(in crate::service) fn as_creator(&self) -> String {
+        let is_stored = self.key.as_ref().is_some_and(|key| !key.keys.is_fixed(&self.name));
+        if is_stored { self.name().to_owned() } else { String::new() }
+    }
+
+    /// As [`Self::authorize`], without an error and an entry in the audit log.
+    pub(crate) fn has(&self, needed: &RequiredPermission<'_>) -> bool {
+        self.with_pair(|pair| needed.check(pair).is_ok()).is_ok_and(|has| has != Some(false))
     }
 
     pub(crate) fn has_key(&self) -> bool {
@@ -93,7 +124,12 @@ impl Caller {
         inspect: impl FnOnce(&KeyPair) -> T,
     ) -> ServiceResult<Option<T>> {
         let Some(key) = &self.key else { return Ok(None) };
-        Ok(Some(key.keys.with_valid_pair(&self.name, &key.secret, inspect)?))
+        Ok(Some(key.keys.with_valid_pair(
+            &self.name,
+            &key.secret,
+            key.session.as_ref(),
+            inspect,
+        )?))
     }
 
     /// Whether the caller has a permission on a name.
@@ -119,17 +155,18 @@ impl Caller {
         checked
     }
 
-    /// Sets a request's scope to the names on which the caller has a permission. `None` is all.
+    /// Sets a request's scope to the names on which the caller has one of the permissions. `None` is all.
     pub(in crate::service) fn set_scope(
         &self,
         scope: &mut Option<NameScope>,
-        permission: Permission,
+        permissions: &[Permission],
     ) -> ServiceResult<()> {
         if scope.is_some() {
             return Err(ServiceRefusal::ValueMissing.because("only the server sets the scope"));
         }
-        let patterns =
-            self.with_pair(|pair| pair.patterns(permission).map(str::to_owned).collect())?;
+        let patterns = self.with_pair(|pair| {
+            permissions.iter().flat_map(|it| pair.patterns(*it)).map(str::to_owned).collect()
+        })?;
         *scope = patterns.map(|patterns| NameScope { patterns });
         Ok(())
     }
@@ -181,7 +218,7 @@ mod tests {
         }
         let key = caller.key.expect("the caller has a key");
         let keys = Arc::new(KeyRing::of(Vec::new()));
-        let revoked = AuthenticatedKey { keys, secret: key.secret.clone() };
+        let revoked = AuthenticatedKey { keys, secret: key.secret.clone(), session: None };
         let revoked =
             Caller { key: Some(Arc::new(revoked)), ..Caller::keyless("AKIDx", Origin::LOCAL) };
         let refused = revoked.authorize("Test", &RequiredPermission::AnyKey);

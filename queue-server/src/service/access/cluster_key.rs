@@ -1,12 +1,12 @@
-//! The cluster key, under which the secrets of key pairs and subscriptions are stored.
+//! The cluster key, under which the data keys are stored; see [`super::data_keys`].
 //!
 //! ```text
 //!  fingerprint of the key, 8 hex digits | Base64(nonce, 12 bytes | AES-256-GCM of the secret)
 //! ```
 //!
-//! The key is a file outside the data directory, so neither the disks nor a backup reveal a secret.
+//! The key is a file outside the data directory, so neither the disks nor a backup reveal a message or a
+//! secret. During a rotation the file has two lines, the old key and then the new one.
 
-use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use base64::Engine as _;
@@ -17,7 +17,6 @@ use tercet_queue_core::EncryptedSecret;
 
 use crate::config::Config;
 use crate::service::access::key_file::{KeyFileError, read_private};
-use crate::service::error::{ServiceRefusal, ServiceResult};
 
 const MIN_KEY_CHARS: usize = 32;
 
@@ -25,8 +24,8 @@ const MIN_KEY_CHARS: usize = 32;
 pub(crate) static LOCAL_CLUSTER_KEY: LazyLock<ClusterKeys> =
     LazyLock::new(|| ClusterKeys(vec![ClusterKey::new("local")]));
 
-/// The keys of a node. The first encrypts, and all decrypt.
-#[derive(Clone, Default)]
+/// The keys of a node. There is at least one. The last encrypts, and all decrypt.
+#[derive(Clone)]
 pub(crate) struct ClusterKeys(Vec<ClusterKey>);
 
 #[derive(Clone)]
@@ -50,41 +49,43 @@ impl ClusterKey {
 }
 
 impl ClusterKeys {
-    /// Reads the files of `--cluster-key`.
+    /// Reads the file of `--cluster-key`. A valid configuration lacks one only in a local cluster.
     pub(crate) fn read(config: &Config) -> Result<Self, KeyFileError> {
-        if config.cluster_keys.is_empty() && (config.keyless || config.local_key) {
-            return Ok(LOCAL_CLUSTER_KEY.clone());
+        let Some(file) = &config.cluster_key else { return Ok(LOCAL_CLUSTER_KEY.clone()) };
+        let text = read_private(file)?;
+        let invalid = |reason| Err(KeyFileError::Invalid { file: file.clone(), reason });
+        let paths = file.canonicalize().ok().zip(config.data.canonicalize().ok());
+        if paths.is_some_and(|(file, data)| file.starts_with(data)) {
+            return invalid("it must be outside the data directory");
         }
-        let data = config.data.canonicalize().ok();
-        let read = |file: &PathBuf| {
-            let text = read_private(file)?;
-            let invalid = |reason| Err(KeyFileError::Invalid { file: file.clone(), reason });
-            if file
-                .canonicalize()
-                .ok()
-                .zip(data.as_ref())
-                .is_some_and(|(file, data)| file.starts_with(data))
-            {
-                return invalid("it must be outside the data directory");
-            }
-            if text.trim().len() < MIN_KEY_CHARS || text.trim().contains(char::is_whitespace) {
-                return invalid("it is not a cluster key; create one with: tercet key init");
-            }
-            Ok(ClusterKey::new(text.trim()))
-        };
-        config.cluster_keys.iter().map(read).collect::<Result<_, _>>().map(Self)
+        let lines: Vec<&str> = text.split_whitespace().collect();
+        if lines.is_empty() || lines.iter().any(|line| line.len() < MIN_KEY_CHARS) {
+            return invalid("it is not a cluster key; create one with: tercet key init");
+        }
+        Ok(Self::of(&lines))
     }
 
-    /// Refuses: `NoClusterKey`.
-    pub(crate) fn encrypt(&self, secret: &str) -> ServiceResult<EncryptedSecret> {
-        let ClusterKey { fingerprint, cipher, .. } =
-            self.0.first().ok_or(ServiceRefusal::NoClusterKey)?;
+    pub(super) fn of(texts: &[&str]) -> Self {
+        Self(texts.iter().map(|text| ClusterKey::new(text)).collect())
+    }
+
+    fn newest(&self) -> &ClusterKey {
+        self.0.last().expect("a node has a cluster key")
+    }
+
+    /// The public names of the keys. The last is that of the key that encrypts.
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        self.0.iter().map(|key| key.fingerprint.clone()).collect()
+    }
+
+    pub(crate) fn encrypt(&self, secret: &str) -> EncryptedSecret {
+        let ClusterKey { fingerprint, cipher, .. } = self.newest();
         let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), secret.as_bytes().to_vec());
         cipher
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
             .expect("a secret is short");
         let text = STANDARD_NO_PAD.encode([&nonce[..], &bytes].concat());
-        Ok(EncryptedSecret::new(format!("{fingerprint}{text}")))
+        EncryptedSecret::new(format!("{fingerprint}{text}"))
     }
 
     /// Returns `None` if another key has encrypted the secret.
@@ -101,11 +102,6 @@ impl ClusterKeys {
         self.0.iter().map(|key| key.signing_seed)
     }
 
-    /// Whether one of these keys has encrypted the secret.
-    pub(crate) fn can_decrypt(&self, secret: &EncryptedSecret) -> bool {
-        self.key_of(secret).is_some()
-    }
-
     fn key_of<'a>(&self, secret: &'a EncryptedSecret) -> Option<(&LessSafeKey, &'a str)> {
         let text = secret.ciphertext();
         self.0.iter().find_map(|key| Some((&key.cipher, text.strip_prefix(&key.fingerprint)?)))
@@ -114,20 +110,13 @@ impl ClusterKeys {
 
 #[cfg(test)]
 mod tests {
-    use tercet_queue_core::limits::MAX_SECRET_BYTES;
-
     use super::*;
 
     #[test]
     fn a_secret_is_decrypted_only_with_its_key() {
-        let keys =
-            |texts: &[&str]| ClusterKeys(texts.iter().map(|text| ClusterKey::new(text)).collect());
-        let secret = crate::push::generate_secret();
-        let stored = keys(&["old"]).encrypt(&secret).expect("there is a key");
-        assert!(stored.ciphertext().len() <= MAX_SECRET_BYTES);
-        assert_ne!(keys(&["old"]).encrypt(&secret).as_ref(), Ok(&stored), "nonces differ");
-        assert_eq!(keys(&["new", "old"]).decrypt(&stored), Some(secret));
-        assert_eq!(keys(&["new"]).decrypt(&stored), None);
-        assert_eq!(keys(&[]).encrypt("x"), Err(ServiceRefusal::NoClusterKey.into()));
+        let stored = ClusterKeys::of(&["older", "old"]).encrypt("secret");
+        assert_ne!(ClusterKeys::of(&["old"]).encrypt("secret"), stored, "nonces differ");
+        assert_eq!(ClusterKeys::of(&["old", "new"]).decrypt(&stored).as_deref(), Some("secret"));
+        assert_eq!(ClusterKeys::of(&["older", "new"]).decrypt(&stored), None);
     }
 }

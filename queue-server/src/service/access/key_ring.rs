@@ -12,14 +12,15 @@ use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::credentials::Credentials;
 use tercet_queue_core::EncryptedSecret;
 use tercet_queue_directory::limits::KEY_USE_INTERVAL_MS;
-use tercet_queue_directory::{DirectoryCommand, Grant, KeyCommand, KeyPair};
+use tercet_queue_directory::{DirectoryCommand, Grant, KeyCommand, KeyPair, ROLE_PREFIX, Trust};
 use tercet_telemetry::{AuditEvent, AuditKind};
 use tokio::sync::Notify;
 
 use crate::node::Node;
 use crate::service::access::caller::{Caller, Origin};
-use crate::service::access::cluster_key::{ClusterKeys, LOCAL_CLUSTER_KEY};
+use crate::service::access::cluster_key::LOCAL_CLUSTER_KEY;
 use crate::service::access::rate_limits::RateLimits;
+use crate::service::access::session::{Session, SessionCredentials};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 
 /// How long the directory may take to store when key pairs were last used.
@@ -50,11 +51,8 @@ pub(crate) enum KeyError {
     WrongSecret,
     #[error("the key pair has expired; an operator can extend it with: tercet key update")]
     Expired,
-    #[error(
-        "this node cannot decrypt the secret of the key pair; an operator must start it with the \
-         right --cluster-key, or rotate the key pair"
-    )]
-    Undecryptable,
+    #[error("the session has expired; assume the role again")]
+    SessionExpired,
     /// The node cannot read the directory, for example because it is starting. The pair may be valid.
     #[error("the node is not ready to check key pairs; retry")]
     NotReady,
@@ -117,32 +115,85 @@ impl KeyRing {
         })
     }
 
-    /// Passes a key pair to `inspect`, with the current time and the keys that decrypt its secrets.
+    /// Passes a key pair to `inspect`, with the current time.
     fn with_pair<T>(
         &self,
         id: &str,
-        inspect: impl FnOnce(&KeyPair, TimestampMs, &ClusterKeys) -> T,
+        inspect: impl FnOnce(&KeyPair, TimestampMs) -> T,
     ) -> Result<T, KeyError> {
         if let Some(pair) = self.fixed.iter().find(|pair| pair.id == id) {
             let now = TimestampMs(tercet_replica::system_wall_nanos() / 1_000_000);
-            return Ok(inspect(pair, now, &LOCAL_CLUSTER_KEY));
+            return Ok(inspect(pair, now));
         }
         let node = self.node.as_ref().ok_or(KeyError::Unknown)?;
         let directory = node.directory().ok_or(KeyError::NotReady)?;
         let now = directory.current_time().map_err(|_| KeyError::NotReady)?;
-        let read = directory.with_machine(|machine| {
-            machine.key_pair(id).map(|pair| inspect(pair, now, &node.cluster_keys))
-        });
+        let read =
+            directory.with_machine(|machine| machine.key_pair(id).map(|pair| inspect(pair, now)));
         read.map_err(|_| KeyError::NotReady)?.ok_or(KeyError::Unknown)
     }
 
-    /// Checks that a key pair has this id, before a body is read for it.
+    pub(super) fn is_fixed(&self, id: &str) -> bool {
+        self.fixed.iter().any(|pair| pair.id == id)
+    }
+
+    /// Checks that a key pair has this id, or that it is the token of a session, before a body is read for it.
     pub(crate) fn check_id(&self, id: &str) -> Result<(), KeyError> {
-        self.with_pair(id, |_, _, _| ())
+        if Session::is_token(id) {
+            return self.open_session(id).map(drop);
+        }
+        self.with_pair(id, |pair, _| pair.trust.is_none())?.then_some(()).ok_or(KeyError::Unknown)
+    }
+
+    /// Verifies a token. Returns its session, the stored secret of its role, and the secret of the session.
+    fn open_session(&self, token: &str) -> Result<(Session, EncryptedSecret, String), KeyError> {
+        let session = Session::claimed_by(token).filter(|it| it.role.starts_with(ROLE_PREFIX));
+        let session = session.ok_or(KeyError::Unknown)?;
+        let mut secrets = self.secrets_of(&session.role)?.into_iter();
+        let verified =
+            secrets.find_map(|(stored, plain)| Some((stored, session.verify(token, &plain)?)));
+        let (stored, secret) = verified.ok_or(KeyError::Unknown)?;
+        self.with_valid_pair(&session.role, &stored, Some(&session), |_| ())?;
+        Ok((session, stored, secret))
+    }
+
+    /// The ids of all roles, and whom they trust.
+    pub(crate) fn roles(&self) -> Result<Vec<(String, Trust)>, KeyError> {
+        let directory =
+            self.node.as_ref().and_then(|node| node.directory()).ok_or(KeyError::NotReady)?;
+        let role = |pair: &KeyPair| Some((pair.id.clone(), pair.trust.clone()?));
+        let roles =
+            directory.with_machine(|machine| machine.key_pairs().filter_map(role).collect());
+        roles.map_err(|_| KeyError::NotReady)
+    }
+
+    /// Whom the role `id` trusts.
+    pub(crate) fn trust_of(&self, id: &str) -> Result<Trust, KeyError> {
+        self.with_pair(id, |pair, _| pair.trust.clone())?.ok_or(KeyError::Unknown)
+    }
+
+    /// Begins a session of a role for `subject`, whose token the caller has checked against the role's trust.
+    pub(crate) fn begin_session(
+        &self,
+        role: &str,
+        subject: &str,
+        duration_s: u32,
+    ) -> Result<SessionCredentials, KeyError> {
+        let (stored, secret) =
+            self.secrets_of(role)?.into_iter().next().ok_or(KeyError::Unknown)?;
+        self.with_valid_pair(role, &stored, None, |_| ())?;
+        let now = self.with_pair(role, |_, now| now)?;
+        let session = Session {
+            role: role.to_owned(),
+            subject: subject.to_owned(),
+            key_id: format!("ASIA{:016X}", rand::random::<u64>()),
+            expires_ms: now.plus(u64::from(duration_s) * 1_000).0,
+        };
+        Ok(session.sign(&secret))
     }
 
     /// Authenticates a caller. `is_proof` gets each valid secret of the pair `id`, and checks in
-    /// constant time whether the request proves it.
+    /// constant time whether the request proves it. `id` may also be the token of a session.
     pub(crate) fn authenticate(
         self: &Arc<Self>,
         origin: Origin,
@@ -152,17 +203,32 @@ impl KeyRing {
         if self.accepts_any_key {
             return Ok(Caller::keyless("dev", origin));
         }
+        if Session::is_token(id) {
+            let (session, stored, secret) = self.open_session(id)?;
+            is_proof(&secret).then_some(()).ok_or(KeyError::WrongSecret)?;
+            let role = session.role.clone();
+            return Ok(Caller::with_key(Arc::clone(self), &role, stored, Some(session), origin));
+        }
+        self.check_id(id)?;
         // A signature may cover megabytes, so it is checked after the directory is unlocked.
-        let secrets = self.with_pair(id, |pair, now, cluster_keys| {
-            let decrypt =
-                |secret: &EncryptedSecret| Some((secret.clone(), cluster_keys.decrypt(secret)?));
-            pair.secrets(now).filter_map(decrypt).collect::<Vec<_>>()
-        })?;
-        let error =
-            if secrets.is_empty() { KeyError::Undecryptable } else { KeyError::WrongSecret };
-        let (secret, _) = secrets.into_iter().find(|(_, plain)| is_proof(plain)).ok_or(error)?;
-        self.with_valid_pair(id, &secret, |_| ())?;
-        Ok(Caller::with_key(Arc::clone(self), id, secret, origin))
+        let secrets = self.secrets_of(id)?;
+        let proven = secrets.into_iter().find(|(_, plain)| is_proof(plain));
+        let (secret, _) = proven.ok_or(KeyError::WrongSecret)?;
+        self.with_valid_pair(id, &secret, None, |_| ())?;
+        Ok(Caller::with_key(Arc::clone(self), id, secret, None, origin))
+    }
+
+    /// The valid secrets of a pair, as they are stored and in clear. The current one is the first.
+    fn secrets_of(&self, id: &str) -> Result<Vec<(EncryptedSecret, String)>, KeyError> {
+        let stored =
+            self.with_pair(id, |pair, now| pair.secrets(now).cloned().collect::<Vec<_>>())?;
+        let decrypt = |secret: EncryptedSecret| {
+            let of_directory = || self.node.as_ref()?.data_keys.decrypt(&secret);
+            let plain = LOCAL_CLUSTER_KEY.decrypt(&secret).or_else(of_directory);
+            // A node learns a data key a moment after its directory has it.
+            plain.map(|plain| (secret, plain)).ok_or(KeyError::NotReady)
+        };
+        stored.into_iter().map(decrypt).collect()
     }
 
     /// Authenticates a caller that has sent its secret.
@@ -175,19 +241,23 @@ impl KeyRing {
         self.authenticate(origin, credentials.id(), |secret| secret.as_bytes().ct_eq(given).into())
     }
 
-    /// Passes the pair `id` to `inspect`, unless it has expired or no longer has `secret`.
+    /// Passes the pair `id` to `inspect`, unless it or the `session` has expired, or it no longer has `secret`.
     pub(super) fn with_valid_pair<T>(
         &self,
         id: &str,
         secret: &EncryptedSecret,
+        session: Option<&Session>,
         inspect: impl FnOnce(&KeyPair) -> T,
     ) -> Result<T, KeyError> {
-        self.with_pair(id, |pair, now, _| {
+        self.with_pair(id, |pair, now| {
             if !pair.secrets(now).any(|valid| valid == secret) {
                 return Err(KeyError::WrongSecret);
             }
             if pair.expires.is_some_and(|expires| expires <= now) {
                 return Err(KeyError::Expired);
+            }
+            if session.is_some_and(|session| session.expires_ms <= now.0) {
+                return Err(KeyError::SessionExpired);
             }
             let is_recorded =
                 pair.last_used.is_some_and(|used| now.since(used) < KEY_USE_INTERVAL_MS);
@@ -202,8 +272,11 @@ impl KeyRing {
     /// Writes a failed authentication to the audit log. An unknown id is left out, because it may be
     /// a secret in the wrong field.
     pub(crate) fn log_failure(&self, origin: Origin, id: &str, error: &str) {
+        let known = self.check_id(id).ok();
+        let name =
+            known.map(|()| Session::claimed_by(id).map_or_else(|| id.to_owned(), |it| it.role));
         let event = AuditEvent {
-            caller: self.check_id(id).map(|()| id.to_owned()).unwrap_or_default(),
+            caller: name.unwrap_or_default(),
             address: origin.address,
             operation: "Authenticate".to_owned(),
             subject: origin.protocol.to_owned(),
@@ -232,7 +305,7 @@ impl KeyRing {
 
 /// A key pair of the node's configuration.
 pub(crate) fn pair(id: &str, secret: &str, grants: Vec<Grant>) -> KeyPair {
-    let secret = LOCAL_CLUSTER_KEY.encrypt(secret).unwrap_or_default();
+    let secret = LOCAL_CLUSTER_KEY.encrypt(secret);
     KeyPair { id: id.to_owned(), secret, grants, ..KeyPair::default() }
 }
 

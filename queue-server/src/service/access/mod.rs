@@ -3,7 +3,11 @@
 pub(super) mod audit_log;
 pub(super) mod caller;
 pub(super) mod cluster_key;
+pub(super) mod data_keys;
+pub(super) mod flows;
 pub(super) mod key_file;
 pub(super) mod key_ring;
 pub(super) mod permissions;
 pub(super) mod rate_limits;
+pub(super) mod resource_policy;
+pub(super) mod session;

@@ -5,7 +5,9 @@
 //! | send | send, publish; commit and roll back half (transactional) messages |
 //! | receive | receive; acknowledge, extend and release received messages |
 //! | read | settings, counts and lists, but no message; every other permission includes it |
-//! | manage | everything else; requests about all queues, keys or nodes need it on the name "" |
+//! | subscribe | subscribe to a topic; change and remove one's own subscriptions |
+//! | operate | overrides, such as a pause; pause schedules; inspect; redrive to the sources |
+//! | manage | those two, and everything else; requests about all queues, keys or nodes need it on the name "" |
 //!
 //! A request that routes messages to another queue (dead letters, a subscription, a redrive) needs
 //! the permission to send there, too.
@@ -40,8 +42,17 @@ impl<'a> RequiredPermission<'a> {
         name: &'a str,
         targets: Option<[&'a str; N]>,
     ) -> Self {
-        let targets = targets.into_iter().flatten().filter(|target| !target.is_empty());
-        Self::All([(Manage, name)].into_iter().chain(targets.map(|to| (Send, to))).collect())
+        Self::routing(Manage, name, targets.into_iter().flatten())
+    }
+
+    /// A permission on `name`, and that to send to each target. Empty targets are ignored.
+    pub(in crate::service) fn routing(
+        permission: Permission,
+        name: &'a str,
+        targets: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let sends = targets.filter(|target| !target.is_empty()).map(|target| (Send, target));
+        Self::All([(permission, name)].into_iter().chain(sends).collect())
     }
 
     /// Refuses: `PermissionDenied`, with the first missing permission in its text.
@@ -103,13 +114,13 @@ mod tests {
             queue: queue.to_owned(),
             ..DeadLetterPolicy::default()
         };
-        let create = |dead_letters: &str| CreateQueueRequest {
+        let update = |dead_letters: &str| SetQueueAttributesRequest {
             queue: "a".to_owned(),
             attributes: Some(QueueAttributes {
                 dead_letter: Some(policy(dead_letters)),
                 ..QueueAttributes::default()
             }),
-            ..CreateQueueRequest::default()
+            ..SetQueueAttributesRequest::default()
         };
         let subscribe = |endpoint, dead_letters: &str| SubscribeRequest {
             topic: "a".to_owned(),
@@ -128,13 +139,14 @@ mod tests {
         let manage = RequiredPermission::one(Manage, "a");
         let both = RequiredPermission::All(vec![(Manage, "a"), (Send, "b")]);
         let (url, queue) = (Endpoint::Url("http://h".to_owned()), Endpoint::Queue("b".to_owned()));
-        assert_eq!(CreateQueueRequest { attributes: None, ..create("") }.permission(), manage);
-        assert_eq!(create("").permission(), manage);
-        assert_eq!(create("b").permission(), both);
-        assert_eq!(subscribe(Some(url.clone()), "").permission(), manage);
-        assert_eq!(subscribe(Some(url), "b").permission(), both);
-        assert_eq!(subscribe(Some(queue), "").permission(), both);
-        assert_eq!(redrive("").permission(), manage);
+        let subscriber = RequiredPermission::one(Permission::Subscribe, "a");
+        let sender = RequiredPermission::All(vec![(Permission::Subscribe, "a"), (Send, "b")]);
+        assert_eq!(update("").permission(), manage);
+        assert_eq!(update("b").permission(), both);
+        assert_eq!(subscribe(Some(url.clone()), "").permission(), subscriber);
+        assert_eq!(subscribe(Some(url), "b").permission(), sender);
+        assert_eq!(subscribe(Some(queue), "").permission(), sender);
+        assert_eq!(redrive("").permission(), RequiredPermission::one(Permission::Operate, "a"));
         assert_eq!(redrive("b").permission(), both);
         let grant = |pattern: &str, permission: Permission| Grant {
             pattern: pattern.to_owned(),
@@ -152,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_audit_subject_holds_names_and_numbers_and_no_address() {
+    fn an_audit_subject_holds_names_and_hosts_and_no_secret() {
         let name = || "orders".to_owned();
         let endpoint = Some(Endpoint::Url("https://user:secret@h/p".to_owned()));
         let subscribe = SubscribeRequest {
@@ -171,7 +183,7 @@ mod tests {
             (GetQueueRequest { queue: name() }.audit(), None),
             (SendRequest { queue: name(), ..SendRequest::default() }.audit(), None),
             (RevokeKeyRequest { id: "AKIDx".to_owned() }.audit(), Some("key AKIDx")),
-            (subscribe.audit(), Some("all of news")),
+            (subscribe.audit(), Some("all of news to https://h")),
             (redrive(false).audit(), Some("orders to their sources")),
             (redrive(true).audit(), None),
         ];

@@ -17,18 +17,18 @@ type KeyPairLimiter<C> =
     RateLimiter<Arc<str>, HashMapStateStore<Arc<str>>, C, NoOpMiddleware<<C as Clock>::Instant>>;
 
 /// The rate limits of all key pairs. After an idle period, one second's calls may arrive at once.
-pub(in crate::service) struct RateLimits<C: Clock = DefaultClock>(Option<KeyPairLimiter<C>>);
+pub(crate) struct RateLimits<C: Clock = DefaultClock>(Option<KeyPairLimiter<C>>);
 
 impl<C: Clock + Default> RateLimits<C> {
     /// 0 = unlimited.
-    pub(in crate::service) fn new(calls_per_s: u32) -> Self {
+    pub(crate) fn new(calls_per_s: u32) -> Self {
         let quota = NonZeroU32::new(calls_per_s).map(Quota::per_second);
         Self(quota.map(|quota| RateLimiter::new(quota, HashMapStateStore::default(), C::default())))
     }
 
     /// Counts a call of the key pair `id`. If the rate is exceeded, the error is the time until the
     /// next call is allowed.
-    pub(in crate::service) fn count_call(&self, id: &Arc<str>) -> Result<(), Duration> {
+    pub(crate) fn count_call(&self, id: &Arc<str>) -> Result<(), Duration> {
         let Some(limiter) = &self.0 else { return Ok(()) };
         if limiter.len() > MAX_ENTRIES {
             limiter.retain_recent();

@@ -88,9 +88,9 @@ impl<'a> AdmittedCall<'a> {
             result => result,
         };
         if let (Some(audit), Ok(reply)) = (&mut self.audit, &result)
-            && let Some(subject) = O::audit_subject_from_reply(reply)
+            && let Some(detail) = O::audit_detail(reply)
         {
-            audit.set_subject(subject);
+            audit.add_detail(&detail);
         }
         self.finish(result.as_ref().err());
         result

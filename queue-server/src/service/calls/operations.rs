@@ -4,15 +4,17 @@ use futures::stream::BoxStream;
 use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
+use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission;
+use tercet_telemetry::AuditKind;
 
 use super::request_ids::bind_request_id;
 use crate::service::Caller;
-use crate::service::access::audit_log::Audit;
+use crate::service::access::audit_log::{Audit, AuditEntry};
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::admitted_call::AdmittedCall;
 use crate::service::cluster::backups;
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::direct_shard;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
@@ -23,6 +25,8 @@ use crate::service::state::QueueService;
 pub(crate) trait ServiceOperation: RequestMessage {
     /// Whether the call may wait for messages. Its permission is then checked again at its end.
     const IS_POLL: bool = false;
+    /// What the first name in its permission belongs to.
+    const KIND: NameKind = NameKind::Queue;
 
     /// What the caller's key pair must allow.
     fn permission(&self) -> RequiredPermission<'_>;
@@ -33,8 +37,8 @@ pub(crate) trait ServiceOperation: RequestMessage {
         None
     }
 
-    /// The subject of the audit entry, for calls where only the reply names it.
-    fn audit_subject_from_reply(_reply: &Self::Reply) -> Option<String> {
+    /// What only the reply tells, for the end of the audit entry's subject.
+    fn audit_detail(_reply: &Self::Reply) -> Option<String> {
         None
     }
 
@@ -120,13 +124,47 @@ impl QueueService {
             .map(drop)
     }
 
+    /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages the whole
+    /// cluster can still read and change the settings. Refuses: `PermissionDenied`.
+    pub(crate) fn check_transport(
+        &self,
+        caller: &Caller,
+        operation: &str,
+        kind: NameKind,
+        permission: Permission,
+        name: &str,
+    ) -> ServiceResult<()> {
+        if caller.origin.has_tls || !caller.has_key() {
+            return Ok(());
+        }
+        let Some(directory) = self.node().directory() else { return Ok(()) };
+        let denied = directory.with_machine(|machine| machine.needs_tls(kind, name))?;
+        let is_about_settings = matches!(permission, Permission::Read | Permission::Manage);
+        if denied & permission as u8 == 0
+            || (is_about_settings && caller.may(Permission::Manage, ALL))
+        {
+            return Ok(());
+        }
+        let denial = ServiceRefusal::PermissionDenied.because(format!(
+            "the policy of {name} denies this call without TLS; connect with https"
+        ));
+        AuditEntry::new(caller, operation, name, AuditKind::Failure).finish(Some(&denial));
+        Err(denial)
+    }
+
     /// Checks the caller's permission, and binds the request to the caller.
     fn admit<'a, O: ServiceOperation>(
         &'a self,
         caller: &'a Caller,
         operation: &mut O,
     ) -> ServiceResult<AdmittedCall<'a>> {
-        let mut call = AdmittedCall::admit(self, caller, O::NAME, &operation.permission())?;
+        let needed = operation.permission();
+        let mut call = AdmittedCall::admit(self, caller, O::NAME, &needed)?;
+        if let RequiredPermission::All(permissions) = &needed
+            && let Some((permission, name)) = permissions.first()
+        {
+            self.check_transport(caller, O::NAME, O::KIND, *permission, name)?;
+        }
         if let Some(audit) = operation.audit() {
             call.audit(audit);
         }

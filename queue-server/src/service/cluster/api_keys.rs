@@ -11,18 +11,20 @@ use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::*;
 use tercet_proto::admin::v1::{UpdateKeyReply, UpdateKeyRequest};
 use tercet_queue_directory::{
-    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission,
+    DirectoryCommand, DirectoryReply, Grant, KeyCommand, KeyPair, Permission, ROLE_PREFIX,
 };
 
-use crate::service::access::cluster_key::ClusterKeys;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::parts::router::{DIRECTORY_TIMEOUT, unexpected_reply};
 use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
+use crate::sns::ACCOUNT;
 
 /// The length of a secret, and of an id after its prefix `AKID`. Tencent Cloud uses the same
 /// length.
 const RANDOM_CHARS: usize = 32;
+/// Source: IAM.
+const DEFAULT_SESSION_S: u32 = 3_600;
 
 pub(in crate::service) async fn create_key(
     service: &QueueService,
@@ -33,7 +35,7 @@ pub(in crate::service) async fn create_key(
         service,
         KeyCommand::Create {
             id: id.clone(),
-            secret: service.node().cluster_keys.encrypt(&secret)?,
+            secret: service.node().data_keys.sealer().await?.encrypt(&secret),
             grants: from_wire_grants(call.grants),
             name: call.name,
             expires: (call.expires_ms > 0).then_some(TimestampMs(call.expires_ms)),
@@ -43,6 +45,36 @@ pub(in crate::service) async fn create_key(
     Ok(CreateKeyReply { id, secret })
 }
 
+/// Refuses: `RoleInvalid`, also if this node does not know the issuer.
+pub(in crate::service) async fn create_role(
+    service: &QueueService,
+    CreateRoleRequest { name, trust, grants }: CreateRoleRequest,
+) -> ServiceResult<CreateRoleReply> {
+    let Trust { issuer, audience, claim, subject, max_session_s } = trust.unwrap_or_default();
+    if !service.node().oidc_issuers.contains(&issuer) {
+        return Err(ServiceRefusal::RoleInvalid.because(format!(
+            "the nodes trust {:?}, and not {issuer:.255?}; start them with --oidc-issuer URL",
+            service.node().oidc_issuers
+        )));
+    }
+    let trust = tercet_queue_directory::Trust {
+        issuer,
+        audience,
+        claim: if claim.is_empty() { "sub".to_owned() } else { claim },
+        subject,
+        max_session_s: if max_session_s == 0 { DEFAULT_SESSION_S } else { max_session_s },
+    };
+    let id = format!("{ROLE_PREFIX}{name}");
+    let arn = format!("arn:aws:iam::{ACCOUNT}:{id}");
+    let secret = service.node().data_keys.sealer().await?.encrypt(&random_text());
+    change_key(
+        service,
+        KeyCommand::CreateRole { id, secret, grants: from_wire_grants(grants), trust },
+    )
+    .await?;
+    Ok(CreateRoleReply { arn })
+}
+
 pub(in crate::service) async fn list_keys(
     service: &QueueService,
     call: ListKeysRequest,
@@ -50,10 +82,7 @@ pub(in crate::service) async fn list_keys(
     let limit = page_limit(call.limit)?;
     let directory = service.router().directory()?;
     let keys = directory.read_via_leader(DIRECTORY_TIMEOUT, |view| {
-        view.machine
-            .key_pairs()
-            .map(|pair| to_wire_key(pair, &service.node().cluster_keys))
-            .collect()
+        view.machine.key_pairs().map(to_wire_key).collect()
     });
     let keys: Vec<Key> = keys.await.map_err(ServiceError::not_applied)?;
     let (keys, next) = page(keys, |key| &key.id, (&call.after, limit));
@@ -66,9 +95,10 @@ pub(in crate::service) async fn rotate_key(
 ) -> ServiceResult<RotateKeyReply> {
     let RotateKeyRequest { id, overlap_ms } = call;
     let secret = random_text();
-    let stored_secret = service.node().cluster_keys.encrypt(&secret)?;
+    let stored_secret = service.node().data_keys.sealer().await?.encrypt(&secret);
+    let is_role = id.starts_with(ROLE_PREFIX);
     change_key(service, KeyCommand::Rotate { id, secret: stored_secret, overlap_ms }).await?;
-    Ok(RotateKeyReply { secret })
+    Ok(RotateKeyReply { secret: if is_role { String::new() } else { secret } })
 }
 
 pub(in crate::service) async fn grant_key(
@@ -115,6 +145,8 @@ fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
             (grant.receive, Permission::Receive),
             (grant.manage, Permission::Manage),
             (grant.read, Permission::Read),
+            (grant.subscribe, Permission::Subscribe),
+            (grant.operate, Permission::Operate),
         ];
         flags
             .into_iter()
@@ -128,13 +160,15 @@ fn from_wire_grants(grants: Vec<KeyGrant>) -> Vec<Grant> {
         .collect()
 }
 
-fn to_wire_key(pair: &KeyPair, cluster_keys: &ClusterKeys) -> Key {
+fn to_wire_key(pair: &KeyPair) -> Key {
     let grant = |grant: &Grant| KeyGrant {
         pattern: grant.pattern.clone(),
         send: grant.permissions & Permission::Send as u8 != 0,
         receive: grant.permissions & Permission::Receive as u8 != 0,
         manage: grant.permissions & Permission::Manage as u8 != 0,
         read: grant.permissions & Permission::Read as u8 != 0,
+        subscribe: grant.permissions & Permission::Subscribe as u8 != 0,
+        operate: grant.permissions & Permission::Operate as u8 != 0,
     };
     Key {
         id: pair.id.clone(),
@@ -144,6 +178,12 @@ fn to_wire_key(pair: &KeyPair, cluster_keys: &ClusterKeys) -> Key {
         name: pair.name.clone(),
         expires_ms: pair.expires.map_or(0, |expires| expires.0),
         last_used_ms: pair.last_used.map_or(0, |used| used.0),
-        undecryptable: !cluster_keys.can_decrypt(&pair.secret),
+        trust: pair.trust.clone().map(|it| Trust {
+            issuer: it.issuer,
+            audience: it.audience,
+            claim: it.claim,
+            subject: it.subject,
+            max_session_s: it.max_session_s,
+        }),
     }
 }

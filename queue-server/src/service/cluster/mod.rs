@@ -2,6 +2,7 @@
 
 pub(super) mod api_keys;
 pub(super) mod backups;
+pub(super) mod data_keys;
 pub(super) mod nodes;
 pub(crate) mod overview;
 pub(super) mod quotas;

@@ -58,7 +58,7 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
         blocked: overview::blocked(node),
         reached_limits: service.reached_limits().list(),
         directory_full: is_full == Some(Ok(true)),
-        undecryptable_secrets: node.undecryptable_secrets(),
+        cluster_keys: node.data_keys.cluster_keys().fingerprints(),
         ..tercet_monitoring::node_status(node.replica(), identity, |node| node.to_string(), kind)
     })
 }

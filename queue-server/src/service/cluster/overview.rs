@@ -3,10 +3,12 @@
 //! example because their dead-letter queue is full.
 
 use tercet_proto::admin::v1::QueueOverview;
+use tercet_queue_core::BlockedReason;
 use tercet_queue_core::{BlockedMessages, QueueId, QueueMachine};
 use tercet_replica::RaftGroup;
 
 use crate::node::Node;
+use crate::service::access::flows::Rights;
 
 /// The limit of lines in one reply.
 const MAX_BLOCKED_LINES: usize = 100;
@@ -29,7 +31,45 @@ pub(crate) fn blocked(node: &Node) -> Vec<String> {
         .iter()
         .take(MAX_BLOCKED_LINES)
         .map(|(age_ms, blocked)| describe_blocked(*age_ms, blocked))
+        .chain(suspended(node).into_iter().take(MAX_BLOCKED_LINES))
         .collect()
+}
+
+/// A line for each push subscription and each schedule that waits for the permission of its creator. The
+/// state machine does not know of those.
+fn suspended(node: &Node) -> Vec<String> {
+    let (rights, reason) = (Rights::of(node), BlockedReason::RightEnded);
+    let mut lines = Vec::new();
+    for shard in node.shards().into_iter().filter(RaftGroup::is_leader) {
+        let read = shard.read_stale(|view| {
+            let pushed =
+                view.machine.pushable().into_iter().filter_map(|it| view.machine.flow_of(it.queue));
+            let mut lines: Vec<String> = pushed
+                .filter(|flow| !rights.allow_flow(flow))
+                .map(|it| {
+                    format!(
+                        "subscription {} of topic {}: {reason}",
+                        it.subscription.unwrap_or_default(),
+                        it.source
+                    )
+                })
+                .collect();
+            for (id, queue) in view.machine.queues_with_due_schedules(view.now) {
+                let waiting = view
+                    .machine
+                    .schedules(id)
+                    .filter(|it| !rights.allow_schedule(&it.creator, queue));
+                lines.extend(
+                    waiting
+                        .take(1)
+                        .map(|it| format!("schedule {} of queue {queue}: {reason}", it.name)),
+                );
+            }
+            lines
+        });
+        lines.extend(read.unwrap_or_default());
+    }
+    lines
 }
 
 fn describe_blocked(age_ms: u64, blocked: &BlockedMessages) -> String {

@@ -9,6 +9,7 @@ use tercet_queue_directory::{
     DirectoryCommand, DirectoryMachine, DirectoryReply, Permission, Quota,
 };
 
+use crate::push::check_destinations;
 use crate::service::Caller;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::parts::quotas::QuotaUse;
@@ -20,9 +21,12 @@ pub(in crate::service) async fn set_quota(
     service: &QueueService,
     call: SetQuotaRequest,
 ) -> ServiceResult<SetQuotaReply> {
-    let wire::Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s } =
+    let wire::Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s, push_to } =
         call.quota.ok_or(ServiceRefusal::ValueMissing)?;
-    let quota = Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s };
+    let push_to = push_to.map(|destinations| destinations.entries);
+    check_destinations(push_to.as_deref().unwrap_or_default())
+        .map_err(|text| ServiceRefusal::QuotaInvalid.because(text))?;
+    let quota = Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s, push_to };
     change_quotas(service, DirectoryCommand::SetQuota(quota)).await.map(|()| SetQuotaReply {})
 }
 
@@ -51,7 +55,7 @@ pub(in crate::service) async fn list_quotas(
     caller: &Caller,
 ) -> ServiceResult<ListQuotasReply> {
     let mut scope = None;
-    caller.set_scope(&mut scope, Permission::Read)?;
+    caller.set_scope(&mut scope, &[Permission::Read])?;
     service.router().directory()?.read_via_leader(DIRECTORY_TIMEOUT, |_| ()).await?;
     let overlap = |one: &str, other: &str| {
         matches_pattern(one, pattern_prefix(other)) || matches_pattern(other, pattern_prefix(one))
@@ -70,10 +74,13 @@ pub(crate) fn quota_statuses(service: &QueueService) -> ServiceResult<Vec<QuotaS
     let directory = service.router().directory()?;
     let now = directory.current_time()?;
     let status = |machine: &DirectoryMachine, quota: &Quota| {
-        let Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s } = quota.clone();
+        let Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s, push_to } =
+            quota.clone();
+        let push_to = push_to.map(|entries| wire::PushDestinations { entries });
         let queues = machine.queue_count(&pattern, now);
         let QuotaUse { stored_bytes, sends_per_s } = service.node().quotas.use_of(&pattern);
-        let quota = Some(wire::Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s });
+        let quota =
+            Some(wire::Quota { pattern, max_queues, max_stored_bytes, max_sends_per_s, push_to });
         QuotaStatus { quota, queues, stored_bytes, sends_per_s }
     };
     Ok(directory

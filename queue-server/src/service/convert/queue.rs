@@ -81,6 +81,7 @@ pub(crate) fn new_message(
         deliver_at,
         unique_key,
         unique_mode: unique_mode.unwrap_or_default(),
+        sealed_size: None,
     })
 }
 
@@ -291,6 +292,7 @@ pub(crate) fn changes(wire: &wire::QueueAttributes) -> Result<AttributeChanges, 
         tenants: wire.tenants.iter().map(|(name, it)| (name.clone(), tenant_limits(*it))).collect(),
         overrides: Vec::new(),
         removed_overrides: Vec::new(),
+        dead_letter_creator: None,
     })
 }
 

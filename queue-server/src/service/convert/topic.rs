@@ -154,6 +154,7 @@ pub(crate) fn publication(
         group: message.group,
         dedup_id: message.dedup_id,
         protocol_bodies,
+        sealed_size: None,
     })
 }
 
@@ -233,6 +234,8 @@ pub(crate) fn subscription_changes(
         filter_scope,
         metadata: metadata_changes(wire.metadata, replaced.remove_metadata),
         state,
+        sealed_url: None,
+        creator: None,
     }
 }
 
@@ -289,6 +292,8 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         waiting: counts.visible + counts.leased + counts.delayed,
         given_up: status.totals.given_up + status.totals.dead_lettered,
         blocked,
+        creator: attributes.creator,
+        suspended: false,
         counters: Some(counters(&counts, &status.totals)),
     }
 }

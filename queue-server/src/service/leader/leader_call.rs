@@ -15,7 +15,7 @@ use tercet_queue_core::NameKind;
 
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::encode_call;
-use crate::service::{ServiceError, ServiceResult};
+use crate::service::{Caller, ServiceError, ServiceResult};
 use tercet_machine::ShardId;
 
 /// The future of the reply to a request of type `R`. Without the box, each caller's future would be
@@ -110,5 +110,32 @@ impl AnyReply {
             Self::Local(reply) => Ok(*reply.downcast().expect("a call returns its own reply")),
             Self::Encoded(reply) => Message::decode(reply).map_err(ServiceError::unknown),
         }
+    }
+}
+
+/// A call with who has made it, for a flow to remember. Only nodes send it.
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
+pub(in crate::service) struct WithCreator<C: Message + Default> {
+    #[prost(message, required, tag = "1")]
+    pub(in crate::service) call: C,
+    /// See [`tercet_queue_core::Flow::creator`].
+    #[prost(string, tag = "2")]
+    pub(in crate::service) creator: String,
+}
+
+impl<C: Message + Default> WithCreator<C> {
+    pub(in crate::service) fn of(caller: &Caller, call: C) -> Self {
+        Self { call, creator: caller.as_creator() }
+    }
+}
+
+impl<C: RequestMessage> RequestMessage for WithCreator<C> {
+    type Reply = C::Reply;
+
+    const NAME: &'static str = C::NAME;
+
+    fn request_id(&self) -> Option<RequestId> {
+        self.call.request_id()
     }
 }

@@ -1,7 +1,7 @@
 //! What an operation can do on the leader of a shard: look up names, and propose commands.
 
 use futures::FutureExt as _;
-use tercet_machine::{RequestId, ShardId};
+use tercet_machine::{RequestId, ServerBug, ShardId};
 use tercet_proto::queue::v1 as wire;
 use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
 use tercet_replica::{Applied, PendingReply, RaftGroup};
@@ -29,13 +29,23 @@ impl ShardLeader<'_> {
         self.wait_for_reply(proposed.reply, command).await
     }
 
-    /// The first half of [`Self::propose`].
+    /// The first half of [`Self::propose`]. No body reaches the log but through here, where it is sealed.
     pub(in crate::service) async fn start_proposal(
         self,
         request: RequestId,
         command: &Command,
     ) -> ServiceResult<Proposed> {
-        let proposed = self.service.node().quotas.propose(self.shard, request, command).await;
+        let node = self.service.node();
+        let mut sealed = None;
+        let leaks = ServerBug::LeaksPlaintext.is_planted()
+            && matches!(command, Command::SendWithKey { .. });
+        if command.has_bodies() && !leaks {
+            command.check_sizes()?;
+            let sealer = node.data_keys.sealer().await?;
+            sealed = Some(command.clone().sealed(|body| sealer.seal(body)));
+        }
+        let command = sealed.as_ref().unwrap_or(command);
+        let proposed = node.quotas.propose(self.shard, request, command).await;
         proposed.inspect_err(|error| self.record_limit(command, error))
     }
 

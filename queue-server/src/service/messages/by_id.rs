@@ -51,7 +51,7 @@ pub(in crate::service) async fn change_messages(
     if call.target == call.queue {
         return Err(Refusal::RedriveToItself.into());
     }
-    caller.set_scope(&mut call.scope, Permission::Send)?;
+    caller.set_scope(&mut call.scope, &[Permission::Send])?;
     at_leader(service, call).await
 }
 

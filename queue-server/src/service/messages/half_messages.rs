@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tercet_machine::{RequestId, StoreFailure};
+use tercet_machine::{RequestId, RowSource as _, StoreFailure};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
@@ -76,12 +76,12 @@ pub(in crate::service) async fn take_transaction_checks_in(
         if request != RequestId::NONE
             && let Some(Reply::TransactionChecks { checks }) = shard.cached_reply(request)
         {
-            return read_half_messages(shard, queue, &checks);
+            return read_half_messages(leader, queue, &checks);
         }
         if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
             match leader.propose(request, &command).await?.reply {
                 Reply::TransactionChecks { checks } => {
-                    return read_half_messages(shard, queue, &checks);
+                    return read_half_messages(leader, queue, &checks);
                 }
                 // A call without a request id keeps waiting. A call with one ends here, because
                 // any reply uses up the id.
@@ -114,14 +114,16 @@ fn is_worth_proposing(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> Servic
 /// Reads the half messages of the given checks. Messages that were confirmed meanwhile are left
 /// out. A message that does not fit into the reply is returned when its next check is due.
 fn read_half_messages(
-    shard: &RaftGroup<QueueMachine>,
+    ShardLeader { service, shard }: ShardLeader<'_>,
     queue: QueueId,
     checks: &[TransactionCheck],
 ) -> ServiceResult<TakeTransactionChecksReply> {
     let read = |view: &View<'_, QueueMachine>| -> Result<Vec<Message>, StoreFailure> {
         let (mut messages, mut budget) = (Vec::with_capacity(checks.len()), ReplyBudget::default());
         for half in view.machine.half_messages(view.rows, queue, checks)? {
-            if let Some(body) = view.rows.body(half.message.id.body())? {
+            if let Some(body) =
+                service.node().data_keys.opened(view.rows).body(half.message.id.body())?
+            {
                 let message = stored_message(half.message, half.attempts, body);
                 messages.extend(Some(message).filter(|message| budget.try_reserve(message)));
             }

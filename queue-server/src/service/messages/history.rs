@@ -82,6 +82,7 @@ pub(in crate::service) async fn search_in(
     call: SearchRequest,
 ) -> ServiceResult<SearchReply> {
     let shard = leader.shard;
+    let keys = &leader.service.node().data_keys;
     let state = call.state();
     let peek_state = convert::peek_state(state).ok_or(ServiceRefusal::ValueMissing)?;
     let limit = checked_limit(call.limit, DEFAULT_MESSAGES_PER_PAGE, MAX_MESSAGES_PER_PAGE)?;
@@ -102,7 +103,7 @@ pub(in crate::service) async fn search_in(
         tokio::task::yield_now().await;
         (candidates, has_more) = flatten(shard.read_stale(|view| scan_step(view, &candidates)))?;
     }
-    let page = shard.read_bodies(|rows| candidates.search(rows, &filter, limit))?;
+    let page = shard.read_bodies(|rows| candidates.search(&keys.opened(rows), &filter, limit))?;
     let waits = |view: &View<'_, QueueMachine>| {
         view.machine.waits(view.rows, queue, peek_state, &page.messages)
     };
@@ -110,7 +111,7 @@ pub(in crate::service) async fn search_in(
     let read_bodies = |rows: &dyn RowSource| -> Result<SearchReply, StoreFailure> {
         let mut messages = Vec::with_capacity(page.messages.len());
         for (peeked, wait) in page.messages.into_iter().zip(waits) {
-            if let Some(body) = rows.body(peeked.message.id.body())? {
+            if let Some(body) = keys.opened(rows).body(peeked.message.id.body())? {
                 messages.push(convert::peeked_message(
                     peeked,
                     (&call.queue, state),
@@ -143,7 +144,7 @@ pub(in crate::service) async fn explain_in(
         }
         let mut message = None;
         if let Some(found) = explained.found
-            && let Some(body) = view.rows.body(id.body())?
+            && let Some(body) = service.node().data_keys.opened(view.rows).body(id.body())?
         {
             let (views, status) =
                 (std::slice::from_ref(&found.message), view.machine.status(found.queue));
@@ -248,14 +249,17 @@ pub(in crate::service) async fn start_redrive(
     caller: &Caller,
 ) -> ServiceResult<StartRedriveReply> {
     check_filter(call.filter.as_ref())?;
-    caller.set_scope(&mut call.scope, Permission::Send)?;
+    caller.set_scope(&mut call.scope, &[Permission::Send, Permission::Operate])?;
     if call.target.is_empty() && call.scope.is_some() {
         let origin = call.filter.as_ref().map_or("", |filter| &filter.origin_queue);
         let sources = match origin {
             "" => dead_letter_sources(service, &call.queue).await?,
             origin => vec![origin.to_owned()],
         };
-        let needed = sources.iter().map(|source| (Permission::Send, source.as_str()));
+        let needed = sources
+            .iter()
+            .filter(|source| !caller.may(Permission::Operate, source))
+            .map(|source| (Permission::Send, source.as_str()));
         caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
     }
     at_leader(service, call).await

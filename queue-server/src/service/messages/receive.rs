@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::service::access::data_keys::DataKeys;
 use crate::service::convert::delivered_message;
 use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
@@ -299,7 +300,7 @@ async fn take_messages(
     if request != RequestId::NONE
         && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
     {
-        return read_messages(shard, queue, &deliveries).await;
+        return read_messages(leader, queue, &deliveries).await;
     }
     // If the queue is gone, the state machine refuses the command.
     let attributes =
@@ -369,7 +370,7 @@ async fn take_messages(
         };
         match leases {
             Some(GrantedLeases { deliveries, commit, began }) => {
-                let messages = read_messages(shard, queue, &deliveries).await?;
+                let messages = read_messages(leader, queue, &deliveries).await?;
                 consumers.record_deliveries(shard, queue, &call.consumer, &deliveries);
                 record_receives(service.node().replica(), &call.queue, &messages, commit, began);
                 return Ok(messages);
@@ -538,11 +539,12 @@ fn messages_to_lease(
 /// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
 /// Errors: always `Unknown`, because the messages are already leased.
 async fn read_messages(
-    shard: &RaftGroup<QueueMachine>,
+    ShardLeader { service, shard }: ShardLeader<'_>,
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> ServiceResult<Vec<Message>> {
-    let read = shard.read_stale(|view| read_rows(view, queue, deliveries));
+    let read =
+        shard.read_stale(|view| read_rows(view, &service.node().data_keys, queue, deliveries));
     let (messages, read_count) = read_after_change(read)?;
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
@@ -566,13 +568,14 @@ pub(in crate::service) fn read_after_change<T>(
 /// acknowledged or have expired meanwhile are omitted.
 fn read_rows(
     view: &View<'_, QueueMachine>,
+    keys: &DataKeys,
     queue: QueueId,
     deliveries: &[LeasedMessage],
 ) -> Result<(Vec<Message>, usize), StoreFailure> {
     let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
     let mut read_count: usize = 0;
     for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
-        let stored = view.machine.delivered(view.rows, queue, deliveries)?;
+        let stored = view.machine.delivered(&keys.opened(view.rows), queue, deliveries)?;
         for (delivery, stored) in deliveries.iter().zip(stored) {
             if let Some((stored, body)) = stored {
                 let message = delivered_message(delivery, stored, body);

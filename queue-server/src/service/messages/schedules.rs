@@ -12,15 +12,18 @@ use tercet_machine::{RequestId, ServerBug, ShardId, TimestampMs};
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::{
-    Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule, ScheduleRun, UniqueMode,
-    is_fifo,
+    BlockedReason, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule,
+    ScheduleRun, UniqueMode, is_fifo,
 };
 use tercet_replica::RaftGroup;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::service::access::data_keys::NO_DATA_KEY;
+use crate::service::access::flows::Rights;
 use crate::service::convert::{new_message, stored_body};
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
+use crate::service::leader::leader_call::WithCreator;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::cron::{due_after, timestamp};
 use crate::service::parts::matchers::run_on;
@@ -36,15 +39,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a queue has refused the message of a schedule.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
-fn wire_schedule(schedule: &Schedule) -> wire::Schedule {
-    let (body, attributes) = schedule.split_body();
+/// Errors: `NotApplied` while this node lacks the schedule's data key.
+fn wire_schedule(service: &QueueService, schedule: &Schedule) -> ServiceResult<wire::Schedule> {
+    let opened = service.node().data_keys.open(&schedule.body);
+    let opened = opened.ok_or_else(|| ServiceError::not_applied(NO_DATA_KEY))?;
+    let (body, attributes) = schedule.split_body(opened);
     let attributes = attributes.into_iter().map(|it| MessageAttribute {
         name: it.name,
         data_type: it.data_type,
         value: it.value,
     });
     let Schedule { name, cron, time_zone, group, .. } = schedule.clone();
-    wire::Schedule { name, cron, time_zone, body, attributes: attributes.collect(), group }
+    Ok(wire::Schedule { name, cron, time_zone, body, attributes: attributes.collect(), group })
 }
 
 /// The message that a schedule of `queue` sends for the time `due`.
@@ -77,7 +83,7 @@ fn message_for(
 
 pub(in crate::service) async fn put_schedule_in(
     leader: ShardLeader<'_>,
-    call: PutScheduleRequest,
+    WithCreator { call, creator }: WithCreator<PutScheduleRequest>,
 ) -> ServiceResult<PutScheduleReply> {
     let shard = leader.shard;
     let mut given = call.schedule.ok_or(ServiceRefusal::ValueMissing)?;
@@ -108,6 +114,8 @@ pub(in crate::service) async fn put_schedule_in(
         is_held: false,
         skips_next: false,
         is_paused: false,
+        sealed_size: None,
+        creator,
     };
     let command = Command::PutSchedule { queue, schedule };
     command.check_sizes()?;
@@ -124,14 +132,19 @@ pub(in crate::service) async fn list_schedules_in(
 ) -> ServiceResult<ListSchedulesReply> {
     let shard = leader.shard;
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
-    let status = |schedule: &Schedule| ScheduleStatus {
-        schedule: Some(wire_schedule(schedule)),
-        next_ms: schedule.next.filter(|_| !schedule.is_paused).map_or(0, |time| time.0),
-        paused: schedule.is_paused,
-        last_ms: schedule.last.map_or(0, |time| time.0),
+    let status = |schedule: &Schedule| {
+        Ok(ScheduleStatus {
+            schedule: Some(wire_schedule(leader.service, schedule)?),
+            next_ms: schedule.next.filter(|_| !schedule.is_paused).map_or(0, |time| time.0),
+            paused: schedule.is_paused,
+            suspended: !Rights::of(leader.service.node())
+                .allow_schedule(&schedule.creator, &call.queue),
+            last_ms: schedule.last.map_or(0, |time| time.0),
+        })
     };
-    let schedules = shard.read(|view| view.machine.schedules(queue).map(status).collect()).await?;
-    Ok(ListSchedulesReply { schedules })
+    let stored: Vec<_> =
+        shard.read(|view| view.machine.schedules(queue).cloned().collect()).await?;
+    Ok(ListSchedulesReply { schedules: stored.iter().map(status).collect::<ServiceResult<_>>()? })
 }
 
 pub(in crate::service) async fn delete_schedule_in(
@@ -154,7 +167,7 @@ pub(in crate::service) async fn pause_schedule_in(
     } else {
         let (schedule, now) = read_schedule(leader, queue, &name).await?;
         let former = schedule.next.unwrap_or(now);
-        let definition = wire_schedule(&schedule);
+        let definition = wire_schedule(leader.service, &schedule)?;
         let next = match former > now {
             true => Some(former),
             false => find_due_time(leader.service, &call.queue, &definition, former, now).await?,
@@ -174,7 +187,7 @@ pub(in crate::service) async fn run_schedule_in(
     let (schedule, now) = read_schedule(leader, queue, &call.name).await?;
     // Due times are whole seconds. This run must not get the UUID of one.
     let time = now.plus(now.0.is_multiple_of(1_000).into());
-    let messages = vec![message_for(&call.queue, wire_schedule(&schedule), time)?];
+    let messages = vec![message_for(&call.queue, wire_schedule(leader.service, &schedule)?, time)?];
     let command = match call.idempotency_key {
         key if key.is_empty() => Command::Send { queue, messages },
         key => Command::SendWithKey { queue, key, messages },
@@ -336,9 +349,12 @@ impl ScheduleRunner {
     async fn send(&self, schedule: &Schedule, now: TimestampMs) -> ServiceResult<()> {
         let Self { service, shard, queue, name } = self;
         shard.check_disk_space().map_err(ServiceError::not_applied)?;
+        if !Rights::of(service.node()).allow_schedule(&schedule.creator, name) {
+            return Err(ServiceRefusal::PermissionDenied.because(BlockedReason::RightEnded));
+        }
         let due = schedule.next.ok_or(Refusal::ScheduleNotDue)?;
         let after = due.max(TimestampMs(now.0.saturating_sub(MAX_CATCH_UP_MS)));
-        let definition = wire_schedule(schedule);
+        let definition = wire_schedule(service, schedule)?;
         let run = ScheduleRun {
             name: schedule.name.clone(),
             revision: schedule.revision,

@@ -1,17 +1,25 @@
-//! Makes the ticks of each shard take teams in turn. The state machine knows no teams.
+//! The leader's part in the ticks of a shard: teams take turns, and flows need permissions and room in
+//! their quotas. The state machine knows no teams, no quotas and no keys.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_machine::{RowSource, StoreFailure, TimestampMs};
-use tercet_queue_core::{Command, QueueMachine, TeamTurns};
-use tercet_replica::{Replicas, TimerSource};
+use tercet_machine::{RowSource, ServerBug, StoreFailure, TimestampMs};
+use tercet_queue_core::limits::{MESSAGE_OVERHEAD_BYTES, SEAL_BYTES};
+use tercet_queue_core::{Command, Flow, MessageVolume, QueueMachine, TeamTurns, TickPolicy};
+use tercet_queue_directory::DirectoryMachine;
+use tercet_replica::{RaftGroup, Replicas, TimerSource};
 
+use crate::service::access::data_keys::DataKeys;
+use crate::service::access::flows::Rights;
 use crate::service::parts::quotas::Quotas;
 
 /// The ticks of one shard.
 struct TickTurns {
     quotas: Arc<Quotas>,
+    data_keys: Arc<DataKeys>,
+    directory: Option<RaftGroup<DirectoryMachine>>,
     turns: Mutex<TeamTurns>,
     /// The turns after the tick that was found last.
     next_turns: Mutex<TeamTurns>,
@@ -28,7 +36,7 @@ impl TimerSource<QueueMachine> for TickTurns {
         let mut turns = self.next_turns.lock();
         turns.clone_from(&self.turns.lock());
         // The queues without a team count as one.
-        machine.next_tick(rows, now, &mut turns, |name| teams.of(name).unwrap_or_default())
+        machine.next_tick(rows, now, &mut turns, |name| teams.of(name).unwrap_or_default(), self)
     }
 
     fn confirm(&self) {
@@ -36,12 +44,44 @@ impl TimerSource<QueueMachine> for TickTurns {
     }
 }
 
+impl TickPolicy for TickTurns {
+    fn open(&self, stored: &Bytes) -> Option<Bytes> {
+        self.data_keys.open(stored)
+    }
+
+    fn is_permitted(&self, flow: &Flow<'_>) -> bool {
+        ServerBug::FlowsOutliveRights.is_planted()
+            || Rights(self.directory.as_ref()).allow_flow(flow)
+    }
+
+    fn is_metered(&self, source: &str, target: &str) -> bool {
+        self.quotas.meters_flow(source, target)
+    }
+
+    fn has_room(&self, source: &str, target: &str) -> bool {
+        self.quotas.admit_flow(source, target, MessageVolume::default())
+    }
+
+    fn admit(&self, source: &str, target: &str, stored_bytes: u32) -> bool {
+        let bytes =
+            u64::from(stored_bytes).saturating_sub(SEAL_BYTES as u64) + MESSAGE_OVERHEAD_BYTES;
+        self.quotas.admit_flow(source, target, MessageVolume { count: 1, bytes })
+    }
+}
+
 /// Serves the present and the future replicas of a node. It ends with the node.
-pub(crate) async fn take_teams_in_turn(mut replicas: Replicas<QueueMachine>, quotas: Arc<Quotas>) {
+pub(crate) async fn take_teams_in_turn(
+    mut replicas: Replicas<QueueMachine>,
+    quotas: Arc<Quotas>,
+    data_keys: Arc<DataKeys>,
+    directory: Option<RaftGroup<DirectoryMachine>>,
+) {
     loop {
         for shard in replicas.borrow_and_update().values() {
             let turns = TickTurns {
                 quotas: Arc::clone(&quotas),
+                data_keys: Arc::clone(&data_keys),
+                directory: directory.clone(),
                 turns: Mutex::default(),
                 next_turns: Mutex::default(),
             };

@@ -9,6 +9,7 @@ use tercet_queue_core::{
 };
 use tercet_queue_directory::{Assignment, DirectoryCommand};
 
+use crate::service::access::resource_policy::{REDRIVE_ALLOW_POLICY, allows_dead_letters};
 use crate::service::convert::{
     add_override_change, blocked_text, changes, counters, wire_attributes, wire_override,
 };
@@ -16,8 +17,10 @@ use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::forwarding::in_shard;
+use crate::service::leader::leader_call::WithCreator;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
+use crate::service::queues::transport_policy::{denied_by, keeping_tls_policy};
 use crate::service::state::QueueService;
 
 /// The deduplication interval of FIFO queues in SQS.
@@ -38,6 +41,9 @@ pub(in crate::service) struct FencedCreateQueue {
     /// See [`tercet_queue_directory::Assignment::token`].
     #[prost(uint64, tag = "2")]
     pub(in crate::service) token: u64,
+    /// See [`tercet_queue_core::Flow::creator`].
+    #[prost(string, tag = "3")]
+    pub(in crate::service) creator: String,
 }
 
 pub(in crate::service) async fn locate(
@@ -67,6 +73,7 @@ pub(in crate::service) async fn locate(
 pub(in crate::service) async fn create_queue(
     service: &QueueService,
     call: CreateQueueRequest,
+    creator: String,
 ) -> ServiceResult<CreateQueueReply> {
     if !is_queue_name(&call.queue) {
         return Err(Refusal::NameInvalid.into());
@@ -81,7 +88,8 @@ pub(in crate::service) async fn create_queue(
         service.router().place(NameKind::Queue, &queue, colocate_with).await?;
     // Fails early if the request id belongs to another shard.
     request_id(call.request, location.shard)?;
-    let created = in_shard(service, location.shard, &FencedCreateQueue { call, token }).await;
+    let created =
+        in_shard(service, location.shard, &FencedCreateQueue { call, token, creator }).await;
     if location.revision == token && matches!(created, Err(ServiceError::Refused { .. })) {
         report_unused(service, &queue, token).await;
     }
@@ -90,7 +98,7 @@ pub(in crate::service) async fn create_queue(
 
 pub(in crate::service) async fn create_queue_in(
     leader: ShardLeader<'_>,
-    FencedCreateQueue { call, token }: FencedCreateQueue,
+    FencedCreateQueue { call, token, creator }: FencedCreateQueue,
 ) -> ServiceResult<CreateQueueReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
@@ -99,18 +107,36 @@ pub(in crate::service) async fn create_queue_in(
     if has_migrated && shard.is_new(request) {
         return Err(ServiceError::Migrated { shard: None });
     }
-    let changes = attribute_changes(service, call.attributes.as_ref()).await?;
+    let changes =
+        attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
-    let command = Command::CreateQueue { name: call.queue, attributes, token };
-    match leader.propose(request, &command).await?.reply {
+    let denied = denied_by(NameKind::Queue, attributes.metadata.entries());
+    let command = Command::CreateQueue { name: call.queue.clone(), attributes, token };
+    let creation = leader.propose(request, &command);
+    match keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, creation).await?.reply {
         Reply::Created { queue } => Ok(CreateQueueReply { queue_id: queue.0, shard: shard.id().0 }),
         other => Err(other.into()),
     }
 }
 
+/// Turns the result of a lookup into `refusal` if the queue or topic exists.
+pub(in crate::service) fn refuse_existing(
+    lookup: ServiceResult<()>,
+    refusal: Refusal,
+) -> ServiceResult<()> {
+    match lookup {
+        Ok(()) => Err(refusal.into()),
+        Err(error) if error.is_missing() => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Refuses: `PermissionDenied` if the `RedriveAllowPolicy` of a new dead-letter queue does not allow `queue`.
 async fn attribute_changes(
     service: &QueueService,
+    queue: &str,
     attributes: Option<&QueueAttributes>,
+    creator: String,
 ) -> ServiceResult<AttributeChanges> {
     let mut changes = attributes.map(changes).transpose()?.unwrap_or_default();
     let mut tags = changes.metadata.keys().filter_map(|key| key.strip_prefix("tag:"));
@@ -119,8 +145,21 @@ async fn attribute_changes(
         "tags that begin with \"tercet:\" stand for attributes of the queue; set those",
     )?;
     if let Some(Some(policy)) = &mut changes.dead_letter {
-        policy.shard = find_shard(service, &policy.queue).await?;
+        let target = find_queue(service, &policy.queue).await?;
+        policy.shard = target.as_ref().map(|target| ShardId(target.shard));
+        let metadata = target.and_then(|target| target.attributes).unwrap_or_default().metadata;
+        if metadata.get(REDRIVE_ALLOW_POLICY).is_some_and(|it| !allows_dead_letters(it, queue)) {
+            let text = format!(
+                "the RedriveAllowPolicy of {} does not allow dead letters of {queue}",
+                policy.queue
+            );
+            return Err(ServiceRefusal::PermissionDenied.because(text));
+        }
     }
+    changes.dead_letter_creator = changes
+        .dead_letter
+        .as_ref()
+        .map(|policy| if policy.is_some() { creator } else { String::new() });
     Ok(changes)
 }
 
@@ -131,8 +170,12 @@ pub(in crate::service) async fn find_shard(
     service: &QueueService,
     queue: &str,
 ) -> ServiceResult<Option<ShardId>> {
+    Ok(find_queue(service, queue).await?.map(|reply| ShardId(reply.shard)))
+}
+
+async fn find_queue(service: &QueueService, queue: &str) -> ServiceResult<Option<GetQueueReply>> {
     match at_leader(service, GetQueueRequest { queue: queue.to_owned() }).await {
-        Ok(reply) => Ok(Some(ShardId(reply.shard))),
+        Ok(reply) => Ok(Some(reply)),
         Err(error) if error.is(ServiceRefusal::QueueNotFound) => Ok(None),
         Err(error) => Err(error),
     }
@@ -225,19 +268,22 @@ pub(in crate::service) async fn get_attributes_in(
 
 pub(in crate::service) async fn set_queue_in(
     leader: ShardLeader<'_>,
-    call: SetQueueAttributesRequest,
+    WithCreator { call, creator }: WithCreator<SetQueueAttributesRequest>,
 ) -> ServiceResult<SetQueueAttributesReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
-    let mut changes = attribute_changes(service, call.attributes.as_ref()).await?;
+    let denied = denied_by(NameKind::Queue, call.attributes.iter().flat_map(|it| &it.metadata));
+    let mut changes =
+        attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));
     changes.expected_metadata = call.expected_metadata;
     let now = shard.read_stale(|view| view.now)?;
     for change in call.overrides {
         add_override_change(&mut changes, change, now)?;
     }
-    let name = call.queue.clone();
-    leader.propose_change(request, &Command::SetQueueAttributes { name, changes }).await?;
+    let command = Command::SetQueueAttributes { name: call.queue.clone(), changes };
+    let change = leader.propose_change(request, &command);
+    keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, change).await?;
     let status = shard.with_machine(|machine| machine.status(machine.queue_id(&call.queue)?));
     let status = status.map_err(|error| ServiceError::from(error).after_change())?;
     // The change is applied, even if the queue has been deleted or has migrated since.
@@ -281,7 +327,9 @@ pub(in crate::service) async fn delete_queue_in(
 ) -> ServiceResult<DeleteQueueReply> {
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
-    leader.propose_change(request, &Command::DeleteQueue { name: call.queue.clone() }).await?;
+    let command = Command::DeleteQueue { name: call.queue.clone() };
+    let deletion = leader.propose_change(request, &command);
+    keeping_tls_policy(leader, NameKind::Queue, &call.queue, 0, deletion).await?;
     leader.service.reached_limits().forget(&call.queue);
     Ok(DeleteQueueReply {})
 }

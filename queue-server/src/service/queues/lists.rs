@@ -45,7 +45,7 @@ pub(in crate::service) fn page<T>(
 }
 
 /// Merges the pages of all shards into one. A page is its items and the next cursor.
-fn merge<T>(
+pub(in crate::service) fn merge<T>(
     pages: Vec<(Vec<T>, String)>,
     name: impl Fn(&T) -> &str,
     limit: usize,
@@ -64,7 +64,7 @@ pub(in crate::service) async fn list_queues(
     mut call: ListQueuesRequest,
     caller: &Caller,
 ) -> ServiceResult<ListQueuesReply> {
-    caller.set_scope(&mut call.scope, Permission::Read)?;
+    caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
     let pages = in_all_shards(service, &call).await?;
     let total = pages.iter().map(|page| page.total).sum();
@@ -98,7 +98,7 @@ pub(in crate::service) async fn list_dead_letter_sources(
     mut call: ListDeadLetterSourcesRequest,
     caller: &Caller,
 ) -> ServiceResult<ListDeadLetterSourcesReply> {
-    caller.set_scope(&mut call.scope, Permission::Read)?;
+    caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
     let pages = in_all_shards(service, &call).await?.into_iter();
     let pages = pages.map(|page| (page.queues, page.next)).collect();
@@ -141,7 +141,7 @@ pub(in crate::service) async fn list_topics(
     mut call: ListTopicsRequest,
     caller: &Caller,
 ) -> ServiceResult<ListTopicsReply> {
-    caller.set_scope(&mut call.scope, Permission::Read)?;
+    caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
     let pages = in_all_shards(service, &call).await?;
     let total = pages.iter().map(|page| page.total).sum();

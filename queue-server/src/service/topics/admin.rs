@@ -14,6 +14,7 @@ use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::forwarding::in_shard;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
+use crate::service::queues::transport_policy::{denied_by, keeping_tls_policy};
 use crate::service::state::QueueService;
 use crate::sns::delivery_policy;
 
@@ -51,8 +52,11 @@ pub(in crate::service) async fn create_topic_in(
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
     let attributes = requested_attributes(&call);
-    let command = TopicCommand::Create { name: call.topic, attributes, token };
-    match leader.propose(request, &Command::Topic(command)).await?.reply {
+    let denied = denied_by(NameKind::Topic, attributes.metadata.entries());
+    let command =
+        Command::Topic(TopicCommand::Create { name: call.topic.clone(), attributes, token });
+    let creation = leader.propose(request, &command);
+    match keeping_tls_policy(leader, NameKind::Topic, &call.topic, denied, creation).await?.reply {
         Reply::TopicCreated { topic } => {
             Ok(CreateTopicReply { topic_id: topic.0, shard: shard.id().0 })
         }
@@ -75,10 +79,12 @@ pub(in crate::service) async fn set_topic_in(
     call: SetTopicAttributesRequest,
 ) -> ServiceResult<SetTopicAttributesReply> {
     check_topic(call.attributes.as_ref())?;
+    let denied = denied_by(NameKind::Topic, call.attributes.iter().flat_map(|it| &it.metadata));
     let changes = convert::topic_changes(call.attributes.unwrap_or_default(), call.remove_metadata);
     let changes = TopicChanges { expected_metadata: call.expected_metadata, ..changes };
-    let command = TopicCommand::Set { name: call.topic, changes };
-    change_topic(leader, call.request, command).await?;
+    let command = TopicCommand::Set { name: call.topic.clone(), changes };
+    let change = change_topic(leader, call.request, command);
+    keeping_tls_policy(leader, NameKind::Topic, &call.topic, denied, change).await?;
     Ok(SetTopicAttributesReply {})
 }
 
@@ -86,7 +92,9 @@ pub(in crate::service) async fn delete_topic_in(
     leader: ShardLeader<'_>,
     call: DeleteTopicRequest,
 ) -> ServiceResult<DeleteTopicReply> {
-    change_topic(leader, call.request, TopicCommand::Delete { name: call.topic }).await?;
+    let deletion =
+        change_topic(leader, call.request, TopicCommand::Delete { name: call.topic.clone() });
+    keeping_tls_policy(leader, NameKind::Topic, &call.topic, 0, deletion).await?;
     Ok(DeleteTopicReply {})
 }
 

@@ -1,5 +1,6 @@
 //! Topics and their subscriptions. A topic and all its subscriptions are in one shard.
 
 pub(super) mod admin;
+pub(super) mod inflows;
 pub(super) mod publish;
 pub(super) mod subscriptions;

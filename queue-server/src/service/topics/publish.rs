@@ -7,6 +7,7 @@ use tercet_queue_core::{
 };
 use tercet_replica::Applied;
 
+use crate::service::access::flows::Rights;
 use crate::service::convert::{self};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::leader::forwarding::confirm_missing;
@@ -122,9 +123,16 @@ async fn publish_options(
     count: usize,
 ) -> ServiceResult<PublishOptions> {
     let ShardLeader { service, shard } = leader;
+    let node = service.node();
     let (mut options, mut elsewhere) = (PublishOptions::default(), Vec::new());
     shard.with_machine(|machine| {
         for queue in machine.endpoint_queues(topic) {
+            if let Some(flow) = machine.flow_of(queue.subscription)
+                && (!Rights::of(node).allow_flow(&flow)
+                    || node.quotas.meters_flow(flow.source, queue.name))
+            {
+                options.checked.push(queue.subscription);
+            }
             match queue.local {
                 Some(id) if is_fifo(queue.name) => options.deduplicating.push(id),
                 None if queue.is_optional => {

@@ -1,6 +1,8 @@
 //! The calls that add, change, list and remove the subscriptions of a topic. Each subscription is
 //! stored as an internal queue.
 
+use crate::service::access::flows::{Rights, needed_for};
+use crate::service::leader::leader_call::WithCreator;
 use crate::service::parts::matchers::run_on;
 use bytes::Bytes;
 use subtle::ConstantTimeEq as _;
@@ -9,9 +11,9 @@ use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::FilterScope;
 use tercet_queue_core::{
-    Command, EncryptedSecret, NameKind, QueueId, QueueMachine, Refusal, Reply, SubscriptionChanges,
-    SubscriptionEndpoint, SubscriptionState as State, SubscriptionStatus, TopicCommand,
-    matches_search,
+    BlockedReason, Command, EncryptedSecret, NameKind, QueueId, QueueMachine, Refusal, Reply,
+    SubscriptionChanges, SubscriptionEndpoint, SubscriptionState as State, SubscriptionStatus,
+    TopicCommand, is_url, matches_search,
 };
 use tercet_queue_directory::Permission;
 use tercet_replica::RaftGroup;
@@ -32,7 +34,7 @@ use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
 use crate::service::topics::admin::change_topic;
 use crate::service::topics::admin::{invalid_delivery_policy, unify_topic_not_found};
-use crate::service::{AuditEntry, Caller};
+use crate::service::{AuditEntry, Caller, RequiredPermission};
 use crate::sns::{self, delivery_policy, links};
 
 /// The answer of a subscriber, which needs no key pair: a confirmation, or else a cancellation.
@@ -56,15 +58,22 @@ pub(crate) struct SubscriberRequest {
 /// Adds a subscription, which receives the messages published from now on.
 pub(in crate::service) async fn subscribe_in(
     leader: ShardLeader<'_>,
-    call: SubscribeRequest,
+    WithCreator { call, creator }: WithCreator<SubscribeRequest>,
 ) -> ServiceResult<SubscribeReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
-    let requested = checked_subscription(call.subscription)?;
+    let mut requested = checked_subscription(call.subscription)?;
     let [endpoint, dead_letters] = convert::target_queues(&requested);
     let queues = [address_of(service, endpoint).await?, address_of(service, dead_letters).await?];
-    let secret = new_secret(service, &requested)?;
-    let attributes = convert::subscription_attributes(requested, queues, secret)?;
+    let secret = match requested.secret.as_str() {
+        "" => generate_secret(),
+        given => bind_secret(given, &requested.publisher_key),
+    };
+    let secret = service.node().data_keys.sealer().await?.encrypt(&secret);
+    let sealed_url = seal_url(service, &call.topic, &mut requested).await?;
+    let mut attributes = convert::subscription_attributes(requested, queues, secret)?;
+    attributes.sealed_url = sealed_url.unwrap_or_default();
+    attributes.creator = creator;
     check_policy(service, &call.topic, attributes.filter_scope, &attributes.filter_policy).await?;
     let _changing = begin_change(leader, &call.topic).await?;
     let (topic, name) = (call.topic.clone(), call.name.clone());
@@ -81,10 +90,10 @@ pub(in crate::service) async fn subscribe_in(
 
 pub(in crate::service) async fn set_subscription_in(
     leader: ShardLeader<'_>,
-    call: SetSubscriptionRequest,
+    WithCreator { call, creator }: WithCreator<SetSubscriptionRequest>,
 ) -> ServiceResult<SetSubscriptionReply> {
     let ShardLeader { service, shard } = leader;
-    let requested = checked_subscription(call.subscription)?;
+    let mut requested = checked_subscription(call.subscription)?;
     ensure_honoured(call.set_filters || requested.filters.is_empty(), "filters needs set_filters")?;
     ensure_honoured(
         call.set_dead_letter_queue || requested.dead_letter_queue.is_empty(),
@@ -96,13 +105,12 @@ pub(in crate::service) async fn set_subscription_in(
         !call.renew_secret || requested.secret.is_empty(),
         "renew_secret generates a secret, so none may be given",
     )?;
-    // Without a cluster key, a push could not be signed.
-    new_secret(service, &requested)?;
+    let sealer = service.node().data_keys.sealer().await?;
     let mut secret = None;
     if call.renew_secret || !requested.secret.is_empty() {
         let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
         let current = current.await?.map(|status| status.attributes.secret);
-        let current = current.and_then(|secret| service.node().cluster_keys.decrypt(&secret));
+        let current = current.and_then(|secret| service.node().data_keys.decrypt(&secret));
         let is_bound = current.as_ref().is_some_and(|it| !split_secret(it).1.is_empty());
         ensure_honoured(
             !is_bound || !requested.publisher_key.is_empty(),
@@ -118,11 +126,16 @@ pub(in crate::service) async fn set_subscription_in(
     let replaced = ReplacedFields {
         filters: call.set_filters,
         dead_letter: call.set_dead_letter_queue,
-        secret: secret.map(|secret| service.node().cluster_keys.encrypt(&secret)).transpose()?,
+        secret: secret.map(|secret| sealer.encrypt(&secret)),
         remove_metadata: call.remove_metadata,
     };
+    let sealed_url = seal_url(service, &call.topic, &mut requested).await?;
     let mut changes = convert::subscription_changes(requested, queues, replaced);
+    changes.sealed_url = sealed_url;
     let _changing = begin_change(leader, &call.topic).await?;
+    if let Some(current) = check_owner(leader, &call.topic, &call.name, &creator).await? {
+        changes.creator = creator_after(service, &current, &changes, creator)?;
+    }
     if changes.filter_policy.is_some() || changes.filter_scope.is_some() {
         // The command has both, so that the stored policy is always one that was checked.
         let current = shard.read(|view| find_subscription(view.machine, &call.topic, &call.name));
@@ -147,12 +160,60 @@ pub(in crate::service) async fn set_subscription_in(
 
 pub(in crate::service) async fn unsubscribe_in(
     leader: ShardLeader<'_>,
-    call: UnsubscribeRequest,
+    WithCreator { call, creator }: WithCreator<UnsubscribeRequest>,
 ) -> ServiceResult<UnsubscribeReply> {
     let _changing = begin_change(leader, &call.topic).await?;
+    check_owner(leader, &call.topic, &call.name, &creator).await?;
     let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
     change_topic(leader, call.request, command).await?;
     Ok(UnsubscribeReply {})
+}
+
+/// Returns the subscription, if it exists. Only the manager of its topic and its own creator may change it.
+/// Once that has lost its permission, so may whoever could subscribe the same queue.
+///
+/// Refuses: `PermissionDenied`.
+async fn check_owner(
+    ShardLeader { service, shard }: ShardLeader<'_>,
+    topic: &str,
+    name: &str,
+    caller: &str,
+) -> ServiceResult<Option<SubscriptionStatus>> {
+    let found = shard.read(|view| find_subscription(view.machine, topic, name)).await?;
+    let Some(status) = found else { return Ok(None) };
+    let (rights, flow) = (Rights::of(service.node()), status.attributes.flow(topic, name));
+    let is_orphan = || flow.endpoint.is_some() && !rights.allow_flow(&flow);
+    if flow.creator == caller
+        || rights.allow(caller, &RequiredPermission::one(Permission::Manage, topic))
+        || (is_orphan() && rights.allow(caller, &needed_for(&flow)))
+    {
+        return Ok(Some(status));
+    }
+    Err(ServiceRefusal::PermissionDenied.because(format!(
+        "another key pair or role has made this subscription, so the call needs the manage permission on \"{topic}\""
+    )))
+}
+
+/// The new creator of a subscription, if it changes: whoever gives it a new target, or changes it while it is
+/// suspended, takes it over. Refuses: `PermissionDenied` if a new target would leave it suspended.
+fn creator_after(
+    service: &QueueService,
+    current: &SubscriptionStatus,
+    changes: &SubscriptionChanges,
+    caller: String,
+) -> ServiceResult<Option<String>> {
+    let rights = Rights::of(service.node());
+    let changed = current.attributes.changed(changes.clone());
+    let flow = changed.flow(&current.topic_name, &current.name);
+    let has_new_target = changes.endpoint.is_some() || matches!(changes.dead_letter, Some(Some(_)));
+    if !has_new_target && rights.allow_flow(&flow) {
+        return Ok(None);
+    }
+    if rights.allow(&caller, &needed_for(&flow)) {
+        return Ok(Some(caller));
+    }
+    let text = "a new target needs the send permission on each queue of the subscription";
+    if has_new_target { Err(ServiceRefusal::PermissionDenied.because(text)) } else { Ok(None) }
 }
 
 /// Confirms or cancels a subscription for its subscriber. Returns the ARN of the topic, which may
@@ -196,7 +257,7 @@ pub(in crate::service) async fn answer_subscriber_in(
     };
     // A subscription that an operator has named stays until an operator removes it.
     let may_cancel = sns::is_random_uuid(&name) && !is_protected && current.state != State::Pending;
-    let is_entitled = service.node().cluster_keys.decrypt(&current.secret).is_some_and(is_right)
+    let is_entitled = service.node().data_keys.decrypt(&current.secret).is_some_and(is_right)
         && (!cancels || may_cancel);
     if !(is_entitled
         && current.is_of_sns()
@@ -216,20 +277,48 @@ pub(in crate::service) async fn answer_subscriber_in(
     Ok(arn)
 }
 
-/// A subscription of a queue needs no secret, so it works without a cluster key.
-fn new_secret(
+/// Returns the sealed URL of a subscription, if it has one, and leaves in its place what may be stored in
+/// clear: the host, and a hash by which the state machine tells two URLs apart.
+///
+/// Refuses: `EndpointInvalid`, `PermissionDenied`.
+async fn seal_url(
     service: &QueueService,
-    subscription: &Subscription,
-) -> ServiceResult<EncryptedSecret> {
-    if !subscription.secret.is_empty() {
-        return service
-            .node()
-            .cluster_keys
-            .encrypt(&bind_secret(&subscription.secret, &subscription.publisher_key));
+    topic: &str,
+    subscription: &mut Subscription,
+) -> ServiceResult<Option<EncryptedSecret>> {
+    let Some(Endpoint::Url(url)) = &mut subscription.endpoint else { return Ok(None) };
+    if !is_url(url) {
+        return Err(Refusal::EndpointInvalid.into());
     }
-    let secret = service.node().cluster_keys.encrypt(&generate_secret());
-    let is_pushed = matches!(subscription.endpoint, Some(Endpoint::Url(_)));
-    if is_pushed { secret } else { Ok(secret.unwrap_or_default()) }
+    if !service.node().quotas.push_destinations(topic).may_allow(url) {
+        return Err(ServiceRefusal::PermissionDenied.because(format!(
+            "the quota of {topic} allows no pushes to {}; see: tercet quota list",
+            origin_of(url)
+        )));
+    }
+    let keys = &service.node().data_keys;
+    let sealed = keys.sealer().await?.encrypt(url);
+    *url = format!("{:.200}/{}", origin_of(url), keys.hash(url).unwrap_or_default());
+    Ok(Some(sealed))
+}
+
+/// A subscription as its manager sees it.
+fn wire_subscription(
+    service: &QueueService,
+    mut status: SubscriptionStatus,
+) -> GetSubscriptionReply {
+    if let SubscriptionEndpoint::Http { url } = &mut status.attributes.endpoint
+        && let Some(opened) = service.node().data_keys.decrypt(&status.attributes.sealed_url)
+    {
+        *url = opened;
+    }
+    let flow = status.attributes.flow(&status.topic_name, &status.name);
+    let suspended = !Rights::of(service.node()).allow_flow(&flow);
+    let mut reply = GetSubscriptionReply { suspended, ..convert::subscription(status) };
+    if suspended {
+        reply.blocked = BlockedReason::RightEnded.to_string();
+    }
+    reply
 }
 
 pub(in crate::service) async fn list_subscriptions(
@@ -239,9 +328,9 @@ pub(in crate::service) async fn list_subscriptions(
 ) -> ServiceResult<ListSubscriptionsReply> {
     let is_manager = caller.may(Permission::Manage, &call.topic);
     let mut reply = at_leader(service, call).await?;
-    let subscriptions =
-        reply.subscriptions.iter_mut().filter_map(|entry| entry.subscription.as_mut());
-    subscriptions.filter(|_| !is_manager).for_each(redact_url);
+    let of_others =
+        reply.subscriptions.iter_mut().filter(|it| !is_manager && it.creator != caller.name());
+    of_others.filter_map(|entry| entry.subscription.as_mut()).for_each(redact_url);
     Ok(reply)
 }
 
@@ -252,7 +341,9 @@ pub(in crate::service) async fn get_subscription(
 ) -> ServiceResult<GetSubscriptionReply> {
     let is_manager = caller.may(Permission::Manage, &call.topic);
     let mut reply = at_leader(service, call).await?;
-    reply.subscription.iter_mut().filter(|_| !is_manager).for_each(redact_url);
+    if !is_manager && reply.creator != caller.name() {
+        reply.subscription.iter_mut().for_each(redact_url);
+    }
     Ok(reply)
 }
 
@@ -266,14 +357,17 @@ pub(in crate::service) async fn list_subscriptions_in(
         let topic = view.machine.topic_id(&call.topic)?;
         let names = view.machine.subscription_names(topic);
         let matching = names.filter(|(_, name)| matches_search(name, &call.search));
-        let entry = |(queue, name): (QueueId, &str)| SubscriptionName {
-            name: name.to_owned(),
-            subscription_id: queue.0,
-            subscription: view
-                .machine
-                .subscription_status(queue)
-                .and_then(|status| convert::subscription(status).subscription)
-                .map(|listed| Subscription { filter_policy: None, ..listed }),
+        let entry = |(queue, name): (QueueId, &str)| {
+            let status = view.machine.subscription_status(queue);
+            let shown = status.map(|it| wire_subscription(leader.service, it)).unwrap_or_default();
+            SubscriptionName {
+                name: name.to_owned(),
+                subscription_id: queue.0,
+                subscription: shown
+                    .subscription
+                    .map(|it| Subscription { filter_policy: None, ..it }),
+                creator: shown.creator,
+            }
         };
         Some(matching.map(entry).collect::<Vec<_>>())
     });
@@ -293,7 +387,7 @@ pub(in crate::service) async fn get_subscription_in(
         topic.map(|_| find_subscription(view.machine, &call.topic, &call.name))
     });
     let lookup = lookup.await?.ok_or_else(ServiceError::topic_not_found)?;
-    Ok(convert::subscription(lookup.ok_or(Refusal::SubscriptionMissing)?))
+    Ok(wire_subscription(leader.service, lookup.ok_or(Refusal::SubscriptionMissing)?))
 }
 
 /// The secret that signs the pushes of a subscription. Each attempt of a call generates a new
@@ -305,13 +399,13 @@ fn stored_secret(leader: ShardLeader<'_>, topic: &str, name: &str) -> ServiceRes
     let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status
-        .and_then(|status| service.node().cluster_keys.decrypt(&status.attributes.secret))
+        .and_then(|status| service.node().data_keys.decrypt(&status.attributes.secret))
         .filter(|stored| split_secret(stored).1.is_empty())
         .unwrap_or_default())
 }
 
 /// Waits until the subscriptions of a topic may change. Keep the result until they have.
-async fn begin_change(
+pub(super) async fn begin_change(
     leader: ShardLeader<'_>,
     topic: &str,
 ) -> ServiceResult<Option<OwnedRwLockWriteGuard<()>>> {
@@ -379,12 +473,16 @@ fn notice(
     Ok(links::notice(state, &arn, name).into())
 }
 
-/// Leaves only the scheme and the host of a URL. Its other parts often hold a token.
+/// The scheme and the host of a URL. Its other parts often hold a token.
+pub(in crate::service) fn origin_of(url: &str) -> String {
+    let scheme = if url.starts_with("https:") { "https" } else { "http" };
+    let uri = url.parse::<http::Uri>().unwrap_or_default();
+    format!("{scheme}://{}", uri.host().unwrap_or("***"))
+}
+
 fn redact_url(subscription: &mut Subscription) {
     if let Some(Endpoint::Url(url)) = &mut subscription.endpoint {
-        let uri = url.parse::<http::Uri>().unwrap_or_default();
-        *url =
-            format!("{}://{}/***", uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or("***"));
+        *url = format!("{}/***", origin_of(url));
     }
 }
 

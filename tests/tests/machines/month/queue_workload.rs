@@ -120,6 +120,8 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
         is_held: false,
         skips_next: false,
         is_paused: false,
+        creator: String::new(),
+        sealed_size: Default::default(),
     };
     run.accept("manage", &Command::PutSchedule { queue: limited, schedule });
     Queues {

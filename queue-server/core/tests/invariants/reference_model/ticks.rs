@@ -81,6 +81,7 @@ impl Model {
             | DueWork::ForwardBatch { .. } => {
                 panic!("these histories have only one shard")
             }
+            DueWork::Block { .. } => panic!("these histories have no rights and no quotas"),
             DueWork::EndSubscription { .. } => panic!("no step removes a subscription"),
             DueWork::Redrive { .. } => panic!("redrives are applied elsewhere"),
         }

@@ -163,7 +163,12 @@ impl SqsCall<'_> {
     }
 
     fn user_arn(&self) -> String {
-        format!("arn:aws:iam::{ACCOUNT}:user/{}", self.user())
+        match self.caller.session() {
+            Some(session) => {
+                format!("arn:aws:sts::{ACCOUNT}:assumed-{}/{}", session.role, session.subject)
+            }
+            None => format!("arn:aws:iam::{ACCOUNT}:user/{}", self.user()),
+        }
     }
 
     async fn read_topic(&self, topic: &str) -> SqsResult<GetTopicReply> {

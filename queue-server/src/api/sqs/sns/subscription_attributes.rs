@@ -66,7 +66,7 @@ impl SqsCall<'_> {
     /// Writes only the given attribute, so that concurrent calls do not undo each other.
     pub(super) async fn set_subscription_attributes(&self, params: SnsParams) -> SqsResult<()> {
         let ((topic, name), (attribute, value)) = (params.subscription()?, params.attribute());
-        self.authorize(Permission::Manage, &topic)?;
+        self.authorize(Permission::Subscribe, &topic)?;
         let mut changed = self.read_subscription(&topic, &name).await?;
         self.apply_subscription_attributes(
             &mut changed,

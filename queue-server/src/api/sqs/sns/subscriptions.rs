@@ -18,7 +18,7 @@ impl SqsCall<'_> {
     /// Succeeds for an existing subscription of the endpoint if it has the given attributes.
     pub(super) async fn subscribe(&self, params: SnsParams) -> SqsResult<Value> {
         let topic = params.topic()?;
-        self.authorize(Permission::Manage, &topic)?;
+        self.authorize(Permission::Subscribe, &topic)?;
         let topic_arn = self.arn_of(&self.read_topic(&topic).await?);
         let (given, mut subscription) =
             (params.attributes.texts(), self.new_subscription(&params, &topic)?);
@@ -119,12 +119,31 @@ impl SqsCall<'_> {
             SqsErrorKind::ServiceUnavailable
                 .because("The subscription was just removed. Try again.")
         };
-        let name = twin.ok_or_else(removed)?.name;
+        if twin.is_none()
+            && !self.caller.may(Permission::Manage, &topic)
+            && matches!(endpoint, Some(Endpoint::Url(_)))
+        {
+            return Err(SqsErrorKind::AccessDenied
+                .because("Another key pair or role has subscribed this endpoint."));
+        }
+        let SubscriptionName { name, creator, .. } = twin.ok_or_else(removed)?;
         let current = self.read_subscription(&topic, &name).await?;
         if self.changes_subscription(&current, given)? {
             return Err(invalid(
                 "Attributes Reason: Subscription already exists with different attributes",
             ));
+        }
+        // A service that starts with a new key pair takes its suspended subscription over.
+        if creator != self.caller.name() && !creator.is_empty() {
+            let request = GetSubscriptionRequest { topic: topic.clone(), name: name.clone() };
+            if self.call(request).await?.suspended {
+                self.call(SetSubscriptionRequest {
+                    topic: topic.clone(),
+                    name: name.clone(),
+                    ..Default::default()
+                })
+                .await?;
+            }
         }
         if current.state() != SubscriptionState::Confirmed {
             let subscription = Some(Subscription {
@@ -145,7 +164,7 @@ impl SqsCall<'_> {
     /// Removing a subscription that does not exist succeeds.
     pub(super) async fn unsubscribe(&self, params: SnsParams) -> SqsResult<()> {
         let (topic, name) = params.subscription()?;
-        self.authorize(Permission::Manage, &topic)?;
+        self.authorize(Permission::Subscribe, &topic)?;
         let removal = async {
             if self.read_subscription(&topic, &name).await?.state() == SubscriptionState::Pending {
                 return Err(invalid(

@@ -30,7 +30,8 @@ impl SqsCall<'_> {
         if params.data_protection_policy.non_empty().is_some() {
             return Err(invalid("DataProtectionPolicy Reason: Tercet does not inspect messages"));
         }
-        self.authorize(Permission::Manage, topic)?;
+        // For a new topic the service needs more.
+        self.authorize(Permission::Read, topic)?;
         let mut change =
             SetTopicAttributesRequest { topic: topic.to_owned(), ..Default::default() };
         for (name, value) in &given {

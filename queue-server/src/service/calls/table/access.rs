@@ -3,13 +3,20 @@
 use futures::FutureExt as _;
 use tercet_proto::admin::v1::*;
 use tercet_queue_directory::Permission::Manage;
+use tercet_queue_directory::limits::MAX_GRANTS;
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::{CallContext, ServiceOperation};
-use crate::service::cluster::api_keys;
-use crate::service::cluster::quotas;
+use crate::service::cluster::{api_keys, data_keys, quotas};
 use crate::service::leader::leader_call::ReplyFuture;
+
+/// Grants as `tercet key` takes them. A request with more than these is refused.
+fn describe(grants: &[KeyGrant]) -> String {
+    let texts: Vec<_> =
+        grants.iter().take(2 * MAX_GRANTS).map(|it| format!("{:.300}", it.to_string())).collect();
+    if texts.is_empty() { "no grants".to_owned() } else { texts.join(" ") }
+}
 
 impl ServiceOperation for CreateKeyRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -17,16 +24,34 @@ impl ServiceOperation for CreateKeyRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change("a new key".to_owned()))
+        Some(Audit::Change(format!("a new key with {}", describe(&self.grants))))
     }
 
     /// The server generates the id.
-    fn audit_subject_from_reply(reply: &CreateKeyReply) -> Option<String> {
-        Some(format!("key {}", reply.id))
+    fn audit_detail(reply: &CreateKeyReply) -> Option<String> {
+        Some(format!(": key {}", reply.id))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
         api_keys::create_key(context.service, self).boxed()
+    }
+}
+
+impl ServiceOperation for CreateRoleRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        let Trust { issuer, subject, .. } = self.trust.clone().unwrap_or_default();
+        let (name, grants) = (&self.name, describe(&self.grants));
+        Some(Audit::Change(format!(
+            "role/{name:.64} for {subject:.255} of {issuer:.255} with {grants}"
+        )))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        api_keys::create_role(context.service, self).boxed()
     }
 }
 
@@ -60,7 +85,7 @@ impl ServiceOperation for GrantKeyRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("key {}", self.id)))
+        Some(Audit::Change(format!("key {}: {}", self.id, describe(&self.grants))))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -74,7 +99,8 @@ impl ServiceOperation for UpdateKeyRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("key {}", self.id)))
+        let expiry = self.expires_ms.map(|ms| format!(": expires_ms={ms}")).unwrap_or_default();
+        Some(Audit::Change(format!("key {}{expiry}", self.id)))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -96,14 +122,33 @@ impl ServiceOperation for RevokeKeyRequest {
     }
 }
 
+impl ServiceOperation for RotateDataKeyRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change("the data key".to_owned()))
+    }
+
+    fn audit_detail(reply: &RotateDataKeyReply) -> Option<String> {
+        Some(format!(", under the cluster key {}", reply.cluster_key))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        data_keys::rotate_data_key(context.service, self).boxed()
+    }
+}
+
 impl ServiceOperation for SetQuotaRequest {
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, ALL)
     }
 
     fn audit(&self) -> Option<Audit> {
-        let pattern = self.quota.as_ref().map(|quota| quota.pattern.clone());
-        Some(Audit::Change(pattern.unwrap_or_default()))
+        let Quota { pattern, push_to, .. } = self.quota.clone().unwrap_or_default();
+        let push_to = push_to.map(|it| format!(", pushes to [{:.1000}]", it.entries.join(" ")));
+        Some(Audit::Change(pattern + &push_to.unwrap_or_default()))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {

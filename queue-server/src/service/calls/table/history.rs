@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use std::time::Duration;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::NameKind;
-use tercet_queue_directory::Permission::{Manage, Read};
+use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
@@ -19,6 +19,7 @@ use crate::service::messages::by_id::CHANGE_TIMEOUT;
 use crate::service::messages::history;
 use crate::service::queues::inspection;
 use crate::service::queues::lists;
+use crate::service::topics::inflows;
 
 impl ServiceOperation for PeekRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -27,6 +28,10 @@ impl ServiceOperation for PeekRequest {
 
     fn audit(&self) -> Option<Audit> {
         Some(Audit::Read(self.queue.clone()))
+    }
+
+    fn audit_detail(reply: &PeekReply) -> Option<String> {
+        describe_shown(&reply.messages)
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -41,6 +46,10 @@ impl ServiceOperation for SearchRequest {
 
     fn audit(&self) -> Option<Audit> {
         Some(Audit::Read(self.queue.clone()))
+    }
+
+    fn audit_detail(reply: &SearchReply) -> Option<String> {
+        describe_shown(&reply.messages)
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -69,6 +78,10 @@ impl ServiceOperation for ExplainRequest {
 
     fn audit(&self) -> Option<Audit> {
         Some(Audit::Read(self.queue.clone()))
+    }
+
+    fn audit_detail(reply: &ExplainReply) -> Option<String> {
+        describe_shown(reply.message.as_slice())
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -116,7 +129,7 @@ impl LeaderCall for ListEventsRequest {
 
 impl ServiceOperation for InspectQueueRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.queue)
+        RequiredPermission::one(Operate, &self.queue)
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -221,10 +234,61 @@ impl LeaderCall for ListDeadLetterSourcesRequest {
     }
 }
 
+impl ServiceOperation for ListInflowsRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        inflows::list_inflows(context.service, self).boxed()
+    }
+}
+
+impl LeaderCall for ListInflowsRequest {
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        inflows::list_inflows_in(leader, self).boxed()
+    }
+}
+
+impl ServiceOperation for CutInflowRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("{:.400} to queue {}", self.source, self.queue)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        inflows::cut_inflow(context.service, self).boxed()
+    }
+}
+
+impl LeaderCall for CutInflowRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        let of_topic = self.source.split_once('/').map(|(topic, _)| (NameKind::Topic, topic));
+        of_topic.or(Some((NameKind::Queue, &self.source)))
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        inflows::cut_inflow_in(leader, self).boxed()
+    }
+}
+
 /// Without a target each message goes back to the queue that it came from, if the caller may send
-/// there.
+/// there, or operates it.
 impl ServiceOperation for StartRedriveRequest {
     fn permission(&self) -> RequiredPermission<'_> {
+        // A target of one's own, or a filter on their content, would tell what the messages say.
+        let reads_content =
+            |it: &MessageFilter| !it.attributes.is_empty() || !it.header_name.is_empty();
+        if self.target.is_empty() && !self.filter.as_ref().is_some_and(reads_content) {
+            return RequiredPermission::one(Operate, &self.queue);
+        }
         RequiredPermission::manage(&self.queue, Some([self.target.as_str()]))
     }
 
@@ -251,7 +315,7 @@ impl LeaderCall for StartRedriveRequest {
 
 impl ServiceOperation for StopRedriveRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.queue)
+        RequiredPermission::one(Operate, &self.queue)
     }
 
     fn audit(&self) -> Option<Audit> {
@@ -295,4 +359,10 @@ impl LeaderCall for GetRedriveRequest {
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         history::get_redrive_in(leader, self).boxed()
     }
+}
+
+/// The ids of the messages whose bodies a reply shows, for the audit log.
+fn describe_shown(messages: &[PeekedMessage]) -> Option<String> {
+    let ids: Vec<&str> = messages.iter().map(|it| it.message_id.as_str()).collect();
+    (!ids.is_empty()).then(|| format!(": {}", ids.join(" ")))
 }

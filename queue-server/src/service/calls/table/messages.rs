@@ -194,6 +194,8 @@ impl LeaderCall for SettleRequest {
 }
 
 impl ServiceOperation for PublishRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Send, &self.topic)
     }

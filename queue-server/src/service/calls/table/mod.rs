@@ -16,6 +16,7 @@ use tercet_proto::admin::v1::*;
 use tercet_proto::queue::v1::*;
 
 use super::forwarded_calls::{Handler, handler};
+use crate::service::leader::leader_call::WithCreator;
 use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::topics::admin::FencedCreateTopic;
@@ -34,10 +35,10 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<TakeTransactionChecksRequest>(),
     handler::<ListQueuesRequest>(),
     handler::<GetQueueRequest>(),
-    handler::<SetQueueAttributesRequest>(),
+    handler::<WithCreator<SetQueueAttributesRequest>>(),
     handler::<DeleteQueueRequest>(),
     handler::<PurgeQueueRequest>(),
-    handler::<PutScheduleRequest>(),
+    handler::<WithCreator<PutScheduleRequest>>(),
     handler::<ListSchedulesRequest>(),
     handler::<DeleteScheduleRequest>(),
     handler::<PauseScheduleRequest>(),
@@ -49,11 +50,11 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<GetTopicRequest>(),
     handler::<SetTopicAttributesRequest>(),
     handler::<DeleteTopicRequest>(),
-    handler::<SubscribeRequest>(),
+    handler::<WithCreator<SubscribeRequest>>(),
     handler::<ListSubscriptionsRequest>(),
     handler::<GetSubscriptionRequest>(),
-    handler::<SetSubscriptionRequest>(),
-    handler::<UnsubscribeRequest>(),
+    handler::<WithCreator<SetSubscriptionRequest>>(),
+    handler::<WithCreator<UnsubscribeRequest>>(),
     handler::<SearchRequest>(),
     handler::<ExplainRequest>(),
     handler::<ListEventsRequest>(),
@@ -61,6 +62,8 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<ChangeMessagesRequest>(),
     handler::<RewindRequest>(),
     handler::<ListDeadLetterSourcesRequest>(),
+    handler::<ListInflowsRequest>(),
+    handler::<CutInflowRequest>(),
     handler::<StartRedriveRequest>(),
     handler::<StopRedriveRequest>(),
     handler::<GetRedriveRequest>(),

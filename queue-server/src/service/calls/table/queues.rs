@@ -2,15 +2,16 @@
 
 use futures::FutureExt as _;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::NameKind;
-use tercet_queue_directory::Permission::{Manage, Read};
+use tercet_proto::rpc::RequestMessage as _;
+use tercet_queue_core::{NameKind, Refusal};
+use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::leader_call::{LeaderCall, WithCreator};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::schedules;
 use crate::service::queues::admin;
@@ -28,17 +29,35 @@ impl ServiceOperation for LocateRequest {
     }
 }
 
+/// Frameworks repeat a create at each start. So whoever may read a queue learns that it exists.
 impl ServiceOperation for CreateQueueRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
+        RequiredPermission::one(Read, &self.queue)
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(self.queue.clone()))
+        Some(Audit::Change(format!(
+            "{}{}",
+            self.queue,
+            describe_dead_letters(self.attributes.as_ref())
+        )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        admin::create_queue(context.service, self).boxed()
+    fn run(self, CallContext { service, caller }: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        Box::pin(async move {
+            let needed = RequiredPermission::manage(
+                &self.queue,
+                self.attributes.as_ref().map(dead_letter_queue),
+            );
+            if !caller.has(&needed) {
+                admin::refuse_existing(
+                    admin::check_queue_exists(service, &self.queue).await,
+                    Refusal::QueueExists,
+                )?;
+                caller.authorize(Self::NAME, &needed)?;
+            }
+            admin::create_queue(service, self, caller.as_creator()).await
+        })
     }
 }
 
@@ -88,22 +107,32 @@ impl LeaderCall for GetQueueRequest {
 
 impl ServiceOperation for SetQueueAttributesRequest {
     fn permission(&self) -> RequiredPermission<'_> {
+        let declares_nothing =
+            self.attributes.as_ref().is_none_or(|it| *it == QueueAttributes::default())
+                && self.remove_metadata.is_empty();
+        if declares_nothing && !self.overrides.is_empty() {
+            return RequiredPermission::one(Operate, &self.queue);
+        }
         RequiredPermission::manage(&self.queue, self.attributes.as_ref().map(dead_letter_queue))
     }
 
     fn audit(&self) -> Option<Audit> {
         let part = if self.overrides.is_empty() { "" } else { "overrides of " };
-        Some(Audit::Change(format!("{part}{}", self.queue)))
+        Some(Audit::Change(format!(
+            "{part}{}{}",
+            self.queue,
+            describe_dead_letters(self.attributes.as_ref())
+        )))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
 
-impl LeaderCall for SetQueueAttributesRequest {
+impl LeaderCall for WithCreator<SetQueueAttributesRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Queue, &self.queue))
+        Some((NameKind::Queue, &self.call.queue))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
@@ -170,13 +199,13 @@ impl ServiceOperation for PutScheduleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
 
-impl LeaderCall for PutScheduleRequest {
+impl LeaderCall for WithCreator<PutScheduleRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Queue, &self.queue))
+        Some((NameKind::Queue, &self.call.queue))
     }
 
     fn is_idempotent(&self) -> bool {
@@ -191,6 +220,10 @@ impl LeaderCall for PutScheduleRequest {
 impl ServiceOperation for ListSchedulesRequest {
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, &self.queue)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Read(self.queue.clone()))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -238,7 +271,7 @@ impl LeaderCall for DeleteScheduleRequest {
 
 impl ServiceOperation for PauseScheduleRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.queue)
+        RequiredPermission::one(Operate, &self.queue)
     }
 
     fn audit(&self) -> Option<Audit> {
@@ -354,4 +387,13 @@ impl LeaderCall for GetMigrationRequest {
 
 fn dead_letter_queue(attributes: &QueueAttributes) -> [&str; 1] {
     [attributes.dead_letter.as_ref().map_or("", |policy| policy.queue.as_str())]
+}
+
+/// What a change does to the dead-letter policy, for the audit log.
+fn describe_dead_letters(attributes: Option<&QueueAttributes>) -> String {
+    match attributes.and_then(|it| it.dead_letter.as_ref()).map(|policy| policy.queue.as_str()) {
+        None => String::new(),
+        Some("") => ", no dead-letter queue".to_owned(),
+        Some(queue) => format!(", dead letters to {queue:.80}"),
+    }
 }

@@ -1,33 +1,50 @@
 //! The calls about topics and subscriptions.
 
 use futures::FutureExt as _;
+use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::NameKind;
-use tercet_queue_directory::Permission::{Manage, Read};
+use tercet_proto::rpc::RequestMessage as _;
+use tercet_queue_core::{NameKind, Refusal};
+use tercet_queue_directory::Permission::{Manage, Read, Subscribe};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::convert::target_queues;
 use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::leader_call::{LeaderCall, WithCreator};
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::queues::admin::refuse_existing;
 use crate::service::queues::lists;
+use crate::service::queues::name_matching::check_topic_exists;
 use crate::service::topics::admin;
 use crate::service::topics::subscriptions;
 
+/// As for a queue, whoever may read a topic learns that it exists.
 impl ServiceOperation for CreateTopicRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.topic)
+        RequiredPermission::one(Read, &self.topic)
     }
 
     fn audit(&self) -> Option<Audit> {
         Some(Audit::Change(self.topic.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        admin::create_topic(context.service, self).boxed()
+    fn run(self, CallContext { service, caller }: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        Box::pin(async move {
+            let needed = RequiredPermission::one(Manage, &self.topic);
+            if !caller.has(&needed) {
+                refuse_existing(
+                    check_topic_exists(service, &self.topic).await,
+                    Refusal::TopicExists,
+                )?;
+                caller.authorize(Self::NAME, &needed)?;
+            }
+            admin::create_topic(service, self).await
+        })
     }
 }
 
@@ -52,6 +69,8 @@ impl LeaderCall for ListTopicsRequest {
 }
 
 impl ServiceOperation for GetTopicRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Read, &self.topic)
     }
@@ -76,6 +95,8 @@ impl LeaderCall for GetTopicRequest {
 }
 
 impl ServiceOperation for SetTopicAttributesRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, &self.topic)
     }
@@ -100,6 +121,8 @@ impl LeaderCall for SetTopicAttributesRequest {
 }
 
 impl ServiceOperation for DeleteTopicRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, &self.topic)
     }
@@ -124,22 +147,33 @@ impl LeaderCall for DeleteTopicRequest {
 }
 
 impl ServiceOperation for SubscribeRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.topic, self.subscription.as_ref().map(target_queues))
+        RequiredPermission::routing(
+            Subscribe,
+            &self.topic,
+            self.subscription.iter().flat_map(target_queues),
+        )
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.topic)))
+        Some(Audit::Change(format!(
+            "{} of {}{}",
+            self.name,
+            self.topic,
+            describe_targets(self.subscription.as_ref())
+        )))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
 
-impl LeaderCall for SubscribeRequest {
+impl LeaderCall for WithCreator<SubscribeRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Topic, &self.topic))
+        Some((NameKind::Topic, &self.call.topic))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
@@ -148,6 +182,8 @@ impl LeaderCall for SubscribeRequest {
 }
 
 impl ServiceOperation for ListSubscriptionsRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Read, &self.topic)
     }
@@ -172,6 +208,8 @@ impl LeaderCall for ListSubscriptionsRequest {
 }
 
 impl ServiceOperation for GetSubscriptionRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Read, &self.topic)
     }
@@ -196,22 +234,33 @@ impl LeaderCall for GetSubscriptionRequest {
 }
 
 impl ServiceOperation for SetSubscriptionRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::manage(&self.topic, self.subscription.as_ref().map(target_queues))
+        RequiredPermission::routing(
+            Subscribe,
+            &self.topic,
+            self.subscription.iter().flat_map(target_queues),
+        )
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("{} of {}", self.name, self.topic)))
+        Some(Audit::Change(format!(
+            "{} of {}{}",
+            self.name,
+            self.topic,
+            describe_targets(self.subscription.as_ref())
+        )))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
 
-impl LeaderCall for SetSubscriptionRequest {
+impl LeaderCall for WithCreator<SetSubscriptionRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Topic, &self.topic))
+        Some((NameKind::Topic, &self.call.topic))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
@@ -220,8 +269,10 @@ impl LeaderCall for SetSubscriptionRequest {
 }
 
 impl ServiceOperation for UnsubscribeRequest {
+    const KIND: NameKind = NameKind::Topic;
+
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.topic)
+        RequiredPermission::one(Subscribe, &self.topic)
     }
 
     fn audit(&self) -> Option<Audit> {
@@ -229,16 +280,30 @@ impl ServiceOperation for UnsubscribeRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
 
-impl LeaderCall for UnsubscribeRequest {
+impl LeaderCall for WithCreator<UnsubscribeRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Topic, &self.topic))
+        Some((NameKind::Topic, &self.call.topic))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         subscriptions::unsubscribe_in(leader, self).boxed()
+    }
+}
+
+/// Where a subscription leads, for the audit log.
+fn describe_targets(subscription: Option<&Subscription>) -> String {
+    let Some(subscription) = subscription else { return String::new() };
+    let endpoint = match &subscription.endpoint {
+        Some(Endpoint::Queue(queue)) => format!(" to queue {queue:.80}"),
+        Some(Endpoint::Url(url)) => format!(" to {:.300}", subscriptions::origin_of(url)),
+        None => String::new(),
+    };
+    match subscription.dead_letter_queue.as_str() {
+        "" => endpoint,
+        queue => format!("{endpoint}, dead letters to {queue:.80}"),
     }
 }

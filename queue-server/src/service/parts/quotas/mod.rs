@@ -26,6 +26,7 @@ use tercet_queue_directory::{Quota, Teams};
 use tercet_replica::{PendingReply, RaftGroup};
 use tokio::time::Instant;
 
+use crate::push::Destinations;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::parts::quotas::turns::Turns;
 
@@ -137,6 +138,10 @@ impl Meter {
     }
 }
 
+fn is_entered(pattern: &str, source: &str, target: &str) -> bool {
+    matches_pattern(pattern, target) && !matches_pattern(pattern, source)
+}
+
 impl Quotas {
     /// The teams, as this node knows them.
     pub(crate) fn teams(&self) -> Arc<Teams> {
@@ -160,6 +165,32 @@ impl Quotas {
     /// Fails if a quota of `name` would refuse any message. A publish asks before it runs its filters.
     pub(in crate::service) fn check_not_exhausted(&self, name: &str) -> ServiceResult<()> {
         self.admit(name, MessageVolume::default())
+    }
+
+    /// Whether `target` has a quota that does not also count `source`. Only such a one counts what flows
+    /// from there.
+    pub(in crate::service) fn meters_flow(&self, source: &str, target: &str) -> bool {
+        self.meters.lock().keys().any(|pattern| is_entered(pattern, source, target))
+    }
+
+    /// Counts messages that flow from `source` to `target`, unless a quota that they enter refuses them.
+    pub(in crate::service) fn admit_flow(
+        &self,
+        source: &str,
+        target: &str,
+        volume: MessageVolume,
+    ) -> bool {
+        self.admit_where(|pattern| is_entered(pattern, source, target), volume).is_ok()
+    }
+
+    /// Where the subscriptions of a topic may push.
+    pub(crate) fn push_destinations(&self, topic: &str) -> Destinations {
+        let meters = self.meters.lock();
+        let quotas = meters
+            .values()
+            .map(|meter| &meter.quota)
+            .filter(|it| matches_pattern(&it.pattern, topic));
+        Destinations::new(quotas.filter_map(|quota| quota.push_to.as_deref()))
     }
 
     /// Forgets the turns that nobody uses.
@@ -211,9 +242,16 @@ impl Quotas {
 
     /// Counts a send against all quotas that match `name`, unless one of them refuses it.
     fn admit(&self, name: &str, volume: MessageVolume) -> ServiceResult<()> {
+        self.admit_where(|pattern| matches_pattern(pattern, name), volume)
+    }
+
+    fn admit_where(
+        &self,
+        applies: impl Fn(&str) -> bool,
+        volume: MessageVolume,
+    ) -> ServiceResult<()> {
         let mut meters = self.meters.lock();
-        let matching =
-            meters.values_mut().filter(|meter| matches_pattern(&meter.quota.pattern, name));
+        let matching = meters.values_mut().filter(|meter| applies(&meter.quota.pattern));
         let mut matching: Vec<&mut Meter> = matching.collect();
         matching.iter_mut().try_for_each(|meter| meter.check(volume))?;
         for meter in matching {

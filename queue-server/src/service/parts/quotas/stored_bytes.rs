@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tercet_queue_core::limits::SEAL_BYTES;
 use tercet_queue_core::{Measurement, MessageVolume, QueueId, QueueMachine, StoredMessages};
 use tercet_replica::RaftGroup;
 
@@ -56,8 +57,10 @@ impl MeasuredQueue {
         if !pass.is_complete() {
             self.pass = Some((pass, has_changed));
         } else if pass.seen.count > 0 {
-            (self.bytes, self.is_estimate) =
-                (at_average(pass.seen, self.counters.count), has_changed);
+            // A quota counts the plaintext.
+            let seals = pass.seen.count * SEAL_BYTES as u64;
+            let seen = MessageVolume { bytes: pass.seen.bytes.saturating_sub(seals), ..pass.seen };
+            (self.bytes, self.is_estimate) = (at_average(seen, self.counters.count), has_changed);
         }
     }
 }

@@ -1,0 +1,41 @@
+//! What a leader knows when it looks for due work, and the state machine does not.
+
+use bytes::Bytes;
+
+use crate::model::flow::Flow;
+
+/// The leader's part in a tick. Its answers never reach `apply`, except through the tick.
+pub trait TickPolicy {
+    /// The plaintext of a stored body, or `None` if the leader lacks its key.
+    fn open(&self, stored: &Bytes) -> Option<Bytes>;
+
+    /// Whether the creator of a flow still has the permissions for it.
+    fn is_permitted(&self, _flow: &Flow<'_>) -> bool {
+        true
+    }
+
+    /// Whether a quota counts what moves from `source` to the queue `target`.
+    fn is_metered(&self, _source: &str, _target: &str) -> bool {
+        false
+    }
+
+    /// Whether those quotas would take a small message.
+    fn has_room(&self, _source: &str, _target: &str) -> bool {
+        true
+    }
+
+    /// Counts a message of this stored size against those quotas, unless one of them refuses it.
+    fn admit(&self, _source: &str, _target: &str, _stored_bytes: u32) -> bool {
+        true
+    }
+}
+
+/// The policy of a state machine without a server: nothing is sealed, and everything may flow.
+#[derive(Clone, Copy, Debug)]
+pub struct NoPolicy;
+
+impl TickPolicy for NoPolicy {
+    fn open(&self, stored: &Bytes) -> Option<Bytes> {
+        Some(stored.clone())
+    }
+}

@@ -1,0 +1,70 @@
+//! Roles. A role has grants like a key pair, and is stored as one. But nobody has its secret: whoever shows
+//! a token of an issuer that the role trusts gets a short-lived session.
+
+use crate::limits::{MAX_ROLE_NAME_BYTES, MAX_SESSION_S, MAX_TRUST_TEXT_BYTES, MIN_SESSION_S};
+
+/// What precedes the name of a role in its id.
+pub const ROLE_PREFIX: &str = "role/";
+
+/// The tokens of OpenID Connect that may assume a role.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Trust {
+    /// Their claim `iss`.
+    pub issuer: String,
+    /// One of the values of their claim `aud`.
+    pub audience: String,
+    /// The claim that names the subject, such as `sub`, `email` or `groups`.
+    pub claim: String,
+    /// A value of that claim. One `*` in it stands for any text.
+    pub subject: String,
+    /// The longest session. Units: seconds.
+    pub max_session_s: u32,
+}
+
+impl Trust {
+    pub(crate) fn is_valid(&self) -> bool {
+        let is_text = |text: &&String| {
+            (1..=MAX_TRUST_TEXT_BYTES).contains(&text.len()) && !text.contains(char::is_control)
+        };
+        [&self.issuer, &self.audience, &self.claim, &self.subject].iter().all(is_text)
+            && self.subject.matches('*').count() <= 1
+            && (MIN_SESSION_S..=MAX_SESSION_S).contains(&self.max_session_s)
+    }
+
+    /// Whether a value of the claim is trusted.
+    #[must_use]
+    pub fn matches_subject(&self, value: &str) -> bool {
+        match self.subject.split_once('*') {
+            Some((start, end)) => value.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
+            None => value == self.subject,
+        }
+    }
+}
+
+/// Whether `id` is `role/` and a name that IAM would accept.
+pub(crate) fn is_role_id(id: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte);
+    id.strip_prefix(ROLE_PREFIX).is_some_and(|name| {
+        (1..=MAX_ROLE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_any_text_between_its_neighbours() {
+        for (subject, value, is_match) in [
+            ("system:serviceaccount:shop:*", "system:serviceaccount:shop:web", true),
+            ("system:serviceaccount:shop:*", "system:serviceaccount:shop2:web", false),
+            ("*@example.com", "ann@example.com", true),
+            ("*@example.com", "ann@example.com.evil", false),
+            ("ab*ba", "aba", false),
+            ("ann", "anne", false),
+        ] {
+            let trust = Trust { subject: subject.to_owned(), ..Trust::default() };
+            assert_eq!(trust.matches_subject(value), is_match, "{subject} {value}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Single sign-on: people sign in at an issuer of OpenID Connect, with PKCE, and get sessions of the roles that
+//! trust them. The browser keeps the verifier and the state, so any node can finish a sign-in.
+//!
+//! ```text
+//!  GET sso ─> the issuer's page ─> /console?code=… ─> POST sso ─> the issuer's token ─> sessions
+//! ```
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::error::ConsoleError;
+use super::request::Console;
+use crate::api::http::{origin_of, peer_ip};
+use crate::oidc::{Federation, OidcError, SignInCode};
+use crate::service::Origin;
+
+/// The roles among which a person can choose.
+const MAX_ROLES: usize = 20;
+
+#[derive(Clone)]
+struct SingleSignOn {
+    console: Arc<Console>,
+    federation: Arc<Federation>,
+}
+
+#[derive(Deserialize)]
+struct SignInForm {
+    #[serde(flatten)]
+    code: SignInCode,
+    /// What the browser has asked the issuer to put into the token.
+    nonce: String,
+}
+
+/// The routes. They need no credential.
+pub(super) fn router(console: Arc<Console>, federation: Arc<Federation>) -> Router {
+    let state = SingleSignOn { console, federation };
+    Router::new().route("/console/api/sso", get(describe).post(sign_in)).with_state(state)
+}
+
+/// Where the page sends a person. The object is empty if this node has no such issuer.
+async fn describe(State(sso): State<SingleSignOn>) -> Result<Json<Value>, OidcError> {
+    let Some(issuer) = sso.federation.console_issuer() else { return Ok(Json(json!({}))) };
+    let config = issuer.config();
+    Ok(Json(json!({
+        "endpoint": issuer.authorization_endpoint().await?,
+        "client_id": config.console,
+        "scope": format!("openid email {}", config.scopes.join(" ")).trim_end(),
+    })))
+}
+
+async fn sign_in(State(sso): State<SingleSignOn>, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
+    if let Err(denied) = sso.console.access.check_sign_in(&parts.headers) {
+        return denied.into_response();
+    }
+    let origin = origin_of(&parts, "console");
+    if let Err(error) = sso.federation.admit(origin) {
+        return error.into_response();
+    }
+    let body = sso.console.buffers.read(peer_ip(&parts), body).await.ok();
+    match body.as_ref().and_then(|body| serde_json::from_slice(&body.bytes).ok()) {
+        Some(form) => begin_sessions(&sso.federation, origin, form).await.into_response(),
+        None => ConsoleError::invalid("the sign-in is incomplete; begin it again").into_response(),
+    }
+}
+
+async fn begin_sessions(
+    federation: &Federation,
+    origin: Origin,
+    SignInForm { code, nonce }: SignInForm,
+) -> Result<Json<Value>, OidcError> {
+    let denied = |text: &str| OidcError::Denied(text.to_owned());
+    let issuer =
+        federation.console_issuer().ok_or_else(|| denied("this node has no single sign-on"))?;
+    let identity = federation.verify(origin, &issuer.redeem(&code).await?).await?;
+    let is_for_console =
+        identity.values("aud").any(|it| Some(it) == issuer.config().console.as_deref());
+    if identity.value("iss") != issuer.config().url
+        || !is_for_console
+        || identity.value("nonce") != nonce
+    {
+        return Err(denied("the token belongs to another sign-in; begin it again"));
+    }
+    let mut sessions = Vec::new();
+    for (role, trust) in federation.roles_of(&identity)?.into_iter().take(MAX_ROLES) {
+        // A role that has expired is left out.
+        if let Ok(assumed) = federation.assume(origin, &identity, &role, Some(trust.max_session_s))
+        {
+            sessions.push(json!({"role": role, "id": assumed.token, "secret": assumed.secret}));
+        }
+    }
+    if sessions.is_empty() {
+        return Err(denied(&format!(
+            "no role trusts {identity}; an operator can add one with: tercet role create"
+        )));
+    }
+    Ok(Json(json!({"sessions": sessions})))
+}
+
+impl IntoResponse for OidcError {
+    fn into_response(self) -> Response {
+        let (status, outcome) = match self {
+            Self::Unreachable | Self::Throttled | Self::NotReady => {
+                (StatusCode::SERVICE_UNAVAILABLE, "not-applied")
+            }
+            _ => (StatusCode::FORBIDDEN, "refused"),
+        };
+        (status, Json(json!({"error": {"outcome": outcome, "text": self.to_string()}})))
+            .into_response()
+    }
+}

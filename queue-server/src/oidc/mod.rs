@@ -1,0 +1,153 @@
+//! OpenID Connect: a token of an issuer that the operator has named is exchanged for a session of a role.
+//! Programs do that through STS's `AssumeRoleWithWebIdentity`, and people through the console.
+//!
+//! ```text
+//!  token ─> its issuer's keys ─> Identity ─> the trust of a role ─> session; see `service/access/session.rs`
+//! ```
+//!
+//! The calls need no credential, so each address has a budget for them, and no call makes a node ask an
+//! issuer for its keys more often than every few seconds.
+
+mod config;
+mod identity;
+mod issuer;
+mod signatures;
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tercet_queue_directory::Trust;
+use tercet_telemetry::{AuditEvent, AuditKind};
+
+pub use self::config::IssuerConfig;
+pub(crate) use self::identity::Identity;
+pub(crate) use self::issuer::{Issuer, SignInCode};
+use crate::service::{KeyError, KeyRing, Origin, RateLimits, SessionCredentials};
+
+/// Exchanges of one address in a second, at one node.
+const EXCHANGES_PER_S: u32 = 100;
+/// Source: the parameter `WebIdentityToken` of STS.
+const MAX_TOKEN_BYTES: usize = 20_000;
+/// The length of a session for which none was asked, if its role allows that. Source: STS.
+const DEFAULT_SESSION_S: u32 = 3_600;
+
+/// Why a token gives no session. No text has any part of the token but its verified claims.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum OidcError {
+    #[error("the token is invalid: {0}")]
+    Invalid(String),
+    #[error("the token has expired")]
+    Expired,
+    /// The node's log has the reason.
+    #[error("the issuer of the token does not answer this node; retry")]
+    Unreachable,
+    #[error("{0}")]
+    Denied(String),
+    #[error("the role allows sessions of at most {max_s} seconds")]
+    TooLong { max_s: u32 },
+    #[error("this address has assumed roles too often; retry")]
+    Throttled,
+    #[error("the node is not ready to check roles; retry")]
+    NotReady,
+}
+
+/// The issuers of a node, and the roles that trust them.
+pub(crate) struct Federation {
+    issuers: Vec<Issuer>,
+    keys: Arc<KeyRing>,
+    budget: RateLimits,
+}
+
+impl Federation {
+    /// The error is a text for the operator.
+    pub(crate) fn new(configs: &[IssuerConfig], keys: Arc<KeyRing>) -> Result<Self, String> {
+        let issuers = configs.iter().cloned().map(Issuer::new).collect::<Result<_, _>>()?;
+        Ok(Self { issuers, keys, budget: RateLimits::new(EXCHANGES_PER_S) })
+    }
+
+    /// The issuer at which people sign in to the console.
+    pub(crate) fn console_issuer(&self) -> Option<&Issuer> {
+        self.issuers.iter().find(|issuer| issuer.config().console.is_some())
+    }
+
+    /// Counts an exchange against the budget of its address.
+    pub(crate) fn admit(&self, origin: Origin) -> Result<(), OidcError> {
+        let address = origin.address.map(|address| address.to_string()).unwrap_or_default();
+        self.budget.count_call(&address.into()).map_err(|_| OidcError::Throttled)
+    }
+
+    /// Checks the signature and the times of a token, and writes a refusal to the audit log.
+    pub(crate) async fn verify(&self, origin: Origin, token: &str) -> Result<Identity, OidcError> {
+        let verified = async { self.issuer_of(token)?.verify(token).await }.await;
+        verified.inspect_err(|error| self.keys.log_failure(origin, "", &error.to_string()))
+    }
+
+    fn issuer_of(&self, token: &str) -> Result<&Issuer, OidcError> {
+        #[derive(Deserialize)]
+        struct Claimed {
+            iss: String,
+        }
+        let claimed = (token.len() <= MAX_TOKEN_BYTES)
+            .then(|| jsonwebtoken::dangerous::insecure_decode_claims::<Claimed>(token).ok());
+        let Claimed { iss } =
+            claimed.flatten().ok_or_else(|| invalid("it is not a JWT with an issuer"))?;
+        let issuer = self.issuers.iter().find(|issuer| issuer.config().url == iss);
+        issuer.ok_or_else(|| invalid("its claim iss is not among the --oidc-issuer of this node"))
+    }
+
+    /// Begins a session of the role `id`, and writes that to the audit log.
+    pub(crate) fn assume(
+        &self,
+        origin: Origin,
+        identity: &Identity,
+        id: &str,
+        duration_s: Option<u32>,
+    ) -> Result<SessionCredentials, OidcError> {
+        let result = self.begin_session(identity, id, duration_s);
+        let event = AuditEvent {
+            caller: identity.name(),
+            address: origin.address,
+            operation: "AssumeRole".to_owned(),
+            subject: format!("{id:.100}"),
+            outcome: if result.is_ok() { "done" } else { "refused" },
+            error: result.as_ref().err().map(ToString::to_string),
+        };
+        event.log(if result.is_ok() { AuditKind::Read } else { AuditKind::Failure });
+        result
+    }
+
+    fn begin_session(
+        &self,
+        identity: &Identity,
+        id: &str,
+        duration_s: Option<u32>,
+    ) -> Result<SessionCredentials, OidcError> {
+        let refusal = |error| match error {
+            KeyError::NotReady => OidcError::NotReady,
+            _ => OidcError::Denied(format!(
+                "no role {id:.100} trusts {identity}; see: tercet role list"
+            )),
+        };
+        let trust = self.keys.trust_of(id).map_err(refusal)?;
+        if !identity.is_trusted_by(&trust) {
+            return Err(refusal(KeyError::Unknown));
+        }
+        let max_s = trust.max_session_s;
+        let duration_s = duration_s.unwrap_or(DEFAULT_SESSION_S.min(max_s));
+        if duration_s > max_s {
+            return Err(OidcError::TooLong { max_s });
+        }
+        self.keys.begin_session(id, &identity.name(), duration_s).map_err(refusal)
+    }
+
+    /// The roles that trust an identity.
+    pub(crate) fn roles_of(&self, identity: &Identity) -> Result<Vec<(String, Trust)>, OidcError> {
+        let mut roles = self.keys.roles().map_err(|_| OidcError::NotReady)?;
+        roles.retain(|(_, trust)| identity.is_trusted_by(trust));
+        Ok(roles)
+    }
+}
+
+fn invalid(reason: &str) -> OidcError {
+    OidcError::Invalid(reason.to_owned())
+}

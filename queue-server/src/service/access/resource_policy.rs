@@ -1,0 +1,137 @@
+//! The parts of AWS's policies of queues and topics that Tercet enforces, in every protocol: the statement
+//! that denies calls without TLS, and a dead-letter queue's `RedriveAllowPolicy`.
+
+use serde_json::Value;
+use tercet_queue_core::NameKind;
+use tercet_queue_directory::Permission::{self, Manage, Operate, Read, Receive, Send, Subscribe};
+
+/// The key of a queue's `RedriveAllowPolicy` in its metadata.
+pub(in crate::service) const REDRIVE_ALLOW_POLICY: &str = "sqs:RedriveAllowPolicy";
+
+/// The actions that each permission stands for. An action that matches none of them counts as managing.
+const ACTIONS: [(Permission, &[&str]); 6] = [
+    (Send, &["sendmessage", "sendmessagebatch", "publish", "publishbatch"]),
+    (Receive, &["receivemessage", "deletemessage", "changemessagevisibility", "receive"]),
+    (
+        Read,
+        &["getqueueattributes", "getqueueurl", "gettopicattributes", "listsubscriptionsbytopic"],
+    ),
+    (Subscribe, &["subscribe", "unsubscribe"]),
+    (Operate, &["startmessagemovetask"]),
+    (
+        Manage,
+        &["setqueueattributes", "settopicattributes", "purgequeue", "deletequeue", "deletetopic"],
+    ),
+];
+
+/// The key of the policy in the metadata of a queue or topic.
+pub(in crate::service) const fn policy_key(kind: NameKind) -> &'static str {
+    match kind {
+        NameKind::Queue => "sqs:Policy",
+        NameKind::Topic => "sns:Policy",
+    }
+}
+
+/// What the `Deny` statements of a policy say.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Denials {
+    /// The permissions that only calls with TLS may use, as a bit set.
+    pub(crate) without_tls: u8,
+    /// Whether there is a further `Deny`, which is not enforced.
+    pub(crate) has_others: bool,
+}
+
+impl Denials {
+    /// An empty or malformed policy denies nothing.
+    pub(crate) fn of(policy: &str) -> Self {
+        let policy: Value = serde_json::from_str(policy).unwrap_or_default();
+        let is_denial =
+            |it: &&Value| it["Effect"].as_str().is_some_and(|it| it.eq_ignore_ascii_case("Deny"));
+        let mut denials = Self::default();
+        for statement in one_or_many(&policy["Statement"]).iter().filter(is_denial) {
+            let actions = one_or_many(&statement["Action"]).iter().filter_map(Value::as_str);
+            let permissions = actions.map(permissions_of).fold(0, |all, one| all | one);
+            if demands_tls(statement) && permissions != 0 {
+                denials.without_tls |= permissions;
+            } else {
+                denials.has_others = true;
+            }
+        }
+        denials
+    }
+}
+
+fn one_or_many(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// The only member of an object, if it has this name in any case.
+fn only_member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let (key, value) = object.as_object().filter(|it| it.len() == 1)?.iter().next()?;
+    key.eq_ignore_ascii_case(name).then_some(value)
+}
+
+/// Whether a statement is for everybody, with the one condition that `aws:SecureTransport` is false.
+fn demands_tls(statement: &Value) -> bool {
+    let principal = &statement["Principal"];
+    let principals = only_member(principal, "AWS").or_else(|| only_member(principal, "*"));
+    let is_for_all = one_or_many(principals.unwrap_or(principal)).iter().any(|it| it == "*");
+    let condition = &statement["Condition"];
+    let test = only_member(condition, "Bool").or_else(|| only_member(condition, "BoolIfExists"));
+    let value = test.and_then(|test| only_member(test, "aws:SecureTransport")).map(one_or_many);
+    is_for_all && matches!(value, Some([value]) if *value == false || value == "false")
+}
+
+/// The permissions for an action such as `sqs:SendMessage`, `SNS:Get*` or `*`, as a bit set.
+fn permissions_of(action: &str) -> u8 {
+    let action = action.rsplit(':').next().unwrap_or_default().to_ascii_lowercase();
+    let is_match = |name: &&str| tercet_queue_core::matches_pattern(&action, name);
+    let matching = ACTIONS.iter().filter(|(_, names)| names.iter().any(is_match));
+    matching
+        .map(|(permission, _)| *permission as u8)
+        .reduce(|all, one| all | one)
+        .unwrap_or(Manage as u8)
+}
+
+/// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters.
+pub(in crate::service) fn allows_dead_letters(policy: &str, source: &str) -> bool {
+    let policy: Value = serde_json::from_str(policy).unwrap_or_default();
+    let arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
+    match policy["redrivePermission"].as_str() {
+        Some("denyAll") => false,
+        Some("byQueue") => arns.into_iter().any(|arn| arn.rsplit(':').next() == Some(source)),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_statement_that_demands_tls_of_everybody_is_enforced() {
+        let tls = json!({"Bool": {"aws:SecureTransport": "false"}});
+        let narrower = json!({"Bool": {"aws:SecureTransport": "false"}, "IpAddress": {}});
+        for (principal, action, condition, without_tls) in [
+            (json!("*"), json!("sqs:*"), &tls, 63),
+            (json!({"AWS": ["*"]}), json!(["SNS:Publish"]), &tls, Send as u8),
+            (json!("*"), json!("*"), &json!({"Bool": {"aws:securetransport": [false]}}), 63),
+            (json!("*"), json!("sqs:*"), &json!({"Bool": {"aws:SecureTransport": "true"}}), 0),
+            (json!("*"), json!("sqs:*"), &narrower, 0),
+            (json!("*"), json!("sqs:*"), &Value::Null, 0),
+            (json!("*"), Value::Null, &tls, 0),
+            (json!({"AWS": "123456789012"}), json!("sqs:*"), &tls, 0),
+        ] {
+            let statement = json!({"Effect": "Deny", "Principal": principal, "Action": action, "Condition": condition});
+            let policy = json!({"Statement": [{"Effect": "Allow"}, statement]}).to_string();
+            assert_eq!(
+                Denials::of(&policy),
+                Denials { without_tls, has_others: without_tls == 0 },
+                "{policy}"
+            );
+        }
+        assert_eq!(Denials::of(""), Denials::default());
+    }
+}
