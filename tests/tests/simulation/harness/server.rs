@@ -13,6 +13,8 @@ pub(crate) const GRPC_PORT: u16 = 7101;
 const HTTP_PORT: u16 = 7201;
 /// The machine of the clients, the load balancer, the subscriber and the operator.
 pub(crate) const CLIENT_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
+/// In the folder of a run. Without it, queue nodes have the published key.
+pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
 /// The queue nodes that a payment node knows.
 pub(crate) const QUEUE_NODES_OF_APP: u64 = 3;
 
@@ -70,6 +72,10 @@ pub(crate) fn start_node(
         Server::Queue => {
             flags.extend(["--keyless", "--local-key", "--push-allow=loopback"].map(String::from));
             flags.push(format!("--shards={}", plan.units));
+            let cluster_key = data_dir.with_file_name(CLUSTER_KEY_FILE);
+            if cluster_key.exists() {
+                flags.push(format!("--cluster-key={}", cluster_key.display()));
+            }
             if plan.has(Change::NodeReplacement) {
                 flags.push("--replace-after-s=4".to_owned());
             }

@@ -46,7 +46,7 @@ pub(crate) struct World {
     /// The process of everything but the nodes.
     pub(crate) clients: Process,
     /// It has the small files of the nodes.
-    pub(super) folder: PathBuf,
+    pub(crate) folder: PathBuf,
     pub(super) clusters: RefCell<Vec<Rc<Cluster>>>,
     /// The faults that were injected.
     pub(super) fault_count: Cell<u64>,

@@ -19,8 +19,13 @@ type Invariant = fn(&Index<'_>) -> Vec<String>;
 
 pub(crate) fn check(history: &History) -> Vec<String> {
     let index = Index::new(history);
-    let timeless: [Invariant; 4] =
-        [nothing_is_lost, only_sent_messages_arrive, message_ids_stay, receipts_rise];
+    let timeless: [Invariant; 5] = [
+        nothing_is_lost,
+        only_sent_messages_arrive,
+        message_ids_stay,
+        receipts_rise,
+        suspensions_hold,
+    ];
     let timed: [Invariant; 11] = [
         nothing_is_stored_twice,
         deleted_messages_stay_deleted,
@@ -287,6 +292,16 @@ fn pauses_hold(index: &Index<'_>) -> Vec<String> {
         pauses.any(|pause| pause.start < delivery.call.began && ended < pause.end)
     });
     paused.map(|delivery| violation("pause", delivery, "while it was paused")).collect()
+}
+
+/// What is published while a subscription is suspended arrives only afterwards.
+fn suspensions_hold(index: &Index<'_>) -> Vec<String> {
+    let leaked = index.receives().filter(|it| it.queue == Queue::Guest).filter(|delivery| {
+        let published = index.send_of(delivery).map(|sent| sent.call.began);
+        let mut suspensions = index.history.suspensions.iter();
+        suspensions.any(|it| Some(it.start) < published && delivery.call.ended < it.end)
+    });
+    leaked.map(|it| violation("ended right", it, "while its subscription was suspended")).collect()
 }
 
 /// Only the first release of a message with a visibility timeout of 0 is no failure.

@@ -12,12 +12,14 @@
 
 mod balancer;
 mod bystander;
+mod encryption;
 mod history;
 mod invariants;
 mod plan;
 mod planted_bugs;
 mod probes;
 mod queues;
+mod rights;
 mod run;
 mod schedules;
 mod sdk;

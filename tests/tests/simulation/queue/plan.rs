@@ -31,10 +31,14 @@ pub(crate) enum Feature {
     UniqueKeys,
     /// A schedule with an interval, which an operator pauses.
     PausedSchedules,
+    /// The cluster key is replaced, and the data key again and again.
+    KeyRotations,
+    /// A subscription whose creator loses the permission for it, and gets it back.
+    Revocations,
 }
 
 impl Feature {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::DeadLetters,
         Self::Fifo,
         Self::QueueLimits,
@@ -47,6 +51,8 @@ impl Feature {
         Self::Migrations,
         Self::UniqueKeys,
         Self::PausedSchedules,
+        Self::KeyRotations,
+        Self::Revocations,
     ];
 }
 

@@ -361,6 +361,22 @@ fn a_limit_that_health_does_not_report() {
     });
 }
 
+#[test]
+fn a_body_that_is_stored_in_clear() {
+    assert_reported(&["plaintext"], |seed| {
+        let plant = || ServerBug::LeaksPlaintext.plant();
+        run_plan(Plan::quiet(seed, Feature::Hoarding), plant, inject_faults)
+    });
+}
+
+#[test]
+fn a_subscription_that_outlives_the_right_of_its_creator() {
+    assert_reported(&["ended right"], |seed| {
+        let plant = || ServerBug::FlowsOutliveRights.plant();
+        run_plan(Plan::quiet(seed, Feature::Revocations), plant, inject_faults)
+    });
+}
+
 /// The fault comes after some seconds of work, and stays.
 fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &[&str]) {
     assert_reported(expected, |seed| {

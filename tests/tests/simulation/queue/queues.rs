@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::plan::{Feature, Plan};
 use super::run::Run;
-use super::sdk::{queue_arn, topic_arn};
-use super::subscriber;
+use super::sdk::{Sdk, queue_arn, topic_arn};
+use super::{rights, subscriber};
 
 /// The limits of [`Queue::Limited`], and of each tenant of [`Queue::Fair`].
 pub(crate) const MAX_IN_FLIGHT: usize = 2;
@@ -40,11 +40,13 @@ pub(crate) enum Queue {
     Unique,
     /// Has the schedule that is paused.
     Paced,
+    /// Subscribes to [`Topic::Offers`], by a key pair whose permission comes and goes.
+    Guest,
 }
 
 impl Queue {
     /// In the order of their creation.
-    const IN_CLUSTER: [Self; 15] = [
+    const IN_CLUSTER: [Self; 16] = [
         Self::DeadJobs,
         Self::Jobs,
         Self::Ordered,
@@ -60,6 +62,7 @@ impl Queue {
         Self::Undelivered,
         Self::Unique,
         Self::Paced,
+        Self::Guest,
     ];
 
     /// The queues that a plan creates.
@@ -85,6 +88,7 @@ impl Queue {
             Self::Undelivered => "undelivered",
             Self::Unique => "unique",
             Self::Paced => "paced",
+            Self::Guest => "guest",
         }
     }
 
@@ -100,6 +104,7 @@ impl Queue {
             Self::Heavy | Self::Chosen | Self::Subscriber | Self::Undelivered => Feature::Topics,
             Self::Unique => Feature::UniqueKeys,
             Self::Paced => Feature::PausedSchedules,
+            Self::Guest => Feature::Revocations,
             Self::Even | Self::Light => Feature::FifoTopics,
         }
     }
@@ -151,6 +156,7 @@ pub(crate) fn redrive_policy(dead_letter_queue: &str, max_receives: u32) -> Stri
 pub(crate) enum Topic {
     Events,
     News,
+    Offers,
 }
 
 pub(crate) struct Subscription {
@@ -167,7 +173,11 @@ const PATIENT_DELIVERY: &str =
 
 impl Topic {
     pub(crate) fn of(plan: &Plan) -> impl Iterator<Item = Self> {
-        let topics = [(Self::Events, Feature::Topics), (Self::News, Feature::FifoTopics)];
+        let topics = [
+            (Self::Events, Feature::Topics),
+            (Self::News, Feature::FifoTopics),
+            (Self::Offers, Feature::Revocations),
+        ];
         topics.into_iter().filter(|(_, feature)| plan.has(*feature)).map(|(topic, _)| topic)
     }
 
@@ -175,6 +185,7 @@ impl Topic {
         match self {
             Self::Events => "events",
             Self::News => "news.fifo",
+            Self::Offers => "offers",
         }
     }
 
@@ -193,6 +204,9 @@ impl Topic {
                 },
                 Subscription { queue: Queue::Undelivered, attributes: &[], wants: |_| true },
             ],
+            Self::Offers => {
+                vec![Subscription { queue: Queue::Guest, attributes: &[], wants: |_| true }]
+            }
             Self::News => vec![
                 Subscription {
                     queue: Queue::Even,
@@ -239,6 +253,15 @@ pub(crate) async fn subscribe(
     endpoint: String,
     attributes: &[(&str, &str)],
 ) -> Result<String, String> {
+    subscribe_with(&run.sdk(), topic, endpoint, attributes).await
+}
+
+pub(crate) async fn subscribe_with(
+    sdk: &Sdk<'_>,
+    topic: &str,
+    endpoint: String,
+    attributes: &[(&str, &str)],
+) -> Result<String, String> {
     let protocol = if endpoint.starts_with("http:") { "http" } else { "sqs" };
     let mut parameters = vec![
         parameter("TopicArn", topic_arn(topic)),
@@ -247,7 +270,7 @@ pub(crate) async fn subscribe(
     ];
     let attributes = [attributes, &[("RawMessageDelivery", "true")]].concat();
     parameters.extend(attribute_parameters(&attributes));
-    let reply = run.sdk().sns("Subscribe", &parameters).await.result?;
+    let reply = sdk.sns("Subscribe", &parameters).await.result?;
     let arn = reply.split("<SubscriptionArn>").nth(1).and_then(|rest| rest.split('<').next());
     Ok(arn.unwrap_or_default().to_owned())
 }
@@ -272,6 +295,7 @@ pub(crate) async fn create_all(run: &Run) -> Result<(), String> {
                 Queue::Subscriber => {
                     subscriber::subscribe_to(run, topic.name(), attributes).await?;
                 }
+                Queue::Guest => rights::subscribe_as_guest(run).await?,
                 Queue::Undelivered => subscribe_deleted_queue(run, topic).await?,
                 _ => {
                     subscribe(run, topic.name(), queue_arn(queue.name()), attributes).await?;

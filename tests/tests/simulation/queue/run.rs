@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::balancer::Balancer;
 use super::history::{History, Outcome};
-use super::plan::Plan;
+use super::plan::{Feature, Plan};
 use super::probes::Probes;
 use super::queues::{self, Queue};
 use super::sdk::Sdk;
-use super::{bystander, invariants, schedules, subscriber, workload};
+use super::{bystander, encryption, invariants, schedules, subscriber, workload};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator;
 use crate::harness::seeds::Counts;
@@ -26,6 +26,8 @@ pub(crate) struct Run {
     pub(crate) history: RefCell<History>,
     /// The token that was last pushed to the subscriber.
     pub(crate) confirmation_token: RefCell<Option<String>>,
+    /// The id of the key pair that has subscribed [`Queue::Guest`].
+    pub(crate) guest_key: RefCell<String>,
     balancer: Balancer,
 }
 
@@ -33,6 +35,9 @@ impl Run {
     fn start(plan: Plan, world: Rc<World>) -> Rc<Self> {
         // Without a majority of right clocks, a new leader's time lags by what its last entry took.
         let time_tolerance = Duration::from_millis(100) + plan.cluster.zone_latency * 4;
+        if plan.has(Feature::KeyRotations) {
+            encryption::create_cluster_key(&world);
+        }
         let run = Rc::new(Self {
             cluster: Cluster::start(&world, plan.cluster.clone()),
             balancer: Balancer::new(&plan.cluster),
@@ -40,6 +45,7 @@ impl Run {
             world,
             history: RefCell::new(History { time_tolerance, ..History::default() }),
             confirmation_token: RefCell::default(),
+            guest_key: RefCell::default(),
         });
         run.world.clients.run(subscriber::serve(Rc::clone(&run)));
         let shared = Rc::clone(&run);
@@ -54,6 +60,9 @@ impl Run {
 
     async fn set_up(&self) -> Result<Probes, String> {
         self.cluster.wait_until_healthy().await?;
+        if self.plan.has(Feature::KeyRotations) {
+            encryption::add_cluster_key(self).await?;
+        }
         self.world.wait_for(async || self.balancer.is_any_up().then_some(())).await;
         queues::create_all(self).await?;
         let probes = Probes::create(self).await?;
@@ -103,6 +112,7 @@ impl Run {
         nemesis(&self.cluster).await;
 
         self.world.begin(Phase::Frozen);
+        encryption::check_disks(self);
         probes.check(self).await;
 
         self.world.heal(tasks).await;

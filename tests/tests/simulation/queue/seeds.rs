@@ -45,6 +45,22 @@ fn a_bystander_does_not_notice_any_hog() {
 }
 
 #[test]
+fn nodes_that_miss_rotations_start_with_only_the_new_cluster_key() {
+    let mut plan = Plan::quiet(1, Feature::KeyRotations);
+    plan.features.extend([Feature::DeadLetters, Feature::Schedules, Feature::Revocations]);
+    let miss_rotations = async |cluster: &Cluster| {
+        sleep(Duration::from_secs(7)).await;
+        for node in 1..=3 {
+            cluster.inject(Fault::Down { nodes: vec![node], stop: Stop::PowerFailure });
+            sleep(Duration::from_secs(8)).await;
+            cluster.heal_all();
+        }
+    };
+    let report = run_plan(plan, || (), miss_rotations);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
 fn a_leader_that_reaches_its_followers_and_is_not_reached_is_replaced() {
     for effect in [LinkEffect::Drop, LinkEffect::Reject] {
         let block_port = async move |cluster: &Cluster| {

@@ -15,8 +15,8 @@ use super::history::{Call, Delivery, Outcome, Sent, UniqueKey};
 use super::plan::Feature;
 use super::queues::{BODY_SCOPE, Queue, Topic, parameter, subscribe};
 use super::run::Run;
-use super::schedules;
 use super::sdk::{Reply, queue_arn, topic_arn};
+use super::{encryption, rights, schedules};
 use crate::harness::operator::outcome;
 use crate::harness::system_calls::{WALL_TIME_AT_START, now};
 use crate::harness::world::{Phase, pause};
@@ -59,6 +59,12 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
         for mode in [UniqueMode::UntilDelivered, UniqueMode::UntilDeleted, UniqueMode::Replace] {
             sources.push(run.world.clients.run(produce_unique(Rc::clone(run), mode)));
         }
+    }
+    if run.plan.has(Feature::KeyRotations) {
+        sources.push(run.world.clients.run(encryption::keep_rotating(Rc::clone(run))));
+    }
+    if run.plan.has(Feature::Revocations) {
+        sources.push(run.world.clients.run(rights::keep_revoking(Rc::clone(run))));
     }
     if run.plan.has(Feature::Migrations) {
         run.world.clients.run(migrate_queues(Rc::clone(run)));
