@@ -21,6 +21,31 @@ resource "aws_sqs_queue" "failed" {
   message_retention_seconds = 1209600
 }
 
+# The settings of terraform-aws-modules/sqs with `create_dlq`, and the usual statement that demands TLS.
+resource "aws_sqs_queue" "module" {
+  name                    = "module-dlq"
+  sqs_managed_sse_enabled = true
+  redrive_allow_policy = jsonencode({
+    redrivePermission = "byQueue"
+    sourceQueueArns   = ["arn:aws:sqs:eu-west-1:000000000000:module"]
+  })
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect    = "Deny"
+      Principal = { AWS = "*" }
+      Action    = "sqs:*"
+      Resource  = "arn:aws:sqs:eu-west-1:000000000000:module-dlq"
+      Condition = { Bool = { "aws:SecureTransport" = "false" } }
+    }]
+  })
+}
+
+resource "aws_sqs_queue" "unencrypted" {
+  name                    = "unencrypted"
+  sqs_managed_sse_enabled = false
+}
+
 resource "aws_sqs_queue" "audit" {
   name = "audit"
   tags = {
@@ -87,6 +112,13 @@ resource "aws_sns_topic_policy" "orders" {
       Principal = { AWS = "arn:aws:iam::${data.aws_caller_identity.current.account_id}:root" }
       Action    = ["SNS:Publish", "SNS:Subscribe"]
       Resource  = aws_sns_topic.orders.arn
+      }, {
+      Sid       = "tls"
+      Effect    = "Deny"
+      Principal = { AWS = "*" }
+      Action    = "SNS:Publish"
+      Resource  = aws_sns_topic.orders.arn
+      Condition = { Bool = { "aws:SecureTransport" = "false" } }
     }]
   })
 }

@@ -9,19 +9,18 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use base64::Engine as _;
 use tercet_tests::local::{LocalCluster, binary, output_text};
 use tercet_tests::repository::root;
-use tercet_tests::single_node::SingleNode;
+use tercet_tests::single_node::{SingleNode, free_ports};
 
 use crate::hostile::{post_cmq, sign_cmq};
 use crate::placement::console_api;
+use crate::sqs::install;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_BODY: &str = r#"{"queue": "q", "confirmation": "q"}"#;
 
 /// Runs a script of `tests/console` against a new cluster.
 fn run_in_browser(script: &str) {
-    let installed =
-        Command::new(root().join("tests/web/install")).output().expect("run the install script");
-    assert!(installed.status.success(), "{}", output_text(&installed));
+    install("tests/web/install");
     let cluster = LocalCluster::start();
     let mut node = Command::new("node");
     node.arg(root().join("tests/console").join(script)).arg(binary("tercet")).arg(cluster.path());
@@ -37,6 +36,22 @@ fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
 #[test]
 fn an_operator_finds_and_frees_a_poison_message_in_a_browser() {
     run_in_browser("on-call.js");
+}
+
+#[test]
+fn a_person_signs_in_through_a_provider_of_openid_connect() {
+    install("tests/web/install");
+    let issuer = format!("http://127.0.0.1:{}", free_ports()[0]);
+    let flag = format!("--oidc-issuer={issuer} console=tercet-console");
+    let server = SingleNode::with_keys(&[&flag]).wait_until_ready();
+    let mut node = Command::new("node");
+    node.arg(root().join("tests/console/sign-on.js")).arg(binary("tercet")).arg(server.path());
+    node.env("ISSUER", issuer).env("TERCET_KEY", server.operator_key());
+    let output = node.output().expect("run Node.js");
+    assert!(output.status.success(), "{}", output_text(&output));
+    let log = server.log();
+    let mut pauses = log.lines().filter(|line| line.contains("overrides of orders"));
+    assert!(pauses.any(|line| line.contains("ann@example.com")), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,6 +94,16 @@ fn cross_site_requests_can_neither_read_nor_change_anything() {
     assert_eq!(request_status(&address, &get(&address)), "200");
     // A foreign host name indicates DNS rebinding.
     assert_eq!(request_status(&address, &get("rebound.example.org")), "403");
+    // Only the return from a single sign-on may have a query.
+    for (target, status) in [
+        ("/console?code=1&state=2", "200"),
+        ("/console?X-Amz-Algorithm=AWS4-HMAC-SHA256&Action=PurgeQueue&QueueUrl=q", "403"),
+        ("/?Action=PurgeQueue&QueueUrl=q", "403"),
+    ] {
+        let marks = "sec-fetch-site: cross-site\r\nsec-fetch-mode: navigate";
+        let link = format!("GET {target} HTTP/1.1\r\nhost: {address}\r\n{marks}\r\n\r\n");
+        assert_eq!(request_status(&address, &link), status, "{target}");
+    }
     let post = |origin: &str, content_type: &str| {
         let length = PURGE_BODY.len();
         format!(

@@ -14,6 +14,7 @@ mod moving;
 mod opentofu;
 mod pages;
 mod recovery;
+mod roles;
 mod routing;
 mod scenario;
 mod sets;
