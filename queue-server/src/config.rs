@@ -14,8 +14,8 @@ use tercet_telemetry::TelemetryArgs;
 
 use crate::oidc::IssuerConfig;
 
-const NO_CLUSTER_KEY: &str = "messages are encrypted, so the node needs --cluster-key; create the key \
-                              files with: tercet key init operator.key";
+const NO_CLUSTER_KEY: &str = "messages are encrypted, so the node needs --cluster-key: the file of the \
+                              other nodes, or for a new cluster that of: tercet key init operator.key";
 
 /// Run a node of a cluster. Every message is stored on three nodes, and acknowledged when a majority
 /// has fsynced it.

@@ -161,19 +161,7 @@ pub(crate) async fn serve(
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     let Listeners { grpc, http, tcp } = listeners;
-    if let Some(backup) = &config.restore {
-        check_before_restore(backup, &config.data)
-            .map_err(|error| StartError::Backup(error.to_string()))?;
-    }
-    let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
-    let replica = RaftNode::open_on(volume, replica_config(&config, &tls_listeners))?;
-    let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
-    if config.is_dev {
-        replica.clock().follow_all_steps();
-    }
-    if let Some(backup) = &config.restore {
-        restore(&replica, backup, &config).await?;
-    }
+    let replica = open_replica(&config, &tls_listeners).await?;
     let reserved = tercet_replica::limits::reserved_descriptors(replica_count(&replica, &config)?);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     if tercet_telemetry::is_tracing() {
@@ -203,6 +191,7 @@ pub(crate) async fn serve(
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
     let federation = Arc::new(federation.map_err(RunError::Config)?);
+    tercet_runtime::spawn(Arc::clone(&federation).contact_issuers());
     let console =
         Console::new(service.clone(), Arc::clone(&keys), &config).router(Arc::clone(&federation));
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
@@ -258,6 +247,27 @@ pub(crate) async fn serve(
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
+}
+
+/// Opens the data directory, and loads the backup of `--restore` into it.
+async fn open_replica(
+    config: &Config,
+    tls_listeners: &TlsListeners,
+) -> Result<Arc<RaftNode>, RunError> {
+    if let Some(backup) = &config.restore {
+        check_before_restore(backup, &config.data)
+            .map_err(|error| StartError::Backup(error.to_string()))?;
+    }
+    let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
+    let replica = RaftNode::open_on(volume, replica_config(config, tls_listeners))?;
+    let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
+    if config.is_dev {
+        replica.clock().follow_all_steps();
+    }
+    if let Some(backup) = &config.restore {
+        restore(&replica, backup, config).await?;
+    }
+    Ok(replica)
 }
 
 /// The replicas on this node, or its share of those of a new cluster. The directory counts too.

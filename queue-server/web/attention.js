@@ -75,7 +75,8 @@ function clusterProblems({ reasons, warnings, blocked, since_ms: since, now_ms: 
     label: "Not delivered",
     title: capitalize(line),
     href: route("queues"),
-    step: "Create the target queue, or make room in it.",
+    // The line of a suspended flow has its own step.
+    step: line.includes("suspended") ? "" : "Create the target queue, or make room in it.",
   });
   return [
     ...reasons.map(problem("bad", "Cluster")),

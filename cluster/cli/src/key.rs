@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Subcommand};
 use tercet_proto::admin::v1::{
-    CreateKeyRequest, GrantKeyRequest, Key, KeyGrant, ListKeysRequest, RevokeKeyRequest,
-    RotateDataKeyRequest, RotateKeyRequest, UpdateKeyRequest,
+    CreateKeyRequest, GrantKeyRequest, HandOverRequest, Key, KeyGrant, ListKeysRequest,
+    RevokeKeyRequest, RotateDataKeyRequest, RotateKeyRequest, UpdateKeyRequest,
 };
 use tercet_proto::credentials::Authorized;
 use tercet_proto::rpc;
@@ -20,6 +20,7 @@ use crate::cluster_dir::CLUSTER_KEY_FILE;
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Record};
+use crate::queue::inflows;
 use crate::target::{CommonOptions, all_pages};
 use crate::units::{self, millis};
 
@@ -83,6 +84,23 @@ To use the key pair with --key, save it in a file with mode 600:
         #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = units::duration)]
         overlap: Duration,
     },
+    /// List the subscriptions, dead-letter policies and schedules that depend on a key pair or role.
+    #[command(after_help = "Example: tercet key flows role/orders")]
+    Flows {
+        /// Id of the key pair, or role/NAME. It may have been deleted.
+        id: String,
+    },
+    /// Let the subscriptions, dead-letter policies and schedules of a key pair or role go on under another.
+    ///
+    /// They are suspended when their creator is deleted or loses a permission. Run this before or after that.
+    /// `tercet queue inflows` and `tercet subscription list -o wide` name the creator.
+    #[command(after_help = "Example: tercet key hand-over AKIDold role/orders")]
+    HandOver {
+        /// Id of the key pair, or role/NAME. It may have been deleted.
+        from: String,
+        /// Its successor, which needs the same permissions.
+        to: String,
+    },
     /// Encrypt new messages with a new data key, and finish a rotation of the cluster key.
     ///
     /// To replace the cluster key, first append the new key to its file on each node, and restart the
@@ -144,16 +162,33 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
             let record = Record::default().with("id", id).with("secret", secret.as_str());
             output.result(&secret, &record);
         }
+        KeyCommand::Flows { id } => {
+            let channel = options.cluster.queue_channel().await?;
+            output.list(&inflows::made_by(&channel, &id).await.map_err(to_error)?);
+        }
+        KeyCommand::HandOver { from, to } => {
+            let channel = options.cluster.queue_channel().await?;
+            let request = HandOverRequest { from, to };
+            rpc::call(&channel, &request).await.map_err(to_error)?;
+            output.list(&inflows::made_by(&channel, &request.from).await.map_err(to_error)?);
+        }
         KeyCommand::RotateData => {
             let channel = options.cluster.queue_channel().await?;
             let reply = rpc::call(&channel, &RotateDataKeyRequest {}).await.map_err(to_error)?;
-            let text = format!(
-                "data key {} created. The nodes now need only the last line of the cluster key's file \
-                 (fingerprint {}); keep earlier lines for as long as you keep earlier backups",
-                reply.data_keys, reply.cluster_key,
-            );
+            let cluster_key = if reply.cluster_key_changed {
+                "The cluster key is replaced: the nodes now need only the last line of its file. Keep \
+                 the earlier lines for as long as you keep earlier backups"
+            } else {
+                "The cluster key is unchanged. To replace it, add the new one and restart the nodes first"
+            };
+            let text = format!("data key {} created. {cluster_key}", reply.data_keys);
             let record = Record::default().with("data_keys", reply.data_keys);
-            output.result(&text, &record.with("cluster_key", reply.cluster_key));
+            output.result(
+                &text,
+                &record
+                    .with("cluster_key", reply.cluster_key)
+                    .with("cluster_key_changed", reply.cluster_key_changed),
+            );
         }
         KeyCommand::Grant { id, grants } => {
             let channel = options.cluster.queue_channel().await?;
@@ -163,10 +198,15 @@ pub(crate) async fn run(options: &CommonOptions, command: KeyCommand) -> Result<
         }
         KeyCommand::Revoke { id, confirmation } => {
             let channel = options.cluster.queue_channel().await?;
-            confirmation
-                .confirm(&format!("Delete key pair {id}? Its clients lose access at once."))?;
+            let warning = inflows::suspension_warning(&channel, &id).await;
+            confirmation.confirm(&format!(
+                "Delete key pair {id}? Its clients lose access at once.{warning}"
+            ))?;
             rpc::call(&channel, &RevokeKeyRequest { id: id.clone() }).await.map_err(to_error)?;
-            output.result(&format!("key pair {id} deleted"), &Record::default().with("id", id));
+            output.result(
+                &format!("key pair {id} deleted{warning}"),
+                &Record::default().with("id", id),
+            );
         }
     }
     Ok(true)

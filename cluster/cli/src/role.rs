@@ -7,11 +7,13 @@ use clap::Subcommand;
 use tercet_proto::admin::v1::{
     CreateRoleRequest, GrantKeyRequest, Key, KeyGrant, RevokeKeyRequest, RotateKeyRequest, Trust,
 };
+use tercet_proto::credentials::Authorized;
 use tercet_proto::rpc;
 use tonic::Status;
 
 use crate::error::Error;
 use crate::output::{Confirmation, Record};
+use crate::queue::inflows;
 use crate::target::CommonOptions;
 use crate::{key, units};
 
@@ -47,6 +49,9 @@ pub(crate) enum RoleCommand {
         /// Permissions, as for `tercet key create`. Repeatable.
         #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<KeyGrant>,
+        /// Resume what a deleted role with this name has set up. Without this, such a name is refused.
+        #[arg(long)]
+        resume_flows: bool,
     },
     /// List the roles, whom they trust, and their permissions.
     #[command(after_help = "Example: tercet role list")]
@@ -82,7 +87,19 @@ pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result
     let channel = options.cluster.queue_channel().await?;
     let output = options.output;
     match command {
-        RoleCommand::Create { name, issuer, audience, subject, claim, max_session, grants } => {
+        RoleCommand::Create {
+            name,
+            issuer,
+            audience,
+            subject,
+            claim,
+            max_session,
+            grants,
+            resume_flows,
+        } => {
+            if !resume_flows {
+                check_no_flow_resumes(&channel, &id_of(&name)).await?;
+            }
             // The server takes 0 for its default.
             let max_session_s = max_session.as_secs().max(1).try_into().unwrap_or(u32::MAX);
             let trust = Some(Trust { issuer, audience, claim, subject, max_session_s });
@@ -110,12 +127,31 @@ pub(crate) async fn run(options: &CommonOptions, command: RoleCommand) -> Result
             );
         }
         RoleCommand::Delete { name, confirmation } => {
-            confirmation.confirm(&format!("Delete role {name}? Its sessions end at once."))?;
+            let warning = inflows::suspension_warning(&channel, &id_of(&name)).await;
+            confirmation
+                .confirm(&format!("Delete role {name}? Its sessions end at once.{warning}"))?;
             rpc::call(&channel, &RevokeKeyRequest { id: id_of(&name) }).await.map_err(to_error)?;
-            output.result(&format!("role {name} deleted"), &Record::default().with("name", name));
+            output.result(
+                &format!("role {name} deleted{warning}"),
+                &Record::default().with("name", name),
+            );
         }
     }
     Ok(true)
+}
+
+/// Flows know a role by its name. A role may have been deleted because a thief had used it.
+async fn check_no_flow_resumes(channel: &Authorized, id: &str) -> Result<(), Error> {
+    let flows = inflows::made_by(channel, id)
+        .await
+        .map_err(|it| Error::call::<&str>("role")(it.message()))?;
+    if flows.iter().all(|flow| flow.json()["suspended"] == false) {
+        return Ok(());
+    }
+    Err(Error::Other(format!(
+        "this would resume what an earlier {id} has set up; check that with `tercet key flows {id}`, \
+         and add --resume-flows"
+    )))
 }
 
 fn id_of(name: &str) -> String {

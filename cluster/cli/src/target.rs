@@ -255,8 +255,10 @@ async fn discover(servers: &[String]) -> Result<ClusterFile, Error> {
         }
     }
     if cluster.nodes().next().is_none() {
-        let hint = if reason.contains("key pair") { "; name one with --key FILE" } else { "" };
-        return Err(Error::Other(format!("no node responds: {reason}{hint}")));
+        if reason.contains("key pair") {
+            return Err(Error::Other(format!("{reason}; name a valid one with --key FILE")));
+        }
+        return Err(Error::Other(format!("no node responds: {reason}")));
     }
     add_unreachable(&mut cluster, &unreachable, are_members_known);
     Ok(cluster)

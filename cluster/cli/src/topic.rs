@@ -283,7 +283,8 @@ pub(crate) enum SubscriptionCommand {
         #[command(flatten)]
         sns: SnsOptions,
     },
-    /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute.
+    /// Delete a subscription. It still delivers its waiting messages, unless that fails for a minute. A
+    /// suspended one drops them.
     #[command(after_help = "Example: tercet subscription delete news sport")]
     Delete {
         /// Name of the topic.
@@ -405,9 +406,18 @@ pub(crate) async fn run_subscription(
             print_result(format!("subscription {name} of topic {topic} updated"), name);
         }
         SubscriptionCommand::Delete { topic, name, confirmation } => {
-            confirmation.confirm(&format!("Delete subscription {name} of topic {topic}?"))?;
+            let current =
+                client.get_subscription(&topic, &name).await.map_err(Error::topic(&topic))?;
+            let mut loss = String::new();
+            if current.suspended && current.waiting > 0 {
+                loss = format!(
+                    "\nIt is suspended, so its {} waiting messages are dropped.",
+                    current.waiting
+                );
+            }
+            confirmation.confirm(&format!("Delete subscription {name} of topic {topic}?{loss}"))?;
             client.unsubscribe(&topic, &name).await.map_err(Error::topic(&topic))?;
-            print_result(format!("subscription {name} of topic {topic} deleted"), name);
+            print_result(format!("subscription {name} of topic {topic} deleted{loss}"), name);
         }
         SubscriptionCommand::RotateSecret { topic, name } => {
             let secret = client.renew_secret(&topic, &name).await.map_err(Error::topic(&topic))?;
@@ -462,6 +472,8 @@ fn subscription_record(name: &str, reply: &GetSubscriptionReply) -> Record {
         .with("filter_policy", subscription.filter_policy)
         .wide()
         .with("state", state)
+        .wide()
+        .with("creator", reply.creator.as_str())
         .wide()
         .with_time("created_ms", reply.created_ms)
         .wide()

@@ -37,7 +37,7 @@ pub struct AssignLocation {
     pub colocate_with: String,
 }
 
-/// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 8.
+/// Why the directory refuses a command. [`KeyRefusal`] uses the numbers 4 to 8, and 16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum DirectoryRefusal {
     /// The name is invalid.

@@ -12,7 +12,7 @@ use tercet_machine::{
 use tercet_queue_core::limits::MAX_NAME_CHARS;
 use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
 
-use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS};
+use crate::limits::{MAX_GRANTS, MAX_KEY_ID_BYTES, MAX_KEY_PAIRS, MAX_PREDECESSORS};
 use crate::roles::{Trust, is_role_id};
 
 /// The first byte of the row key of a key pair.
@@ -78,6 +78,8 @@ pub struct KeyPair {
     pub last_used: Option<TimestampMs>,
     /// Set for a role. Its secret is shown to nobody, and signs its sessions.
     pub trust: Option<Trust>,
+    /// The ids of the pairs and roles whose flows it has taken over. They need not exist any more.
+    pub predecessors: Vec<String>,
 }
 
 impl Tagged for KeyPair {}
@@ -111,6 +113,12 @@ impl KeyPair {
     #[must_use]
     pub fn allows(&self, permission: Permission, queue: &str) -> bool {
         self.patterns(permission).any(|pattern| matches_pattern(pattern, queue))
+    }
+
+    /// Whether the flows that `creator` has made are this pair's: its own, or handed over to it.
+    #[must_use]
+    pub fn answers_for(&self, creator: &str) -> bool {
+        self.id == creator || self.predecessors.iter().any(|id| id == creator)
     }
 
     /// The patterns on which the key has a permission.
@@ -197,6 +205,15 @@ pub enum KeyCommand {
         /// Who may assume it.
         trust: Trust,
     },
+    /// Lets the flows of `from`, and those that it has taken over, go on with the permissions of `to`. Refuses:
+    /// `KeyInvalid`, `KeyMissing` for `to`, `TooManyPredecessors`.
+    #[bilrost(tag(9), message)]
+    HandOver {
+        /// A pair or a role, which may have been deleted.
+        from: String,
+        /// Its successor.
+        to: String,
+    },
 }
 
 tercet_machine::tagged_enum!(KeyCommand::Revoke { id });
@@ -214,6 +231,8 @@ pub enum KeyRefusal {
     TooManyKeys = 7,
     /// The name of a role, or whom it trusts, is invalid.
     RoleInvalid = 8,
+    /// The limit on the predecessors of a pair is reached.
+    TooManyPredecessors = 16,
 }
 
 bilrost::empty_state_via_for_overwrite!(KeyRefusal);
@@ -228,6 +247,7 @@ impl fmt::Display for KeyRefusal {
             Self::KeyExists => "a key pair or role with this id already exists",
             Self::KeyMissing => "no key pair or role has this id",
             Self::TooManyKeys => "the limit on keys is reached",
+            Self::TooManyPredecessors => "a key pair or role can take over from at most 256 others",
             Self::RoleInvalid => {
                 "a role has a name of up to 64 letters, digits and +=,.@_-, an issuer, an audience, a \
                  subject with at most one *, and sessions of 1 minute to 12 hours"
@@ -342,6 +362,20 @@ impl KeyPairs {
                 let pair = self.0.get(&id).cloned().ok_or(KeyRefusal::KeyMissing)?;
                 let expires = expires.or(pair.expires).filter(|expires| expires.0 > 0);
                 KeyPair { name: name.unwrap_or(pair.name), expires, ..pair }
+            }
+            KeyCommand::HandOver { from, to } => {
+                if from == to || !(is_key_id(&from) || is_role_id(&from)) {
+                    return Err(KeyRefusal::KeyInvalid);
+                }
+                let mut pair = self.0.get(&to).cloned().ok_or(KeyRefusal::KeyMissing)?;
+                let earlier = self.0.get(&from).map(|it| it.predecessors.clone());
+                pair.predecessors.extend(earlier.into_iter().flatten().chain([from]));
+                pair.predecessors.sort_unstable();
+                pair.predecessors.dedup();
+                if pair.predecessors.len() > MAX_PREDECESSORS {
+                    return Err(KeyRefusal::TooManyPredecessors);
+                }
+                pair
             }
             KeyCommand::RecordUse { ids } => {
                 for id in ids {

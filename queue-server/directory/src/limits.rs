@@ -12,6 +12,8 @@ pub const MAX_TICK_NAME_CHECKS: usize = 256;
 pub const MAX_KEY_PAIRS: usize = 1_000;
 /// Grants of one key pair.
 pub const MAX_GRANTS: usize = 64;
+/// The key pairs and roles whose flows one has taken over.
+pub const MAX_PREDECESSORS: usize = 256;
 /// Bytes of a key's id.
 pub const MAX_KEY_ID_BYTES: usize = 64;
 /// Bytes of a role's name. Source: IAM.

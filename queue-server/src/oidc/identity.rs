@@ -44,7 +44,9 @@ impl Identity {
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let audience = self.values("aud").take(4).collect::<Vec<_>>().join(" ");
-        write!(f, "{} (issuer {}, audience {audience:.255})", self.name(), self.value("iss"))
+        let is_unverified = self.0.contains_key("email") && self.value("email").is_empty();
+        let email = if is_unverified { ", email not verified by the issuer" } else { "" };
+        write!(f, "{} (issuer {}, audience {audience:.255}{email})", self.name(), self.value("iss"))
     }
 }
 

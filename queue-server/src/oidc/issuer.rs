@@ -135,6 +135,14 @@ impl Issuer {
         }
     }
 
+    /// Reads its keys. A failure is logged.
+    pub(super) async fn contact(&self) {
+        match self.fetch().await {
+            Ok(published) => *self.published.lock() = Some(Arc::new(published)),
+            Err(reason) => drop(self.unreachable(&reason)),
+        }
+    }
+
     /// Where a browser goes to sign in.
     pub(crate) async fn authorization_endpoint(&self) -> Result<String, OidcError> {
         let url = self.published(|_| true).await?.discovery.authorization_endpoint.clone();
@@ -192,10 +200,7 @@ impl Issuer {
         };
         if asked.is_none_or(|at| at.elapsed() >= MIN_FETCH_INTERVAL) {
             *asked = Some(Instant::now());
-            match self.fetch().await {
-                Ok(published) => *self.published.lock() = Some(Arc::new(published)),
-                Err(reason) => drop(self.unreachable(&reason)),
-            }
+            self.contact().await;
             *asked = Some(Instant::now());
         }
         // If the last read has failed, a key that is missing may still be the issuer's.

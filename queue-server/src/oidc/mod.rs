@@ -31,7 +31,7 @@ const MAX_TOKEN_BYTES: usize = 20_000;
 /// The length of a session for which none was asked, if its role allows that. Source: STS.
 const DEFAULT_SESSION_S: u32 = 3_600;
 
-/// Why a token gives no session. No text has any part of the token but its verified claims.
+/// Why a token gives no session. No text has any part of the token but its issuer and its verified claims.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OidcError {
     #[error("the token is invalid: {0}")]
@@ -39,7 +39,7 @@ pub(crate) enum OidcError {
     #[error("the token has expired")]
     Expired,
     /// The node's log has the reason.
-    #[error("the issuer of the token does not answer this node; retry")]
+    #[error("the issuer of the token does not answer this node, whose log has the reason; retry")]
     Unreachable,
     #[error("{0}")]
     Denied(String),
@@ -63,6 +63,11 @@ impl Federation {
     pub(crate) fn new(configs: &[IssuerConfig], keys: Arc<KeyRing>) -> Result<Self, String> {
         let issuers = configs.iter().cloned().map(Issuer::new).collect::<Result<_, _>>()?;
         Ok(Self { issuers, keys, budget: RateLimits::new(EXCHANGES_PER_S) })
+    }
+
+    /// Reads the keys of each issuer, so that a wrong setting shows in the log at the start.
+    pub(crate) async fn contact_issuers(self: Arc<Self>) {
+        futures::future::join_all(self.issuers.iter().map(Issuer::contact)).await;
     }
 
     /// The issuer at which people sign in to the console.
@@ -92,7 +97,12 @@ impl Federation {
         let Claimed { iss } =
             claimed.flatten().ok_or_else(|| invalid("it is not a JWT with an issuer"))?;
         let issuer = self.issuers.iter().find(|issuer| issuer.config().url == iss);
-        issuer.ok_or_else(|| invalid("its claim iss is not among the --oidc-issuer of this node"))
+        issuer.ok_or_else(|| {
+            invalid(
+                &format!("its issuer {iss:.200} is not among the --oidc-issuer of this node")
+                    .replace(char::is_control, ""),
+            )
+        })
     }
 
     /// Begins a session of the role `id`, and writes that to the audit log.

@@ -62,6 +62,8 @@ const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
 const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
 /// Longer than the timeout of a request, so that a message is never posted twice at the same time.
 const LEASE: Duration = POST_TIMEOUT.saturating_add(Duration::from_secs(15));
+/// How long messages stay leased whose data key this node has not learned yet.
+const MISSING_KEY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed proposal: about the duration of an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The shortest interval between two checks for visible messages.
@@ -406,13 +408,20 @@ impl Pusher {
         };
         let Reply::Received { deliveries, .. } = applied.reply else { return Vec::new() };
         let stored = match self.shard.read_stale(|view| {
-            view.machine.delivered(
-                &self.node.data_keys.opened(view.rows),
-                subscriber.queue,
-                &deliveries,
-            )
+            let rows = self.node.data_keys.opened(view.rows);
+            let stored = view.machine.delivered(&rows, subscriber.queue, &deliveries);
+            stored.map(|stored| (!rows.lacks_key()).then_some(stored))
         }) {
-            Ok(Ok(stored)) => stored,
+            Ok(Ok(Some(stored))) => stored,
+            Ok(Ok(None)) => {
+                // That is no attempt. The pause keeps this from spinning until the node has the key.
+                tokio::time::sleep(MISSING_KEY_PAUSE).await;
+                let receipts = deliveries.iter().map(|delivery| delivery.receipt);
+                let command =
+                    Command::settle_each(subscriber.queue, receipts, SettleAction::Return);
+                let _ = self.shard.propose(RequestId::NONE, &command).await;
+                return Vec::new();
+            }
             Ok(Err(failure)) => {
                 tracing::error!(%failure, "cannot read the messages for a subscriber");
                 return Vec::new();

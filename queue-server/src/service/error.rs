@@ -117,8 +117,10 @@ pub(crate) enum ServiceRefusal {
     TooManyDataKeys = 49,
     #[error("{}", KeyRefusal::RoleInvalid)]
     RoleInvalid = 50,
-    #[error("no such subscription or dead-letter policy leads into this queue")]
+    #[error("no such subscription, dead-letter policy or redrive leads into this queue")]
     InflowMissing = 51,
+    #[error("{}", KeyRefusal::TooManyPredecessors)]
+    TooManyPredecessors = 52,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -242,6 +244,7 @@ impl From<KeyRefusal> for ServiceError {
             KeyRefusal::KeyMissing => ServiceRefusal::KeyMissing,
             KeyRefusal::TooManyKeys => ServiceRefusal::TooManyKeys,
             KeyRefusal::RoleInvalid => ServiceRefusal::RoleInvalid,
+            KeyRefusal::TooManyPredecessors => ServiceRefusal::TooManyPredecessors,
         }
         .into()
     }

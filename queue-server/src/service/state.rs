@@ -11,6 +11,7 @@ use crate::service::metrics::request_durations::RequestDurations;
 use crate::service::parts::duplicates::Duplicates;
 use crate::service::parts::load_shedding::LoadShedder;
 use crate::service::parts::matchers::Matchers;
+use crate::service::parts::name_locks::NameLocks;
 use crate::service::parts::reached_limits::ReachedLimits;
 use crate::service::parts::router::Router;
 use crate::service::parts::waiters::Waiters;
@@ -33,6 +34,7 @@ struct Parts {
     router: Router,
     waiters: Arc<Waiters>,
     matchers: Matchers,
+    name_locks: NameLocks,
     reached_limits: ReachedLimits,
     request_durations: RequestDurations,
     load_shedder: LoadShedder,
@@ -44,6 +46,7 @@ impl QueueService {
         let parts = Parts {
             waiters: Arc::default(),
             duplicates: OnceLock::new(),
+            name_locks: NameLocks::default(),
             matchers: Matchers::new(Arc::clone(&node.pool)),
             reached_limits: ReachedLimits::default(),
             request_durations: RequestDurations::default(),
@@ -55,6 +58,10 @@ impl QueueService {
 
     pub(crate) fn node(&self) -> &Arc<Node> {
         self.parts.router.node()
+    }
+
+    pub(in crate::service) fn name_locks(&self) -> &NameLocks {
+        &self.parts.name_locks
     }
 
     pub(crate) fn request_durations(&self) -> &RequestDurations {

@@ -5,6 +5,7 @@
 //! messages" in the SNS Developer Guide.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -66,8 +67,10 @@ pub(crate) struct Notifier {
     public_url: Option<String>,
     own_url: String,
     certificate_url: Option<String>,
-    /// The first signs.
+    /// One for each cluster key.
     signers: Vec<Signer>,
+    /// The position of the one that signs.
+    signing: AtomicUsize,
     pool: Arc<FairPool>,
 }
 
@@ -92,8 +95,14 @@ impl Notifier {
             own_url,
             certificate_url: config.certificate_url.clone(),
             signers: seeds.map(Signer::new).collect(),
+            signing: AtomicUsize::new(0),
             pool,
         }
+    }
+
+    /// Signs with the key of the seed at this position from now on.
+    pub(crate) fn sign_with(&self, position: usize) {
+        self.signing.store(position, Ordering::Relaxed);
     }
 
     /// The certificate with this file name, in PEM.
@@ -121,7 +130,7 @@ impl Notifier {
     fn signer_of(&self, notification: &SnsNotification) -> Option<&Signer> {
         let is_signed =
             notification.sequence.is_none() && notification.signature != SignatureVersion::Unsigned;
-        self.signers.last().filter(|_| is_signed)
+        self.signers.get(self.signing.load(Ordering::Relaxed)).filter(|_| is_signed)
     }
 
     fn to_json(&self, notification: &SnsNotification) -> String {

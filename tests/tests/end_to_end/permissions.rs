@@ -144,6 +144,7 @@ fn admin_methods() -> Vec<MethodCase> {
         "DeleteQuota" "" tercet_proto::admin::v1::DeleteQuotaRequest::default();
         ["admin.v1.Keys"]
         "RotateDataKey" "" tercet_proto::admin::v1::RotateDataKeyRequest::default();
+        "HandOver" "" tercet_proto::admin::v1::HandOverRequest::default();
         "CreateRole" "" CreateRoleRequest::default();
         "UpdateKey" "" tercet_proto::admin::v1::UpdateKeyRequest::default();
         "CreateKey" "" CreateKeyRequest::default();

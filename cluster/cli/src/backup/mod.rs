@@ -174,8 +174,12 @@ fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
         "Restore this backup ({queue} queue shards, {app} app shards) into a new cluster:
   1. Check it:             tercet backup verify {directory}
   2. Copy it to every node of the new cluster.
-  3. Start every node with empty data and TERCET_RESTORE={directory} in its environment.
-On this machine:           TERCET_RESTORE={directory} tercet dev up{app_flag} --dir NEW"
+  3. Start every node with empty data, the cluster key of the backup's time, and
+     TERCET_RESTORE={directory} in its environment.
+To rehearse it on this machine:
+  mkdir NEW && cp -p cluster.key NEW/
+  TERCET_RESTORE={directory} tercet dev up{app_flag} --keys --tls --dir NEW
+A local cluster that was started without --keys has no such file; then leave out both flags."
     );
     let record = Record::default()
         .with("directory", directory.to_string())

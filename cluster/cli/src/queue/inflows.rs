@@ -1,5 +1,8 @@
 //! `tercet queue inflows` and `cut`: what enters a queue without a send.
 
+use std::time::Duration;
+
+use tercet_proto::credentials::Authorized;
 use tercet_proto::queue::v1::{CutInflowRequest, Inflow, ListInflowsRequest};
 use tercet_proto::rpc;
 use tonic::Status;
@@ -9,27 +12,65 @@ use crate::limits::LIST_PAGE_SIZE;
 use crate::output::Record;
 use crate::target::{CommonOptions, all_pages};
 
+/// How long the deletion of a key pair waits for the list of its flows.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(2);
+
 fn to_error(queue: &str, status: &Status) -> Error {
     Error::Other(format!("queue {queue}: {}", status.message()))
 }
 
 pub(super) async fn list(options: &CommonOptions, queue: &str) -> Result<(), Error> {
-    let channel = &options.cluster.queue_channel().await?;
-    let inflows = all_pages(|after| async move {
-        let request = ListInflowsRequest { queue: queue.to_owned(), after, limit: LIST_PAGE_SIZE };
-        let page = rpc::call(channel, &request).await?;
-        Ok((page.inflows, page.next))
-    });
-    let inflows = inflows.await.map_err(|status| to_error(queue, &status))?;
-    options.output.list(&inflows.into_iter().map(record).collect::<Vec<_>>());
+    let channel = options.cluster.queue_channel().await?;
+    let request = ListInflowsRequest { queue: queue.to_owned(), ..ListInflowsRequest::default() };
+    let inflows = read(&channel, request).await.map_err(|status| to_error(queue, &status))?;
+    options.output.list(&inflows);
     Ok(())
 }
 
-fn record(Inflow { source, dead_letters, creator, suspended }: Inflow) -> Record {
+/// The subscriptions, dead-letter policies and schedules of a key pair or role.
+pub(crate) async fn made_by(channel: &Authorized, id: &str) -> Result<Vec<Record>, Status> {
+    read(channel, ListInflowsRequest { creator: id.to_owned(), ..ListInflowsRequest::default() })
+        .await
+}
+
+/// A sentence for the deletion of a key pair or role that has flows, or an empty text. A shard that is down must
+/// not keep anybody from revoking a key, so an error only changes the sentence.
+pub(crate) async fn suspension_warning(channel: &Authorized, id: &str) -> String {
+    const MAX_NAMED: usize = 5;
+    let listed = tokio::time::timeout(WARNING_TIMEOUT, made_by(channel, id)).await;
+    let what = match listed {
+        Ok(Ok(flows)) if flows.is_empty() => return String::new(),
+        Ok(Ok(flows)) => {
+            let names: Vec<_> = flows.iter().take(MAX_NAMED).map(|it| it.text("source")).collect();
+            format!(
+                "{}{}",
+                names.join(", "),
+                if flows.len() > MAX_NAMED { " and more" } else { "" }
+            )
+        }
+        _ => "what it has set up".to_owned(),
+    };
+    format!(
+        "\nThis suspends {what}, unless another key pair or role takes over: tercet key hand-over {id} NEW"
+    )
+}
+
+async fn read(channel: &Authorized, request: ListInflowsRequest) -> Result<Vec<Record>, Status> {
+    let inflows = all_pages(|after| {
+        let request = ListInflowsRequest { after, limit: LIST_PAGE_SIZE, ..request.clone() };
+        async move {
+            let page = rpc::call(channel, &request).await?;
+            Ok::<_, Status>((page.inflows, page.next))
+        }
+    });
+    Ok(inflows.await?.into_iter().map(record).collect())
+}
+
+fn record(Inflow { source, brings, creator, suspended }: Inflow) -> Record {
     Record::default()
         .with("source", source)
-        .with("brings", if dead_letters { "dead letters" } else { "published messages" })
-        .with("creator", if creator.is_empty() { "the operator" } else { &creator })
+        .with("brings", brings)
+        .with("creator", creator)
         .with("suspended", suspended)
 }
 
@@ -41,7 +82,7 @@ pub(super) async fn cut(
     let channel = options.cluster.queue_channel().await?;
     let request = CutInflowRequest { queue, source };
     rpc::call(&channel, &request).await.map_err(|status| to_error(&request.queue, &status))?;
-    let text = format!("nothing new flows from {} into queue {}", request.source, request.queue);
+    let text = format!("nothing flows from {} into queue {}", request.source, request.queue);
     options.output.result(
         &text,
         &Record::default().with("queue", request.queue).with("source", request.source),

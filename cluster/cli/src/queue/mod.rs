@@ -2,7 +2,7 @@
 //! calls as any other program. Each queue is stored in one shard.
 
 mod attributes;
-mod inflows;
+pub(crate) mod inflows;
 mod inspect;
 mod messages;
 mod overrides;
@@ -146,13 +146,14 @@ pub(crate) enum QueueCommand {
         #[arg(long, value_name = "TIME", value_parser = units::time_ms, allow_hyphen_values = true)]
         to: u64,
     },
-    /// List the subscriptions and dead-letter policies that lead into a queue, and who made them.
+    /// List the subscriptions, dead-letter policies and redrives that lead into a queue, and who made them.
     #[command(after_help = "Example: tercet queue inflows orders")]
     Inflows {
         /// Name of the queue.
         queue: String,
     },
-    /// End a subscription or a dead-letter policy that leads into your queue, also that of another team.
+    /// End a subscription, a dead-letter policy or a redrive that leads into your queue, also that of another
+    /// team. The messages that wait in a subscription are dropped.
     #[command(after_help = "Example: tercet queue cut orders events/orders")]
     Cut {
         /// Name of the queue.
@@ -187,7 +188,7 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
         QueueCommand::Inspect { queue } => inspect::inspect(&client, output, &queue).await?,
         QueueCommand::Inflows { queue } => inflows::list(options, &queue).await?,
         QueueCommand::Cut { queue, source, confirmation } => {
-            confirmation.confirm(&format!("End the flow from {source} into {queue}?"))?;
+            confirmation.confirm(&format!("End the flow from {source} into {queue}? A subscription loses its waiting messages."))?;
             inflows::cut(options, queue, source).await?;
         }
         QueueCommand::Override(change) => overrides::change(&client, output, change).await?,

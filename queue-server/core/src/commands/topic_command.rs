@@ -137,6 +137,14 @@ pub enum TopicCommand {
         /// The id of the redrive. If it is empty, the running redrive is stopped.
         id: String,
     },
+    /// Deletes a subscription with its waiting messages, also one that was removed from its topic. Reply: `Done`.
+    ///
+    /// Refuses: `SubscriptionMissing`.
+    #[bilrost(tag(29), message)]
+    DropSubscription {
+        /// Its queue.
+        queue: QueueId,
+    },
 }
 
 tercet_machine::tagged_enum!(TopicCommand::Delete { name });

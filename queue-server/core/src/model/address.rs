@@ -77,7 +77,7 @@ impl core::fmt::Display for BlockedReason {
             Self::QueueFull => "the queue is full",
             Self::RightEnded => {
                 "suspended, because the key pair or role that set this up has lost its permission; \
-                 grant it again, or set this up again with another one"
+                 grant that again, or see: tercet key hand-over --help"
             }
             Self::OverQuota => "the queue's quota allows no more now",
         })

@@ -116,7 +116,9 @@ impl QueueMachine {
             | Command::Confirm { queue, .. }
             | Command::TakeTransactionChecks { queue, .. }
             | Command::Topic(
-                TopicCommand::Redrive { queue, .. } | TopicCommand::StopRedrive { queue, .. },
+                TopicCommand::Redrive { queue, .. }
+                | TopicCommand::StopRedrive { queue, .. }
+                | TopicCommand::DropSubscription { queue },
             ) => queue_name(queue),
             Command::Topic(TopicCommand::Publish { topic, .. }) => {
                 self.topics.by_id.get(topic).map(|topic| topic.definition.name.as_str())

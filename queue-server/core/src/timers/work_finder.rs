@@ -225,7 +225,8 @@ impl<'a> WorkFinder<'a> {
                 _ => continue,
             };
             let rows = self.machine.messages(self.rows, queue, &seqs)?;
-            if !rows.iter().flatten().all(|row| self.policy.admit(source, target, row.body_bytes)) {
+            let sizes: Vec<u32> = rows.iter().flatten().map(|row| row.body_bytes).collect();
+            if !self.policy.admit(source, target, &sizes) {
                 return Ok(Some(index));
             }
         }

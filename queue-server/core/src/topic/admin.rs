@@ -44,6 +44,9 @@ impl QueueMachine {
             TopicCommand::Redrive { queue, options } => {
                 self.start_redrive(context, queue, options, rows)
             }
+            TopicCommand::DropSubscription { queue } => {
+                self.drop_subscription(context.now, queue, rows)
+            }
             TopicCommand::StopRedrive { queue, id } => self.stop_redrive(context, queue, &id, rows),
         }
     }

@@ -191,12 +191,28 @@ impl QueueMachine {
         if self.live_queue(id).and_then(Queue::subscription_end).is_none_or(|end| end > now) {
             return WorkOutcome::NotDue;
         }
+        self.delete_subscription(now, id, rows);
+        WorkOutcome::Done
+    }
+
+    /// For the refusals, see [`crate::TopicCommand::DropSubscription`].
+    pub(crate) fn drop_subscription(
+        &mut self,
+        now: TimestampMs,
+        id: QueueId,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
+        Refusal::SubscriptionMissing.unless(self.topics.subscriptions.contains_key(&id))?;
+        self.delete_subscription(now, id, rows);
+        Ok(Reply::Done)
+    }
+
+    fn delete_subscription(&mut self, now: TimestampMs, id: QueueId, rows: &mut Rows) {
         self.remove_from_topic(id, rows);
         self.topics.subscriptions.remove(&id);
         rows.delete(keys::subscription(id));
         self.change_queue(id, |queue| (queue.kind, queue.end) = (QueueKind::Named, None));
         self.remove_queue(now, id, rows);
-        WorkOutcome::Done
     }
 
     /// Sends `notice` to a subscriber that has not confirmed its subscription.

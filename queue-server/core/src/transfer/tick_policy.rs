@@ -24,8 +24,8 @@ pub trait TickPolicy {
         true
     }
 
-    /// Counts a message of this stored size against those quotas, unless one of them refuses it.
-    fn admit(&self, _source: &str, _target: &str, _stored_bytes: u32) -> bool {
+    /// Counts messages of these stored sizes against those quotas: all, or none if one of them refuses.
+    fn admit(&self, _source: &str, _target: &str, _stored_bytes: &[u32]) -> bool {
         true
     }
 }

@@ -147,6 +147,7 @@ fn format_of_topic_commands_is_stable() {
             "512d6d2b04020527050504030501710513050605016b0501760409080105016f040204030407040504010501690401",
         ),
         (TopicCommand::StopRedrive { queue: QueueId(2), id: "i".to_owned() }, "510771050402050169"),
+        (TopicCommand::DropSubscription { queue: QueueId(2) }, "510475020402"),
     ]
     .map(|(command, golden)| (Command::Topic(command), golden)));
 }

@@ -34,6 +34,10 @@ fn formats_are_stable() {
         (DirectoryCommand::Key(KeyCommand::Revoke { id: id() }), "210915070505414b494461"),
         (DirectoryCommand::Tick, "1d00"),
         (
+            DirectoryCommand::Key(KeyCommand::HandOver { from: id(), to: "r".to_owned() }),
+            "210c250a0505414b494461050172",
+        ),
+        (
             DirectoryCommand::Key(KeyCommand::CreateRole {
                 id: "role/a".to_owned(),
                 secret: secret("s"),

@@ -1,4 +1,4 @@
-//! The part of a queue's page that needs the permission to manage it: why its messages wait, its
+//! The part of a queue's page that needs the permission to operate it: why its messages wait, its
 //! consumers, tenants and schedules, and its last 24 hours.
 
 use axum::extract::Query;
@@ -8,6 +8,7 @@ use tercet_proto::queue::v1::{
     BlockedGroup, InspectQueueRequest, ListSchedulesRequest, QueueConsumer, QueueSample,
     ScheduleStatus, TenantLoad,
 };
+use tercet_queue_directory::Permission;
 
 use super::cluster::now_ms;
 use super::convert;
@@ -20,7 +21,11 @@ pub(super) async fn show(
     Query(QueueForm { queue }): Query<QueueForm>,
 ) -> JsonResult {
     let inspection = console.call(InspectQueueRequest { queue: queue.clone() }).await?;
-    let schedules = console.call(ListSchedulesRequest { queue }).await?.schedules;
+    // A schedule has a body.
+    let mut schedules = Vec::new();
+    if console.caller.may(Permission::Manage, &queue) {
+        schedules = console.call(ListSchedulesRequest { queue }).await?.schedules;
+    }
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "waits": list(&inspection.waits, convert::wait),

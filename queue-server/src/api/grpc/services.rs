@@ -95,6 +95,7 @@ static METHODS: &[Method] = &[
     method::<CreateRoleRequest>(),
     method::<RotateDataKeyRequest>(),
     method::<RevokeKeyRequest>(),
+    method::<HandOverRequest>(),
     method::<SetQuotaRequest>(),
     method::<ListQuotasRequest>(),
     method::<DeleteQuotaRequest>(),

@@ -20,7 +20,8 @@ pub(crate) enum Audit {
 /// A running audited call. It is logged on drop, because a cancelled call may still take effect.
 pub(crate) struct AuditEntry {
     event: AuditEvent,
-    kind: AuditKind,
+    /// `None` if nothing is logged.
+    kind: Option<AuditKind>,
 }
 
 impl AuditEntry {
@@ -34,16 +35,21 @@ impl AuditEntry {
             outcome: "unknown",
             error: Some("the call ended before it was answered".to_owned()),
         };
-        Self { event, kind }
+        Self { event, kind: Some(kind) }
     }
 
     /// Logs the entry with the error of the call, if it has failed.
     pub(crate) fn finish(mut self, failure: Option<&ServiceError>) {
+        // The client repeats it at once, with an id of that shard.
+        if matches!(failure, Some(ServiceError::NotApplied { hint, .. }) if hint.shard.is_some()) {
+            self.kind = None;
+            return;
+        }
         let event = &mut self.event;
         event.outcome = failure.map_or("done", |error| error.outcome().name());
         event.error = failure.map(ToString::to_string);
         if failure.is_some_and(|error| !matches!(error, ServiceError::Unknown { .. })) {
-            self.kind = AuditKind::Failure;
+            self.kind = Some(AuditKind::Failure);
         }
     }
 
@@ -55,6 +61,8 @@ impl AuditEntry {
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
-        std::mem::take(&mut self.event).log(self.kind);
+        if let Some(kind) = self.kind {
+            std::mem::take(&mut self.event).log(kind);
+        }
     }
 }

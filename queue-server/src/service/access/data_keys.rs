@@ -11,8 +11,8 @@
 //! Each process draws a salt of its own. So no nonce repeats under a key, whatever is restored or restarted.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -105,6 +105,8 @@ pub(crate) struct DataKeys {
     cluster_keys: ClusterKeys,
     /// The oldest first.
     keys: RwLock<Vec<DataKey>>,
+    /// Made from the oldest key.
+    hash_key: OnceLock<hmac::Key>,
     subkeys: RwLock<BTreeMap<SubkeyName, Arc<LessSafeKey>>>,
     sealer: watch::Sender<Option<Arc<Sealer>>>,
     /// The bodies that could not be opened since the start.
@@ -116,6 +118,7 @@ impl DataKeys {
         Self {
             cluster_keys,
             keys: RwLock::default(),
+            hash_key: OnceLock::new(),
             subkeys: RwLock::default(),
             sealer: watch::Sender::new(None),
             unreadable: AtomicU64::new(0),
@@ -137,6 +140,11 @@ impl DataKeys {
                 knows_all &= secret.is_some();
                 keys.extend(secret.map(|secret| DataKey { id: *id, secret }));
             }
+        }
+        if let Some(oldest) =
+            keys.iter().find(|key| wrapped.first().is_some_and(|it| it.id == key.id))
+        {
+            self.hash_key.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &oldest.secret));
         }
         knows_all
     }
@@ -232,13 +240,19 @@ impl DataKeys {
     /// A keyed hash, by which the state machine can compare two texts that it may not read. It is the same
     /// after each rotation.
     pub(crate) fn hash(&self, text: &str) -> Option<String> {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.keys.read().first()?.secret);
-        Some(const_hex::encode(&hmac::sign(&key, text.as_bytes()).as_ref()[..16]))
+        Some(const_hex::encode(&hmac::sign(self.hash_key.get()?, text.as_bytes()).as_ref()[..16]))
+    }
+
+    /// As [`Self::hash`], for a number. Errors: `NotApplied` while the cluster has no data key.
+    pub(crate) fn conceal(&self, number: u64) -> ServiceResult<u64> {
+        let key = self.hash_key.get().ok_or_else(|| ServiceError::not_applied(NO_DATA_KEY))?;
+        let tag = hmac::sign(key, &number.to_be_bytes());
+        Ok(u64::from_be_bytes(*tag.as_ref().first_chunk().expect("a tag has 32 bytes")))
     }
 
     /// A view of `rows` in which the bodies are plaintext. One that cannot be opened is missing.
     pub(crate) fn opened<'a>(&'a self, rows: &'a dyn RowSource) -> OpenedRows<'a> {
-        OpenedRows { rows, keys: self }
+        OpenedRows { rows, keys: self, lacks_key: AtomicBool::new(false) }
     }
 }
 
@@ -249,6 +263,23 @@ pub(crate) const NO_DATA_KEY: &str = "the node has not got the cluster's data ke
 pub(crate) struct OpenedRows<'a> {
     rows: &'a dyn RowSource,
     keys: &'a DataKeys,
+    lacks_key: AtomicBool,
+}
+
+impl OpenedRows<'_> {
+    /// Whether a body was missing only because this node has not learned its data key yet.
+    pub(crate) fn lacks_key(&self) -> bool {
+        self.lacks_key.load(Ordering::Relaxed)
+    }
+
+    fn open(&self, sealed: &[u8]) -> Option<Bytes> {
+        let opened = self.keys.open(sealed);
+        if opened.is_none() && self.keys.find(u32::from_be_bytes(*sealed.first_chunk()?)).is_none()
+        {
+            self.lacks_key.store(true, Ordering::Relaxed);
+        }
+        opened
+    }
 }
 
 impl RowSource for OpenedRows<'_> {
@@ -265,12 +296,12 @@ impl RowSource for OpenedRows<'_> {
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        Ok(self.rows.body(body)?.and_then(|sealed| self.keys.open(&sealed)))
+        Ok(self.rows.body(body)?.and_then(|sealed| self.open(&sealed)))
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
         let sealed = self.rows.bodies(bodies)?.into_iter();
-        Ok(sealed.map(|sealed| self.keys.open(&sealed?)).collect())
+        Ok(sealed.map(|sealed| self.open(&sealed?)).collect())
     }
 }
 
@@ -306,6 +337,18 @@ mod tests {
             changed[position] ^= 1;
             assert_eq!((later.open(&changed), later.open(&sealed[..position])), (None, None));
         }
+    }
+
+    #[tokio::test]
+    async fn a_digest_cannot_be_computed_without_the_key() {
+        let [one, other] = [(); 2].map(|()| DataKeys::new(ClusterKeys::of(&["key"])));
+        assert!(one.conceal(7).is_err());
+        add_key(&one).await;
+        add_key(&other).await;
+        let concealed = one.conceal(7).ok();
+        assert_ne!(concealed, other.conceal(7).ok());
+        add_key(&one).await;
+        assert_eq!(concealed, one.conceal(7).ok());
     }
 
     #[tokio::test]

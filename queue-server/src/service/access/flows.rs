@@ -3,7 +3,7 @@
 //! has to be told of a revocation, and a flow resumes by itself when the permission returns.
 
 use tercet_queue_core::Flow;
-use tercet_queue_directory::{DirectoryMachine, Permission};
+use tercet_queue_directory::{DirectoryMachine, KeyPair, Permission};
 use tercet_replica::RaftGroup;
 
 use crate::node::Node;
@@ -18,17 +18,37 @@ impl<'a> Rights<'a> {
         Self(node.directory())
     }
 
-    /// Whether the key pair or role `id` has these permissions now. The empty id is the operator's.
+    /// Whether the key pair or role `id`, or one that has taken its flows over, has these permissions now. The
+    /// empty id is the operator's.
     pub(crate) fn allow(self, id: &str, needed: &RequiredPermission<'_>) -> bool {
         let check = |directory: &RaftGroup<DirectoryMachine>| {
             let now = directory.current_time().ok()?;
             let allows = |machine: &DirectoryMachine| {
-                let pair = machine.key_pair(id)?;
-                Some(pair.expires.is_none_or(|expires| now < expires) && needed.check(pair).is_ok())
+                let successors = machine.key_pairs().filter(|pair| pair.answers_for(id));
+                let mut pairs = machine.key_pair(id).into_iter().chain(successors);
+                pairs.any(|pair| {
+                    pair.expires.is_none_or(|end| now < end) && needed.check(pair).is_ok()
+                })
             };
-            directory.with_machine(allows).ok()?
+            directory.with_machine(allows).ok()
         };
         id.is_empty() || self.0.and_then(check) == Some(true)
+    }
+
+    /// Whether `caller` has the permissions itself. The empty id is the operator's.
+    pub(crate) fn allow_caller(self, caller: &str, needed: &RequiredPermission<'_>) -> bool {
+        caller.is_empty() || self.test(caller, |pair| needed.check(pair).is_ok())
+    }
+
+    /// Whether the flows of `creator` are those of `caller`.
+    pub(crate) fn owns(self, caller: &str, creator: &str) -> bool {
+        caller == creator || self.test(caller, |pair| pair.answers_for(creator))
+    }
+
+    fn test(self, id: &str, test: impl FnOnce(&KeyPair) -> bool) -> bool {
+        let tested =
+            self.0.map(|it| it.with_machine(|machine| machine.key_pair(id).is_some_and(test)));
+        matches!(tested, Some(Ok(true)))
     }
 
     /// Whether the creator of a flow could make it again.

@@ -12,7 +12,9 @@ use tercet_machine::{RequestId, TimestampMs};
 use tercet_proto::credentials::Credentials;
 use tercet_queue_core::EncryptedSecret;
 use tercet_queue_directory::limits::KEY_USE_INTERVAL_MS;
-use tercet_queue_directory::{DirectoryCommand, Grant, KeyCommand, KeyPair, ROLE_PREFIX, Trust};
+use tercet_queue_directory::{
+    DirectoryCommand, Grant, KeyCommand, KeyPair, ROLE_PREFIX, Trust, is_key_id,
+};
 use tercet_telemetry::{AuditEvent, AuditKind};
 use tokio::sync::Notify;
 
@@ -27,6 +29,8 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The id and the secret that the examples of CMQ's SDKs use against a local server.
 pub(crate) const LOCAL_KEY: (&str, &str) = ("AKIDlocal", "local");
+/// The length of the ids that the server generates. Its secrets are shorter.
+const GENERATED_ID_BYTES: usize = 36;
 /// The pause between two reports of used key pairs.
 const USE_REPORT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -270,11 +274,12 @@ impl KeyRing {
     }
 
     /// Writes a failed authentication to the audit log. An unknown id is left out, because it may be
-    /// a secret in the wrong field.
+    /// a secret in the wrong field, unless it looks like that of a revoked pair.
     pub(crate) fn log_failure(&self, origin: Origin, id: &str, error: &str) {
-        let known = self.check_id(id).ok();
+        let is_known =
+            self.check_id(id).is_ok() || (is_key_id(id) && id.len() == GENERATED_ID_BYTES);
         let name =
-            known.map(|()| Session::claimed_by(id).map_or_else(|| id.to_owned(), |it| it.role));
+            is_known.then(|| Session::claimed_by(id).map_or_else(|| id.to_owned(), |it| it.role));
         let event = AuditEvent {
             caller: name.unwrap_or_default(),
             address: origin.address,

@@ -82,10 +82,16 @@ fn demands_tls(statement: &Value) -> bool {
     is_for_all && matches!(value, Some([value]) if *value == false || value == "false")
 }
 
-/// The permissions for an action such as `sqs:SendMessage`, `SNS:Get*` or `*`, as a bit set.
+/// The permissions for an action such as `sqs:SendMessage`, `SNS:*Message` or `*`, as a bit set.
 fn permissions_of(action: &str) -> u8 {
     let action = action.rsplit(':').next().unwrap_or_default().to_ascii_lowercase();
-    let is_match = |name: &&str| tercet_queue_core::matches_pattern(&action, name);
+    // Whatever stands between the first and the last wildcard counts as one. That can only deny more.
+    let is_match = |name: &&str| match (action.find(['*', '?']), action.rfind(['*', '?'])) {
+        (Some(first), Some(last)) => {
+            name.starts_with(&action[..first]) && name.ends_with(&action[last + 1..])
+        }
+        _ => action == *name,
+    };
     let matching = ACTIONS.iter().filter(|(_, names)| names.iter().any(is_match));
     matching
         .map(|(permission, _)| *permission as u8)
@@ -93,13 +99,14 @@ fn permissions_of(action: &str) -> u8 {
         .unwrap_or(Manage as u8)
 }
 
-/// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters.
-pub(in crate::service) fn allows_dead_letters(policy: &str, source: &str) -> bool {
+/// Whether a `RedriveAllowPolicy` lets the queue `source` use its queue for dead letters. `None` stands for a
+/// subscription. A list of queues cannot name one, so only `denyAll` refuses it.
+pub(in crate::service) fn allows_dead_letters(policy: &str, source: Option<&str>) -> bool {
     let policy: Value = serde_json::from_str(policy).unwrap_or_default();
-    let arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
+    let mut arns = one_or_many(&policy["sourceQueueArns"]).iter().filter_map(Value::as_str);
     match policy["redrivePermission"].as_str() {
         Some("denyAll") => false,
-        Some("byQueue") => arns.into_iter().any(|arn| arn.rsplit(':').next() == Some(source)),
+        Some("byQueue") => source.is_none() || arns.any(|arn| arn.rsplit(':').next() == source),
         _ => true,
     }
 }
@@ -119,6 +126,8 @@ mod tests {
             (json!({"AWS": ["*"]}), json!(["SNS:Publish"]), &tls, Send as u8),
             (json!("*"), json!("*"), &json!({"Bool": {"aws:securetransport": [false]}}), 63),
             (json!("*"), json!("sqs:*"), &json!({"Bool": {"aws:SecureTransport": "true"}}), 0),
+            (json!("*"), json!("sqs:*Message"), &tls, Send as u8 | Receive as u8),
+            (json!("*"), json!("sqs:Send?essage"), &tls, Send as u8),
             (json!("*"), json!("sqs:*"), &narrower, 0),
             (json!("*"), json!("sqs:*"), &Value::Null, 0),
             (json!("*"), Value::Null, &tls, 0),

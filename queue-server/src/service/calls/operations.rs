@@ -125,7 +125,7 @@ impl QueueService {
     }
 
     /// Refuses a call without TLS if the policy of its queue or topic denies that. Whoever manages the whole
-    /// cluster can still read and change the settings. Refuses: `PermissionDenied`.
+    /// cluster can still manage it. Refuses: `PermissionDenied`.
     pub(crate) fn check_transport(
         &self,
         caller: &Caller,
@@ -160,16 +160,25 @@ impl QueueService {
     ) -> ServiceResult<AdmittedCall<'a>> {
         let needed = operation.permission();
         let mut call = AdmittedCall::admit(self, caller, O::NAME, &needed)?;
-        if let RequiredPermission::All(permissions) = &needed
-            && let Some((permission, name)) = permissions.first()
-        {
-            self.check_transport(caller, O::NAME, O::KIND, *permission, name)?;
+        let audit = operation.audit();
+        if let RequiredPermission::All(permissions) = &needed {
+            // The further names are target queues.
+            let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));
+            for ((permission, name), kind) in permissions.iter().zip(kinds) {
+                self.check_transport(caller, O::NAME, kind, *permission, name)?;
+                // Whoever sees a body receives it.
+                if matches!(audit, Some(Audit::Read(_))) {
+                    self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
+                }
+            }
         }
-        if let Some(audit) = operation.audit() {
+        if let Some(audit) = audit {
             call.audit(audit);
         }
         if O::HAS_REQUEST_ID {
-            bind_request_id(operation, caller.session_owner());
+            bind_request_id(operation, caller.session_owner(), |it| {
+                self.node().data_keys.conceal(it)
+            })?;
         }
         operation.identify(caller);
         Ok(call)

@@ -15,15 +15,22 @@ use tercet_proto::queue::v1::{NewMessage, NewPublication, RequestId};
 use tercet_proto::traces::TRACEPARENT;
 
 use super::operations::ServiceOperation;
+use crate::service::error::ServiceResult;
 
-/// Adds the owner and the digest to the request id, if the request has one.
-pub(super) fn bind_request_id<O: ServiceOperation>(request: &mut O, owner: u64) {
+/// Adds the owner and the digest to the request id, if the request has one. The digest is stored in clear, and a
+/// short body could be computed from its hash. So `conceal` turns that into a keyed one.
+pub(super) fn bind_request_id<O: ServiceOperation>(
+    request: &mut O,
+    owner: u64,
+    conceal: impl FnOnce(u64) -> ServiceResult<u64>,
+) -> ServiceResult<()> {
     let id = request.request_id();
     request.set_request_id(None);
-    let Some(id) = id else { return };
+    let Some(id) = id else { return Ok(()) };
     let mut input = request.digest_input();
     input.extend_from_slice(O::NAME.as_bytes());
-    request.set_request_id(Some(RequestId { owner, digest: key_hash(&input), ..id }));
+    request.set_request_id(Some(RequestId { owner, digest: conceal(key_hash(&input))?, ..id }));
+    Ok(())
 }
 
 /// A message to a queue or a topic.
@@ -72,7 +79,7 @@ mod tests {
     fn digest<O: ServiceOperation + PartialEq + std::fmt::Debug>(mut request: O) -> u64 {
         request.set_request_id(Some(ID));
         let before = request.clone();
-        bind_request_id(&mut request, 9);
+        bind_request_id(&mut request, 9, Ok).expect("nothing is concealed");
         let id = request.request_id().expect("the request keeps its id");
         assert_eq!(id, RequestId { owner: 9, digest: id.digest, ..ID });
         request.set_request_id(Some(ID));

@@ -127,6 +127,14 @@ pub(in crate::service) async fn revoke_key(
     Ok(RevokeKeyReply {})
 }
 
+pub(in crate::service) async fn hand_over(
+    service: &QueueService,
+    HandOverRequest { from, to }: HandOverRequest,
+) -> ServiceResult<HandOverReply> {
+    change_key(service, KeyCommand::HandOver { from, to }).await?;
+    Ok(HandOverReply {})
+}
+
 async fn change_key(service: &QueueService, command: KeyCommand) -> ServiceResult<()> {
     match service.router().propose(DirectoryCommand::Key(command)).await? {
         DirectoryReply::KeyDone(result) => Ok(result?),

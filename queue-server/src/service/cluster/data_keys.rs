@@ -44,6 +44,8 @@ pub(crate) struct DataKeyKeeper {
     file: PathBuf,
     /// The revision of the directory's keys with which this node is in step.
     revision: Option<u64>,
+    /// Whether the file has keys that this node could not unwrap.
+    has_foreign_file: bool,
 }
 
 impl DataKeyKeeper {
@@ -53,10 +55,11 @@ impl DataKeyKeeper {
         let text = read_file(&file).ok().flatten().unwrap_or_default();
         let saved: Vec<WrappedKey> = text.lines().filter_map(parse_line).collect();
         // After a rotation that this node has missed, only the directory has them under its cluster key.
-        if let (true, Some(newest)) = (node.data_keys.learn(&saved), saved.last()) {
+        let has_foreign_file = !node.data_keys.learn(&saved);
+        if let Some(newest) = saved.last().filter(|_| !has_foreign_file) {
             node.data_keys.activate(newest.id);
         }
-        Self { node, file, revision: None }
+        Self { node, file, revision: None, has_foreign_file }
     }
 
     /// Runs for as long as the node has the right cluster key.
@@ -96,7 +99,8 @@ impl DataKeyKeeper {
             let read =
                 directory.read_via_leader(DIRECTORY_TIMEOUT, |it| it.machine.data_keys().clone());
             stored = read.await?;
-            if !keys.learn(&stored.keys) {
+            // A new first key would replace what may be the last copy of the old ones.
+            if !keys.learn(&stored.keys) || (stored.keys.is_empty() && self.has_foreign_file) {
                 return Ok(Err(WrongClusterKey));
             }
         }
@@ -122,7 +126,11 @@ impl DataKeyKeeper {
         {
             tracing::warn!(%error, "cannot save the data keys; the directory has them");
         }
-        let Some(newest) = stored.keys.last().map(|key| key.id) else { return };
+        let Some(WrappedKey { id: newest, key }) = stored.keys.last().cloned() else { return };
+        // Each node has the cluster key that wraps, and so can serve its certificate.
+        let fingerprints = self.node.data_keys.cluster_keys().fingerprints();
+        let wrapping = fingerprints.iter().position(|it| key.ciphertext().starts_with(it));
+        self.node.notifier.sign_with(wrapping.unwrap_or_default());
         match self.node.data_keys.current() {
             None => self.node.data_keys.activate(newest),
             Some(current) if current == newest => {}
@@ -185,7 +193,7 @@ pub(in crate::service) async fn rotate_data_key(
         DirectoryReply::Done(result) => result?,
         other => return Err(unexpected_reply(&other)),
     }
-    Ok(RotateDataKeyReply { data_keys, cluster_key })
+    Ok(RotateDataKeyReply { data_keys, cluster_key, cluster_key_changed: changes_cluster_key })
 }
 
 /// A node without the cluster key would stop. Refuses: `ClusterKeyMissing`.

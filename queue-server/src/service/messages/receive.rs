@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::service::access::data_keys::DataKeys;
+use crate::service::access::data_keys::{DataKeys, NO_DATA_KEY};
 use crate::service::convert::delivered_message;
 use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
@@ -536,7 +536,7 @@ fn messages_to_lease(
     Ok(requested.min(estimate.unwrap_or(requested)).max(1))
 }
 
-/// Reads the messages of a receive, as many as a reply holds; the others return to the queue.
+/// Reads the messages of a receive, as many as a reply holds and this node can open; the others return to the queue.
 /// Errors: always `Unknown`, because the messages are already leased.
 async fn read_messages(
     ShardLeader { service, shard }: ShardLeader<'_>,
@@ -551,6 +551,9 @@ async fn read_messages(
         // If this fails they are received again when their leases end.
         let receipts = excess.iter().map(|delivery| delivery.receipt);
         let _ = Box::pin(return_messages(shard, queue, receipts)).await;
+        if messages.is_empty() {
+            return Err(ServiceError::unknown(NO_DATA_KEY));
+        }
     }
     Ok(messages)
 }
@@ -575,7 +578,11 @@ fn read_rows(
     let (mut messages, mut budget) = (Vec::with_capacity(deliveries.len()), ReplyBudget::default());
     let mut read_count: usize = 0;
     for deliveries in deliveries.chunks(READ_BATCH_SIZE) {
-        let stored = view.machine.delivered(&keys.opened(view.rows), queue, deliveries)?;
+        let rows = keys.opened(view.rows);
+        let stored = view.machine.delivered(&rows, queue, deliveries)?;
+        if rows.lacks_key() {
+            break;
+        }
         for (delivery, stored) in deliveries.iter().zip(stored) {
             if let Some((stored, body)) = stored {
                 let message = delivered_message(delivery, stored, body);

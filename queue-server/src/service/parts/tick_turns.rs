@@ -62,10 +62,12 @@ impl TickPolicy for TickTurns {
         self.quotas.admit_flow(source, target, MessageVolume::default())
     }
 
-    fn admit(&self, source: &str, target: &str, stored_bytes: u32) -> bool {
-        let bytes =
-            u64::from(stored_bytes).saturating_sub(SEAL_BYTES as u64) + MESSAGE_OVERHEAD_BYTES;
-        self.quotas.admit_flow(source, target, MessageVolume { count: 1, bytes })
+    fn admit(&self, source: &str, target: &str, stored_bytes: &[u32]) -> bool {
+        let plain_bytes =
+            stored_bytes.iter().map(|it| u64::from(*it).saturating_sub(SEAL_BYTES as u64));
+        let count = stored_bytes.len() as u64;
+        let bytes = plain_bytes.sum::<u64>() + count * MESSAGE_OVERHEAD_BYTES;
+        self.quotas.admit_flow(source, target, MessageVolume { count, bytes })
     }
 }
 

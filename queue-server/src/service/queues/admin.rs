@@ -110,7 +110,7 @@ pub(in crate::service) async fn create_queue_in(
     let changes =
         attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
     let attributes = default_attributes(&call.queue).changed(changes);
-    let denied = denied_by(NameKind::Queue, attributes.metadata.entries());
+    let denied = denied_by(leader.service, NameKind::Queue, attributes.metadata.entries())?;
     let command = Command::CreateQueue { name: call.queue.clone(), attributes, token };
     let creation = leader.propose(request, &command);
     match keeping_tls_policy(leader, NameKind::Queue, &call.queue, denied, creation).await?.reply {
@@ -148,7 +148,10 @@ async fn attribute_changes(
         let target = find_queue(service, &policy.queue).await?;
         policy.shard = target.as_ref().map(|target| ShardId(target.shard));
         let metadata = target.and_then(|target| target.attributes).unwrap_or_default().metadata;
-        if metadata.get(REDRIVE_ALLOW_POLICY).is_some_and(|it| !allows_dead_letters(it, queue)) {
+        if metadata
+            .get(REDRIVE_ALLOW_POLICY)
+            .is_some_and(|it| !allows_dead_letters(it, Some(queue)))
+        {
             let text = format!(
                 "the RedriveAllowPolicy of {} does not allow dead letters of {queue}",
                 policy.queue
@@ -161,6 +164,23 @@ async fn attribute_changes(
         .as_ref()
         .map(|policy| if policy.is_some() { creator } else { String::new() });
     Ok(changes)
+}
+
+/// Checks the dead-letter queue of a subscription, if it names one. Refuses: `PermissionDenied`.
+pub(in crate::service) async fn check_takes_dead_letters(
+    service: &QueueService,
+    queue: &str,
+) -> ServiceResult<()> {
+    if queue.is_empty() {
+        return Ok(());
+    }
+    let attributes = find_queue(service, queue).await?.and_then(|target| target.attributes);
+    let policy = attributes.and_then(|mut it| it.metadata.remove(REDRIVE_ALLOW_POLICY));
+    if policy.is_some_and(|policy| !allows_dead_letters(&policy, None)) {
+        let text = format!("the RedriveAllowPolicy of {queue} does not allow dead letters");
+        return Err(ServiceRefusal::PermissionDenied.because(text));
+    }
+    Ok(())
 }
 
 /// The shard of a target queue, such as a dead-letter queue. Returns `None` if there is no such
@@ -272,7 +292,11 @@ pub(in crate::service) async fn set_queue_in(
 ) -> ServiceResult<SetQueueAttributesReply> {
     let ShardLeader { service, shard } = leader;
     let request = request_id(call.request, shard.id())?;
-    let denied = denied_by(NameKind::Queue, call.attributes.iter().flat_map(|it| &it.metadata));
+    let denied = denied_by(
+        leader.service,
+        NameKind::Queue,
+        call.attributes.iter().flat_map(|it| &it.metadata),
+    )?;
     let mut changes =
         attribute_changes(service, &call.queue, call.attributes.as_ref(), creator).await?;
     changes.metadata.extend(call.remove_metadata.into_iter().map(|key| (key, None)));

@@ -7,9 +7,11 @@
 use tercet_queue_core::{NameKind, QueueMachine};
 use tercet_queue_directory::DirectoryCommand;
 
+use crate::config::Protection;
 use crate::service::access::resource_policy::{Denials, policy_key};
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::{ServiceError, ServiceResult, ensure_honoured};
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::state::QueueService;
 
 /// Runs `change`, which creates, changes or deletes a queue or topic. `denied` is what the policy that it
 /// sets denies; see [`denied_by`].
@@ -20,6 +22,8 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
     denied: u8,
     change: impl Future<Output = ServiceResult<T>>,
 ) -> ServiceResult<T> {
+    // Another change would take a new denial, which is not stored yet, for one that has ended.
+    let _changing = service.name_locks().of(name).lock().await;
     let router = service.router();
     let require = |permissions| {
         router.propose(DirectoryCommand::RequireTls { kind, name: name.to_owned(), permissions })
@@ -31,7 +35,7 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
         require(listed).await.map_err(ServiceError::not_applied)?;
     }
     let result = change.await;
-    if listed != 0 && matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
+    if matches!(result, Ok(_) | Err(ServiceError::Refused { .. })) {
         let stored = shard.with_machine(|machine| denied_in(machine, kind, name));
         let stored = stored.map_err(|error| ServiceError::from(error).after_change())?;
         if stored != listed {
@@ -42,12 +46,20 @@ pub(in crate::service) async fn keeping_tls_policy<T>(
 }
 
 /// What the policy among these entries of the metadata denies without TLS, as a bit set.
+///
+/// Refuses a policy with another `Deny`, unless the node ignores those.
 pub(in crate::service) fn denied_by<'a>(
+    service: &QueueService,
     kind: NameKind,
     metadata: impl IntoIterator<Item = (&'a String, &'a String)>,
-) -> u8 {
+) -> ServiceResult<u8> {
     let policy = metadata.into_iter().find(|(key, _)| *key == policy_key(kind));
-    policy.map_or(0, |(_, policy)| Denials::of(policy).without_tls)
+    let denials = policy.map(|(_, policy)| Denials::of(policy)).unwrap_or_default();
+    ensure_honoured(
+        !denials.has_others || service.node().ignored_protections.contains(&Protection::DenyPolicy),
+        "Tercet enforces no Deny statement but the one for aws:SecureTransport false",
+    )?;
+    Ok(denials.without_tls)
 }
 
 fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> u8 {
@@ -60,5 +72,6 @@ fn denied_in(machine: &QueueMachine, kind: NameKind, name: &str) -> u8 {
             .and_then(|id| machine.topic_attributes(id))
             .map(|it| &it.metadata),
     };
-    metadata.map_or(0, |metadata| denied_by(kind, metadata.entries()))
+    let policy = metadata.and_then(|metadata| metadata.entries().get(policy_key(kind)));
+    policy.map_or(0, |policy| Denials::of(policy).without_tls)
 }

@@ -52,7 +52,7 @@ pub(in crate::service) async fn create_topic_in(
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
     let attributes = requested_attributes(&call);
-    let denied = denied_by(NameKind::Topic, attributes.metadata.entries());
+    let denied = denied_by(leader.service, NameKind::Topic, attributes.metadata.entries())?;
     let command =
         Command::Topic(TopicCommand::Create { name: call.topic.clone(), attributes, token });
     let creation = leader.propose(request, &command);
@@ -79,7 +79,11 @@ pub(in crate::service) async fn set_topic_in(
     call: SetTopicAttributesRequest,
 ) -> ServiceResult<SetTopicAttributesReply> {
     check_topic(call.attributes.as_ref())?;
-    let denied = denied_by(NameKind::Topic, call.attributes.iter().flat_map(|it| &it.metadata));
+    let denied = denied_by(
+        leader.service,
+        NameKind::Topic,
+        call.attributes.iter().flat_map(|it| &it.metadata),
+    )?;
     let changes = convert::topic_changes(call.attributes.unwrap_or_default(), call.remove_metadata);
     let changes = TopicChanges { expected_metadata: call.expected_metadata, ..changes };
     let command = TopicCommand::Set { name: call.topic.clone(), changes };

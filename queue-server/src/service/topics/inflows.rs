@@ -1,15 +1,16 @@
-//! What flows into a queue: the subscriptions and the dead-letter policies of all teams that lead there. The
+//! What flows into a queue: the subscriptions, dead-letter policies and redrives of all teams that lead there. The
 //! owner of the queue can list and cut them, without any permission on their sources.
 
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    AttributeChanges, Command, Flow, QueueMachine, SubscriptionChanges, TopicCommand,
+    AttributeChanges, Command, Flow, QueueId, QueueMachine, RedriveJob, RedriveState,
+    SubscriptionChanges, TopicCommand,
 };
 
 use crate::service::access::flows::Rights;
-use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::{at_leader, in_all_shards};
+use crate::service::error::{ServiceRefusal, ServiceResult, ensure_honoured};
+use crate::service::leader::forwarding::in_all_shards;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::queues::admin::check_queue_exists;
 use crate::service::queues::lists::{merge, page, page_limit};
@@ -21,7 +22,11 @@ pub(in crate::service) async fn list_inflows(
     call: ListInflowsRequest,
 ) -> ServiceResult<ListInflowsReply> {
     let limit = page_limit(call.limit)?;
-    check_queue_exists(service, &call.queue).await?;
+    if call.creator.is_empty() {
+        check_queue_exists(service, &call.queue).await?;
+    } else {
+        ensure_honoured(call.queue.is_empty(), "name either a queue or a creator")?;
+    }
     let pages = in_all_shards(service, &call).await?.into_iter();
     let pages = pages.map(|page| (page.inflows, page.next)).collect();
     let (inflows, next) = merge(pages, |inflow: &Inflow| &inflow.source, limit);
@@ -34,30 +39,91 @@ pub(in crate::service) async fn list_inflows_in(
 ) -> ServiceResult<ListInflowsReply> {
     let limit = page_limit(call.limit)?;
     let rights = Rights::of(service.node());
-    let inflows = shard.read(|view| inflows_of(view.machine, rights, &call.queue)).await?;
-    let (inflows, next) = page(inflows, |inflow| &inflow.source, (&call.after, limit));
+    let inflows = shard.read(|view| match call.creator.as_str() {
+        "" => leading_into(view.machine, rights, &call.queue).map(|(inflow, _)| inflow).collect(),
+        creator => made_by(view.machine, rights, creator),
+    });
+    let (inflows, next) = page(inflows.await?, |inflow| &inflow.source, (&call.after, limit));
     Ok(ListInflowsReply { inflows, next })
 }
 
-fn inflows_of(machine: &QueueMachine, rights: Rights<'_>, queue: &str) -> Vec<Inflow> {
-    // A subscription that was removed only delivers what it still has.
-    let exists = |flow: &Flow<'_>| {
-        let topic = machine.topic_id(flow.source);
-        flow.subscription
-            .is_none_or(|name| topic.and_then(|it| machine.subscription_queue(it, name)).is_some())
-    };
-    let flows = machine.flows().map(|(_, flow)| flow);
-    let into_queue =
-        flows.filter(|flow| flow.targets().any(|target| target == queue) && exists(flow));
-    let inflow = |flow: Flow<'_>| Inflow {
+fn to_wire(flow: &Flow<'_>, rights: Rights<'_>, brings_dead_letters: bool) -> Inflow {
+    Inflow {
         source: flow
             .subscription
             .map_or_else(|| flow.source.to_owned(), |name| format!("{}/{name}", flow.source)),
-        dead_letters: flow.endpoint != Some(queue),
+        brings: if brings_dead_letters { "dead letters" } else { "published messages" }.to_owned(),
         creator: flow.creator.to_owned(),
-        suspended: !rights.allow_flow(&flow),
+        suspended: !rights.allow_flow(flow),
+    }
+}
+
+/// The flows of a key pair or role, also those that it has taken over.
+fn made_by(machine: &QueueMachine, rights: Rights<'_>, id: &str) -> Vec<Inflow> {
+    let flows = machine.flows().filter(|(_, flow)| rights.owns(id, flow.creator));
+    let mut inflows: Vec<_> =
+        flows.map(|(_, flow)| to_wire(&flow, rights, flow.subscription.is_none())).collect();
+    for (queue_id, queue) in machine.queue_names() {
+        let schedules = machine.schedules(queue_id).filter(|it| rights.owns(id, &it.creator));
+        inflows.extend(schedules.map(|schedule| Inflow {
+            source: format!("{queue}:schedule:{}", schedule.name),
+            brings: "scheduled messages".to_owned(),
+            creator: schedule.creator.clone(),
+            suspended: !rights.allow_schedule(&schedule.creator, queue),
+        }));
+    }
+    inflows
+}
+
+/// What leads into `queue`, each with the command that ends it.
+fn leading_into<'a>(
+    machine: &'a QueueMachine,
+    rights: Rights<'a>,
+    queue: &'a str,
+) -> impl Iterator<Item = (Inflow, Command)> {
+    let flows = machine.flows().filter(move |(_, flow)| flow.targets().any(|it| it == queue));
+    let flows = flows.map(move |(id, flow)| {
+        (
+            to_wire(&flow, rights, flow.endpoint != Some(queue)),
+            command_to_end(machine, id, &flow, queue),
+        )
+    });
+    let redriven = machine
+        .queue_names()
+        .filter(move |(id, _)| machine.redrives_of(*id).any(|job| moves_to(job, queue)));
+    flows.chain(redriven.map(|(id, name)| {
+        let inflow = Inflow {
+            source: format!("{name}:redrive"),
+            brings: "redriven messages".to_owned(),
+            ..Inflow::default()
+        };
+        (inflow, Command::Topic(TopicCommand::StopRedrive { queue: id, id: String::new() }))
+    }))
+}
+
+fn moves_to(job: &RedriveJob, queue: &str) -> bool {
+    let has_target = job.options.to.as_ref().is_some_and(|target| target.queue == queue);
+    has_target && job.state == RedriveState::Running && !job.options.is_dry_run
+}
+
+/// The command after which the flow out of the queue `id` no longer leads into `target`.
+fn command_to_end(machine: &QueueMachine, id: QueueId, flow: &Flow<'_>, target: &str) -> Command {
+    let Some(name) = flow.subscription else {
+        let changes = AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
+        return Command::SetQueueAttributes { name: flow.source.to_owned(), changes };
     };
-    into_queue.map(inflow).collect()
+    // A subscription that was removed still delivers what it has, and can no longer be changed.
+    let current =
+        machine.topic_id(flow.source).and_then(|topic| machine.subscription_queue(topic, name));
+    if flow.endpoint == Some(target) || current != Some(id) {
+        return Command::Topic(TopicCommand::DropSubscription { queue: id });
+    }
+    Command::Topic(TopicCommand::SetSubscription {
+        topic: flow.source.to_owned(),
+        name: name.to_owned(),
+        changes: SubscriptionChanges { dead_letter: Some(None), ..SubscriptionChanges::default() },
+        notice: bytes::Bytes::new(),
+    })
 }
 
 /// Refuses: `InflowMissing`, also if the source does not exist.
@@ -65,43 +131,30 @@ pub(in crate::service) async fn cut_inflow(
     service: &QueueService,
     call: CutInflowRequest,
 ) -> ServiceResult<CutInflowReply> {
-    let cut = at_leader(service, call).await;
-    cut.map_err(
-        |error| if error.is_missing() { ServiceRefusal::InflowMissing.into() } else { error },
-    )
+    // The topic of a subscription may be gone, so each shard is asked.
+    let shards = in_all_shards(service, &call).await?;
+    let cut = shards.iter().map(|reply| reply.cut).sum();
+    if cut == 0 { Err(ServiceRefusal::InflowMissing.into()) } else { Ok(CutInflowReply { cut }) }
 }
 
 pub(in crate::service) async fn cut_inflow_in(
     leader: ShardLeader<'_>,
     CutInflowRequest { queue, source }: CutInflowRequest,
 ) -> ServiceResult<CutInflowReply> {
-    let subscription = source.split_once('/');
-    let _changing = match subscription {
+    let _changing = match source.split_once('/') {
         Some((topic, _)) => begin_change(leader, topic).await?,
         None => None,
     };
     let rights = Rights::of(leader.service.node());
-    let inflows = leader.shard.read(|view| inflows_of(view.machine, rights, &queue)).await?;
-    let inflow =
-        inflows.iter().find(|it| it.source == source).ok_or(ServiceRefusal::InflowMissing)?;
-    let command = match subscription.map(|(topic, name)| (topic.to_owned(), name.to_owned())) {
-        None => {
-            let changes =
-                AttributeChanges { dead_letter: Some(None), ..AttributeChanges::default() };
-            Command::SetQueueAttributes { name: source.clone(), changes }
-        }
-        Some((topic, name)) if inflow.dead_letters => {
-            let changes =
-                SubscriptionChanges { dead_letter: Some(None), ..SubscriptionChanges::default() };
-            Command::Topic(TopicCommand::SetSubscription {
-                topic,
-                name,
-                changes,
-                notice: bytes::Bytes::new(),
-            })
-        }
-        Some((topic, name)) => Command::Topic(TopicCommand::Unsubscribe { topic, name }),
-    };
-    leader.propose_change(RequestId::NONE, &command).await?;
-    Ok(CutInflowReply {})
+    let commands = leader.shard.read(|view| {
+        let named =
+            leading_into(view.machine, rights, &queue).filter(|(it, _)| it.source == source);
+        named.map(|(_, command)| command).collect::<Vec<_>>()
+    });
+    let mut cut = 0;
+    for command in commands.await? {
+        leader.propose_change(RequestId::NONE, &command).await?;
+        cut += 1;
+    }
+    Ok(CutInflowReply { cut })
 }

@@ -29,7 +29,7 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
-use crate::service::queues::admin::address_of;
+use crate::service::queues::admin::{address_of, check_takes_dead_letters};
 use crate::service::queues::lists::{page, page_limit};
 use crate::service::state::QueueService;
 use crate::service::topics::admin::change_topic;
@@ -65,6 +65,7 @@ pub(in crate::service) async fn subscribe_in(
     let mut requested = checked_subscription(call.subscription)?;
     let [endpoint, dead_letters] = convert::target_queues(&requested);
     let queues = [address_of(service, endpoint).await?, address_of(service, dead_letters).await?];
+    check_takes_dead_letters(service, dead_letters).await?;
     let secret = match requested.secret.as_str() {
         "" => generate_secret(),
         given => bind_secret(given, &requested.publisher_key),
@@ -81,7 +82,7 @@ pub(in crate::service) async fn subscribe_in(
     let command = Command::Topic(TopicCommand::Subscribe { topic, name, attributes, notice });
     match leader.propose(request, &command).await.map_err(unify_topic_not_found)?.reply {
         Reply::Subscribed { queue } => {
-            let secret = stored_secret(leader, &call.topic, &call.name)?;
+            let secret = stored_secret(leader, |machine| machine.subscription_status(queue))?;
             Ok(SubscribeReply { subscription_id: queue.0, secret })
         }
         other => Err(other.into()),
@@ -101,6 +102,7 @@ pub(in crate::service) async fn set_subscription_in(
     )?;
     let [endpoint, dead_letters] = convert::target_queues(&requested);
     let queues = [address_of(service, endpoint).await?, address_of(service, dead_letters).await?];
+    check_takes_dead_letters(service, dead_letters).await?;
     ensure_honoured(
         !call.renew_secret || requested.secret.is_empty(),
         "renew_secret generates a secret, so none may be given",
@@ -151,7 +153,7 @@ pub(in crate::service) async fn set_subscription_in(
     let command = TopicCommand::SetSubscription { topic, name, changes, notice };
     change_topic(leader, call.request, command).await?;
     let secret = if call.renew_secret {
-        stored_secret(leader, &call.topic, &call.name)?
+        stored_secret(leader, |machine| find_subscription(machine, &call.topic, &call.name))?
     } else {
         String::new()
     };
@@ -163,8 +165,15 @@ pub(in crate::service) async fn unsubscribe_in(
     WithCreator { call, creator }: WithCreator<UnsubscribeRequest>,
 ) -> ServiceResult<UnsubscribeReply> {
     let _changing = begin_change(leader, &call.topic).await?;
-    check_owner(leader, &call.topic, &call.name, &creator).await?;
-    let command = TopicCommand::Unsubscribe { topic: call.topic, name: call.name };
+    let current = check_owner(leader, &call.topic, &call.name, &creator).await?;
+    let rights = Rights::of(leader.service.node());
+    // Nobody could let its messages go on afterwards.
+    let suspended =
+        current.filter(|it| !rights.allow_flow(&it.attributes.flow(&call.topic, &call.name)));
+    let command = match suspended {
+        Some(status) => TopicCommand::DropSubscription { queue: status.queue },
+        None => TopicCommand::Unsubscribe { topic: call.topic, name: call.name },
+    };
     change_topic(leader, call.request, command).await?;
     Ok(UnsubscribeReply {})
 }
@@ -183,9 +192,9 @@ async fn check_owner(
     let Some(status) = found else { return Ok(None) };
     let (rights, flow) = (Rights::of(service.node()), status.attributes.flow(topic, name));
     let is_orphan = || flow.endpoint.is_some() && !rights.allow_flow(&flow);
-    if flow.creator == caller
-        || rights.allow(caller, &RequiredPermission::one(Permission::Manage, topic))
-        || (is_orphan() && rights.allow(caller, &needed_for(&flow)))
+    if rights.owns(caller, flow.creator)
+        || rights.allow_caller(caller, &RequiredPermission::one(Permission::Manage, topic))
+        || (is_orphan() && rights.allow_caller(caller, &needed_for(&flow)))
     {
         return Ok(Some(status));
     }
@@ -209,7 +218,7 @@ fn creator_after(
     if !has_new_target && rights.allow_flow(&flow) {
         return Ok(None);
     }
-    if rights.allow(&caller, &needed_for(&flow)) {
+    if rights.allow_caller(&caller, &needed_for(&flow)) {
         return Ok(Some(caller));
     }
     let text = "a new target needs the send permission on each queue of the subscription";
@@ -328,8 +337,11 @@ pub(in crate::service) async fn list_subscriptions(
 ) -> ServiceResult<ListSubscriptionsReply> {
     let is_manager = caller.may(Permission::Manage, &call.topic);
     let mut reply = at_leader(service, call).await?;
-    let of_others =
-        reply.subscriptions.iter_mut().filter(|it| !is_manager && it.creator != caller.name());
+    let rights = Rights::of(service.node());
+    let of_others = reply
+        .subscriptions
+        .iter_mut()
+        .filter(|it| !is_manager && !rights.owns(caller.name(), &it.creator));
     of_others.filter_map(|entry| entry.subscription.as_mut()).for_each(redact_url);
     Ok(reply)
 }
@@ -341,7 +353,7 @@ pub(in crate::service) async fn get_subscription(
 ) -> ServiceResult<GetSubscriptionReply> {
     let is_manager = caller.may(Permission::Manage, &call.topic);
     let mut reply = at_leader(service, call).await?;
-    if !is_manager && reply.creator != caller.name() {
+    if !is_manager && !Rights::of(service.node()).owns(caller.name(), &reply.creator) {
         reply.subscription.iter_mut().for_each(redact_url);
     }
     Ok(reply)
@@ -394,9 +406,12 @@ pub(in crate::service) async fn get_subscription_in(
 /// secret, but only the secret of the first applied attempt is stored. The reply therefore takes it
 /// from the state machine. It is empty if the subscription was removed meanwhile, or has a publisher
 /// key: the repeat of an old call must not show a secret that the publisher has stored since.
-fn stored_secret(leader: ShardLeader<'_>, topic: &str, name: &str) -> ServiceResult<String> {
+fn stored_secret(
+    leader: ShardLeader<'_>,
+    find: impl FnOnce(&QueueMachine) -> Option<SubscriptionStatus>,
+) -> ServiceResult<String> {
     let ShardLeader { service, shard } = leader;
-    let lookup = shard.with_machine(|machine| find_subscription(machine, topic, name));
+    let lookup = shard.with_machine(find);
     let status = lookup.map_err(|error| ServiceError::from(error).after_change())?;
     Ok(status
         .and_then(|status| service.node().data_keys.decrypt(&status.attributes.secret))

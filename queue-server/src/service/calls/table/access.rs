@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 use tercet_proto::admin::v1::*;
 use tercet_queue_directory::Permission::Manage;
+use tercet_queue_directory::ROLE_PREFIX;
 use tercet_queue_directory::limits::MAX_GRANTS;
 
 use crate::service::access::audit_log::Audit;
@@ -43,10 +44,10 @@ impl ServiceOperation for CreateRoleRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        let Trust { issuer, subject, .. } = self.trust.clone().unwrap_or_default();
+        let Trust { issuer, audience, claim, subject, .. } = self.trust.clone().unwrap_or_default();
         let (name, grants) = (&self.name, describe(&self.grants));
         Some(Audit::Change(format!(
-            "role/{name:.64} for {subject:.255} of {issuer:.255} with {grants}"
+            "role/{name:.64} for {claim:.64}={subject:.255} of {issuer:.255}, audience {audience:.255}, with {grants}"
         )))
     }
 
@@ -71,7 +72,8 @@ impl ServiceOperation for RotateKeyRequest {
     }
 
     fn audit(&self) -> Option<Audit> {
-        Some(Audit::Change(format!("key {}", self.id)))
+        let part = if self.id.starts_with(ROLE_PREFIX) { "the sessions of" } else { "key" };
+        Some(Audit::Change(format!("{part} {}", self.id)))
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -105,6 +107,20 @@ impl ServiceOperation for UpdateKeyRequest {
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
         api_keys::update_key(context.service, self).boxed()
+    }
+}
+
+impl ServiceOperation for HandOverRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("the flows of {:.100} to {:.100}", self.from, self.to)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+        api_keys::hand_over(context.service, self).boxed()
     }
 }
 

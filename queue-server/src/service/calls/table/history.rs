@@ -7,7 +7,7 @@ use tercet_queue_core::NameKind;
 use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
 use crate::service::access::audit_log::Audit;
-use crate::service::access::permissions::RequiredPermission;
+use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
@@ -236,7 +236,7 @@ impl LeaderCall for ListDeadLetterSourcesRequest {
 
 impl ServiceOperation for ListInflowsRequest {
     fn permission(&self) -> RequiredPermission<'_> {
-        RequiredPermission::one(Manage, &self.queue)
+        RequiredPermission::one(Manage, if self.creator.is_empty() { &self.queue } else { ALL })
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
@@ -269,11 +269,6 @@ impl ServiceOperation for CutInflowRequest {
 }
 
 impl LeaderCall for CutInflowRequest {
-    fn target(&self) -> Option<(NameKind, &str)> {
-        let of_topic = self.source.split_once('/').map(|(topic, _)| (NameKind::Topic, topic));
-        of_topic.or(Some((NameKind::Queue, &self.source)))
-    }
-
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         inflows::cut_inflow_in(leader, self).boxed()
     }

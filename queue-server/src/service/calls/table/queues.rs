@@ -119,8 +119,9 @@ impl ServiceOperation for SetQueueAttributesRequest {
     fn audit(&self) -> Option<Audit> {
         let part = if self.overrides.is_empty() { "" } else { "overrides of " };
         Some(Audit::Change(format!(
-            "{part}{}{}",
+            "{part}{}{}{}",
             self.queue,
+            describe_overrides(&self.overrides),
             describe_dead_letters(self.attributes.as_ref())
         )))
     }
@@ -396,4 +397,17 @@ fn describe_dead_letters(attributes: Option<&QueueAttributes>) -> String {
         Some("") => ", no dead-letter queue".to_owned(),
         Some(queue) => format!(", dead letters to {queue:.80}"),
     }
+}
+
+/// Such as `, paused=true, max-rate of tenant acme removed`, for the audit log.
+fn describe_overrides(overrides: &[Override]) -> String {
+    const MAX_DESCRIBED: usize = 16;
+    let mut text = String::new();
+    for Override { tenant, name, value, .. } in overrides.iter().take(MAX_DESCRIBED) {
+        let tenant =
+            if tenant.is_empty() { String::new() } else { format!(" of tenant {tenant:.128}") };
+        let value = if value.is_empty() { " removed".to_owned() } else { format!("={value:.40}") };
+        text.push_str(&format!(", {name:.40}{tenant}{value}"));
+    }
+    text
 }
