@@ -76,6 +76,8 @@ async function actsWithTheGrantsOfTheRole() {
   assert.ok(!page.url().includes("code="), page.url());
   await open("queue", "orders");
   await expectHeading("orders");
+  await expectText("Consumers");
+  assert.equal(await page.getByText("lacks the manage permission").count(), 0);
   await press("Pause");
   await page.getByRole("button", { name: "Resume" }).first().waitFor();
 }

@@ -45,6 +45,12 @@ def new_token(account="orders", namespace="shop", audience="tercet"):
     return run("kubectl", "create", "token", account, f"--namespace={namespace}", f"--audience={audience}").strip()
 
 
+def create_role(*flags):
+    # The SDKs renew so short a session at each call.
+    tercet("role", "create", "orders", f"--issuer={ISSUER}", "--audience=tercet", "--subject=system:serviceaccount:shop:*",
+           "--max-session=1m", "--grant=orders=send,receive", *flags)
+
+
 def start_servers(work):
     with open(work / "hosts", "a") as hosts:
         hosts.write("127.0.0.1 kubernetes.default.svc\n")
@@ -58,9 +64,7 @@ def start_servers(work):
           "--cluster-key=cluster.key", f"--oidc-issuer={ISSUER} ca={authority} token=own-token")
     tercet("cluster", "health", "--wait=60s")
     tercet("queue", "create", "orders")
-    # The SDKs renew so short a session at each call.
-    tercet("role", "create", "orders", f"--issuer={ISSUER}", "--audience=tercet", "--subject=system:serviceaccount:shop:*",
-           "--max-session=1m", "--grant=orders=send,receive")
+    create_role()
 
 
 def assert_refused(code, call, **parameters):
@@ -114,6 +118,12 @@ def check_profile(work):
     of_aws = {"AWS_CONFIG_FILE": "profiles", "AWS_ROLE_ARN": "arn:aws:iam::1:role/s3", "AWS_WEB_IDENTITY_TOKEN_FILE": "/missing"}
     program = f"import boto3; boto3.Session(profile_name='tercet').client('sqs').send_message(QueueUrl='{QUEUE}', MessageBody='x')"
     run(sys.executable, "-c", program, env=of_aws)
+
+    program = page.split("```js\n")[1].split("```")[0]
+    for documented, real in [("https://queue.example.com", ENDPOINT), ("/run/tercet", str(work))]:
+        program = program.replace(documented, real)
+    program += 'await sqs.sendMessage({ QueueUrl: "https://sqs.eu-west-1.amazonaws.com/123456789012/orders", MessageBody: "x" });'
+    run("node", "--input-type=module", "--eval", program, cwd=ROOT / "tests", env=of_aws | {"PATH": os.environ["PATH"]})
 
 
 def encode(data):
@@ -171,9 +181,20 @@ def check_sessions(work):
     tercet("role", "end-sessions", "orders")
     assert_refused("InvalidClientTokenId", send, **first)
     third = new_session()
-    tercet("role", "delete", "orders", "--yes")
+    tercet("topic", "create", "news")
+    tercet("role", "grant", "orders", "--grant=news=subscribe")
+    queue_arn, topic_arn = (f"arn:aws:{name}" for name in ("sqs:us-east-1:000000000000:orders", "sns:us-east-1:000000000000:news"))
+    boto3.Session().client("sns").subscribe(TopicArn=topic_arn, Protocol="sqs", Endpoint=queue_arn)
+    assert "This suspends news/" in tercet("role", "delete", "orders", "--yes")
     assert_refused("InvalidClientTokenId", send, **third)
     assert_refused("AccessDenied", assume, token=new_token())
+    try:
+        create_role()
+    except AssertionError as refusal:
+        assert "--resume-flows" in str(refusal), refusal
+    else:
+        raise AssertionError("a new role has resumed the flows of a deleted one")
+    create_role("--resume-flows")
 
 
 def test(work):

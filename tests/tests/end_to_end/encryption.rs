@@ -84,6 +84,7 @@ fn no_file_has_a_body_and_all_stays_readable_when_both_keys_are_rotated() {
     run(&cluster, &format!("backup create {}", backup.display()));
 
     write_keys(&key_file, &[OLD_KEY, NEW_KEY]);
+    assert!(run(&cluster, "key rotate-data").contains("The cluster key is unchanged"));
     restart(&cluster, "1");
     let node_1 = &cluster.queue_addresses()[0];
     let early =
@@ -92,7 +93,7 @@ fn no_file_has_a_body_and_all_stays_readable_when_both_keys_are_rotated() {
     assert!(early.contains("lacks the new cluster key"), "{early}");
     restart(&cluster, "2");
     restart(&cluster, "3");
-    run(&cluster, "key rotate-data");
+    assert!(run(&cluster, "key rotate-data").contains("The cluster key is replaced"));
     write_keys(&key_file, &[NEW_KEY]);
     run(&cluster, "dev down");
     run(&cluster, "dev up");
@@ -128,8 +129,10 @@ fn restore_with_the_former_key(backup: &Path, key_file: &Path) {
         !refusing.wait_for_exit() && refusing.log().contains("put the former key into that file")
     );
 
-    write_keys(key_file, &[OLD_KEY, NEW_KEY]);
-    let restored = SingleNode::keyless(&flags).wait_until_ready();
-    let received = output_text(&restored.run(&["queue", "receive", "kept", "--wait", "20s"], None));
-    assert!(received.contains("classified-old"), "{received}");
+    // As `tercet backup restore` says.
+    let restored = LocalCluster::empty();
+    write_keys(&restored.path().join("cluster.key"), &[OLD_KEY, NEW_KEY]);
+    let source = backup.display().to_string();
+    restored.run_ok_with_env(&["dev", "up", "--keys", "--tls"], &[("TERCET_RESTORE", &source)]);
+    assert!(run(&restored, "queue receive kept --wait 20s").contains("classified-old"));
 }

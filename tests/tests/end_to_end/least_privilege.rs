@@ -88,6 +88,12 @@ fn visible(node: &SingleNode, queue: &str) -> u64 {
     read_json(node, &format!("queue describe {queue}"))["visible"].as_u64().expect("a count")
 }
 
+/// The policy that denies these actions without TLS.
+fn tls_policy(action: &str) -> String {
+    let condition = json!({"Bool": {"aws:SecureTransport": "false"}});
+    json!({"Statement": [{"Effect": "Deny", "Principal": "*", "Action": action, "Condition": condition}]}).to_string()
+}
+
 /// Sends a message, and lets its only delivery time out.
 fn fail_a_message(node: &SingleNode, queue: &str) {
     operate_line(node, &format!("queue send {queue} poison"));
@@ -153,6 +159,7 @@ fn an_operator_of_a_queue_pauses_limits_and_redrives_but_sees_no_body() {
 
     let id = read_json(&node, "queue peek jobs")[0]["id"].clone();
     let shown = format!(r#"operation="Peek" subject="jobs: {}""#, id.as_str().expect("an id"));
+    assert!(node.log().contains("overrides of jobs, paused=true"), "{}", node.log());
     assert!(node.log().contains(&shown), "{}", node.log());
 }
 
@@ -206,6 +213,126 @@ fn flows_wait_while_their_creator_lacks_the_right_and_lose_nothing() {
 }
 
 #[test]
+fn a_successor_takes_all_flows_over_also_after_a_revocation() {
+    let node = start_with(&["queue create inbox", "topic create news"]);
+    let grants = ["news=subscribe", "inbox=send", "t-*=manage,send"];
+    let [old, new, newest] = [(); 3].map(|()| Team::new(&node, &grants));
+    old.run("subscription create news all --queue inbox");
+    old.run("subscription create news hook --url http://127.0.0.1:9/own-path");
+    old.run("queue create t-jobs --dead-letter-queue inbox --dead-letter-after 1");
+    old.run("schedule create t-jobs tick --cron @yearly --body tick");
+    let suspended = |team: &Team<'_>| {
+        let flows = read_json(&node, &format!("key flows {}", team.key.id()));
+        flows
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|flow| flow["suspended"] == true)
+            .collect::<Vec<_>>()
+    };
+
+    let revoked = operate_line(&node, &format!("key revoke {} --yes", old.key.id()));
+    assert!(revoked.contains("news/all, news/hook, t-jobs, t-jobs:schedule:tick"), "{revoked}");
+    assert_eq!(suspended(&old), [true; 4]);
+    operate_line(&node, "topic publish news waits");
+    new.is_refused(&format!("key hand-over {} {}", old.key.id(), new.key.id()), "manage");
+    operate_line(&node, &format!("key hand-over {} {}", old.key.id(), new.key.id()));
+    wait_until("the copy has waited", || visible(&node, "inbox") == 1);
+
+    operate_line(&node, &format!("key hand-over {} {}", new.key.id(), newest.key.id()));
+    operate_line(&node, &format!("key revoke {} --yes", new.key.id()));
+    assert_eq!(suspended(&newest), [false; 4]);
+    assert!(newest.run("subscription list news").contains("own-path"));
+    newest.run("subscription delete news hook --yes");
+
+    old.is_refused("queue list", "key pair");
+    let refusal =
+        format!(r#"caller="{}" address=127.0.0.1 operation="Authenticate""#, old.key.id());
+    assert!(
+        node.log().contains(&refusal) && !node.log().contains("another shard"),
+        "{}",
+        node.log()
+    );
+}
+
+#[test]
+fn a_cut_also_stops_what_is_waiting() {
+    let node = start_with(&[
+        "quota set inbox --stored-bytes 1",
+        "queue create inbox",
+        "queue create dead",
+        "topic create news",
+        "subscription create news all --queue inbox",
+        "subscription create news removed --queue inbox",
+        "topic publish news a b c",
+        "subscription delete news removed --yes",
+        "queue send dead 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20",
+        "queue redrive start dead --to inbox --rate 1",
+    ]);
+    for source in ["dead:redrive", "news/all", "news/removed"] {
+        assert_eq!(read_json(&node, "queue inflows inbox")[0]["source"], source);
+        operate_line(&node, &format!("queue cut inbox {source} --yes"));
+    }
+    operate_line(&node, "quota delete inbox");
+    // A message may be on its way between the shards.
+    std::thread::sleep(Duration::from_millis(500));
+    let before = visible(&node, "inbox");
+    std::thread::sleep(FLOW_TIME);
+    assert_eq!(visible(&node, "inbox"), before);
+}
+
+#[test]
+fn deleting_a_suspended_subscription_frees_the_quota_of_its_topic() {
+    let node = start_with(&[
+        "quota set news --stored-bytes 3000",
+        "queue create inbox",
+        "topic create news",
+    ]);
+    let team = Team::new(&node, &["news=subscribe", "inbox=send"]);
+    team.run("subscription create news all --queue inbox --dead-letter-queue inbox");
+    team.regrant("inbox=");
+    operate_line(&node, &format!("topic publish news {}", "x".repeat(2_000)));
+    let deleted = operate_line(&node, "subscription delete news all --yes");
+    assert!(deleted.contains("1 waiting messages are dropped"), "{deleted}");
+    assert_eq!(read_json(&node, "queue inflows inbox"), json!([]));
+    wait_until("the quota is free", || read_json(&node, "quota list")[0]["stored_bytes"] == 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_is_enforced_although_other_changes_run_beside_it() {
+    let node = start_with(&[]);
+    let team = Team::new(&node, &["*=manage,send"]);
+    let policy = tls_policy("sqs:*Message");
+    for number in 0..40 {
+        let url = format!("http://h/000000000000/q{number}");
+        team.sqs("CreateQueue", json!({"QueueName": format!("q{number}")})).await;
+        let set = |attributes| {
+            team.sqs("SetQueueAttributes", json!({"QueueUrl": url, "Attributes": attributes}))
+        };
+        let others = async {
+            for _ in 0..3 {
+                set(json!({"DelaySeconds": "1"})).await;
+            }
+        };
+        assert_eq!(tokio::join!(set(json!({"Policy": policy})), others).0.status, 200);
+        let sent = team.sqs("SendMessage", json!({"QueueUrl": url, "MessageBody": "x"})).await;
+        assert!(sent.body.contains("without TLS"), "{sent:?}");
+    }
+    operate_line(&node, "queue create source");
+    for line in [
+        "queue peek q0",
+        "queue redrive start source --to q0",
+        "schedule create q0 s --every 1h --body x",
+    ] {
+        team.is_refused(line, "without TLS");
+    }
+    team.is_refused(
+        r#"queue create other --metadata sqs:Policy={"Statement":{"Effect":"Deny"}}"#,
+        "no Deny",
+    );
+}
+
+#[test]
 fn copies_from_another_team_count_against_the_quota_of_their_queue() {
     let node = start_with(&[
         "quota set inbox --stored-bytes 3000",
@@ -226,11 +353,7 @@ fn copies_from_another_team_count_against_the_quota_of_their_queue() {
 async fn policies_hold_in_every_protocol() {
     let node = start_with(&["topic create news"]);
     let team = Team::new(&node, &["q-*=manage,send,receive", "news=manage,send"]);
-    let statement = json!({
-        "Effect": "Deny", "Principal": "*", "Action": "*",
-        "Condition": {"Bool": {"aws:SecureTransport": "false"}},
-    });
-    let policy = json!({"Statement": [statement]}).to_string();
+    let policy = tls_policy("*");
     let closed = json!({"RedriveAllowPolicy": r#"{"redrivePermission":"denyAll"}"#});
     for (name, attributes) in [("q-closed", closed), ("q-tls", json!({"Policy": policy}))] {
         let created =
@@ -239,6 +362,10 @@ async fn policies_hold_in_every_protocol() {
     }
     team.is_refused(
         "queue create q-1 --dead-letter-queue q-closed --dead-letter-after 1",
+        "does not allow",
+    );
+    team.is_refused(
+        "subscription create news s --url http://127.0.0.1:9 --dead-letter-queue q-closed",
         "does not allow",
     );
 
