@@ -22,6 +22,7 @@ use redpacket_packets::{
     Command, Credit, CreditState, OpenPacket, PacketId, Refusal, Reply, UserId,
 };
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use crate::access::degradation::Degradation;
 use crate::access::load_shedding::{LoadShedder, RequestClass};
@@ -186,7 +187,7 @@ impl PacketOpener {
         if !skips_ledger && self.try_book(credit).await {
             return CreditStatus::Arrived;
         }
-        let enqueued = tercet_runtime::spawn(self.clone().enqueue(*credit));
+        let enqueued = tercet_runtime::spawn(self.clone().enqueue(*credit).in_current_span());
         if !is_in_peak {
             // Whoever sees "waiting" should find the credit in the queue. The task goes on afterwards.
             let _ = timeout(QUEUE_CONFIRMATION_WAIT, enqueued).await;
