@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use crate::access::data_key::{self, WrongSessionKey};
 use crate::access::keys::{self, ClusterKeys, SessionKeys};
 use crate::api;
+use crate::api::health::{OpenedCell, OpenedNode};
 use crate::api::peers::PeerService;
 use crate::app::{App, AppCell};
 use crate::config::Config;
@@ -116,6 +117,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         replica.watch_fsyncs();
     }
     let app_cell = AppCell::default();
+    let opened_cell = OpenedCell::default();
     let peers = PeerService::start(&replica, tls.identity.clone(), &app_cell, shutdown.clone());
     let grpc = listen(config.grpc)?;
     let http = listen(config.http)?;
@@ -124,6 +126,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         (limiter.clone(), shutdown.clone()),
         replica.service(),
         Arc::clone(&app_cell),
+        Arc::clone(&opened_cell),
     ));
     // A listener on loopback refuses requests for other host names, which a foreign web page could
     // send. With `--plain` it may be behind a proxy, and then such requests are valid.
@@ -137,7 +140,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     ));
 
     let (directory, host, keys) = tokio::select! {
-        opened = open_shards(&config, &replica, &secrets.session_keys) => opened?,
+        opened = open_shards(&config, &replica, &secrets.session_keys, (&opened_cell, &tls)) => opened?,
         () = &mut stop => {
             replica.stop().await;
             return Ok(());
@@ -218,11 +221,16 @@ async fn open_shards(
     config: &Config,
     replica: &Arc<RaftNode>,
     session_keys: &SessionKeys,
+    (opened, tls): (&OpenedCell, &TlsSetup),
 ) -> Result<(Arc<Shard<DirectoryMachine>>, Host, ClusterKeys), NodeError> {
     let directory = replica.open_directory(config.sets.into(), config.replicas).await?;
     let directory = Arc::new(Shard::new(directory, replica.recent_fsyncs()));
     let host = Host::open(replica).await?;
     replica.start_serving();
+    opened.get_or_init(|| OpenedNode {
+        replica: Arc::clone(replica),
+        identity: tls.identity.clone(),
+    });
     let data_key = data_key::load(&directory, session_keys).await?;
     replica.reclaim_leadership();
     Ok((directory, host, ClusterKeys::new(session_keys, data_key)))

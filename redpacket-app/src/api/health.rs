@@ -1,5 +1,7 @@
 //! The status of this node, and the health of the cluster from the statuses of all nodes.
 
+use std::sync::{Arc, OnceLock};
+
 use futures::future::join_all;
 use tercet_admin::health::{HealthReport, UNREACHABLE};
 use tercet_machine::ShardId;
@@ -17,6 +19,16 @@ use crate::sets::hosting::is_packet_shard;
 pub(crate) fn node_name(node: u64) -> String {
     format!("a{node}")
 }
+
+/// What a node knows of itself as soon as its shards are open. Its services start only once it has the data key,
+/// and a new node gets that only after an operator has seen its status and added it.
+pub(crate) struct OpenedNode {
+    pub(crate) replica: Arc<RaftNode>,
+    pub(crate) identity: TlsIdentity,
+}
+
+/// It is empty until the shards are open.
+pub(crate) type OpenedCell = Arc<OnceLock<OpenedNode>>;
 
 /// The status of this node. It has no `sets` while it starts.
 pub(crate) fn status(

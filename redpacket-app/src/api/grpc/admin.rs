@@ -27,8 +27,12 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 #[tonic::async_trait]
 impl Admin for ApiService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        let app = self.app()?;
-        Ok(Response::new(health::status(&app.replica, &app.tls.identity, Some(&app.sets))))
+        let status = match (self.app(), self.opened.get()) {
+            (Ok(app), _) => health::status(&app.replica, &app.tls.identity, Some(&app.sets)),
+            (Err(_), Some(node)) => health::status(&node.replica, &node.identity, None),
+            (Err(starting), None) => return Err(starting),
+        };
+        Ok(Response::new(status))
     }
 
     async fn transfer_leader(

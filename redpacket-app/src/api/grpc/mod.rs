@@ -60,6 +60,7 @@ use self::authentication::authenticate;
 use self::service::ApiService;
 use super::authentication::Authentication;
 use super::forwarding::{EntryNode, Protocol, forward};
+use super::health::OpenedCell;
 use crate::app::AppCell;
 use crate::limits::{
     GRPC_CALL_TIMEOUT, GRPC_CONNECTION_TIMEOUTS, GRPC_CONNECTION_WINDOW_BYTES,
@@ -73,6 +74,7 @@ pub(crate) async fn serve(
     (limiter, shutdown): (ConnectionLimiter, Shutdown),
     replication: ReplicationService,
     app_cell: AppCell,
+    opened: OpenedCell,
 ) -> Result<(), String> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -87,7 +89,7 @@ pub(crate) async fn serve(
         health.set_service_status("", ServingStatus::NotServing).await;
         health.set_not_serving::<LedgerServer<ApiService>>().await;
     });
-    let api = ApiService::new(Arc::clone(&app_cell));
+    let api = ApiService::new(Arc::clone(&app_cell)).with_status_of(opened);
     let authentication = Arc::new(Authentication::new(Arc::clone(&app_cell), acceptor.is_plain()));
     let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);
     let connections = futures::stream::unfold(incoming, async |mut incoming| {

@@ -6,16 +6,23 @@ use std::sync::Arc;
 use tonic::Status;
 
 use super::convert::app_status;
+use crate::api::health::OpenedCell;
 use crate::app::{App, AppCell, started};
 
 #[derive(Clone)]
 pub(super) struct ApiService {
     app_cell: AppCell,
+    pub(super) opened: OpenedCell,
 }
 
 impl ApiService {
-    pub(super) const fn new(app_cell: AppCell) -> Self {
-        Self { app_cell }
+    pub(super) fn new(app_cell: AppCell) -> Self {
+        Self { app_cell, opened: OpenedCell::default() }
+    }
+
+    /// Lets it tell the status of a node that has no services yet.
+    pub(super) fn with_status_of(self, opened: OpenedCell) -> Self {
+        Self { opened, ..self }
     }
 
     /// The node's services. Errors: "not applied" while the node is starting.

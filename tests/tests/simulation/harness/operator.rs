@@ -8,7 +8,7 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{random, random_range};
 use tercet_admin::placement::{DIRECTORY, MembershipChange, ReplicaMove, ShardMembers};
 use tercet_proto::admin::v1::{
-    AcceptTimeRequest, AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest,
+    AcceptTimeRequest, AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, StatusRequest,
     TransferLeaderRequest,
 };
 use tokio::task::JoinHandle;
@@ -66,10 +66,13 @@ async fn accept_time(cluster: Rc<Cluster>) {
     }
 }
 
-/// Adds a node to the directory, as `tercet node add` does, and waits until it is ready.
+/// Adds a node to the directory, as `tercet node add` does once the node tells its status, and waits until it is ready.
 async fn add_node(cluster: Rc<Cluster>, node: u64) {
     let name = cluster.plan.server.name(node);
     pause(0..3_000).await;
+    while cluster.call(node, &StatusRequest {}).await.is_err() {
+        sleep(STEP_INTERVAL).await;
+    }
     cluster.world.log(format!("add node {name}"));
     cluster.joining.set(Joining::Requested);
     loop {
