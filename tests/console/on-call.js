@@ -224,11 +224,11 @@ async function showsCountsToAReader() {
   const requests = [];
   await page.route("**/api/queue?*", async (route) => {
     const queue = await (await route.fetch()).json();
-    await route.fulfill({ json: { ...queue, may_manage: false } });
+    await route.fulfill({ json: { ...queue, may_manage: false, may_operate: false } });
   });
   page.on("request", (request) => requests.push(new URL(request.url()).pathname));
   await open("queue", "jobs");
-  await expectText("are shown to key pairs that may manage this queue");
+  await expectText("are shown to those who may operate this queue");
   await expectText("600/m");
   assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
   assert.deepEqual(

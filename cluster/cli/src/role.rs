@@ -24,10 +24,8 @@ const ROLE_PREFIX: &str = "role/";
 pub(crate) enum RoleCommand {
     /// Create a role and print its ARN, the value for AWS_ROLE_ARN.
     #[command(after_help = "Examples:
-  tercet role create orders --issuer https://kubernetes.default.svc.cluster.local --audience tercet \\
-      --subject 'system:serviceaccount:shop:*' --grant 'orders*=send,receive'
-  tercet role create on-call --issuer https://id.example.com --audience tercet-console \\
-      --claim email --subject '*@example.com' --max-session 8h --grant '*=operate'")]
+  tercet role create orders --issuer https://kubernetes.default.svc.cluster.local --audience tercet --subject 'system:serviceaccount:shop:*' --grant 'orders*=send,receive'
+  tercet role create on-call --issuer https://id.example.com --audience tercet-console --claim email --subject '*@example.com' --max-session 8h --grant '*=operate'")]
     Create {
         /// Name of the role.
         name: String,

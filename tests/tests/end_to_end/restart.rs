@@ -84,7 +84,7 @@ fn second_process_on_a_data_directory_is_refused() {
         "--tcp",
         "127.0.0.1:0",
     ]);
-    command.args(["--member", "1=127.0.0.1:1", "--data"]).arg(node.path().join("1"));
+    command.args(["--keyless", "--member", "1=127.0.0.1:1", "--data"]).arg(node.path().join("1"));
     let output = command.output().expect("run the server");
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");

@@ -292,7 +292,7 @@ async fn untrusted_clients_are_refused(cluster: &LocalCluster, operator: &Operat
         "127.0.0.1:0",
     ]);
     command
-        .args(["--member", "3=127.0.0.1:1", "--data"])
+        .args(["--keyless", "--member", "3=127.0.0.1:1", "--data"])
         .arg(cluster.path().join("wrong-certificate"))
         .arg("--tls");
     let output = command.arg(dir("2")).output().expect("run the server");

@@ -16,9 +16,10 @@ const OPENTOFU_TIMEOUT: Duration = Duration::from_secs(600);
 #[test]
 fn opentofu_applies_queues_and_topics_and_its_next_plan_is_empty() {
     if install_or_skip("tests/sqs/tofu/install").is_some() {
-        let node = SingleNode::with_local_key(&[]).wait_until_ready();
+        let node = SingleNode::with_keys(&[]).wait_until_ready();
         let mut tofu = with_output_on_stderr("bash", "tofu/run");
         tofu.env("TERCET_PROGRAM", binary("tercet")).env("TERCET_DIR", node.path());
+        tofu.env("TERCET_KEY", node.operator_key());
         ClientProcess::start_with_url(
             node.path(),
             "tofu",
