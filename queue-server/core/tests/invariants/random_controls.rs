@@ -24,6 +24,9 @@ use crate::settlements::settle;
 use crate::test_shard::{SHARD, START, TestShard, in_lane};
 use crate::topics::{publication, publish_command, subscribe, to_queue, with_topic};
 
+/// After so many failures a message becomes a dead letter.
+const MAX_FAILURES: u32 = 3;
+
 #[derive(Clone, Debug)]
 enum Step {
     Send(Vec<NewMessage>),
@@ -130,7 +133,8 @@ struct Simulation {
     kept: BTreeSet<MessageId>,
     gone: BTreeSet<MessageId>,
     due: BTreeMap<MessageId, TimestampMs>,
-    /// Keys of messages that have moved, or were in transit at a purge. They may repeat.
+    /// Keys of messages that have moved, were in transit at a purge, or had no attempts left. They
+    /// may repeat.
     shared_keys: BTreeSet<String>,
     late_change: Option<(usize, MessageId, MessageAction, Command)>,
     last_run: Option<ScheduleRun>,
@@ -142,7 +146,8 @@ impl Simulation {
         let ((mut local, topic), mut remote) = (with_topic(), TestShard::with_id(REMOTE));
         let side = remote.create("side", Attributes { max_messages: 2, ..Attributes::default() });
         let (queue, count) = ("side".to_owned(), DeadLetterCount::Failed);
-        let dead_letter = Some(DeadLetterPolicy { shard: Some(REMOTE), queue, count, limit: 3 });
+        let dead_letter =
+            Some(DeadLetterPolicy { shard: Some(REMOTE), queue, count, limit: MAX_FAILURES });
         let attributes = Attributes { dead_letter, ..Attributes::default() }.changed(changes);
         let queue = local.create("orders", attributes);
         put(&mut local, queue, schedule("s"));
@@ -365,6 +370,9 @@ impl Simulation {
         let Some((at, queue)) = self.owner() else { return };
         let (test, mut keys) = (&self.shards[at], BTreeSet::new());
         for MessageView { message: row, attempts, .. } in all_messages(test, queue) {
+            if attempts.failed >= MAX_FAILURES {
+                self.shared_keys.insert(row.unique_key.clone());
+            }
             let is_free = row.unique_mode != UniqueMode::UntilDeleted && attempts.received > 0;
             let is_exempt =
                 is_free || row.unique_key.is_empty() || self.shared_keys.contains(&row.unique_key);
@@ -410,6 +418,20 @@ impl Simulation {
         run_until_idle(local, remote);
         assert_eq!((local.leftover_rows(), remote.leftover_rows()), (0, 0));
     }
+}
+
+#[test]
+fn a_message_without_attempts_shares_its_key_until_it_has_moved() {
+    let message = NewMessage { unique_mode: UniqueMode::UntilDeleted, ..in_lane("x", (4, "", "")) };
+    let send = Step::Send(vec![with_key("1", message)]);
+    let mut simulation = Simulation::new(AttributeChanges::default());
+    simulation.step(send.clone());
+    for _ in 0..MAX_FAILURES {
+        simulation.step(Step::Receive(1, 0, false));
+    }
+    simulation.step(send);
+    assert_eq!(simulation.kept.len(), 2);
+    simulation.finish();
 }
 
 proptest! {
