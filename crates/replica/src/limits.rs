@@ -56,12 +56,15 @@ pub const GC_STEP_BYTES: usize = 1024 * 1024;
 pub const TAIL_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of the tail cache that each shard may keep even if the cache is full or the shard is idle.
 pub const MIN_TAIL_CACHE_SHARE_BYTES: usize = 1024 * 1024;
-/// Bytes of the log that are read at a time for neighbouring bodies. Each shard has a buffer of
-/// this size.
-pub const READ_BUFFER_BYTES: usize = 128 * 1024;
+/// Bytes of the log that are read at a time for neighbouring bodies.
+pub const READ_BLOCK_BYTES: usize = 128 * 1024;
+/// The blocks that are loaded ahead of the consumers of a backlog.
+pub const READ_AHEAD_BLOCKS: u64 = 3;
+/// The blocks that a shard keeps while its backlogs are consumed.
+pub const MAX_READ_BLOCKS: usize = 32;
 /// A body is read through the read buffer only if both its size and its distance from the previous
 /// body are at most this.
-pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BUFFER_BYTES / 16;
+pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BLOCK_BYTES / 16;
 /// Bytes of one snapshot chunk. The last body can exceed it.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Proposals of one shard that wait for a log entry. Further ones fail as not applied.

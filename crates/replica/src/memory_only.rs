@@ -18,6 +18,18 @@ pub(crate) fn is_on() -> bool {
     IS_ON.get()
 }
 
+/// Call this before a body is read from the log's files. Errors: `WouldBlock` in this mode.
+pub(crate) fn check_may_read_disk() -> std::io::Result<()> {
+    if is_on() {
+        return Err(std::io::ErrorKind::WouldBlock.into());
+    }
+    #[cfg(test)]
+    if let Some(wait) = BEFORE_DISK_READ.take() {
+        wait();
+    }
+    Ok(())
+}
+
 /// Runs `read` in this mode.
 pub(crate) fn run<T>(read: impl FnOnce() -> T) -> T {
     /// Restores the mode, also after a panic.

@@ -18,6 +18,16 @@ pub async fn run_blocking<T: Send + 'static>(
     spawn_blocking(work).await
 }
 
+/// Starts `work` on a thread for blocking work, and does not wait for it. Without such threads it runs at once.
+pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
+    match Handle::try_current() {
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            drop(runtime.spawn_blocking(work))
+        }
+        _ => work(),
+    }
+}
+
 /// As [`run_blocking`], for `work` that waits for async tasks.
 ///
 /// A simulated process has no second thread, so there the work never begins.

@@ -118,7 +118,7 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
     /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
-    /// not have the entry.
+    /// not have the entry. Errors: `WouldBlock` if that needs the disk, and the thread must not wait for it.
     fn read_slice(
         &self,
         shard: ShardId,

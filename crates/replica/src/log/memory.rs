@@ -279,6 +279,7 @@ impl LogEngine for MemoryLog {
         location: &BodyLocation,
         _: &ReadBuffer,
     ) -> io::Result<Option<Bytes>> {
+        crate::memory_only::check_may_read_disk()?;
         let image = self.current.lock();
         let frame = image.get(&shard).and_then(|shard| shard.frames.get(&location.index));
         let Some(frame) = frame else { return Ok(None) };

@@ -1,37 +1,62 @@
-//! Reads neighbouring message bodies from the log with one call.
+//! Reads the log ahead of the consumers of a backlog.
 //!
-//! When a long queue is consumed, its bodies are read in the order in which they were written. So
-//! when a body lies close to the previous one, a larger part of the log is read into a buffer,
-//! which serves the next bodies. They are copied out of it, because a slice would keep the whole
-//! buffer in memory.
+//! When a long queue is consumed, its bodies are read about in the order in which they were written. So when
+//! two bodies lie close together, their whole block of the log is read, and serves the next ones. Once a block
+//! has served a few, the following ones are loaded in the background. The consumers then find each body in
+//! memory, and no receive has to hand its thread over.
 //!
 //! ```text
-//!  on disk   … | body 7 | body 8 | body 9 | body 10 | … | body 130 | …
-//!               one read └──────────── one read ────────────┘
+//!  on disk   … | body 7 | body 8 | body 9 | … | body 130 | … | body 250 | … | body 370 | …
+//!               one read └────── one read ──────────────┘ └──────── in the background ───┘
 //! ```
 //! Invariant: a position identifies a byte of the whole log, and a synced byte never changes. So
-//! the buffer is never outdated, even if the entry is purged and its file is used again.
+//! a block is never outdated, even if its entries are purged and their file is used again.
 
+use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::limits::{MAX_READ_BUFFER_GAP_BYTES, READ_BUFFER_BYTES};
+use crate::limits::{
+    MAX_READ_BLOCKS, MAX_READ_BUFFER_GAP_BYTES, READ_AHEAD_BLOCKS, READ_BLOCK_BYTES,
+};
+use crate::memory_only;
 
-/// The buffer of one shard.
-#[derive(Debug, Default)]
-pub(crate) struct ReadBuffer(Mutex<BufferedBytes>);
+const BLOCK_BYTES: u64 = READ_BLOCK_BYTES as u64;
+/// The following blocks are loaded when one has served this many bodies.
+const HITS_BEFORE_READ_AHEAD: u32 = 4;
+
+/// A file of the log.
+pub(super) trait LogFile: Send + Sync + 'static {
+    /// Fills `buffer` with the bytes from this position of the whole log on.
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()>;
+}
+
+/// The blocks of one shard. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadBuffer(Arc<Mutex<Blocks>>);
 
 #[derive(Debug, Default)]
-struct BufferedBytes {
-    /// Position of the first byte.
-    start: u64,
-    bytes: Vec<u8>,
-    /// Position after the last requested body.
-    last_end: u64,
+struct Blocks {
+    /// The oldest first.
+    blocks: VecDeque<Block>,
     /// Whether there was a request since the last call of [`ReadBuffer::release_if_idle`].
     is_used: bool,
+}
+
+/// A block that was asked for. It overlaps the next one, so that it has each small body that begins in it.
+#[derive(Debug, Default)]
+struct Block {
+    /// The position of its first byte.
+    start: u64,
+    /// Empty until it is loaded, and shorter if the rest was not synced then.
+    bytes: Bytes,
+    /// The position of the last body that it did not have.
+    last_miss: Option<u64>,
+    hits: u32,
 }
 
 /// Where a requested body lies in the log.
@@ -41,79 +66,137 @@ pub(super) struct BodyRange {
     pub position: u64,
     /// The length of the body.
     pub bytes: usize,
-    /// The number of synced bytes from `position` on. The buffer reads no further.
-    pub synced_bytes: usize,
+    /// The position after the last synced byte of its file. No block reaches further.
+    pub synced_end: u64,
+}
+
+impl BodyRange {
+    const fn block_start(&self) -> u64 {
+        self.position - self.position % BLOCK_BYTES
+    }
+
+    /// The synced part of the block that begins at `start`.
+    fn block_at(&self, start: u64) -> Range<u64> {
+        start..self.synced_end.min(start + BLOCK_BYTES + MAX_READ_BUFFER_GAP_BYTES as u64)
+    }
 }
 
 impl ReadBuffer {
-    /// Reads a body. `read_disk` must fill the given slice with the log's bytes from the body's
-    /// position on.
-    pub(super) fn read(
-        &self,
-        body: BodyRange,
-        read_disk: impl Fn(&mut [u8]) -> io::Result<()>,
-    ) -> io::Result<Bytes> {
-        // If another reader uses the buffer, this one does not wait.
-        if let Some(mut buffer) = self.0.try_lock()
-            && let Some(bytes) = buffer.read(body, &read_disk)
-        {
+    /// Reads a body. Errors: those of the file; `WouldBlock` if this thread must not wait for the disk.
+    pub(super) fn read(&self, body: BodyRange, file: &Arc<impl LogFile>) -> io::Result<Bytes> {
+        if let Some(bytes) = self.read_buffered(body, file) {
             return Ok(bytes);
         }
-        let mut bytes = BytesMut::zeroed(body.bytes);
-        read_disk(&mut bytes)?;
-        Ok(bytes.freeze())
+        memory_only::check_may_read_disk()?;
+        let is_small = body.bytes <= MAX_READ_BUFFER_GAP_BYTES;
+        if is_small && self.0.lock().record_miss(body) {
+            self.load(body.block_at(body.block_start()), &**file);
+        }
+        // If the block could not be read, the error may be in the bytes of a neighbour.
+        self.read_buffered(body, file)
+            .map_or_else(|| read_exactly(&**file, body.position, body.bytes), Ok)
     }
 
-    /// Discards the buffer, so that later bodies are read from the disk.
+    /// A body is copied out of its block, because a slice would keep all of that in memory.
+    fn read_buffered(&self, body: BodyRange, file: &Arc<impl LogFile>) -> Option<Bytes> {
+        let mut blocks = self.0.lock();
+        blocks.is_used = true;
+        let block = blocks.find(body.block_start())?;
+        let from = usize::try_from(body.position - block.start).ok()?;
+        let bytes = Bytes::copy_from_slice(block.bytes.get(from..from + body.bytes)?);
+        block.hits = block.hits.saturating_add(1);
+        if block.hits == HITS_BEFORE_READ_AHEAD {
+            let ahead = blocks.reserve_after(body);
+            drop(blocks);
+            self.load_in_background(ahead, Arc::clone(file));
+        }
+        Some(bytes)
+    }
+
+    fn load_in_background(&self, blocks: Vec<Range<u64>>, file: Arc<impl LogFile>) {
+        if !blocks.is_empty() {
+            let buffer = self.clone();
+            tercet_runtime::run_in_background(move || {
+                blocks.into_iter().for_each(|block| buffer.load(block, &*file));
+            });
+        }
+    }
+
+    /// Fills a block, unless it has been discarded meanwhile.
+    fn load(&self, range: Range<u64>, file: &impl LogFile) {
+        let length = usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(0);
+        if let Ok(bytes) = read_exactly(file, range.start, length)
+            && let Some(block) = self.0.lock().find(range.start)
+            && block.bytes.len() < bytes.len()
+        {
+            block.bytes = bytes;
+        }
+    }
+
+    /// Discards the blocks, so that later bodies are read from the disk.
     pub(super) fn clear(&self) {
-        self.0.lock().bytes.clear();
+        self.0.lock().blocks.clear();
     }
 
     /// Frees the memory if there was no request since the last call.
     pub(super) fn release_if_idle(&self) {
-        let Some(mut buffer) = self.0.try_lock() else { return };
-        if !std::mem::take(&mut buffer.is_used) {
-            buffer.bytes = Vec::new();
+        let mut blocks = self.0.lock();
+        if !std::mem::take(&mut blocks.is_used) {
+            blocks.blocks = VecDeque::new();
         }
     }
 }
 
-impl BufferedBytes {
-    /// Returns the body from the buffer. If the body is not there but lies close to the previous
-    /// one, the buffer is refilled first. Returns `None` if the caller must read the body by
-    /// itself.
-    fn read(
-        &mut self,
-        body: BodyRange,
-        read_disk: impl Fn(&mut [u8]) -> io::Result<()>,
-    ) -> Option<Bytes> {
-        self.is_used = true;
-        let last_end = std::mem::replace(&mut self.last_end, body.position + body.bytes as u64);
-        let gap = body.position.abs_diff(last_end);
-        let is_neighbour = gap.max(body.bytes as u64) <= MAX_READ_BUFFER_GAP_BYTES as u64;
-        let buffered = self.copy_body(body);
-        if buffered.is_some() || !is_neighbour {
-            return buffered;
-        }
-        self.start = body.position;
-        self.bytes.resize(body.synced_bytes.min(READ_BUFFER_BYTES), 0);
-        if read_disk(&mut self.bytes).is_err() {
-            // The error may be in a neighbour's bytes, so this body is then read alone.
-            self.bytes.clear();
-        }
-        self.copy_body(body)
+fn read_exactly(file: &impl LogFile, position: u64, length: usize) -> io::Result<Bytes> {
+    let mut bytes = vec![0; length];
+    file.read_at(position, &mut bytes)?;
+    Ok(bytes.into())
+}
+
+impl Blocks {
+    fn find(&mut self, start: u64) -> Option<&mut Block> {
+        self.blocks.iter_mut().rfind(|block| block.start == start)
     }
 
-    fn copy_body(&self, body: BodyRange) -> Option<Bytes> {
-        let from = usize::try_from(body.position.checked_sub(self.start)?).ok()?;
-        self.bytes.get(from..from.checked_add(body.bytes)?).map(Bytes::copy_from_slice)
+    fn add(&mut self, block: Block) {
+        if self.blocks.len() >= MAX_READ_BLOCKS {
+            self.blocks.pop_front();
+        }
+        self.blocks.push_back(block);
+    }
+
+    /// Returns whether the block of this body is worth loading: it was expected, or a neighbour was missed too.
+    fn record_miss(&mut self, body: BodyRange) -> bool {
+        let Some(block) = self.find(body.block_start()) else {
+            self.add(Block {
+                start: body.block_start(),
+                last_miss: Some(body.position),
+                ..Block::default()
+            });
+            return false;
+        };
+        let last_miss = block.last_miss.replace(body.position);
+        let gap = last_miss
+            .map_or(0, |last| last.abs_diff(body.position).saturating_sub(body.bytes as u64));
+        gap <= MAX_READ_BUFFER_GAP_BYTES as u64
+    }
+
+    /// Adds the blocks after that of `body` which nobody has asked for yet, and returns them.
+    fn reserve_after(&mut self, body: BodyRange) -> Vec<Range<u64>> {
+        let following = (1..=READ_AHEAD_BLOCKS)
+            .map(|ahead| body.block_at(body.block_start() + ahead * BLOCK_BYTES));
+        let new: Vec<_> = following
+            .filter(|range| !range.is_empty() && self.find(range.start).is_none())
+            .collect();
+        for range in &new {
+            self.add(Block { start: range.start, ..Block::default() });
+        }
+        new
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-    use std::sync::Arc;
     use std::sync::mpsc::channel;
 
     use openraft::EntryPayload;
@@ -133,64 +216,100 @@ mod tests {
         u8::try_from(position % 251).expect("small")
     }
 
+    /// Records the lengths of its reads.
+    #[derive(Default)]
+    struct TestFile {
+        reads: Mutex<Vec<usize>>,
+        /// A read of a whole block fails.
+        has_bad_sector: bool,
+    }
+
+    impl LogFile for TestFile {
+        fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+            self.reads.lock().push(buffer.len());
+            buffer.iter_mut().zip(position..).for_each(|(to, at)| *to = byte(at));
+            if self.has_bad_sector && buffer.len() >= READ_BLOCK_BYTES {
+                return Err(io::Error::other("a bad sector"));
+            }
+            Ok(())
+        }
+    }
+
+    fn read_checked(buffer: &ReadBuffer, file: &Arc<TestFile>, body: BodyRange) -> io::Result<()> {
+        let bytes = buffer.read(body, file)?;
+        assert_eq!(bytes.len(), body.bytes);
+        assert!(
+            bytes.iter().zip(body.position..).all(|(found, at)| *found == byte(at)),
+            "{body:?}"
+        );
+        Ok(())
+    }
+
+    const fn small_body(position: u64) -> BodyRange {
+        BodyRange { position, bytes: BODY_BYTES, synced_end: u64::MAX }
+    }
+
     #[test]
     fn neighbours_are_read_with_one_call() {
-        let (buffer, reads) = (ReadBuffer::default(), RefCell::new(Vec::new()));
-        let far = 10 * READ_BUFFER_BYTES as u64;
+        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        let far = 10 * BLOCK_BYTES;
+        let block = READ_BLOCK_BYTES + MAX_READ_BUFFER_GAP_BYTES;
         let large = MAX_READ_BUFFER_GAP_BYTES + 1;
-        // Each case has the position and the length of a body, the synced bytes from there on, and
-        // the expected size of the read from the disk.
+        // Each case has the position and the length of a body, the end of the synced bytes, and the
+        // expected size of the read from the disk.
         let table = [
-            (far, 100, usize::MAX, Some(100), "the first body is read alone"),
-            (far + 150, 100, usize::MAX, Some(READ_BUFFER_BYTES), "a neighbour fills the buffer"),
-            (far + 300, 100, usize::MAX, None, "in the buffer"),
-            (far + 150, 100, usize::MAX, None, "still in the buffer"),
-            (3 * far, 100, usize::MAX, Some(100), "a distant body is read alone"),
-            (far + 5000, 100, usize::MAX, None, "that read has not replaced the buffer"),
-            (5 * far, 100, usize::MAX, Some(100), "far away again"),
-            (5 * far + 100, 100, 300, Some(300), "only synced bytes are buffered"),
-            (5 * far + 400, 100, 300, Some(300), "the bytes that were synced later"),
-            (5 * far + 500, large, usize::MAX, Some(large), "a large body is read alone"),
+            (far + 150, 100, u64::MAX, Some(100), "the first body is read alone"),
+            (far + 300, 100, u64::MAX, Some(block), "a neighbour loads the block"),
+            (3 * far, 100, u64::MAX, Some(100), "a distant body is read alone"),
+            (3 * far + 50_000, 100, u64::MAX, Some(100), "so is one of a sparse queue"),
+            (far, 100, u64::MAX, None, "those reads have not replaced the block"),
+            (far + BLOCK_BYTES - 1, 100, u64::MAX, None, "it has its last body whole"),
+            (5 * far, 100, u64::MAX, Some(100), "far away again"),
+            (5 * far + 100, 100, 5 * far + 300, Some(300), "only synced bytes are loaded"),
+            (5 * far + 400, 100, 5 * far + 600, Some(600), "the bytes that were synced later"),
+            (5 * far + 500, large, u64::MAX, Some(large), "a large body is read alone"),
         ];
-        for (position, bytes, synced_bytes, expected, what) in table {
-            reads.borrow_mut().clear();
-            let read = |buffer: &mut [u8]| {
-                reads.borrow_mut().push(buffer.len());
-                buffer.iter_mut().zip(position..).for_each(|(to, at)| *to = byte(at));
-                Ok(())
-            };
-            let body =
-                buffer.read(BodyRange { position, bytes, synced_bytes }, read).expect("read");
-            assert_eq!(body.len(), bytes, "{what}");
-            assert!(body.iter().zip(position..).all(|(found, at)| *found == byte(at)), "{what}");
-            assert_eq!(*reads.borrow(), Vec::from_iter(expected), "{what}");
+        for (position, bytes, synced_end, expected, what) in table {
+            read_checked(&buffer, &file, BodyRange { position, bytes, synced_end }).expect("read");
+            assert_eq!(std::mem::take(&mut *file.reads.lock()), Vec::from_iter(expected), "{what}");
         }
+    }
+
+    /// Without a runtime, the work of the background is done at once.
+    #[test]
+    fn the_consumers_of_two_backlogs_wait_for_the_disk_only_at_first() {
+        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        let mut waits = 0;
+        for offset in (0..20 * BLOCK_BYTES).step_by(1_100) {
+            for body in [offset, 100 * BLOCK_BYTES + offset].map(small_body) {
+                if memory_only::run(|| read_checked(&buffer, &file, body)).is_err() {
+                    waits += 1;
+                    read_checked(&buffer, &file, body).expect("read");
+                }
+            }
+        }
+        assert_eq!(waits, 4);
+        assert_eq!(file.reads.lock().len() as u64, 2 * (1 + 20 + READ_AHEAD_BLOCKS));
     }
 
     #[test]
     fn unreadable_neighbours_do_not_affect_a_body() {
         let buffer = ReadBuffer::default();
-        let read = |buffer: &mut [u8]| {
-            let is_single = buffer.len() == BODY_BYTES;
-            buffer.fill(7);
-            if is_single { Ok(()) } else { Err(io::Error::other("a bad sector")) }
-        };
+        let file = Arc::new(TestFile { has_bad_sector: true, ..TestFile::default() });
         for position in [1000, 1100, 1200] {
-            let body = BodyRange { position, bytes: BODY_BYTES, synced_bytes: 5000 };
-            assert_eq!(buffer.read(body, read).expect("read"), [7; BODY_BYTES].as_slice());
+            read_checked(&buffer, &file, small_body(position)).expect("read");
         }
     }
 
     #[test]
     fn idle_buffer_is_released() {
-        let buffer = ReadBuffer::default();
-        for position in [0, 10] {
-            let body = BodyRange { position, bytes: 10, synced_bytes: 100 };
-            buffer.read(body, |_| Ok(())).expect("read");
+        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        for position in [0, 100] {
+            read_checked(&buffer, &file, small_body(position)).expect("read");
         }
-        for (call, expected) in [(1, 100), (2, 0)] {
+        for (call, expected) in [(1, 1), (2, 0)] {
             buffer.release_if_idle();
-            assert_eq!(buffer.0.lock().bytes.capacity().min(100), expected, "call {call}");
+            assert_eq!(buffer.0.lock().blocks.len(), expected, "call {call}");
         }
     }
 

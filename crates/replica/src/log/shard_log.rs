@@ -63,7 +63,7 @@ pub(crate) struct ShardLog {
     purge_limit: Arc<AtomicU64>,
     /// Where damaged entries are read from.
     pub(super) remote: Arc<Mutex<Option<Arc<dyn RemoteLog>>>>,
-    read_buffer: Arc<ReadBuffer>,
+    read_buffer: ReadBuffer,
 }
 
 /// Keeps the log from being purged while it exists, unless the volume is nearly full. A purge in
@@ -97,7 +97,7 @@ impl ShardLog {
             last_index: Arc::new(AtomicU64::new(last.unwrap_or(0))),
             purge_limit: Arc::default(),
             remote: Arc::default(),
-            read_buffer: Arc::default(),
+            read_buffer: ReadBuffer::default(),
         })
     }
 
@@ -125,13 +125,6 @@ impl ShardLog {
             _ => None,
         };
         let Some(payload) = cached else {
-            if crate::memory_only::is_on() {
-                return Err(io::ErrorKind::WouldBlock.into());
-            }
-            #[cfg(test)]
-            if let Some(wait) = crate::memory_only::BEFORE_DISK_READ.take() {
-                wait();
-            }
             return self.engine.read_slice(self.shard, location, &self.read_buffer);
         };
         let from = location.offset as usize;

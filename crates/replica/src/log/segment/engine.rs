@@ -203,10 +203,9 @@ impl LogEngine for SegmentLog {
         let body = BodyRange {
             position: log_position(&segment, body_offset),
             bytes: location.bytes as usize,
-            synced_bytes: usize::try_from(synced_end.saturating_sub(body_offset))
-                .unwrap_or(usize::MAX),
+            synced_end: log_position(&segment, synced_end),
         };
-        buffer.read(body, |bytes| segment.read_into(body_offset, bytes)).map(Some)
+        buffer.read(body, &segment).map(Some)
     }
 
     fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {

@@ -32,6 +32,7 @@ use super::scan::{ScannedLog, scan_log};
 use crate::limits::{MAX_FSYNC_BYTES, MIN_GC_SEGMENTS, PREZERO_BYTES, SMALL_WRITE_BYTES};
 use crate::log::engine::{LogJob, LogOp};
 use crate::log::fsync_stats::{Fsync, FsyncHistogram};
+use crate::log::read_buffer::LogFile;
 use crate::log::sync_marker::SyncMarker;
 use crate::raft_types::LogId;
 
@@ -334,4 +335,10 @@ fn random_salt() -> io::Result<u64> {
 /// A position in the whole log as one number that only grows: the segment's number and an offset.
 pub(super) fn log_position(segment: &Segment, offset: u64) -> u64 {
     segment.header.number << 32 | offset
+}
+
+impl LogFile for Segment {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_into(position - log_position(self, 0), buffer)
+    }
 }
