@@ -74,7 +74,7 @@ impl Tagged for DirectoryRow {}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
     row: DirectoryRow,
-    locations: BTreeMap<(NameKind, String), NameRow>,
+    locations: Locations,
     /// The names by the time of their next check.
     checks: BTreeSet<(TimestampMs, NameKind, String)>,
     /// The number of names in each shard that has any.
@@ -85,6 +85,39 @@ pub struct DirectoryMachine {
     keys: KeyPairs,
     data_keys: WrappedKeys,
     quotas: Quotas,
+}
+
+/// The names in use. Each kind has a map of its own, so that a lookup needs no copy of the name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Locations {
+    queues: BTreeMap<String, NameRow>,
+    topics: BTreeMap<String, NameRow>,
+}
+
+impl Locations {
+    const fn of(&self, kind: NameKind) -> &BTreeMap<String, NameRow> {
+        match kind {
+            NameKind::Queue => &self.queues,
+            NameKind::Topic => &self.topics,
+        }
+    }
+
+    const fn of_mut(&mut self, kind: NameKind) -> &mut BTreeMap<String, NameRow> {
+        match kind {
+            NameKind::Queue => &mut self.queues,
+            NameKind::Topic => &mut self.topics,
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.queues.len().saturating_add(self.topics.len())
+    }
+
+    fn iter(&self) -> impl Iterator<Item = ((NameKind, &str), &NameRow)> {
+        [NameKind::Queue, NameKind::Topic].into_iter().flat_map(|kind| {
+            self.of(kind).iter().map(move |(name, row)| ((kind, name.as_str()), row))
+        })
+    }
 }
 
 impl DirectoryMachine {
@@ -120,7 +153,7 @@ impl DirectoryMachine {
     }
 
     fn name(&self, kind: NameKind, name: &str) -> Option<NameRow> {
-        self.locations.get(&(kind, name.to_owned())).copied()
+        self.locations.of(kind).get(name).copied()
     }
 
     /// The permissions on a name that only calls with TLS may use, as a bit set.
@@ -198,10 +231,10 @@ impl DirectoryMachine {
 
     fn matching(&self, kind: NameKind, pattern: &str) -> impl Iterator<Item = &NameRow> {
         let prefix = pattern_prefix(pattern);
-        let from_prefix = self.locations.range((kind, prefix.to_owned())..);
+        let from_prefix = self.locations.of(kind).range(prefix.to_owned()..);
         from_prefix
-            .take_while(move |((other, name), _)| *other == kind && name.starts_with(prefix))
-            .filter(move |((_, name), _)| matches_pattern(pattern, name))
+            .take_while(move |(name, _)| name.starts_with(prefix))
+            .filter(move |(name, _)| matches_pattern(pattern, name))
             .map(|(_, row)| row)
     }
 
@@ -287,11 +320,11 @@ impl DirectoryMachine {
         self.checks.extend(row.check_at.map(|at| (at, kind, name.clone())));
         let count = self.counts.entry(row.location.shard).or_default();
         *count = count.saturating_add(1);
-        self.locations.insert((kind, name), row);
+        self.locations.of_mut(kind).insert(name, row);
     }
 
     fn remove(&mut self, kind: NameKind, name: &str) {
-        let Some(row) = self.locations.remove(&(kind, name.to_owned())) else { return };
+        let Some(row) = self.locations.of_mut(kind).remove(name) else { return };
         self.mixed_case.remove(&(kind, name.to_ascii_lowercase(), name.to_owned()));
         if let Some(at) = row.check_at {
             self.checks.remove(&(at, kind, name.to_owned()));
@@ -327,7 +360,7 @@ impl DirectoryMachine {
             .iter()
             .filter(|(_, row)| row.check_at > Some(latest) || row.unused_until > latest);
         for ((kind, name), row) in
-            misdated.map(|(key, row)| (key.clone(), *row)).collect::<Vec<_>>()
+            misdated.map(|((kind, name), row)| ((kind, name.to_owned()), *row)).collect::<Vec<_>>()
         {
             let check_at = row.check_at.map(|time| time.min(latest));
             let unused_until = row.unused_until.min(latest);
