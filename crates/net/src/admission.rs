@@ -7,6 +7,9 @@
 //!
 //! An idle server has finished nothing, and would refuse a burst. So nothing is refused while few
 //! calls are *late*.
+//!
+//! A refusal is not free. Clients that retry at once would fill the server with them. So refusals have a budget,
+//! and those beyond it are answered late. A connection of HTTP/1 has one call at a time, so that slows its client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +26,13 @@ const SLOTS: usize = 20;
 const LATE_SLOTS: usize = 2;
 /// Up to this many late calls are no overload.
 const MAX_LATE_CALLS: u64 = 32;
+
+/// One call is refused at once for each this many that finish. A refusal costs about a sixth of an answer.
+const FINISHED_PER_REFUSAL: u64 = 3;
+/// So many refusals in a second are always immediate.
+const MIN_REFUSALS: u64 = 32;
+/// A refusal beyond the budget is held for between half of this time and all of it.
+const MAX_HOLD: Duration = Duration::from_secs(1);
 
 /// The recent calls of a server, or of one of its clients. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +61,8 @@ struct Slot {
     running: u64,
     /// Calls that finished in this slot.
     finished: u64,
+    /// Calls that were refused at once in this slot.
+    refused: u64,
 }
 
 impl Admission {
@@ -63,6 +75,21 @@ impl Admission {
         let running_since = |age| slots.iter().skip(age).map(|slot| slot.running).sum::<u64>();
         let finished = slots.iter().take(slots_in(max_wait) + 1).map(|slot| slot.finished);
         running_since(LATE_SLOTS) <= MAX_LATE_CALLS || running_since(0) < finished.sum()
+    }
+
+    /// Counts a refusal, and returns how long to wait before it is answered.
+    #[must_use]
+    pub fn hold_for_refusal(&self) -> Duration {
+        let mut calls = self.0.lock();
+        let slots = calls.advance();
+        let finished: u64 = slots.iter().map(|slot| slot.finished).sum();
+        let refused: u64 = slots.iter().map(|slot| slot.refused).sum();
+        if refused < MIN_REFUSALS + finished / FINISHED_PER_REFUSAL {
+            slots[0].refused += 1;
+            return Duration::ZERO;
+        }
+        // Otherwise the held clients would return together.
+        rand::random_range(MAX_HOLD / 2..=MAX_HOLD)
     }
 
     /// Counts a call. Leave out calls that wait on purpose, such as long polls, and those whose
@@ -176,6 +203,18 @@ mod tests {
             assert_eq!((before.refused, after.refused), (0, 0), "{capacity}");
             assert_eq!(after.longest_wait, before.longest_wait, "{capacity}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusals_beyond_their_budget_are_held() {
+        let mut server = Server::new(30);
+        server.offer(30, STEPS_PER_S).await;
+        let holds: Vec<_> = (0..5_000).map(|_| server.admission.hold_for_refusal()).collect();
+        let immediate = holds.iter().filter(|hold| hold.is_zero()).count();
+        assert!((900..=1_100).contains(&immediate), "{immediate} for 3,000 answers");
+        assert!(holds.iter().all(|hold| *hold <= MAX_HOLD));
+        advance(Duration::from_secs(1)).await;
+        assert!(server.admission.hold_for_refusal().is_zero());
     }
 
     #[tokio::test(start_paused = true)]

@@ -173,7 +173,7 @@ impl CmqHttp {
                 }
             };
         // Only new requests are throttled, because that error means that nothing was applied.
-        let permit = match self.admit(&caller, action, body_bytes) {
+        let permit = match self.admit(&caller, action, body_bytes).await {
             Ok(permit) => permit,
             Err(error) => {
                 let response = encode_error(error);
@@ -200,14 +200,14 @@ impl CmqHttp {
     }
 
     /// Counts a call against the load, the rate limit and the request budget of its key pair.
-    fn admit(
+    async fn admit(
         &self,
         caller: &Caller,
         action: Action,
         body_bytes: usize,
     ) -> CmqResult<(BudgetPermit, Option<CountedCall>)> {
         let class = CallClass::of_action(action.name);
-        let running = self.cmq.admit(caller, class, action.is_long_poll())?;
+        let running = self.cmq.admit(caller, class, action.is_long_poll()).await?;
         caller.count_call().map_err(|_| codes::THROTTLED)?;
         let permit = self.budgets.requests(caller).hold(body_bytes);
         Ok((permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))?, running))

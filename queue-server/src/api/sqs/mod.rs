@@ -252,6 +252,7 @@ impl Sqs {
         let claimed_name = if self.keys.accepts_any_key() { DEV_CALLER } else { claimed_name };
         if is_json && shedder.sheds(claimed_name, CallClass::of_action(target)) {
             exchange.is_body_read = self.buffers.discard(body).boxed().await;
+            shedder.hold_refusal(claimed_name).boxed().await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
         }
         let AdmittedBody { caller, bytes, hash, mut permit } =
@@ -271,6 +272,7 @@ impl Sqs {
             }
         };
         if !is_json && shedder.sheds(caller.name(), CallClass::of_action(&action)) {
+            shedder.hold_refusal(caller.name()).boxed().await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
         }
         // A receive counts itself, unless it is a long poll.

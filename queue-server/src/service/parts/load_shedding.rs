@@ -156,6 +156,15 @@ impl LoadShedder {
         is_shed
     }
 
+    /// Waits before a call that was shed is refused, if its caller's refusals have used up their budget. A client of
+    /// gRPC is told how long to wait instead.
+    pub(crate) async fn hold_refusal(&self, caller: &str) {
+        let hold = self.by_caller.read().get(caller).map(|load| load.calls.hold_for_refusal());
+        if let Some(hold) = hold.filter(|hold| !hold.is_zero()) {
+            tokio::time::sleep(hold).await;
+        }
+    }
+
     /// Counts a call that is no long poll.
     pub(crate) fn begin(&self, caller: &Caller) -> CountedCall {
         if let Some(load) = self.by_caller.read().get(caller.name()) {

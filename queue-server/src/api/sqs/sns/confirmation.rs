@@ -46,6 +46,7 @@ impl Sqs {
         exchange.is_body_read = self.buffers.discard(body).await;
         let (action, shedder) = (parameter(exchange.query, "Action"), self.service.load_shedder());
         if shedder.sheds(SUBSCRIBER, CallClass::of_action(action)) {
+            shedder.hold_refusal(SUBSCRIBER).await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
         }
         // This caller has all permissions, so it must make no other call.
