@@ -19,7 +19,7 @@ use super::messages::Messages;
 use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Report, ReportSettings, whole};
-use super::workload::{Workload, offer};
+use super::workload::{DEFAULT_CONNECTIONS, Workload, offer};
 use crate::goal::Goal;
 use crate::limits::{CALL_TIMEOUT, raise_open_file_limit};
 use crate::temporary_cluster::TemporaryCluster;
@@ -72,6 +72,9 @@ pub(super) struct TestbedSettings {
     /// How long each rate is offered. Units: seconds.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(2..=600))]
     pub(super) secs: u32,
+    /// The connections of all clients together. A request that finds none free is not sent.
+    #[arg(long, default_value_t = DEFAULT_CONNECTIONS, value_parser = value_parser!(u32).range(1..=16_000))]
+    connections: u32,
     /// Users of the app for each node.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(1..))]
     users_per_node: u16,
@@ -161,7 +164,13 @@ impl TestbedSettings {
                 caps.apply(measured.iter().map(|node| node.pid))?;
             }
             let (directory, secs) = (directory.clone(), self.secs);
-            let testbed = Testbed { directory, workload, nodes: measured, secs };
+            let testbed = Testbed {
+                directory,
+                workload,
+                nodes: measured,
+                secs,
+                connections: self.connections,
+            };
             let result = measure(&testbed).await?;
             drop(caps);
             let accounting = testbed.workload.check(&cluster).await;
@@ -178,12 +187,13 @@ pub(super) struct Testbed {
     /// The nodes of the measured system.
     nodes: Vec<NodeEntry>,
     secs: u32,
+    connections: u32,
 }
 
 impl Testbed {
     /// As [`offer`].
     pub(super) async fn offer(&self, rates: Vec<u32>) -> Result<Vec<Period>, Error> {
-        offer(Arc::clone(&self.workload), &self.directory, rates).await
+        offer(Arc::clone(&self.workload), &self.directory, rates, self.connections).await
     }
 
     /// Offers one rate for `secs` seconds.

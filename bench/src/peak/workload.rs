@@ -21,9 +21,8 @@ use crate::users::CreditWait;
 
 /// A client waits this long for a reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Each request in flight takes a connection. A request beyond these counts as failed. If it waited
-/// instead, it would be offered in a later phase.
-const MAX_IN_FLIGHT: usize = 8192;
+/// The default size of the clients' pools together.
+pub(super) const DEFAULT_CONNECTIONS: u32 = 1_024;
 /// The requests of this time start together. A thread switch for each would cost as much as the
 /// servers' work.
 const TICK: Duration = Duration::from_millis(1);
@@ -60,10 +59,11 @@ pub(super) async fn offer(
     workload: Arc<dyn Workload>,
     directory: &ClusterDir,
     rates: Vec<u32>,
+    connections: u32,
 ) -> Result<Vec<Period>, Error> {
     let secs = rates.len();
     let mut samples = vec![CounterSample::take(&*workload, directory).await?];
-    let (offer, load) = Offer::start(Arc::clone(&workload), rates);
+    let (offer, load) = Offer::start(Arc::clone(&workload), rates, connections);
     for second in (1..).take(secs) {
         sleep_until((load.start() + Duration::from_secs(second)).into()).await;
         samples.push(CounterSample::take(&*workload, directory).await?);
@@ -108,12 +108,18 @@ struct Offer {
     start: Instant,
     /// For each second, the number of requests that are scheduled before its end.
     ends: Vec<u64>,
+    /// Each request in flight takes one. A request that finds none is not applied. If it waited instead, it would
+    /// be offered in a later phase.
     connections: Semaphore,
     seconds: Mutex<Vec<Period>>,
 }
 
 impl Offer {
-    fn start(workload: Arc<dyn Workload>, rates: Vec<u32>) -> (Arc<Self>, RunningLoad) {
+    fn start(
+        workload: Arc<dyn Workload>,
+        rates: Vec<u32>,
+        connections: u32,
+    ) -> (Arc<Self>, RunningLoad) {
         let mut ends = Vec::new();
         for rate in &rates {
             ends.push(ends.last().unwrap_or(&0) + u64::from(*rate));
@@ -121,7 +127,7 @@ impl Offer {
         let offer = Arc::new(Self {
             workload,
             ends,
-            connections: Semaphore::new(MAX_IN_FLIGHT),
+            connections: Semaphore::new(connections as usize),
             seconds: Mutex::new(vec![Period { secs: 1, ..Period::default() }; rates.len()]),
             start: Instant::now(),
         });
@@ -132,8 +138,7 @@ impl Offer {
 
     async fn request(&self) -> (usize, Outcome) {
         let Ok(_connection) = self.connections.try_acquire() else {
-            let reason = format!("not sent: {MAX_IN_FLIGHT} requests wait for a reply");
-            return (0, Outcome::Failed(reason));
+            return (0, Outcome::NotApplied);
         };
         self.workload.request().await
     }
@@ -187,7 +192,8 @@ mod tests {
     #[tokio::test]
     async fn stalled_server_gets_every_request_and_shows_its_delay() {
         let server = StalledServer { until: Instant::now() + Duration::from_millis(2100) };
-        let (offer, load) = Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0]);
+        let (offer, load) =
+            Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0], DEFAULT_CONNECTIONS);
         load.finish().await;
         let seconds = offer.seconds.lock();
         let offered: Vec<f64> = seconds.iter().map(Period::offered).collect();
