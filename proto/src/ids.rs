@@ -7,15 +7,9 @@ const LOW_48_BITS: u128 = (1 << 48) - 1;
 #[must_use]
 pub fn uuid(bits: u128) -> String {
     let bits = bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62;
-    let mut text = String::with_capacity(36);
-    for (index, byte) in bits.to_be_bytes().into_iter().enumerate() {
-        text.extend(matches!(index, 4 | 6 | 8 | 10).then_some('-'));
-        text.extend(
-            [byte >> 4, byte & 0xf]
-                .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
-        );
-    }
-    text
+    let mut hex = const_hex::Buffer::<16>::new();
+    let hex = hex.format(&bits.to_be_bytes());
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
 /// The bits of a text that [`uuid`] can return, in either case.

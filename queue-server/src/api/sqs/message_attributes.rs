@@ -142,7 +142,7 @@ pub(super) fn message_bytes(body: &[u8], attributes: &[MessageAttribute]) -> usi
 }
 
 pub(super) fn body_md5(body: &[u8]) -> String {
-    format!("{:x}", Md5::digest(body))
+    const_hex::encode(Md5::digest(body))
 }
 
 /// The checksum that SDKs verify, or `None` without attributes. The attributes must be sorted by

@@ -223,7 +223,9 @@ impl<'a> SigV4<'a> {
 
     /// Whether `key` gives this signature. The comparison takes constant time.
     pub(super) fn is_signed_with(&self, string_to_sign: &str, key: &SigningKey) -> bool {
-        signature_of(string_to_sign, key).as_bytes().ct_eq(self.signature.as_bytes()).into()
+        let mut hex = const_hex::Buffer::<32>::new();
+        let expected = hex.format(&key.sign(string_to_sign).into());
+        expected.as_bytes().ct_eq(self.signature.as_bytes()).into()
     }
 }
 
@@ -247,6 +249,7 @@ pub(super) fn check_time(signed_s: u64, now_s: u64) -> SqsResult<()> {
     Ok(())
 }
 
+#[cfg(test)]
 pub(super) fn signature_of(string_to_sign: &str, key: &SigningKey) -> String {
     format!("{:x}", key.sign(string_to_sign))
 }
@@ -264,10 +267,16 @@ fn write_header_values(text: &mut String, parts: &Parts, name: &str) {
 
 /// Seconds since the Unix epoch of `yyyymmddThhmmssZ`.
 fn parse_timestamp(text: &str) -> Option<u64> {
-    let [year, month, day_and_hour, minute, rest] =
-        [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
-    let text = format!("{}-{}-{}:{}:{}", year?, month?, day_and_hour?, minute?, rest?);
-    Some(humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    let mut extended = *b"yyyy-mm-ddThh:mm:ssZ";
+    let places = extended.iter_mut().filter(|byte| !b"-:".contains(byte));
+    places.zip(text.as_bytes().first_chunk::<16>()?).for_each(|(place, byte)| *place = *byte);
+    Some(
+        humantime::parse_rfc3339(str::from_utf8(&extended).ok()?)
+            .ok()?
+            .duration_since(UNIX_EPOCH)
+            .ok()?
+            .as_secs(),
+    )
 }
 
 pub(super) fn format_timestamp(time_s: u64) -> String {
