@@ -25,27 +25,35 @@ impl ShardLeader<'_> {
         request: RequestId,
         command: &Command,
     ) -> ServiceResult<Applied<Reply>> {
-        let proposed = self.start_proposal(request, command).await?;
+        let proposed = if command.has_bodies() {
+            // Boxed, so that the future of a delete has no room for a second command.
+            let start =
+                async { self.start_proposal(request, &self.seal(command.clone()).await?).await };
+            start.boxed().await?
+        } else {
+            self.start_proposal(request, command).await?
+        };
         self.wait_for_reply(proposed.reply, command).await
     }
 
-    /// The first half of [`Self::propose`]. No body reaches the log but through here, where it is sealed.
+    /// Encrypts the bodies of a command.
+    pub(in crate::service) async fn seal(self, command: Command) -> ServiceResult<Command> {
+        if ServerBug::LeaksPlaintext.is_planted() && matches!(command, Command::SendWithKey { .. })
+        {
+            return Ok(command);
+        }
+        command.check_sizes()?;
+        let sealer = self.service.node().data_keys.sealer().await?;
+        Ok(command.sealed(|body| sealer.seal(body)))
+    }
+
+    /// The first half of [`Self::propose`]. Invariant: the command has no bodies, or comes from [`Self::seal`].
     pub(in crate::service) async fn start_proposal(
         self,
         request: RequestId,
         command: &Command,
     ) -> ServiceResult<Proposed> {
-        let node = self.service.node();
-        let mut sealed = None;
-        let leaks = ServerBug::LeaksPlaintext.is_planted()
-            && matches!(command, Command::SendWithKey { .. });
-        if command.has_bodies() && !leaks {
-            command.check_sizes()?;
-            let sealer = node.data_keys.sealer().await?;
-            sealed = Some(command.clone().sealed(|body| sealer.seal(body)));
-        }
-        let command = sealed.as_ref().unwrap_or(command);
-        let proposed = node.quotas.propose(self.shard, request, command).await;
+        let proposed = self.service.node().quotas.propose(self.shard, request, command).await;
         proposed.inspect_err(|error| self.record_limit(command, error))
     }
 

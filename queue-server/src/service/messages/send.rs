@@ -38,6 +38,7 @@ pub(in crate::service) async fn send_in(
         key => Command::SendWithKey { queue, key, messages },
     };
     let applied = async {
+        let command = leader.seal(command).await?;
         let proposed = leader.start_proposal(request, &command).await?;
         if proposed.may_receive {
             service.waiters().piggyback_receive(shard, queue, message_count);
