@@ -33,10 +33,10 @@ impl ChangeCounters {
     /// Counts the changes in a set from now on.
     pub(crate) fn listen_to(self: &Arc<Self>, shards: &SetShards) {
         let listener = |id_of| Arc::new(RowListener { counters: Arc::clone(self), id_of });
-        shards.packets.raft.set_change_listener(listener(redpacket_packets::id_of_row));
+        shards.packets.raft.set_change_listener(|| listener(redpacket_packets::id_of_row));
         // A wallet has the same id as its user.
         let id_of: IdOfRow = |key| redpacket_ledger::account_of_row(key).map(|account| account.0);
-        shards.ledger.raft.set_change_listener(listener(id_of));
+        shards.ledger.raft.set_change_listener(|| listener(id_of));
     }
 
     fn counter(&self, id: u128) -> Option<&AtomicU32> {

@@ -185,8 +185,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Sets the listener for changed rows. Only the first call has an effect.
-    pub fn set_change_listener(&self, change_listener: Arc<dyn ChangeListener>) {
-        let _ = self.0.state.change_listener.set(change_listener);
+    pub fn set_change_listener(&self, listener: impl FnOnce() -> Arc<dyn ChangeListener>) {
+        self.0.state.change_listener.get_or_init(listener);
     }
 
     /// The feature level that all members of the shard support. It is the version of the formats

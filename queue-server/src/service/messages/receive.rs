@@ -4,6 +4,7 @@
 //! first. A receive is a write, so one that would find nothing is not proposed to the log.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -131,13 +132,7 @@ pub(in crate::service) struct ReturnMessagesRequest {
 /// The queue that a receive waits for.
 struct QueueSource<'a> {
     shard: &'a RaftGroup<QueueMachine>,
-    queue: QueueId,
-    request: RequestId,
-    /// An invalid receive is proposed at once, so that the state machine refuses it.
-    is_valid: bool,
-    key: &'a str,
-    count: u32,
-    lease_ms: u64,
+    receive: &'a Receive,
 }
 
 impl MessageSource for QueueSource<'_> {
@@ -148,18 +143,19 @@ impl MessageSource for QueueSource<'_> {
         // An earlier attempt with the same request id may be applied while this one waits. The
         // messages that it leased are no longer ready, so this attempt must be proposed at once to
         // get the same reply.
-        if !self.is_valid || !self.shard.is_new(self.request) {
+        if !self.receive.is_valid || !self.shard.is_new(self.receive.request) {
             return Ok(ReadyMessages::Propose);
         }
         // If the queue is gone, the state machine refuses the command under the request id.
-        let ready = self.shard.with_machine(|machine| machine.ready(self.queue))?;
+        let ready = self.shard.with_machine(|machine| machine.ready(self.receive.queue))?;
         Ok(ready.map_or(ReadyMessages::Propose, ReadyMessages::Count))
     }
 
     fn standing_receive(&self) -> Option<StandingReceive> {
-        let is_lease_long = Duration::from_millis(self.lease_ms) >= MIN_STANDING_LEASE;
-        (self.request == RequestId::NONE && is_lease_long)
-            .then(|| StandingReceive::new(self.count, self.lease_ms, self.key.to_owned()))
+        let Receive { ref call, request, count, lease_ms, .. } = *self.receive;
+        let is_lease_long = Duration::from_millis(lease_ms) >= MIN_STANDING_LEASE;
+        (request == RequestId::NONE && is_lease_long)
+            .then(|| StandingReceive::new(count, lease_ms, call.idempotency_key.clone()))
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -175,7 +171,8 @@ pub(in crate::service) async fn receive(
     service: &QueueService,
     call: ReceiveRequest,
 ) -> ServiceResult<ReceiveReply> {
-    poll_until_closing(service, call.request, at_leader(service, call).boxed()).await
+    let request = call.request;
+    poll_until_closing(service, request, pin!(at_leader(service, call))).await
 }
 
 /// As [`receive_in`], for a call with `as_notifications`.
@@ -230,163 +227,241 @@ pub(in crate::service) async fn poll_until_closing<R: Default>(
     }
 }
 
-/// Spawns a task for the receive: its waiter must be polled promptly, and the caller's task may
-/// be busy with other calls.
 pub(in crate::service) async fn receive_in(
     leader: ShardLeader<'_>,
     call: ReceiveRequest,
 ) -> ServiceResult<ReceiveReply> {
-    let (mut reply, replied) = oneshot::channel();
-    let service = leader.service.clone();
-    let shard = leader.shard.clone();
-    let chaos = leader.service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
-    tercet_runtime::spawn(async move {
-        let is_repeatable = call.request.is_some_and(|request| request.session != 0)
-            || !call.idempotency_key.is_empty();
-        let return_to = (!is_repeatable).then(|| call.queue.clone());
-        let mut closing = std::pin::pin!(service.node().shutdown().closing());
-        let mut is_closing = false;
-        let cancelled = poll_fn(|context| {
-            is_closing = is_closing || closing.as_mut().poll(context).is_ready();
-            if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
-        });
-        let is_poll = call.wait_ms != Some(0);
-        let received =
-            match take_messages(ShardLeader { service: &service, shard: &shard }, call, cancelled)
-                .await
-            {
-                // A stopping node has transferred its leadership.
-                Err(ServiceError::NotLeader { .. })
-                    if is_poll && service.node().shutdown().is_announced() =>
-                {
-                    Ok(Vec::new())
-                }
-                received => received,
-            };
-        // If the caller is gone, dropping the messages returns them to the queue.
-        let _ = reply.send(received.map(|messages| Undelivered {
-            service,
-            queue: return_to,
-            messages,
-        }));
-    });
-    let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
-    let received = replied.await.unwrap_or_else(|_| lost())?;
-    let mut messages = received.deliver();
+    let service = leader.service;
+    let is_poll = call.wait_ms != Some(0);
+    let chaos = service.duplicates().map(|duplicates| (duplicates, call.queue.clone()));
+    let mut messages = match take_messages(leader, call).await {
+        // A stopping node has transferred its leadership.
+        Err(ServiceError::NotLeader { .. })
+            if is_poll && service.node().shutdown().is_announced() =>
+        {
+            Vec::new()
+        }
+        received => received?,
+    };
     if let Some((duplicates, queue)) = chaos {
         duplicates.after_receive(&queue, &mut messages);
     }
     Ok(ReceiveReply { messages })
 }
 
-/// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
-/// completes. That future may be polled again afterwards, and must then stay ready.
+/// The usual receive of an AWS SDK has a key and finds messages. It runs in the task of its caller: if that goes away,
+/// the messages stay leased for the retry. Any other receive gets a task of its own.
 async fn take_messages(
     leader: ShardLeader<'_>,
     call: ReceiveRequest,
-    mut cancelled: impl Future<Output = ()> + Send + Unpin,
 ) -> ServiceResult<Vec<Message>> {
-    let ShardLeader { service, shard } = leader;
-    if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
-        return Err(ServiceRefusal::WaitTooLong.into());
+    let mut receive = Receive::new(leader, call).await?;
+    if receive.request == RequestId::NONE && !receive.call.idempotency_key.is_empty() {
+        let without_waiting = poll_fn(|_| Poll::Ready(()));
+        let messages = receive.take(leader, without_waiting).await?;
+        if !messages.is_empty() || receive.wait.is_zero() {
+            return Ok(receive.finish(leader, messages));
+        }
     }
-    let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
-    let max_count = call.max_messages as usize;
-    let count_request =
-        |request| service.node().request_counters().count(shard.id(), queue.0, request);
-    count_request(CountedRequest::receive(max_count));
-    let consumers = &service.node().consumers;
-    consumers.record_receive((shard.id(), queue), &call.consumer);
-    if request != RequestId::NONE
-        && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
-    {
-        return read_messages(leader, queue, &deliveries).await;
-    }
-    // If the queue is gone, the state machine refuses the command.
-    let attributes =
-        shard.with_machine(|machine| machine.attributes(queue).cloned())?.unwrap_or_default();
-    let wait_ms = call.wait_ms.unwrap_or(attributes.polling_wait_s * 1_000);
-    let (key, lease_ms) = (call.idempotency_key, call.lease_ms);
-    let is_valid =
-        (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
-    let wait = if is_valid { Duration::from_millis(wait_ms.into()) } else { Duration::ZERO };
-    let until = Instant::now() + wait;
-    let count = messages_to_lease(shard, queue, &attributes, call.max_messages, is_valid)?;
-    let mut is_repeat = !key.is_empty()
-        && !call.first_attempt
-        && is_repeated_receive(shard, queue, &key).boxed().await?;
-    let source = QueueSource {
-        shard,
-        queue,
-        request,
-        is_valid,
-        key: &key,
-        count,
-        lease_ms: lease_ms.unwrap_or(u64::from(attributes.visibility_timeout_s) * 1_000),
-    };
-    let command = receive_command(queue, key.clone(), count, lease_ms);
-    service.waiters().listen_to(shard);
-    let waiter = service.waiters().join(shard.id(), queue);
-    let mut ticks = 0..MAX_AWAITED_TICKS;
-    let mut attempts = Attempts::default();
-    loop {
-        // A repeated receive gets the messages of its first attempt again, so it does not wait
-        // for ready messages.
-        let wait_result = if std::mem::take(&mut is_repeat) {
-            WaitResult::Propose(None)
+    take_in_task(leader, receive).await
+}
+
+/// A waiter must be polled promptly, and the caller's task may be busy with other calls. Also, the messages of a
+/// caller that is gone have to return to the queue.
+async fn take_in_task(
+    leader: ShardLeader<'_>,
+    mut receive: Receive,
+) -> ServiceResult<Vec<Message>> {
+    let (mut reply, replied) = oneshot::channel();
+    let service = leader.service.clone();
+    let shard = leader.shard.clone();
+    tercet_runtime::spawn(async move {
+        let mut closing = pin!(service.node().shutdown().closing());
+        let mut is_closing = false;
+        let cancelled = poll_fn(|context| {
+            is_closing = is_closing || closing.as_mut().poll(context).is_ready();
+            if is_closing { Poll::Ready(()) } else { reply.poll_closed(context) }
+        });
+        let leader = ShardLeader { service: &service, shard: &shard };
+        let received = receive.take(leader, cancelled).await;
+        let received = received.map(|messages| receive.finish(leader, messages));
+        let queue = (!receive.is_repeatable()).then_some(receive.call.queue);
+        // If the caller is gone, dropping the messages returns them to the queue.
+        let _ = reply.send(received.map(|messages| Undelivered { service, queue, messages }));
+    });
+    let lost = || Err(ServiceError::unknown("the receive ended without an answer"));
+    Ok(replied.await.unwrap_or_else(|_| lost())?.deliver())
+}
+
+/// A receive at the leader, with the defaults of its queue filled in.
+struct Receive {
+    call: ReceiveRequest,
+    queue: QueueId,
+    request: RequestId,
+    /// An invalid receive is proposed at once, so that the state machine refuses it.
+    is_valid: bool,
+    /// How many messages it leases.
+    count: u32,
+    lease_ms: u64,
+    wait: Duration,
+    until: Instant,
+    /// It gets the messages of its first attempt again, so it does not wait for ready ones.
+    is_repeat: bool,
+}
+
+impl Receive {
+    /// Refuses: `WaitTooLong`, `QueueNotFound`.
+    async fn new(leader: ShardLeader<'_>, call: ReceiveRequest) -> ServiceResult<Self> {
+        let ShardLeader { service, shard } = leader;
+        if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
+            return Err(ServiceRefusal::WaitTooLong.into());
+        }
+        let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
+        let max_count = call.max_messages as usize;
+        let node = service.node();
+        node.request_counters().count(shard.id(), queue.0, CountedRequest::receive(max_count));
+        node.consumers.record_receive((shard.id(), queue), &call.consumer);
+        let key = &call.idempotency_key;
+        let is_valid =
+            (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
+        let defaults = shard.with_machine(|machine| match machine.attributes(queue) {
+            Some(attributes) => QueueDefaults::of(attributes),
+            // The queue is gone, and the state machine refuses the command.
+            None => QueueDefaults::of(&Attributes::default()),
+        })?;
+        let wait_ms = if is_valid { call.wait_ms.unwrap_or(defaults.wait_ms) } else { 0 };
+        let wait = Duration::from_millis(wait_ms.into());
+        let until = Instant::now() + wait;
+        // An invalid count stays, so that the command is refused.
+        let count = if is_valid && call.max_messages > defaults.messages_per_reply {
+            messages_to_lease(shard, queue, call.max_messages)?
         } else {
-            waiter.wait(&source, count, until, &mut cancelled).await?
+            call.max_messages
         };
-        let leases = match wait_result {
-            WaitResult::NoMessages => {
-                if ticks.next().is_some() && wait_for_tick(shard, queue).await {
-                    continue;
+        let is_repeat = !key.is_empty()
+            && !call.first_attempt
+            && is_repeated_receive(shard, queue, key).boxed().await?;
+        let lease_ms = call.lease_ms.unwrap_or(defaults.lease_ms);
+        Ok(Self { call, queue, request, is_valid, count, lease_ms, wait, until, is_repeat })
+    }
+
+    /// Whether a retry gets the same messages.
+    fn is_repeatable(&self) -> bool {
+        self.request != RequestId::NONE || !self.call.idempotency_key.is_empty()
+    }
+
+    /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
+    /// completes. That future may be polled again afterwards, and must then stay ready.
+    async fn take(
+        &mut self,
+        leader: ShardLeader<'_>,
+        mut cancelled: impl Future<Output = ()> + Send + Unpin,
+    ) -> ServiceResult<Vec<Message>> {
+        let ShardLeader { service, shard } = leader;
+        let Self { queue, request, count, until, .. } = *self;
+        if request != RequestId::NONE
+            && let Some(Reply::Received { deliveries, .. }) = shard.cached_reply(request)
+        {
+            return read_messages(leader, queue, &deliveries).await;
+        }
+        let mut is_repeat = std::mem::take(&mut self.is_repeat);
+        let source = QueueSource { shard, receive: self };
+        let key = self.call.idempotency_key.clone();
+        let command = receive_command(queue, key, count, self.call.lease_ms);
+        service.waiters().listen_to(shard);
+        let waiter = service.waiters().join(shard.id(), queue);
+        let mut ticks = 0..MAX_AWAITED_TICKS;
+        let mut attempts = Attempts::default();
+        loop {
+            let wait_result = if std::mem::take(&mut is_repeat) {
+                WaitResult::Propose(None)
+            } else {
+                waiter.wait(&source, count, until, &mut cancelled).await?
+            };
+            let leases = match wait_result {
+                WaitResult::NoMessages => {
+                    if ticks.next().is_some() && wait_for_tick(shard, queue).await {
+                        continue;
+                    }
+                    if !shard.with_machine(|machine| machine.is_at_in_flight_limit(queue))? {
+                        return Ok(Vec::new());
+                    }
+                    Err(Refusal::TooManyLeased.into())
                 }
-                if !shard.with_machine(|machine| machine.is_at_in_flight_limit(queue))? {
-                    break;
+                WaitResult::Piggybacked(receives, _reservation) => {
+                    collect_leases(shard, queue, receives).await
                 }
-                Err(Refusal::TooManyLeased.into())
-            }
-            WaitResult::Piggybacked(receives, _reservation) => {
-                collect_leases(shard, queue, receives).await
-            }
-            WaitResult::Propose(_reservation) => {
-                propose_receive(leader, queue, request, &command).await
-            }
-        };
-        let leases = match leases {
-            Err(error) if error.is_refusal(Refusal::TooManyLeased) => {
-                leader.record_limit(&command, &error);
-                if wait.is_zero() {
-                    return Err(error);
+                WaitResult::Propose(_reservation) => {
+                    propose_receive(leader, queue, request, &command).await
                 }
-                // A long poll waits for room, unless a reply has used up its request id.
-                if shard.is_new(request) && pause(until, &mut cancelled).await {
-                    continue;
+            };
+            match leases {
+                Ok(Some(leases)) => return self.read(leader, leases).await,
+                // Another receive took the messages first, or the sends added no ready message. A
+                // call without a request id waits again. A call with one ends here, because any
+                // reply uses up the id.
+                Ok(None) if request == RequestId::NONE && attempts.allow_another(until) => {}
+                Ok(None) => {
+                    wait_for_tick(shard, queue).await;
+                    return Ok(Vec::new());
                 }
-                break;
-            }
-            leases => leases?,
-        };
-        match leases {
-            Some(GrantedLeases { deliveries, commit, began }) => {
-                let messages = read_messages(leader, queue, &deliveries).await?;
-                consumers.record_deliveries(shard, queue, &call.consumer, &deliveries);
-                record_receives(service.node().replica(), &call.queue, &messages, commit, began);
-                return Ok(messages);
-            }
-            // Another receive took the messages first, or the sends added no ready message. A
-            // call without a request id waits again. A call with one ends here, because any
-            // reply uses up the id.
-            None if request == RequestId::NONE && attempts.allow_another(until) => {}
-            None => {
-                wait_for_tick(shard, queue).await;
-                break;
+                Err(error) if error.is_refusal(Refusal::TooManyLeased) => {
+                    leader.record_limit(&command, &error);
+                    if self.wait.is_zero() {
+                        return Err(error);
+                    }
+                    // A long poll waits for room, unless a reply has used up its request id.
+                    if !(shard.is_new(request) && pause(until, &mut cancelled).await) {
+                        return Ok(Vec::new());
+                    }
+                }
+                Err(error) => return Err(error),
             }
         }
     }
-    count_request(CountedRequest::empty_receive(max_count));
-    Ok(Vec::new())
+
+    async fn read(
+        &self,
+        leader: ShardLeader<'_>,
+        GrantedLeases { deliveries, commit, began }: GrantedLeases,
+    ) -> ServiceResult<Vec<Message>> {
+        let node = leader.service.node();
+        let messages = read_messages(leader, self.queue, &deliveries).await?;
+        node.consumers.record_deliveries(
+            leader.shard,
+            self.queue,
+            &self.call.consumer,
+            &deliveries,
+        );
+        record_receives(node.replica(), &self.call.queue, &messages, commit, began);
+        Ok(messages)
+    }
+
+    /// Counts the receive if it is empty.
+    fn finish(&self, leader: ShardLeader<'_>, messages: Vec<Message>) -> Vec<Message> {
+        if messages.is_empty() {
+            let empty = CountedRequest::empty_receive(self.call.max_messages as usize);
+            leader.service.node().request_counters().count(leader.shard.id(), self.queue.0, empty);
+        }
+        messages
+    }
+}
+
+/// What a receive takes from the attributes of its queue.
+struct QueueDefaults {
+    wait_ms: u32,
+    lease_ms: u64,
+    messages_per_reply: u32,
+}
+
+impl QueueDefaults {
+    fn of(attributes: &Attributes) -> Self {
+        Self {
+            wait_ms: attributes.polling_wait_s * 1_000,
+            lease_ms: u64::from(attributes.visibility_timeout_s) * 1_000,
+            messages_per_reply: messages_per_reply(attributes),
+        }
+    }
 }
 
 /// Counts the commands that a receive has proposed after the end of its wait.
@@ -410,7 +485,7 @@ async fn propose_receive(
 ) -> ServiceResult<Option<GrantedLeases>> {
     let began = std::time::Instant::now();
     let reply = leader.start_proposal(request, command).await?.reply;
-    collect_leases(leader.shard, queue, vec![ProposedReceive { reply, began }]).await
+    collect_leases(leader.shard, queue, [ProposedReceive { reply, began }]).await
 }
 
 /// Waits for [`LIMIT_PAUSE`]. Returns whether the poll goes on.
@@ -442,7 +517,7 @@ struct GrantedLeases {
 async fn collect_leases(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
-    receives: Vec<ProposedReceive>,
+    receives: impl IntoIterator<Item = ProposedReceive>,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let (mut leases, mut failure) = (None, None);
     for ProposedReceive { reply, began } in receives {
@@ -453,8 +528,10 @@ async fn collect_leases(
                 if has_passed_over {
                     wait_for_tick(shard, queue).await;
                 }
-                let first = GrantedLeases { deliveries: Vec::new(), commit, began };
-                leases.get_or_insert(first).deliveries.extend(deliveries);
+                match &mut leases {
+                    Some(GrantedLeases { deliveries: earlier, .. }) => earlier.extend(deliveries),
+                    None => leases = Some(GrantedLeases { deliveries, commit, began }),
+                }
             }
             Ok(Applied { reply: Reply::Empty, .. }) => {}
             Ok(Applied { reply, .. }) => failure = failure.or(Some(reply.into())),
@@ -515,20 +592,13 @@ pub(in crate::service) fn messages_per_reply(attributes: &Attributes) -> u32 {
     u32::try_from(messages_per_reply.max(1)).unwrap_or(u32::MAX)
 }
 
-/// How many messages a receive leases. If the requested number could exceed a reply, the mean size
+/// How many messages a receive leases if the requested number could exceed a reply. The mean size
 /// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
 fn messages_to_lease(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
-    attributes: &Attributes,
     requested: u32,
-    is_valid: bool,
 ) -> ServiceResult<u32> {
-    let guaranteed_count = messages_per_reply(attributes);
-    // An invalid count stays, so that the command is refused.
-    if requested <= guaranteed_count || !is_valid {
-        return Ok(requested);
-    }
     let totals = shard.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
     let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));

@@ -171,8 +171,9 @@ pub(in crate::service) struct Reservation<'a> {
 impl Waiters {
     /// Makes the changes of a shard wake its waiters. Further calls for the shard have no effect.
     pub(in crate::service) fn listen_to(self: &Arc<Self>, shard: &RaftGroup<QueueMachine>) {
-        let listener = ShardListener { waiters: Arc::clone(self), shard: shard.id() };
-        shard.set_change_listener(Arc::new(listener));
+        shard.set_change_listener(|| {
+            Arc::new(ShardListener { waiters: Arc::clone(self), shard: shard.id() })
+        });
     }
 
     fn notify_change(&self, shard: ShardId, queue: QueueId) {
