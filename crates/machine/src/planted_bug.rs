@@ -36,6 +36,8 @@ pub enum ServerBug {
     LeaksPlaintext,
     /// A flow goes on after its creator has lost the permission.
     FlowsOutliveRights,
+    /// A notification gets the cached signature of another one.
+    MixesUpSignatures,
 }
 
 #[cfg(feature = "simulation")]
@@ -48,7 +50,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -61,6 +63,7 @@ impl ServerBug {
         Self::SaysArrivedEarly,
         Self::LeaksPlaintext,
         Self::FlowsOutliveRights,
+        Self::MixesUpSignatures,
     ];
 
     /// Gives this bug to all nodes on this thread.

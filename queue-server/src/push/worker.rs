@@ -500,7 +500,7 @@ impl Pusher {
         } else {
             self.node
                 .notifier
-                .write(&self.node.quotas.party_of(topic), notification)
+                .write(&self.node.quotas.party_of(topic), &notification)
                 .await
                 .ok_or(Unsigned::Failed)?
                 .into()

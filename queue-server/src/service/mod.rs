@@ -81,7 +81,7 @@ pub(crate) use self::cluster::quotas::quota_statuses;
 pub(crate) use self::convert::MessageControls;
 pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
 pub(crate) use self::leader::leader_call::LeaderCall;
-pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notification};
+pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notifications};
 pub(crate) use self::messages::receive::{Undelivered, undo_receives};
 pub(crate) use self::messages::schedules::run_schedules;
 pub(crate) use self::parts::load_shedding::{CallClass, CountedCall, OVERLOADED};

@@ -5,10 +5,12 @@ pub(crate) mod delivery_policy;
 mod ids;
 pub(crate) mod links;
 mod notification;
+mod signature_cache;
 mod signer;
 
 pub(crate) use ids::{is_random_uuid, random_uuid, topic_arn, uuid_of};
 pub(crate) use notification::{Notifier, SUBJECT, SnsNotification};
+pub(crate) use signature_cache::SignatureInput;
 pub(crate) use tercet_proto::ids::message_uuid;
 pub(crate) use tercet_proto::sqs::{ACCOUNT, DEFAULT_REGION, arn, is_binary};
 

@@ -4,26 +4,36 @@
 //! Source: "Parsing Amazon SNS message formats" and "Verifying the signatures of Amazon SNS
 //! messages" in the SNS Developer Guide.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
+use sha1::Sha1;
+use sha2::{Digest, Sha256};
 use tercet_proto::sqs::is_binary;
 use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
 use tercet_runtime::FairPool;
+use tokio::sync::Semaphore;
 
+use super::signature_cache::{SignatureCache, SignatureInput};
 use super::signer::Signer;
 use crate::config::Config;
 
 /// The header that holds the subject of a message.
 pub(crate) const SUBJECT: &str = "Subject";
-/// The fields that a signature covers, in their order there.
-const SIGNED_FIELDS: [&str; 8] =
-    ["Message", "MessageId", SUBJECT, "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type"];
+/// The signatures that a node keeps of those that it has made, and of those that it has fetched.
+const OWN_SIGNATURES: NonZeroUsize = NonZeroUsize::new(32_768).expect("it is not 0");
+const FETCHED_SIGNATURES: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not 0");
+/// The signatures that may wait to be made before anybody needs them. A receive may wait behind them.
+const MAX_SIGNED_AHEAD: usize = 128;
+/// Room for the fields of a notification besides its message.
+const TYPICAL_FIELDS_BYTES: usize = 1_024;
 
 /// One message for one subscriber.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +70,54 @@ impl SnsNotification {
     pub(crate) fn subscription_arn(&self) -> String {
         format!("{}:{}", self.topic_arn, self.subscription)
     }
+
+    fn token(&self) -> Option<&str> {
+        self.announces.as_ref().map(|(_, token)| token.as_str())
+    }
+
+    fn subscribe_url(&self, server_url: &str) -> Option<String> {
+        let topic_arn = &self.topic_arn;
+        self.token().map(|token| {
+            format!("{server_url}/?Action=ConfirmSubscription&TopicArn={topic_arn}&Token={token}")
+        })
+    }
+
+    fn unsubscribe_url(&self, server_url: &str) -> Option<String> {
+        self.announces.is_none().then(|| {
+            let arn = self.subscription_arn();
+            let token = self.cancel_token.as_ref().map(|token| format!("&Token={token}"));
+            let token = token.unwrap_or_default();
+            format!("{server_url}/?Action=Unsubscribe&SubscriptionArn={arn}{token}")
+        })
+    }
+
+    fn timestamp(&self) -> String {
+        let time = UNIX_EPOCH + Duration::from_millis(self.published_ms);
+        humantime::format_rfc3339_millis(time).to_string()
+    }
+
+    /// The hash of the fields that a signature covers.
+    fn hash<D: Digest>(&self, server_url: &str) -> Bytes {
+        let message = String::from_utf8_lossy(&self.body);
+        let subscribe_url = self.subscribe_url(server_url);
+        let timestamp = self.timestamp();
+        let mut digest = D::new();
+        for (name, value) in [
+            ("Message", Some(&*message)),
+            ("MessageId", Some(&self.message_id)),
+            (SUBJECT, self.subject.as_deref()),
+            ("SubscribeURL", subscribe_url.as_deref()),
+            ("Timestamp", Some(&timestamp)),
+            ("Token", self.token()),
+            ("TopicArn", Some(&self.topic_arn)),
+            ("Type", Some(self.kind())),
+        ] {
+            for part in value.into_iter().flat_map(|value| [name, "\n", value, "\n"]) {
+                digest.update(part);
+            }
+        }
+        Bytes::copy_from_slice(&digest.finalize())
+    }
 }
 
 /// Writes the notifications of a node.
@@ -72,6 +130,11 @@ pub(crate) struct Notifier {
     /// The position of the one that signs.
     signing: AtomicUsize,
     pool: Arc<FairPool>,
+    own_signatures: SignatureCache,
+    /// The signatures that other nodes have made.
+    pub(crate) fetched_signatures: SignatureCache,
+    signed_ahead: Arc<Semaphore>,
+    signature_count: AtomicU64,
 }
 
 impl Notifier {
@@ -97,6 +160,10 @@ impl Notifier {
             signers: seeds.map(Signer::new).collect(),
             signing: AtomicUsize::new(0),
             pool,
+            own_signatures: SignatureCache::new(OWN_SIGNATURES),
+            fetched_signatures: SignatureCache::new(FETCHED_SIGNATURES),
+            signed_ahead: Arc::new(Semaphore::new(MAX_SIGNED_AHEAD)),
+            signature_count: AtomicU64::new(0),
         }
     }
 
@@ -113,79 +180,148 @@ impl Notifier {
         self.pool.run("", move || notifier.signers[index].certificate().to_owned()).await
     }
 
-    /// The JSON of a notification. `party` pays for the time of its signature. Returns `None` if signing
-    /// panics.
+    /// How many signatures this node has made.
+    pub(crate) fn signature_count(&self) -> u64 {
+        self.signature_count.load(Ordering::Relaxed)
+    }
+
+    /// What has to be signed for a notification. Returns `None` if it has no signature.
+    pub(crate) fn signature_input(&self, notification: &SnsNotification) -> Option<SignatureInput> {
+        let signer = self.signing.load(Ordering::Relaxed);
+        if notification.sequence.is_some() || signer >= self.signers.len() {
+            return None;
+        }
+        let server_url = self.server_url(notification);
+        let hash = match notification.signature {
+            SignatureVersion::Unsigned => return None,
+            SignatureVersion::Sha1 => notification.hash::<Sha1>(server_url),
+            SignatureVersion::Sha256 => notification.hash::<Sha256>(server_url),
+        };
+        Some(SignatureInput { signer, hash })
+    }
+
+    /// The file name of the certificate for `input`. It identifies the key at all nodes.
+    pub(crate) fn certificate_file(&self, input: &SignatureInput) -> &str {
+        &self.signers[input.signer].file
+    }
+
+    /// The input that another node has asked to sign. Returns `None` if this node lacks the key.
+    pub(crate) fn requested_input(&self, file: &str, hash: &[u8]) -> Option<SignatureInput> {
+        let signer = self.signers.iter().position(|signer| signer.file == file)?;
+        Some(SignatureInput { signer, hash: Bytes::copy_from_slice(hash) })
+    }
+
+    /// Signs at this node, unless it has done so recently. `party` pays for the time. Returns `None` if
+    /// signing fails.
+    pub(crate) async fn sign(
+        self: &Arc<Self>,
+        party: &str,
+        input: &SignatureInput,
+    ) -> Option<Bytes> {
+        let sign = async {
+            let notifier = Arc::clone(self);
+            let SignatureInput { signer, hash } = input.clone();
+            let work = move || {
+                notifier.signature_count.fetch_add(1, Ordering::Relaxed);
+                notifier.signers[signer].sign(&hash)
+            };
+            self.pool.run(party, work).await?
+        };
+        self.own_signatures.get_or(input, sign).await
+    }
+
+    /// Starts to sign a notification that nobody has asked for yet, unless too many such wait.
+    pub(crate) fn sign_ahead(self: &Arc<Self>, party: String, notification: &SnsNotification) {
+        let Ok(permit) = Arc::clone(&self.signed_ahead).try_acquire_owned() else { return };
+        let Some(input) = self.signature_input(notification) else { return };
+        let notifier = Arc::clone(self);
+        tercet_runtime::spawn(async move {
+            notifier.sign(&party, &input).await;
+            drop(permit);
+        });
+    }
+
+    /// The JSON of a notification that is signed at this node. Returns `None` if signing fails.
     pub(crate) async fn write(
         self: &Arc<Self>,
         party: &str,
-        notification: SnsNotification,
+        notification: &SnsNotification,
     ) -> Option<String> {
-        if self.signer_of(&notification).is_none() {
-            return Some(self.to_json(&notification));
-        }
-        let notifier = Arc::clone(self);
-        self.pool.run(party, move || notifier.to_json(&notification)).await
+        let signature = match self.signature_input(notification) {
+            Some(input) => Some((self.sign(party, &input).await?, input)),
+            None => None,
+        };
+        Some(self.to_json(notification, signature))
     }
 
-    fn signer_of(&self, notification: &SnsNotification) -> Option<&Signer> {
-        let is_signed =
-            notification.sequence.is_none() && notification.signature != SignatureVersion::Unsigned;
-        self.signers.get(self.signing.load(Ordering::Relaxed)).filter(|_| is_signed)
-    }
-
-    fn to_json(&self, notification: &SnsNotification) -> String {
-        let SnsNotification { topic_arn, attributes, .. } = notification;
-        let url =
-            self.public_url.as_ref().or(notification.server_url.as_ref()).unwrap_or(&self.own_url);
-        let time = UNIX_EPOCH + Duration::from_millis(notification.published_ms);
-        let token = notification.announces.as_ref().map(|(_, token)| token.clone());
-        let subscribe_url = token.as_ref().map(|token| {
-            format!("{url}/?Action=ConfirmSubscription&TopicArn={topic_arn}&Token={token}")
-        });
-        let unsubscribe_url = token.is_none().then(|| {
-            let token = notification.cancel_token.as_ref().map(|token| format!("&Token={token}"));
-            let (arn, token) = (notification.subscription_arn(), token.unwrap_or_default());
-            format!("{url}/?Action=Unsubscribe&SubscriptionArn={arn}{token}")
-        });
-        let fields = [
-            ("Type", Some(notification.kind().to_owned())),
-            ("MessageId", Some(notification.message_id.clone())),
-            ("SequenceNumber", notification.sequence.clone()),
-            ("Token", token),
-            ("TopicArn", Some(topic_arn.clone())),
-            (SUBJECT, notification.subject.clone()),
-            ("Message", Some(String::from_utf8_lossy(&notification.body).into_owned())),
-            ("SubscribeURL", subscribe_url),
-            ("Timestamp", Some(humantime::format_rfc3339_millis(time).to_string())),
-        ];
-        let mut fields: Vec<_> =
-            fields.into_iter().filter_map(|(name, text)| Some((name, text?))).collect();
-        if let Some(signer) = self.signer_of(notification) {
-            let signed = SIGNED_FIELDS
-                .iter()
-                .filter_map(|signed| fields.iter().find(|(name, _)| name == signed));
-            let text: String =
-                signed.flat_map(|(name, value)| [name, "\n", value.as_str(), "\n"]).collect();
+    /// The JSON of a notification, with its signature and the input for that.
+    pub(crate) fn to_json(
+        &self,
+        notification: &SnsNotification,
+        signature: Option<(Bytes, SignatureInput)>,
+    ) -> String {
+        let url = self.server_url(notification);
+        // Readers expect `Type` first.
+        let mut json = JsonObject::with_capacity(notification.body.len() + TYPICAL_FIELDS_BYTES);
+        json.add("Type", notification.kind());
+        json.add("MessageId", &notification.message_id);
+        json.add_some("SequenceNumber", notification.sequence.as_deref());
+        json.add_some("Token", notification.token());
+        json.add("TopicArn", &notification.topic_arn);
+        json.add_some(SUBJECT, notification.subject.as_deref());
+        json.add("Message", String::from_utf8_lossy(&notification.body));
+        json.add_some("SubscribeURL", notification.subscribe_url(url));
+        json.add("Timestamp", notification.timestamp());
+        if let Some((signature, input)) = signature {
             let is_sha256 = notification.signature == SignatureVersion::Sha256;
             let folder = self.certificate_url.clone().unwrap_or_else(|| format!("{url}/sns"));
-            fields.extend([
-                ("SignatureVersion", (if is_sha256 { "2" } else { "1" }).to_owned()),
-                ("Signature", signer.sign(&text, is_sha256)),
-                ("SigningCertURL", format!("{folder}/{}", signer.file)),
-            ]);
+            json.add("SignatureVersion", if is_sha256 { "2" } else { "1" });
+            json.add("Signature", BASE64_STANDARD.encode(signature));
+            json.add("SigningCertURL", format!("{folder}/{}", self.certificate_file(&input)));
         }
-        fields.extend(unsubscribe_url.map(|url| ("UnsubscribeURL", url)));
-        let attributes =
-            (!attributes.is_empty()).then(|| ("MessageAttributes", attributes_json(attributes)));
-        // A map would sort the fields. Readers expect `Type` first.
-        let members =
-            fields.into_iter().map(|(name, text)| (name, Value::String(text))).chain(attributes);
-        let members: Vec<String> =
-            members.map(|(name, value)| format!("\"{name}\":{value}")).collect();
+        json.add_some("UnsubscribeURL", notification.unsubscribe_url(url));
+        if !notification.attributes.is_empty() {
+            json.add("MessageAttributes", attributes_json(&notification.attributes));
+        }
+        json.finish()
+    }
+
+    fn server_url<'a>(&'a self, notification: &'a SnsNotification) -> &'a str {
+        self.public_url.as_ref().or(notification.server_url.as_ref()).unwrap_or(&self.own_url)
+    }
+}
+
+/// A JSON object whose members keep their order. It has at least one.
+struct JsonObject(Vec<u8>);
+
+impl JsonObject {
+    fn with_capacity(bytes: usize) -> Self {
+        Self(Vec::with_capacity(bytes))
+    }
+
+    /// `name` must need no escaping.
+    fn add(&mut self, name: &str, value: impl Serialize) {
+        let separator = if self.0.is_empty() { "{" } else { "," };
+        for part in [separator, "\"", name, "\":"] {
+            self.0.extend_from_slice(part.as_bytes());
+        }
+        serde_json::to_writer(&mut self.0, &value).expect("a vector takes any text");
+    }
+
+    fn add_some(&mut self, name: &str, value: Option<impl Serialize>) {
+        if let Some(value) = value {
+            self.add(name, value);
+        }
+    }
+
+    fn finish(mut self) -> String {
+        self.0.push(b'}');
+        let json = String::from_utf8(self.0).expect("JSON is UTF-8");
+        if json.is_ascii() {
+            return json;
+        }
         // JSON escapes all other characters that XML forbids.
-        format!("{{{}}}", members.join(","))
-            .replace('\u{fffe}', "\\ufffe")
-            .replace('\u{ffff}', "\\uffff")
+        json.replace('\u{fffe}', "\\ufffe").replace('\u{ffff}', "\\uffff")
     }
 }
 

@@ -1,16 +1,15 @@
 //! The RSA key that signs the notifications of SNS, and its certificate.
 //!
 //! The key is derived from the cluster key. So all nodes have the same one, and no disk or backup
-//! holds it. The derivation takes about a tenth of a second, and runs at the first use.
+//! holds it. The derivation takes some hundredths of a second, and runs at the first use.
+//!
+//! The modulus of 2,048 bits has three primes, which halves the time of a signature. A verifier sees
+//! no difference. Source: RFC 8017, section 3. OpenSSL allows as many for this size.
 
-use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use lru::LruCache;
+use bytes::Bytes;
 use num_bigint_dig::prime::next_prime;
-use parking_lot::Mutex;
 use rsa::pkcs1::EncodeRsaPublicKey as _;
 use rsa::rand_core::OsRng;
 use rsa::{BigUint, Pkcs1v15Sign, RsaPrivateKey};
@@ -18,11 +17,8 @@ use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
 const PUBLIC_EXPONENT: u32 = 65_537;
-/// A prime has 1024 bits.
-const HASHES_PER_PRIME: u8 = 4;
-/// The subscribers of a topic get the same signature, and a repeated delivery does too. An entry
-/// takes about 500 bytes.
-const CACHED_SIGNATURES: NonZeroUsize = NonZeroUsize::new(8_192).expect("it is not 0");
+const PRIME_BITS: [usize; 3] = [683, 683, 682];
+const HASHES_PER_PRIME: u8 = 3;
 
 /// Its methods block for a millisecond or more.
 pub(super) struct Signer {
@@ -31,8 +27,6 @@ pub(super) struct Signer {
     pub(super) file: String,
     key: OnceLock<SigningKey>,
     certificate: OnceLock<String>,
-    /// Signatures by the hash that they sign.
-    signatures: Mutex<LruCache<Vec<u8>, String>>,
 }
 
 struct SigningKey {
@@ -43,23 +37,17 @@ struct SigningKey {
 impl Signer {
     pub(super) fn new(seed: [u8; 32]) -> Self {
         let file = format!("SimpleNotificationService-{:.32x}.pem", Sha256::digest(seed));
-        let signatures = Mutex::new(LruCache::sparse(CACHED_SIGNATURES));
-        Self { seed, file, key: OnceLock::new(), certificate: OnceLock::new(), signatures }
+        Self { seed, file, key: OnceLock::new(), certificate: OnceLock::new() }
     }
 
-    /// The signature in Base64, with SHA-256 or else SHA-1.
-    pub(super) fn sign(&self, text: &str, is_sha256: bool) -> String {
-        let (padding, hash) = if is_sha256 {
-            (Pkcs1v15Sign::new::<Sha256>(), Sha256::digest(text).to_vec())
-        } else {
-            (Pkcs1v15Sign::new::<Sha1>(), Sha1::digest(text).to_vec())
+    /// Signs a hash. Returns `None` unless it has the length of SHA-1 or of SHA-256.
+    pub(super) fn sign(&self, hash: &[u8]) -> Option<Bytes> {
+        let padding = match hash.len() {
+            length if length == Sha1::output_size() => Pkcs1v15Sign::new::<Sha1>(),
+            length if length == Sha256::output_size() => Pkcs1v15Sign::new::<Sha256>(),
+            _ => return None,
         };
-        if let Some(signature) = self.signatures.lock().get(&hash) {
-            return signature.clone();
-        }
-        let signature = BASE64_STANDARD.encode(self.key().sign_hash(padding, &hash));
-        self.signatures.lock().put(hash, signature.clone());
-        signature
+        Some(self.key().sign_hash(padding, hash).into())
     }
 
     /// The self-signed certificate, in PEM.
@@ -72,28 +60,32 @@ impl Signer {
     }
 
     fn key(&self) -> &SigningKey {
-        let prime = |number: u32| {
-            let hash = |part| {
-                Sha256::new_with_prefix(self.seed)
-                    .chain_update(number.to_be_bytes())
-                    .chain_update([part])
-                    .finalize()
-            };
-            let mut bytes: Vec<u8> = (0..HASHES_PER_PRIME).flat_map(hash).collect();
-            // With two leading ones, the product has all its bits.
-            bytes[0] |= 0xc0;
-            next_prime(&BigUint::from_bytes_be(&bytes))
-        };
         self.key.get_or_init(|| {
             // One prime in 65,537 does not fit the exponent.
-            let attempt = |n| {
-                RsaPrivateKey::from_p_q(prime(2 * n), prime(2 * n + 1), PUBLIC_EXPONENT.into()).ok()
-            };
-            let private = (0..u32::MAX / 2).find_map(attempt).expect("nearly all primes fit");
+            let private = (0..u32::MAX).find_map(|attempt| self.derive_key(attempt));
+            let private = private.expect("nearly all primes fit");
             let public_der =
                 private.to_public_key().to_pkcs1_der().expect("the key is valid").into_vec();
             SigningKey { private, public_der }
         })
+    }
+
+    fn derive_key(&self, attempt: u32) -> Option<RsaPrivateKey> {
+        let primes = (0..).zip(PRIME_BITS).map(|(number, bits)| self.prime(attempt, number, bits));
+        RsaPrivateKey::from_primes(primes.collect(), PUBLIC_EXPONENT.into()).ok()
+    }
+
+    fn prime(&self, attempt: u32, number: u8, bits: usize) -> BigUint {
+        let hashes = (0..HASHES_PER_PRIME).flat_map(|part| {
+            Sha256::new_with_prefix(self.seed)
+                .chain_update(attempt.to_be_bytes())
+                .chain_update([number, part])
+                .finalize()
+        });
+        let mut bytes: Vec<u8> = hashes.collect();
+        // With three leading ones in each prime, the product has all its bits.
+        bytes[0] |= 0xe0;
+        next_prime(&(BigUint::from_bytes_be(&bytes) >> (8 * bytes.len() - bits)))
     }
 }
 
@@ -125,6 +117,7 @@ mod tests {
     use ring::signature::{
         RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
     };
+    use rsa::traits::PublicKeyParts as _;
 
     use super::*;
 
@@ -132,15 +125,17 @@ mod tests {
     fn another_node_verifies_a_signature_with_the_key_of_the_same_seed() {
         let (signer, other) = (Signer::new([7; 32]), Signer::new([7; 32]));
         assert_eq!(signer.certificate(), other.certificate());
-        for (is_sha256, algorithm) in [
-            (false, &RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY),
-            (true, &RSA_PKCS1_2048_8192_SHA256),
+        assert_eq!(signer.key().private.n().bits(), 2_048);
+        for (hash, algorithm) in [
+            (Sha1::digest("text").to_vec(), &RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY),
+            (Sha256::digest("text").to_vec(), &RSA_PKCS1_2048_8192_SHA256),
         ] {
-            let signature = BASE64_STANDARD.decode(signer.sign("text", is_sha256)).expect("Base64");
+            let signature = signer.sign(&hash).expect("it is a hash");
             let key = UnparsedPublicKey::new(algorithm, &other.key().public_der);
             assert!(
                 key.verify(b"text", &signature).is_ok() && key.verify(b"next", &signature).is_err()
             );
         }
+        assert_eq!(signer.sign(b"no hash"), None);
     }
 }

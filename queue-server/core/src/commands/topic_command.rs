@@ -254,7 +254,9 @@ impl Publication {
         self.protocol_bodies.values().chain([&self.body])
     }
 
-    pub(crate) fn body_for(&self, protocol: &str) -> &Bytes {
+    /// The body for the subscribers of a protocol, with its attributes.
+    #[must_use]
+    pub fn body_for(&self, protocol: &str) -> &Bytes {
         self.protocol_bodies.get(protocol).unwrap_or(&self.body)
     }
 

@@ -9,6 +9,7 @@ use crate::model::ids::{QueueId, TopicId};
 use crate::model::queue_kind::QueueKind;
 use crate::model::retry::RetryStrategy;
 use crate::model::secret::EncryptedSecret;
+use crate::model::subscription::NotifyFormat;
 use crate::model::subscription::{DeliveryFailure, SubscriptionAttributes, SubscriptionState};
 use crate::model::topic::{Topic, TopicAttributes};
 use crate::model::totals::QueueTotals;
@@ -93,6 +94,8 @@ pub struct EndpointQueue<'a> {
     pub local: Option<QueueId>,
     /// Whether messages are given up while it does not exist. Otherwise they wait for it.
     pub is_optional: bool,
+    /// The form in which its consumers get a message.
+    pub format: NotifyFormat,
 }
 
 impl QueueMachine {
@@ -106,9 +109,14 @@ impl QueueMachine {
     pub fn endpoint_queues(&self, topic: TopicId) -> impl Iterator<Item = EndpointQueue<'_>> {
         self.subscription_names(topic).filter_map(|(subscription, _)| {
             let name = self.endpoint_queue(subscription)?.queue.as_str();
-            let strategy = self.topics.subscriptions.get(&subscription)?.attributes.strategy;
-            let is_optional = strategy == RetryStrategy::DeliveryPolicy;
-            Some(EndpointQueue { subscription, name, local: self.queue_id(name), is_optional })
+            let attributes = &self.topics.subscriptions.get(&subscription)?.attributes;
+            Some(EndpointQueue {
+                subscription,
+                name,
+                local: self.queue_id(name),
+                is_optional: attributes.strategy == RetryStrategy::DeliveryPolicy,
+                format: attributes.format,
+            })
         })
     }
 

@@ -38,6 +38,8 @@ pub(super) async fn render(service: &QueueService) -> String {
     page.register("request_duration_seconds", help, service.request_durations().0.clone());
     let help = "Calls that this node refused because of overload";
     page.counter("requests_shed", help, service.load_shedder().shed_calls());
+    let help = "RSA signatures that this node has made for notifications of SNS";
+    page.counter("notification_signatures", help, node.notifier.signature_count());
     let names =
         node.directory().and_then(|shard| shard.with_machine(DirectoryMachine::name_count).ok());
     page.gauge("names", "Names of queues and topics in use", names.unwrap_or(0) as u64);

@@ -105,13 +105,13 @@ impl SqsCall<'_> {
             Err(error) if is_fifo(queue) && error.is_refusal(Refusal::TooManyLeased) => Vec::new(),
             received => received?,
         };
-        for message in messages.iter_mut().filter(|message| message.published.is_some()) {
+        if messages.iter().any(|message| message.published.is_some()) {
             let reader = NotificationReader {
                 queue,
                 region: self.region,
                 server_url: Some(self.server_url()),
             };
-            service::wrap_in_notification(self.service, reader, message).boxed().await?;
+            service::wrap_in_notifications(self.service, reader, &mut messages).boxed().await?;
         }
         let system_attribute_names =
             [texts(&params.message_system_attribute_names), texts(&params.attribute_names)]

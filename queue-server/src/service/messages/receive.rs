@@ -34,7 +34,7 @@ use crate::service::error::{
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::check_refusal;
-use crate::service::messages::notifications::{NotificationReader, wrap_in_notification};
+use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
 use crate::service::messages::spans::record_receives;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::parts::waiters::{
@@ -188,10 +188,8 @@ pub(in crate::service) async fn receive_notifications_in(
     let queue = call.queue.clone();
     let mut reply = receive_in(leader, call).await?;
     let undelivered = Undelivered::new(leader.service, queue.clone(), reply.messages.clone());
-    for message in &mut reply.messages {
-        let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
-        wrap_in_notification(leader.service, reader, message).await?;
-    }
+    let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
+    wrap_in_notifications(leader.service, reader, &mut reply.messages).await?;
     undelivered.deliver();
     Ok(reply)
 }

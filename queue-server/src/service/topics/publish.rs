@@ -1,9 +1,11 @@
 //! Publishes messages to a topic.
 
+use std::collections::BTreeSet;
+
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
-    Command, NameKind, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
+    Command, NameKind, NotifyFormat, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
 };
 use tercet_replica::Applied;
 
@@ -13,6 +15,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::leader::forwarding::confirm_missing;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
+use crate::service::messages::notifications::{PublishedMessage, sign_ahead};
 use crate::service::messages::send::durability;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::queues::admin::find_shard;
@@ -45,15 +48,55 @@ pub(in crate::service) async fn publish_in(
         .map(|message| convert::publication(message, content_dedup, is_fifo));
     let command =
         TopicCommand::Publish { topic, messages: messages.collect::<Result<_, _>>()?, options };
-    let applied = match_and_propose(leader, request, &call.topic, Command::Topic(command)).await?;
-    match applied.reply {
-        Reply::Published { ids, sequences, sent } => Ok(PublishReply {
+    let mut command = Command::Topic(command);
+    let applied = match_and_propose(leader, request, &call.topic, &mut command).await?;
+    let reply = match applied.reply {
+        Reply::Published { ids, sequences, sent } => PublishReply {
             ids: ids.into_iter().map(|id| id.0).collect(),
             durability: Some(durability(applied.commit)),
             sequences,
             sent_ms: sent.into_iter().map(|time| time.0).collect(),
-        }),
-        other => Err(other.into()),
+        },
+        other => return Err(other.into()),
+    };
+    if !is_fifo {
+        sign_notifications(leader, &call.topic, &command, &reply);
+    }
+    Ok(reply)
+}
+
+/// Starts to sign the published messages that a queue has got as notifications of SNS.
+fn sign_notifications(
+    leader: ShardLeader<'_>,
+    name: &str,
+    command: &Command,
+    reply: &PublishReply,
+) {
+    let Command::Topic(TopicCommand::Publish { topic, messages, options }) = command else {
+        unreachable!("the command is a publish");
+    };
+    let found = leader.shard.with_machine(|machine| {
+        let queues = machine.endpoint_queues(*topic).filter(|it| it.format == NotifyFormat::Sns);
+        let subscriptions: BTreeSet<_> = queues.map(|queue| queue.subscription).collect();
+        let attributes = machine.topic_attributes(*topic).filter(|_| !subscriptions.is_empty())?;
+        Some((subscriptions, attributes.clone()))
+    });
+    let Ok(Some((subscriptions, attributes))) = found else { return };
+    let published = messages.iter().zip(&options.matches.recipients).zip(&reply.ids);
+    for (index, ((message, recipients), id)) in published.enumerate() {
+        let sent_ms = reply.sent_ms.get(index).or(reply.sent_ms.first());
+        if let Some(&sent_ms) = sent_ms
+            && recipients.queues.iter().any(|queue| subscriptions.contains(queue))
+        {
+            let published = PublishedMessage {
+                topic: name,
+                attributes: &attributes,
+                message,
+                id: *id,
+                sent_ms,
+            };
+            sign_ahead(leader.service, &published);
+        }
     }
 }
 
@@ -82,20 +125,20 @@ async fn match_and_propose(
     leader: ShardLeader<'_>,
     request: tercet_machine::RequestId,
     name: &str,
-    mut command: Command,
+    command: &mut Command,
 ) -> ServiceResult<Applied<Reply>> {
     let ShardLeader { service, shard } = leader;
     let quotas = &service.node().quotas;
     command.check_sizes()?;
     // A retry gets the reply of its first attempt, whatever the quotas and the filters say now.
     if !shard.is_new(request) {
-        return leader.propose(request, &command).await;
+        return leader.propose(request, command).await;
     }
-    quotas.check_not_exhausted(name).inspect_err(|error| leader.record_limit(&command, error))?;
+    quotas.check_not_exhausted(name).inspect_err(|error| leader.record_limit(command, error))?;
     let party = quotas.party_of(name);
     let mut held = None;
     loop {
-        let Command::Topic(TopicCommand::Publish { topic, messages, options }) = &mut command
+        let Command::Topic(TopicCommand::Publish { topic, messages, options }) = &mut *command
         else {
             unreachable!("the command is a publish");
         };
@@ -106,7 +149,7 @@ async fn match_and_propose(
             Err(error) if error.is_refusal(Refusal::TopicMissing) => {}
             Err(error) => return Err(error),
         }
-        match leader.propose(request, &command).await {
+        match leader.propose(request, command).await {
             Err(error) if error.is_refusal(Refusal::TopicChanged) => {}
             result => return result,
         }

@@ -1,5 +1,6 @@
 //! The calls that only nodes make.
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage;
@@ -8,6 +9,7 @@ use tercet_queue_core::NameKind;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
 use crate::service::leader::shard_leader::ShardLeader;
+use crate::service::messages::notifications::{SignRequest, sign_in};
 use crate::service::messages::receive;
 use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin;
@@ -94,5 +96,25 @@ impl LeaderCall for SubscriberRequest {
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         subscriptions::answer_subscriber_in(leader, self).boxed()
+    }
+}
+
+impl RequestMessage for SignRequest {
+    type Reply = Bytes;
+
+    const NAME: &'static str = "SignRequest";
+}
+
+impl LeaderCall for SignRequest {
+    fn target(&self) -> Option<(NameKind, &str)> {
+        Some((NameKind::Topic, &self.topic))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
+    fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
+        sign_in(leader, self).boxed()
     }
 }

@@ -17,6 +17,7 @@ use tercet_proto::queue::v1::*;
 
 use super::forwarded_calls::{Handler, handler};
 use crate::service::leader::leader_call::WithCreator;
+use crate::service::messages::notifications::SignRequest;
 use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
 use crate::service::topics::admin::FencedCreateTopic;
@@ -31,6 +32,7 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<ReleaseRequest>(),
     handler::<SettleRequest>(),
     handler::<PublishRequest>(),
+    handler::<SignRequest>(),
     handler::<ConfirmHalfRequest>(),
     handler::<TakeTransactionChecksRequest>(),
     handler::<ListQueuesRequest>(),

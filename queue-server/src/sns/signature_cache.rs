@@ -1,0 +1,44 @@
+//! Recent signatures. All subscribers of a topic get the same one for a message, and a repeated
+//! delivery does too.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lru::LruCache;
+use parking_lot::Mutex;
+use tercet_machine::ServerBug;
+use tokio::sync::OnceCell;
+
+/// What a signature depends on.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SignatureInput {
+    /// The position of the cluster key from which the signing key is derived, at this node.
+    pub(super) signer: usize,
+    /// SHA-1 or SHA-256 of the signed fields.
+    pub(crate) hash: Bytes,
+}
+
+/// An entry takes about 500 bytes.
+pub(crate) struct SignatureCache(Mutex<LruCache<SignatureInput, Arc<OnceCell<Bytes>>>>);
+
+impl SignatureCache {
+    pub(super) fn new(entries: NonZeroUsize) -> Self {
+        Self(Mutex::new(LruCache::sparse(entries)))
+    }
+
+    /// Returns the cached signature, or else that of `obtain`. Of the callers that need the same one
+    /// at once, one obtains it. If that one fails or is cancelled, the next one tries.
+    pub(crate) async fn get_or(
+        &self,
+        input: &SignatureInput,
+        obtain: impl Future<Output = Option<Bytes>>,
+    ) -> Option<Bytes> {
+        let mut key = input.clone();
+        if ServerBug::MixesUpSignatures.is_planted() {
+            key.hash.clear();
+        }
+        let cell = Arc::clone(self.0.lock().get_or_insert(key, Arc::default));
+        cell.get_or_try_init(async || obtain.await.ok_or(())).await.ok().cloned()
+    }
+}
