@@ -16,6 +16,7 @@
 //! 4. The invariants are checked against the history of the clients.
 
 pub(crate) mod admin;
+pub(crate) mod allocations;
 pub(crate) mod cluster;
 pub(crate) mod connectivity;
 pub(crate) mod http_client;

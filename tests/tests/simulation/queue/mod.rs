@@ -8,13 +8,16 @@
 //! ```
 //!
 //! A seed chooses a `plan`, and determines the whole `run`. `planted_bugs` shows that each invariant
-//! can fail. Before the faults, a `bystander` checks that nobody waits for the others.
+//! can fail. Before the faults, a `bystander` checks that nobody waits for the others. `costs` counts
+//! the work for a message.
 
 mod balancer;
 mod bystander;
+mod costs;
 mod encryption;
 mod history;
 mod invariants;
+mod notifications;
 mod plan;
 mod planted_bugs;
 mod probes;

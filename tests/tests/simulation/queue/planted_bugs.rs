@@ -377,6 +377,14 @@ fn a_subscription_that_outlives_the_right_of_its_creator() {
     });
 }
 
+#[test]
+fn a_notification_with_the_signature_of_another() {
+    assert_reported(&["signature"], |seed| {
+        let plant = || ServerBug::MixesUpSignatures.plant();
+        run_plan(Plan::quiet(seed, Feature::Topics), plant, inject_faults)
+    });
+}
+
 /// The fault comes after some seconds of work, and stays.
 fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &[&str]) {
     assert_reported(expected, |seed| {

@@ -25,7 +25,7 @@ pub(crate) enum Queue {
     Scheduled,
     Large,
     Hoard,
-    /// Subscribes to [`Topic::Events`].
+    /// Subscribes to [`Topic::Events`], and gets signed notifications.
     Heavy,
     /// So does this, with a filter that keeps changing.
     Chosen,
@@ -167,6 +167,7 @@ pub(crate) struct Subscription {
 }
 
 pub(crate) const BODY_SCOPE: (&str, &str) = ("FilterPolicyScope", "MessageBody");
+const RAW_DELIVERY: &str = "RawMessageDelivery";
 /// By default a subscription gives a message up after four attempts.
 const PATIENT_DELIVERY: &str =
     r#"{"healthyRetryPolicy":{"minDelayTarget":1,"maxDelayTarget":1,"numRetries":100}}"#;
@@ -194,7 +195,11 @@ impl Topic {
             Self::Events => vec![
                 Subscription {
                     queue: Queue::Heavy,
-                    attributes: &[BODY_SCOPE, ("FilterPolicy", r#"{"kg":[{"numeric":[">",1]}]}"#)],
+                    attributes: &[
+                        BODY_SCOPE,
+                        ("FilterPolicy", r#"{"kg":[{"numeric":[">",1]}]}"#),
+                        (RAW_DELIVERY, "false"),
+                    ],
                     wants: |number| number % 5 > 1,
                 },
                 Subscription {
@@ -246,7 +251,7 @@ pub(crate) async fn create_topic(run: &Run, name: &str) -> Result<(), String> {
     run.sdk().sns("CreateTopic", &parameters).await.result.map(drop)
 }
 
-/// Subscribes a queue or a URL, with raw delivery. Returns the ARN of the subscription.
+/// Subscribes a queue or a URL, by default with raw delivery. Returns the ARN of the subscription.
 pub(crate) async fn subscribe(
     run: &Run,
     topic: &str,
@@ -268,7 +273,10 @@ pub(crate) async fn subscribe_with(
         parameter("Protocol", protocol),
         parameter("Endpoint", endpoint),
     ];
-    let attributes = [attributes, &[("RawMessageDelivery", "true")]].concat();
+    let mut attributes = attributes.to_vec();
+    if attributes.iter().all(|(name, _)| *name != RAW_DELIVERY) {
+        attributes.push((RAW_DELIVERY, "true"));
+    }
     parameters.extend(attribute_parameters(&attributes));
     let reply = sdk.sns("Subscribe", &parameters).await.result?;
     let arn = reply.split("<SubscriptionArn>").nth(1).and_then(|rest| rest.split('<').next());

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::balancer::Balancer;
 use super::history::{History, Outcome};
+use super::notifications::Notifications;
 use super::plan::{Feature, Plan};
 use super::probes::Probes;
 use super::queues::{self, Queue};
@@ -28,6 +29,7 @@ pub(crate) struct Run {
     pub(crate) confirmation_token: RefCell<Option<String>>,
     /// The id of the key pair that has subscribed [`Queue::Guest`].
     pub(crate) guest_key: RefCell<String>,
+    pub(crate) notifications: Notifications,
     balancer: Balancer,
 }
 
@@ -46,6 +48,7 @@ impl Run {
             history: RefCell::new(History { time_tolerance, ..History::default() }),
             confirmation_token: RefCell::default(),
             guest_key: RefCell::default(),
+            notifications: Notifications::default(),
         });
         run.world.clients.run(subscriber::serve(Rc::clone(&run)));
         let shared = Rc::clone(&run);
@@ -118,6 +121,7 @@ impl Run {
         self.world.heal(tasks).await;
         self.drain().await;
         self.cluster.check_recovery().await;
+        self.notifications.check_signatures(self).await;
     }
 
     fn check_history(&self) -> Summary {

@@ -123,7 +123,7 @@ impl<'a> Sdk<'a> {
         let mut outcome = Outcome::NotApplied;
         let mut attempts = 0;
         loop {
-            let response = self.attempt(operation).await;
+            let response = self.attempt(operation, attempts + 1).await;
             attempts += 1;
             let (status, text) = match &response {
                 Ok(response) => (response.status(), String::from_utf8_lossy(response.body())),
@@ -150,8 +150,14 @@ impl<'a> Sdk<'a> {
         }
     }
 
-    async fn attempt(&self, operation: &Operation) -> Result<Response<Bytes>, NoResponse> {
-        let request = sign(operation, &self.key);
+    async fn attempt(
+        &self,
+        operation: &Operation,
+        number: u32,
+    ) -> Result<Response<Bytes>, NoResponse> {
+        let mut request = sign(operation, &self.key);
+        let attempt = format!("attempt={number}; max={}", self.max_attempts);
+        request.headers_mut().insert("amz-sdk-request", attempt.parse().expect("it is ASCII"));
         let response = match &self.endpoint {
             Endpoint::Balancer(balancer) => timeout(READ_TIMEOUT, balancer.send(request)).await,
             Endpoint::Node(client) => timeout(READ_TIMEOUT, client.send(request)).await,

@@ -366,7 +366,11 @@ async fn receive(run: &Run, queue: Queue, visibility: Duration) -> Vec<Received>
     let mut received = Vec::new();
     for message in reply.json()["Messages"].as_array().into_iter().flatten() {
         let text = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
-        let Some(number) = number_in(&text("Body")) else {
+        let body = match queue {
+            Queue::Heavy => run.notifications.unwrap(text("Body")),
+            _ => text("Body"),
+        };
+        let Some(number) = number_in(&body) else {
             run.world.report(format!("unexpected: {} has the message {message}", queue.name()));
             continue;
         };
