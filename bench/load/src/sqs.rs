@@ -415,7 +415,8 @@ impl SqsClient {
         response.in_order(count).map_err(|text| SqsCallError::Unknown(format!("{action}: {text}")))
     }
 
-    async fn call_sns(
+    /// Calls any action of SNS, and returns the XML of its response.
+    pub async fn call_sns(
         &self,
         action: &str,
         parameters: &[(&str, &str)],

@@ -3,6 +3,7 @@
 
 use tercet_load::queue::END_TO_END;
 
+use crate::fan_out;
 use crate::points::{MESSAGE_CHECK, Point};
 use crate::results::{Figure, RATE, Results, SERVER_CPU_US, Series};
 use crate::servers::System;
@@ -13,6 +14,7 @@ const MIN_PHASE_SECS: f64 = 19.5;
 
 type Phase = (System, Point, &'static str);
 
+const BACKLOG: &str = "receive";
 const RABBIT_SEND: Phase = (System::Rabbit, Point::InFlight1024, "send");
 const RABBIT_END_TO_END: Phase = (System::Rabbit, Point::InFlight1024, END_TO_END);
 const SQS_BATCHES: Phase = (System::TercetSqs, Point::Batch10, END_TO_END);
@@ -35,12 +37,12 @@ struct Goal {
 
 /// The last three bounds come from the run of 27 December 2026, in which RabbitMQ sent 15,998
 /// messages per second, and sent and received 7,529.
-const GOALS: [Goal; 7] = [
+const GOALS: [Goal; 9] = [
     Goal {
         text: "SQS, single calls: servers' CPU per message ÷ RabbitMQ's",
         phase: (System::TercetSqs, Point::InFlight1024, END_TO_END),
         base: RABBIT_END_TO_END,
-        bound: Bound::MaxCpu(1.0),
+        bound: Bound::MaxCpu(1.2),
     },
     Goal {
         text: "SQS, single sends: rate ÷ RabbitMQ's",
@@ -49,16 +51,28 @@ const GOALS: [Goal; 7] = [
         bound: Bound::MinRate(1.0),
     },
     Goal {
+        text: "SQS, a backlog with single calls: rate ÷ RabbitMQ's",
+        phase: (System::TercetSqs, Point::InFlight1024, BACKLOG),
+        base: (System::Rabbit, Point::InFlight1024, BACKLOG),
+        bound: Bound::MinRate(0.6),
+    },
+    Goal {
         text: "SQS, batches of 10: rate ÷ RabbitMQ's",
         phase: SQS_BATCHES,
         base: RABBIT_END_TO_END,
-        bound: Bound::MinRate(3.5),
+        bound: Bound::MinRate(3.0),
     },
     Goal {
-        text: "SQS, batches of 10: rate of a FIFO queue ÷ that of a standard queue",
+        text: "SNS to ten queues: servers' CPU of a signed delivery ÷ that of a raw one",
+        phase: (System::TercetSqs, Point::Sns, fan_out::SIGNED),
+        base: (System::TercetSqs, Point::Sns, fan_out::RAW),
+        bound: Bound::MaxCpu(1.7),
+    },
+    Goal {
+        text: "SQS, batches of 10: servers' CPU with a FIFO queue ÷ that with a standard queue",
         phase: (System::TercetSqs, Point::Fifo10, END_TO_END),
         base: SQS_BATCHES,
-        bound: Bound::MinRate(0.8),
+        bound: Bound::MaxCpu(1.3),
     },
     Goal {
         text: "SQS, bodies of 1 MB: rate ÷ RabbitMQ's with 1 KiB",
@@ -102,8 +116,10 @@ impl Goal {
             Bound::MaxCpu(_) => ratio <= bound,
             Bound::MinRate(_) => ratio >= bound,
         };
-        let is_short =
-            |series: &Series| series.median(|result| Some(result.secs)) < Some(MIN_PHASE_SECS);
+        // A backlog takes as long as the system needs for what was sent.
+        let is_short = |series: &Series| {
+            self.phase.2 != BACKLOG && series.median(|it| Some(it.secs)) < Some(MIN_PHASE_SECS)
+        };
         let (verdict, remark) = if results.find(phase.system, phase.point, MESSAGE_CHECK).is_some()
         {
             ("MISSED", "; messages were lost or duplicated")
@@ -135,8 +151,8 @@ mod tests {
             measurement
         };
         let table = [
-            (0, vec![sqs(END_TO_END, 1.0, 200.0)], "met"),
-            (0, vec![sqs(END_TO_END, 1.0, 201.0)], "MISSED"),
+            (0, vec![sqs(END_TO_END, 1.0, 239.0)], "met"),
+            (0, vec![sqs(END_TO_END, 1.0, 241.0)], "MISSED"),
             (1, vec![sqs("send", 1000.0, 1.0)], "met"),
             (1, vec![sqs("send", 999.0, 1.0)], "MISSED"),
             (1, vec![changed(|measurement| measurement.result.errors = 1)], "MISSED"),

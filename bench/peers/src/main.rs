@@ -12,6 +12,7 @@
 
 mod connection;
 mod error;
+mod fan_out;
 mod goals;
 mod nats;
 mod plot;

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::Args;
 use crate::connection::PeerClient;
 use crate::error::Error;
+use crate::fan_out::{self, FanOut};
 use crate::nats::NatsConnection;
 use crate::rabbit::RabbitConnection;
 use crate::results::is_sustained;
@@ -41,6 +42,9 @@ pub(crate) enum Point {
     /// The same with a FIFO queue.
     #[value(name = "fifo10")]
     Fifo10,
+    /// SNS: a topic with ten queues; raw deliveries, then signed notifications.
+    #[value(name = "sns")]
+    Sns,
     /// Bodies of 1 MB, 16 messages in flight.
     #[value(name = "1mb")]
     LargeBodies,
@@ -82,7 +86,7 @@ impl Point {
         match self {
             // A call of SQS has at most ten messages.
             Self::Batch128 => !system.is_sqs(),
-            Self::Batch10 | Self::Fifo10 => system.is_sqs(),
+            Self::Batch10 | Self::Fifo10 | Self::Sns => system.is_sqs(),
             // Without a client, the API makes no difference.
             Self::Idle => system != System::TercetSqs,
             // Neither does TLS to the time of an election or a restart.
@@ -97,7 +101,7 @@ impl Point {
 
     fn shape(self, system: System, size: u32) -> QueueLoadShape {
         let (clients, window, batch) = match self {
-            Self::Idle | Self::InFlight1 => (1, 1, 1),
+            Self::Idle | Self::InFlight1 | Self::Sns => (1, 1, 1),
             Self::InFlight64 => (4, 16, 1),
             Self::InFlight1024 | Self::Sweep | Self::Long | Self::Backlog => (4, 256, 1),
             Self::Batch128 => (4, 2, 128),
@@ -178,6 +182,15 @@ async fn measure_with<C: QueueClient>(
         }
         Point::Batch10 | Point::Fifo10 | Point::LargeBodies => {
             report(load.end_to_end(timer(), MAX_IDLE).await.0);
+        }
+        Point::Sns => {
+            let (client, body) = (servers.tercet().balanced_client()?, "x".repeat(shape.size));
+            let duration = Duration::from_secs(arguments.secs);
+            for phase in [fan_out::RAW, fan_out::SIGNED] {
+                let fan_out = FanOut::create(&client, phase).await.map_err(Error::call("SNS"))?;
+                let result = fan_out.measure(&body, duration, servers.pids()).await;
+                report(result.map_err(Error::call("SNS"))?);
+            }
         }
         Point::Sweep => {
             for rate in &arguments.rates {

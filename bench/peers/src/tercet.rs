@@ -157,6 +157,11 @@ impl TercetServers {
         Ok(SqsClient::new(addresses, LOCAL_KEY.0, LOCAL_KEY.1, timeout).with_connector(connector))
     }
 
+    /// A client of SQS and SNS that calls all nodes in turn.
+    pub(crate) fn balanced_client(&self) -> Result<SqsClient, Error> {
+        self.sqs_client(&self.cluster.queue, REPLY_TIMEOUT)
+    }
+
     /// A client of the SQS API with at most `senders` sends in flight.
     pub(crate) fn sqs_queue(
         &self,
