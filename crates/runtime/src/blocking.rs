@@ -22,7 +22,7 @@ pub async fn run_blocking<T: Send + 'static>(
 pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
-            drop(runtime.spawn_blocking(work))
+            drop(runtime.spawn_blocking(work));
         }
         _ => work(),
     }

@@ -1,8 +1,8 @@
 //! Reads the log ahead of the consumers of a backlog.
 //!
 //! When a long queue is consumed, its bodies are read about in the order in which they were written. So when
-//! two bodies lie close together, their whole block of the log is read, and serves the next ones. Once a block
-//! has served a few, the following ones are loaded in the background. The consumers then find each body in
+//! two bodies lie close together, their whole block of the log is read, and serves the next ones. Once two blocks
+//! in a row have served a few, the following ones are loaded in the background. The consumers then find each body in
 //! memory, and no receive has to hand its thread over.
 //!
 //! ```text
@@ -26,8 +26,10 @@ use crate::limits::{
 use crate::memory_only;
 
 const BLOCK_BYTES: u64 = READ_BLOCK_BYTES as u64;
-/// The following blocks are loaded when one has served this many bodies.
+/// The following blocks are loaded when one has served this many bodies, and the one before it some.
 const HITS_BEFORE_READ_AHEAD: u32 = 4;
+/// So many misses are remembered, to recognize their neighbours.
+const MAX_MISSES: usize = 32;
 
 /// A file of the log.
 pub(super) trait LogFile: Send + Sync + 'static {
@@ -43,6 +45,8 @@ pub(crate) struct ReadBuffer(Arc<Mutex<Blocks>>);
 struct Blocks {
     /// The oldest first.
     blocks: VecDeque<Block>,
+    /// The positions of the last bodies that no block had, the oldest first.
+    misses: VecDeque<u64>,
     /// Whether there was a request since the last call of [`ReadBuffer::release_if_idle`].
     is_used: bool,
 }
@@ -54,8 +58,8 @@ struct Block {
     start: u64,
     /// Empty until it is loaded, and shorter if the rest was not synced then.
     bytes: Bytes,
-    /// The position of the last body that it did not have.
-    last_miss: Option<u64>,
+    /// Meanwhile other readers read only their own bodies.
+    is_loading: bool,
     hits: u32,
 }
 
@@ -89,7 +93,7 @@ impl ReadBuffer {
         }
         memory_only::check_may_read_disk()?;
         let is_small = body.bytes <= MAX_READ_BUFFER_GAP_BYTES;
-        if is_small && self.0.lock().record_miss(body) {
+        if is_small && self.0.lock().reserve_after_miss(body) {
             self.load(body.block_at(body.block_start()), &**file);
         }
         // If the block could not be read, the error may be in the bytes of a neighbour.
@@ -105,7 +109,7 @@ impl ReadBuffer {
         let from = usize::try_from(body.position - block.start).ok()?;
         let bytes = Bytes::copy_from_slice(block.bytes.get(from..from + body.bytes)?);
         block.hits = block.hits.saturating_add(1);
-        if block.hits == HITS_BEFORE_READ_AHEAD {
+        if block.hits == HITS_BEFORE_READ_AHEAD && blocks.continues_backlog(body) {
             let ahead = blocks.reserve_after(body);
             drop(blocks);
             self.load_in_background(ahead, Arc::clone(file));
@@ -125,8 +129,11 @@ impl ReadBuffer {
     /// Fills a block, unless it has been discarded meanwhile.
     fn load(&self, range: Range<u64>, file: &impl LogFile) {
         let length = usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(0);
-        if let Ok(bytes) = read_exactly(file, range.start, length)
-            && let Some(block) = self.0.lock().find(range.start)
+        let read = read_exactly(file, range.start, length);
+        let mut blocks = self.0.lock();
+        let Some(block) = blocks.find(range.start) else { return };
+        block.is_loading = false;
+        if let Ok(bytes) = read
             && block.bytes.len() < bytes.len()
         {
             block.bytes = bytes;
@@ -135,14 +142,14 @@ impl ReadBuffer {
 
     /// Discards the blocks, so that later bodies are read from the disk.
     pub(super) fn clear(&self) {
-        self.0.lock().blocks.clear();
+        *self.0.lock() = Blocks::default();
     }
 
     /// Frees the memory if there was no request since the last call.
     pub(super) fn release_if_idle(&self) {
         let mut blocks = self.0.lock();
         if !std::mem::take(&mut blocks.is_used) {
-            blocks.blocks = VecDeque::new();
+            *blocks = Blocks::default();
         }
     }
 }
@@ -158,27 +165,34 @@ impl Blocks {
         self.blocks.iter_mut().rfind(|block| block.start == start)
     }
 
-    fn add(&mut self, block: Block) {
+    /// Marks a block as loading. Returns `false` if it is already.
+    fn reserve(&mut self, start: u64) -> bool {
+        if let Some(block) = self.find(start) {
+            return !std::mem::replace(&mut block.is_loading, true);
+        }
         if self.blocks.len() >= MAX_READ_BLOCKS {
             self.blocks.pop_front();
         }
-        self.blocks.push_back(block);
+        self.blocks.push_back(Block { start, is_loading: true, ..Block::default() });
+        true
     }
 
-    /// Returns whether the block of this body is worth loading: it was expected, or a neighbour was missed too.
-    fn record_miss(&mut self, body: BodyRange) -> bool {
-        let Some(block) = self.find(body.block_start()) else {
-            self.add(Block {
-                start: body.block_start(),
-                last_miss: Some(body.position),
-                ..Block::default()
-            });
-            return false;
-        };
-        let last_miss = block.last_miss.replace(body.position);
-        let gap = last_miss
-            .map_or(0, |last| last.abs_diff(body.position).saturating_sub(body.bytes as u64));
-        gap <= MAX_READ_BUFFER_GAP_BYTES as u64
+    /// Returns whether the caller should load the block of this body, because a neighbour was missed too.
+    fn reserve_after_miss(&mut self, body: BodyRange) -> bool {
+        let max_distance = (body.bytes + MAX_READ_BUFFER_GAP_BYTES) as u64;
+        let is_neighbour = |miss: &u64| (1..=max_distance).contains(&miss.abs_diff(body.position));
+        let has_neighbour = self.misses.iter().any(is_neighbour);
+        if self.misses.len() >= MAX_MISSES {
+            self.misses.pop_front();
+        }
+        self.misses.push_back(body.position);
+        has_neighbour && self.reserve(body.block_start())
+    }
+
+    /// Whether the block before that of `body` has served bodies too.
+    fn continues_backlog(&mut self, body: BodyRange) -> bool {
+        let before = body.block_start().checked_sub(BLOCK_BYTES);
+        before.and_then(|start| self.find(start)).is_some_and(|block| block.hits > 0)
     }
 
     /// Adds the blocks after that of `body` which nobody has asked for yet, and returns them.
@@ -189,7 +203,7 @@ impl Blocks {
             .filter(|range| !range.is_empty() && self.find(range.start).is_none())
             .collect();
         for range in &new {
-            self.add(Block { start: range.start, ..Block::default() });
+            self.reserve(range.start);
         }
         new
     }
@@ -288,8 +302,31 @@ mod tests {
                 }
             }
         }
-        assert_eq!(waits, 4);
-        assert_eq!(file.reads.lock().len() as u64, 2 * (1 + 20 + READ_AHEAD_BLOCKS));
+        assert_eq!(waits, 8);
+        assert_eq!(file.reads.lock().len() as u64, 2 * (2 + 20 + READ_AHEAD_BLOCKS));
+    }
+
+    #[test]
+    fn one_batch_loads_one_block_and_scattered_reads_do_not_evict_it() {
+        let (buffer, file) = (ReadBuffer::default(), Arc::<TestFile>::default());
+        let batch = (0..10).map(|number| BLOCK_BYTES + number * 1_100);
+        let scattered = (10..110).map(|block| block * BLOCK_BYTES);
+        for position in batch.chain(scattered).chain([BLOCK_BYTES + 20_000]) {
+            read_checked(&buffer, &file, small_body(position)).expect("read");
+        }
+        let reads = file.reads.lock();
+        assert_eq!(reads.iter().filter(|bytes| **bytes > BODY_BYTES).count(), 1);
+        assert_eq!(reads.len(), 2 + 100);
+    }
+
+    #[test]
+    fn a_block_that_is_loading_is_not_read_again() {
+        let (buffer, file) = (ReadBuffer::default(), Arc::<TestFile>::default());
+        assert!(buffer.0.lock().reserve(0));
+        for position in [0, 100, 200] {
+            read_checked(&buffer, &file, small_body(position)).expect("read");
+        }
+        assert_eq!(*file.reads.lock(), [BODY_BYTES; 3]);
     }
 
     #[test]
