@@ -103,17 +103,13 @@ impl Cmq {
     }
 
     /// Sheds a call under overload. Otherwise it counts as running, unless it `may_wait`.
-    pub(crate) async fn admit(
+    pub(crate) fn admit(
         &self,
         caller: &Caller,
         class: CallClass,
         may_wait: bool,
     ) -> CmqResult<Option<CountedCall>> {
-        let shedder = self.service.load_shedder();
-        let admitted = shedder.admit(caller, class, may_wait);
-        if admitted.is_err() {
-            shedder.hold_refusal(caller.name()).await;
-        }
+        let admitted = self.service.load_shedder().admit(caller, class, may_wait);
         admitted.map_err(|_| codes::THROTTLED.because(OVERLOADED))
     }
 

@@ -49,7 +49,7 @@ use super::http::{BodyBuffers, peer_ip, protect_connection};
 use super::limits::MAX_HTTP_LONG_POLL_BYTES;
 use crate::api::cmq::authentication_error;
 use crate::api::http::{head_bytes, origin_of};
-use crate::service::{CallClass, Caller, CountedCall, DEV_CALLER, KeyRing, Origin};
+use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin};
 
 /// The state that all requests of this API share.
 pub(crate) struct CmqHttp {
@@ -173,11 +173,18 @@ impl CmqHttp {
                 }
             };
         // Only new requests are throttled, because that error means that nothing was applied.
-        let permit = match self.admit(&caller, action, body_bytes).await {
+        let running =
+            self.cmq.admit(&caller, CallClass::of_action(action.name), action.is_long_poll());
+        let is_shed = running.is_err();
+        let permit = match running.and_then(|it| Ok((self.charge(&caller, body_bytes)?, it))) {
             Ok(permit) => permit,
             Err(error) => {
                 let response = encode_error(error);
                 pending.end(&response);
+                if is_shed {
+                    drop(pairs);
+                    self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
+                }
                 return response;
             }
         };
@@ -199,18 +206,11 @@ impl CmqHttp {
         self.cmq.service.node().replica().clock()
     }
 
-    /// Counts a call against the load, the rate limit and the request budget of its key pair.
-    async fn admit(
-        &self,
-        caller: &Caller,
-        action: Action,
-        body_bytes: usize,
-    ) -> CmqResult<(BudgetPermit, Option<CountedCall>)> {
-        let class = CallClass::of_action(action.name);
-        let running = self.cmq.admit(caller, class, action.is_long_poll()).await?;
+    /// Counts a call against the rate limit and the request budget of its key pair.
+    fn charge(&self, caller: &Caller, body_bytes: usize) -> CmqResult<BudgetPermit> {
         caller.count_call().map_err(|_| codes::THROTTLED)?;
         let permit = self.budgets.requests(caller).hold(body_bytes);
-        Ok((permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))?, running))
+        permit.ok_or_else(|| codes::THROTTLED.because(REQUEST_BUDGET_EXHAUSTED))
     }
 }
 

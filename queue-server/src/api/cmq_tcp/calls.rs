@@ -68,8 +68,7 @@ impl ClientCalls {
             cmd::DELETE | cmd::BATCH_DELETE => CallClass::Settle,
             _ => CallClass::Other,
         };
-        let may_wait = matches!(class, CallClass::Receive);
-        let _running = self.cmq.admit(&self.caller, class, may_wait).await?;
+        let _running = self.cmq.admit(&self.caller, class, matches!(class, CallClass::Receive))?;
         match request.cmd {
             cmd::SEND => self.send(request).await,
             cmd::BATCH_SEND => self.batch_send(request).await,

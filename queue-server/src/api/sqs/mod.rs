@@ -272,6 +272,8 @@ impl Sqs {
             }
         };
         if !is_json && shedder.sheds(caller.name(), CallClass::of_action(&action)) {
+            // Held sends must leave the key pair's budget to its deletes.
+            drop((params, permit));
             shedder.hold_refusal(caller.name()).boxed().await;
             return Err(SqsErrorKind::RequestThrottled.because(OVERLOADED));
         }

@@ -156,8 +156,8 @@ impl LoadShedder {
         is_shed
     }
 
-    /// Waits before a call that was shed is refused, if its caller's refusals have used up their budget. A client of
-    /// gRPC is told how long to wait instead.
+    /// Waits before a call that was shed is refused, if its caller's refusals have used up their budget. Only for
+    /// HTTP/1: on a connection that carries many calls, held sends would take the places of deletes.
     pub(crate) async fn hold_refusal(&self, caller: &str) {
         let hold = self.by_caller.read().get(caller).map(|load| load.calls.hold_for_refusal());
         if let Some(hold) = hold.filter(|hold| !hold.is_zero()) {
