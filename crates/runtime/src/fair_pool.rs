@@ -83,6 +83,12 @@ impl FairPool {
         result.await.ok()
     }
 
+    /// The jobs of a party that have not begun, with those whose futures were dropped.
+    #[must_use]
+    pub fn waiting(&self, party: &str) -> usize {
+        self.shared.jobs.lock().parties.get(party).map_or(0, |party| party.waiting.len())
+    }
+
     fn push(&self, party: &str, job: Job) {
         self.started.call_once(|| {
             for _ in 0..self.threads {

@@ -7,6 +7,7 @@ pub(crate) mod links;
 mod notification;
 mod signature_cache;
 mod signer;
+mod unsigned_queues;
 
 pub(crate) use ids::{is_random_uuid, random_uuid, topic_arn, uuid_of};
 pub(crate) use notification::{Notifier, SUBJECT, SnsNotification};

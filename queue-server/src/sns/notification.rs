@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha1::Sha1;
@@ -19,10 +20,10 @@ use sha2::{Digest, Sha256};
 use tercet_proto::sqs::is_binary;
 use tercet_queue_core::{MessageAttribute, SignatureVersion, SubscriptionState};
 use tercet_runtime::FairPool;
-use tokio::sync::Semaphore;
 
 use super::signature_cache::{SignatureCache, SignatureInput};
 use super::signer::Signer;
+use super::unsigned_queues::UnsignedQueues;
 use crate::config::Config;
 
 /// The header that holds the subject of a message.
@@ -30,8 +31,8 @@ pub(crate) const SUBJECT: &str = "Subject";
 /// The signatures that a node keeps of those that it has made, and of those that it has fetched.
 const OWN_SIGNATURES: NonZeroUsize = NonZeroUsize::new(32_768).expect("it is not 0");
 const FETCHED_SIGNATURES: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not 0");
-/// The signatures that may wait to be made before anybody needs them. A receive may wait behind them.
-const MAX_SIGNED_AHEAD: usize = 128;
+/// A party is busy when so many of its jobs wait for the pool. One thread takes a second for them.
+const MAX_WAITING_JOBS: usize = 512;
 /// Room for the fields of a notification besides its message.
 const TYPICAL_FIELDS_BYTES: usize = 1_024;
 
@@ -133,7 +134,7 @@ pub(crate) struct Notifier {
     own_signatures: SignatureCache,
     /// The signatures that other nodes have made.
     pub(crate) fetched_signatures: SignatureCache,
-    signed_ahead: Arc<Semaphore>,
+    unsigned: Mutex<UnsignedQueues>,
     signature_count: AtomicU64,
 }
 
@@ -162,7 +163,7 @@ impl Notifier {
             pool,
             own_signatures: SignatureCache::new(OWN_SIGNATURES),
             fetched_signatures: SignatureCache::new(FETCHED_SIGNATURES),
-            signed_ahead: Arc::new(Semaphore::new(MAX_SIGNED_AHEAD)),
+            unsigned: Mutex::new(UnsignedQueues::new(OWN_SIGNATURES.get())),
             signature_count: AtomicU64::new(0),
         }
     }
@@ -218,27 +219,48 @@ impl Notifier {
         party: &str,
         input: &SignatureInput,
     ) -> Option<Bytes> {
+        self.own_signatures.get_or(input, self.sign_on_pool(party, input)).await
+    }
+
+    /// As [`Self::sign`], but returns `None` at once if a new signature would have to wait for long.
+    pub(crate) async fn sign_unless_busy(
+        self: &Arc<Self>,
+        party: &str,
+        input: &SignatureInput,
+    ) -> Option<Bytes> {
         let sign = async {
-            let notifier = Arc::clone(self);
-            let SignatureInput { signer, hash } = input.clone();
-            let work = move || {
-                notifier.signature_count.fetch_add(1, Ordering::Relaxed);
-                notifier.signers[signer].sign(&hash)
-            };
-            self.pool.run(party, work).await?
+            if self.pool.waiting(party) >= MAX_WAITING_JOBS {
+                return None;
+            }
+            self.sign_on_pool(party, input).await
         };
         self.own_signatures.get_or(input, sign).await
     }
 
-    /// Starts to sign a notification that nobody has asked for yet, unless too many such wait.
-    pub(crate) fn sign_ahead(self: &Arc<Self>, party: String, notification: &SnsNotification) {
-        let Ok(permit) = Arc::clone(&self.signed_ahead).try_acquire_owned() else { return };
-        let Some(input) = self.signature_input(notification) else { return };
+    async fn sign_on_pool(self: &Arc<Self>, party: &str, input: &SignatureInput) -> Option<Bytes> {
         let notifier = Arc::clone(self);
-        tercet_runtime::spawn(async move {
-            notifier.sign(&party, &input).await;
-            drop(permit);
-        });
+        let SignatureInput { signer, hash } = input.clone();
+        let work = move || {
+            notifier.signature_count.fetch_add(1, Ordering::Relaxed);
+            notifier.signers[signer].sign(&hash)
+        };
+        self.pool.run(party, work).await?
+    }
+
+    /// Signs a notification that nobody has asked for yet, after the earlier ones of its party. Only one of them is
+    /// on the pool at a time, so those that a receive needs get ahead.
+    pub(crate) fn sign_ahead(self: &Arc<Self>, party: String, notification: &SnsNotification) {
+        let Some(input) = self.signature_input(notification) else { return };
+        if self.unsigned.lock().push(&party, input) {
+            tercet_runtime::spawn(Arc::clone(self).sign_queue_of(party));
+        }
+    }
+
+    async fn sign_queue_of(self: Arc<Self>, party: String) {
+        loop {
+            let Some(input) = self.unsigned.lock().pop(&party) else { return };
+            self.sign(&party, &input).await;
+        }
     }
 
     /// The JSON of a notification that is signed at this node. Returns `None` if signing fails.
@@ -335,4 +357,61 @@ fn attributes_json(attributes: &[MessageAttribute]) -> Value {
         (name.clone(), json!({"Type": data_type, "Value": text}))
     };
     attributes.iter().map(member).collect::<Map<_, _>>().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::service::test_node::TestNode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_burst_is_signed_whole_and_once() {
+        const MESSAGES: u64 = MAX_WAITING_JOBS as u64 + 8;
+        let (_node, config) = TestNode::starting();
+        let pool = Arc::new(FairPool::new(2));
+        let notifier = Arc::new(Notifier::new(&config, [[7; 32]].into_iter(), pool));
+        let notification = |published_ms| SnsNotification {
+            published_ms,
+            signature: SignatureVersion::Sha1,
+            ..SnsNotification::default()
+        };
+        (0..MESSAGES).for_each(|ms| notifier.sign_ahead("team".to_owned(), &notification(ms)));
+        let until = tokio::time::Instant::now() + Duration::from_secs(120);
+        while notifier.signature_count() < MESSAGES {
+            assert!(tokio::time::Instant::now() < until, "{}", notifier.signature_count());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        for ms in 0..MESSAGES {
+            assert!(notifier.write("team", &notification(ms)).await.is_some());
+        }
+        assert_eq!(notifier.signature_count(), MESSAGES);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_busy_team_gets_only_cached_signatures_and_delays_no_other() {
+        let (_node, config) = TestNode::starting();
+        let pool = Arc::new(FairPool::new(2));
+        let notifier = Arc::new(Notifier::new(&config, [[7; 32]].into_iter(), Arc::clone(&pool)));
+        let [cached, new] =
+            [1, 2].map(|byte| SignatureInput { signer: 0, hash: vec![byte; 20].into() });
+        assert!(notifier.sign_unless_busy("busy", &cached).await.is_some());
+
+        let mut releases = Vec::new();
+        let mut jobs = Vec::new();
+        for _ in 0..=MAX_WAITING_JOBS {
+            let (release, released) = mpsc::channel::<()>();
+            let mut job = pool.run("busy", move || released.recv()).boxed();
+            assert!((&mut job).now_or_never().is_none());
+            releases.push(release);
+            jobs.push(job);
+        }
+        assert!(notifier.sign_unless_busy("busy", &cached).await.is_some());
+        assert_eq!(notifier.sign_unless_busy("busy", &new).now_or_never(), Some(None));
+        assert!(notifier.sign_unless_busy("other", &new).await.is_some());
+        assert_eq!(notifier.signature_count(), 2);
+    }
 }

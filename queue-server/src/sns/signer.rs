@@ -36,7 +36,9 @@ struct SigningKey {
 
 impl Signer {
     pub(super) fn new(seed: [u8; 32]) -> Self {
-        let file = format!("SimpleNotificationService-{:.32x}.pem", Sha256::digest(seed));
+        // Verifiers keep a certificate by its name, so another derivation needs another name.
+        let name = Sha256::new_with_prefix(seed).chain_update("three primes").finalize();
+        let file = format!("SimpleNotificationService-{name:.32x}.pem");
         Self { seed, file, key: OnceLock::new(), certificate: OnceLock::new() }
     }
 
@@ -137,5 +139,16 @@ mod tests {
             );
         }
         assert_eq!(signer.sign(b"no hash"), None);
+    }
+
+    /// If the key changes, the name must change too.
+    #[test]
+    fn the_key_and_its_name_are_as_before() {
+        let signer = Signer::new([7; 32]);
+        let key = format!("{:.16x}", Sha256::digest(&signer.key().public_der));
+        assert_eq!(
+            [signer.file, key],
+            ["SimpleNotificationService-a1ff3ded65651ef150241310e0452493.pem", "a3fb71581e0cef32"]
+        );
     }
 }

@@ -6,7 +6,7 @@
 //! ```text
 //!  publish ─> leader of the topic: signs ahead ─> its cache <─ fetch ─ a node's cache <─ receive
 //! ```
-//! Any node makes the same signature. So one that gets no answer in time signs by itself.
+//! Any node makes the same signature. So one that does not get it in time signs by itself.
 
 use std::time::Duration;
 
@@ -27,9 +27,7 @@ use crate::sns::{
 };
 
 /// How long a receive waits for the leader of a topic. Its leases run meanwhile.
-const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
-
-const SIGNING_FAILED: &str = "a signature has failed";
+const FETCH_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Asks the leader of a topic for a signature, which is the reply. Only nodes send it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -91,7 +89,7 @@ async fn wrap(
         Some(input) => {
             let fetch = fetch_signature(service, published.topic, reader.queue, &input);
             let signature = node.notifier.fetched_signatures.get_or(&input, fetch).await;
-            Some((signature.ok_or_else(|| ServiceError::unknown(SIGNING_FAILED))?, input))
+            Some((signature.ok_or_else(|| ServiceError::unknown("a signature has failed"))?, input))
         }
         None => None,
     };
@@ -99,7 +97,7 @@ async fn wrap(
     Ok(())
 }
 
-/// Signs at this node if the topic is gone, or if its leader does not answer.
+/// Signs at this node if the topic is gone, or if its leader is busy or does not answer.
 async fn fetch_signature(
     service: &QueueService,
     topic: String,
@@ -123,8 +121,9 @@ pub(in crate::service) async fn sign_in(
     let node = leader.service.node();
     let input = node.notifier.requested_input(&call.certificate, &call.hash);
     let input = input.ok_or_else(|| ServiceError::not_applied("the node lacks the cluster key"))?;
-    let signature = node.notifier.sign(&node.quotas.party_of(&call.topic), &input).await;
-    signature.ok_or_else(|| ServiceError::not_applied(SIGNING_FAILED))
+    let signature =
+        node.notifier.sign_unless_busy(&node.quotas.party_of(&call.topic), &input).await;
+    signature.ok_or_else(|| ServiceError::not_applied("too many signatures wait"))
 }
 
 /// A message that was just published.
