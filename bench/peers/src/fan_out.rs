@@ -106,6 +106,9 @@ impl<'a> FanOut<'a> {
     async fn consume(&self, url: &str) -> Result<(), SqsCallError> {
         while self.is_consuming.load(Ordering::Relaxed) {
             for message in self.client.receive(url, 1, POLL_WAIT).await?.0 {
+                if message.body.contains(r#""Signature":"#) != (self.phase == SIGNED) {
+                    self.recorder.fail(&"a delivery has the wrong format");
+                }
                 self.client.delete(url, &message.receipt_handle).await?;
                 self.recorder.count(1);
                 self.outstanding.add_permits(1);

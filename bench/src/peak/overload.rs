@@ -36,10 +36,9 @@ const RECOVERY_SECS: u32 = 2;
 /// The goals at the peak.
 const MIN_GOODPUT_SHARE: f64 = 0.8;
 const MAX_ADMITTED_P99_MS: f64 = 1000.0;
-/// A server may hold a refusal for a second.
-const MAX_REFUSAL_P99_MS: f64 = 1_200.0;
-/// The share of the requests that may end without an answer or "not applied".
-const MAX_ERROR_SHARE: f64 = 0.001;
+/// A refusal is immediate if it takes at most ten periods of the cap. The queue may hold one for a second.
+const MAX_IMMEDIATE_REFUSAL_MS: f64 = 100.0;
+const MAX_HELD_REFUSAL_MS: f64 = 1_200.0;
 /// With later starts, the run measures the load generator.
 const MAX_LATENESS_P99_MS: f64 = 50.0;
 /// The goals after the peak. The median may rise by a factor, and by a period of the cap.
@@ -50,8 +49,8 @@ const MEDIAN_SLACK_MS: f64 = 10.0;
 /// Cap the processor time of three nodes, and offer them up to five times their capacity.
 ///
 /// Exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted requests take less
-/// than a second, and refusals take about as long at most and say "not applied"; and if the latency is as before
-/// two seconds later.
+/// than a second, and each other one is refused in time with "not applied"; and if the latency is as
+/// before two seconds later.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench overload app --results .
@@ -92,7 +91,12 @@ impl Overload {
         let summary = json!({"capacity_per_s": capacity, "elections": elections});
         report.text(&format!("Capacity: {capacity} a second; elections: {}", summary["elections"]));
         let (rising, falling) = periods.split_at(STEPS.len() + 2);
-        let mut goals = goals(capacity, [&rising[0], &rising[STEPS.len() + 1], &falling[1]], kinds);
+        let mut goals = goals(
+            self.testbed.system,
+            capacity,
+            [&rising[0], &rising[STEPS.len() + 1], &falling[1]],
+            kinds,
+        );
         if self.testbed.system == System::App {
             goals.push(credits.goal());
             let title = format!(
@@ -144,7 +148,12 @@ fn phases(capacity: f64, secs: u32) -> Vec<Phase> {
     phases
 }
 
-fn goals(capacity: f64, [before, peak, after]: [&Period; 3], kinds: RequestKinds) -> Vec<Goal> {
+fn goals(
+    system: System,
+    capacity: f64,
+    [before, peak, after]: [&Period; 3],
+    kinds: RequestKinds,
+) -> Vec<Goal> {
     let at_most = |name: &str, ms: Option<f64>, limit: f64| match ms {
         Some(ms) => Goal::new(name, ms <= limit, format!("{ms:.1} ms; at most {limit:.1}")),
         None => Goal::new(name, false, "there was none".to_owned()),
@@ -154,7 +163,11 @@ fn goals(capacity: f64, [before, peak, after]: [&Period; 3], kinds: RequestKinds
     let median_limit = median(before).unwrap_or(0.0) * MEDIAN_FACTOR + MEDIAN_SLACK_MS;
     let total = peak.total();
     let Tally { unknown, timed_out, failed, .. } = total;
-    let offered = total.calls();
+    let sent = total.calls();
+    let max_refusal_ms = match system {
+        System::Queue => MAX_HELD_REFUSAL_MS,
+        System::App => MAX_IMMEDIATE_REFUSAL_MS,
+    };
     vec![
         Goal::new(
             "goodput at the peak",
@@ -170,12 +183,12 @@ fn goals(capacity: f64, [before, peak, after]: [&Period; 3], kinds: RequestKinds
             peak.latency_ms(kinds.main, 99.0),
             MAX_ADMITTED_P99_MS,
         ),
-        at_most("p99 of a refusal", total.refusals.ms(99.0).or(Some(0.0)), MAX_REFUSAL_P99_MS),
+        at_most("p99 of a refusal", total.refusals.ms(99.0).or(Some(0.0)), max_refusal_ms),
         Goal::new(
             "refusals say not applied",
-            total.errors() as f64 <= MAX_ERROR_SHARE * offered as f64,
+            total.errors() == 0,
             format!(
-                "of {offered} requests {unknown} are unknown, {timed_out} timed out, {failed} failed"
+                "of {sent} requests {unknown} are unknown, {timed_out} timed out, {failed} failed"
             ),
         ),
         at_most(&format!("median {name} after the peak"), median(after), median_limit),
@@ -222,12 +235,12 @@ mod tests {
             (period(90, 200, refused(5)), calm(), ""),
             (period(70, 200, refused(5)), calm(), "goodput at the peak"),
             (period(90, 2000, refused(5)), calm(), "p99 of an admitted send"),
-            (period(90, 200, refused(500)), calm(), "p99 of a refusal"),
+            (period(90, 200, refused(1_500)), calm(), "p99 of a refusal"),
             (period(90, 200, Some((Outcome::TimedOut, 5))), calm(), "refusals say not applied"),
             (period(90, 200, refused(5)), period(30, 50, None), "median send after the peak"),
             (period(90, 200, refused(5)), period(30, 10, refused(5)), "answers after the peak"),
         ] {
-            let goals = goals(100.0, [&calm(), &peak, &after], Messages::KINDS);
+            let goals = goals(System::Queue, 100.0, [&calm(), &peak, &after], Messages::KINDS);
             let names = goals.into_iter().filter(|goal| !goal.is_met).map(|goal| goal.name);
             assert_eq!(names.collect::<String>(), missed);
         }

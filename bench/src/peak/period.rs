@@ -24,6 +24,8 @@ pub(super) struct Period {
     pub(super) secs: u32,
     /// The requests of each kind that were *scheduled* in these seconds. None is repeated.
     pub(super) requests: [Tally; KINDS],
+    /// The scheduled requests for which the clients had no connection free.
+    pub(super) not_sent: u64,
     /// Answers of each kind that *arrived* in these seconds. So a backlog that is worked off later
     /// does not count as goodput.
     pub(super) answers: [u64; KINDS],
@@ -44,6 +46,7 @@ impl Period {
         let mut sum = Self::default();
         for part in parts {
             sum.secs += part.secs;
+            sum.not_sent += part.not_sent;
             sum.events += part.events;
             sum.queued_credits = sum.queued_credits.max(part.queued_credits);
             sum.load_cpu_ms += part.load_cpu_ms;
@@ -73,7 +76,7 @@ impl Period {
 
     /// Requests per second.
     pub(super) fn offered(&self) -> f64 {
-        self.per_s(self.requests.iter().map(Tally::calls).sum())
+        self.per_s(self.not_sent + self.total().calls())
     }
 
     pub(super) fn per_s(&self, count: u64) -> f64 {
@@ -88,7 +91,8 @@ impl Period {
     /// The share of the offered requests that were answered, however late.
     pub(super) fn answered_share(&self) -> f64 {
         let total = self.total();
-        1.0 - (total.not_applied + total.errors()) as f64 / total.calls().max(1) as f64
+        let unanswered = self.not_sent + total.not_applied + total.errors();
+        1.0 - unanswered as f64 / (self.not_sent + total.calls()).max(1) as f64
     }
 
     /// The mean load of all nodes together.
@@ -108,6 +112,7 @@ impl Period {
             .figure("offered_per_s", self.offered(), 0, "")
             .figure("answered_per_s", self.goodput(), 0, "")
             .figure("not_applied_per_s", self.per_s(total.not_applied), 0, "")
+            .figure("not_sent_per_s", self.per_s(self.not_sent), 0, "")
             .with("unknown", total.unknown)
             .with("timed_out", total.timed_out)
             .with("failed", total.failed);

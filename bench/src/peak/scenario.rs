@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Phase, Report, ReportSettings, whole};
-use super::workload::{DEFAULT_CONNECTIONS, Workload as _, offer};
+use super::workload::{PHONE_CONNECTIONS, Workload as _, offer};
 use crate::goal::Goal;
 use crate::limits::raise_open_file_limit;
 use crate::outage::{Outage, OutageResult, inject};
@@ -223,7 +223,7 @@ impl Scenario {
             request_popular_packet(&phones.users, chat, self.hot_requests).await
         };
         let (seconds, popular_errors) = tokio::join!(
-            offer(phones.clone(), directory, Phase::rates(&phases), DEFAULT_CONNECTIONS),
+            offer(phones.clone(), directory, Phase::rates(&phases), PHONE_CONNECTIONS),
             popular_load
         );
         Ok((report.phases(&phases, &seconds?, phones.kinds()), popular_errors?))

@@ -19,7 +19,7 @@ use super::messages::Messages;
 use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Report, ReportSettings, whole};
-use super::workload::{DEFAULT_CONNECTIONS, Workload, offer};
+use super::workload::{PHONE_CONNECTIONS, SDK_CONNECTIONS, Workload, offer};
 use crate::goal::Goal;
 use crate::limits::{CALL_TIMEOUT, raise_open_file_limit};
 use crate::temporary_cluster::TemporaryCluster;
@@ -72,9 +72,10 @@ pub(super) struct TestbedSettings {
     /// How long each rate is offered. Units: seconds.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(2..=600))]
     pub(super) secs: u32,
-    /// The connections of all clients together. A request that finds none free is not sent.
-    #[arg(long, default_value_t = DEFAULT_CONNECTIONS, value_parser = value_parser!(u32).range(1..=16_000))]
-    connections: u32,
+    /// The connections of all clients together. A request that finds none free is not sent
+    /// [default: 1024 for the queue, 8192 for the app].
+    #[arg(long, value_parser = value_parser!(u32).range(1..=16_000))]
+    connections: Option<u32>,
     /// Users of the app for each node.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(1..))]
     users_per_node: u16,
@@ -169,7 +170,10 @@ impl TestbedSettings {
                 workload,
                 nodes: measured,
                 secs,
-                connections: self.connections,
+                connections: self.connections.unwrap_or(match self.system {
+                    System::Queue => SDK_CONNECTIONS,
+                    System::App => PHONE_CONNECTIONS,
+                }),
             };
             let result = measure(&testbed).await?;
             drop(caps);

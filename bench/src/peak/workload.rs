@@ -21,8 +21,9 @@ use crate::users::CreditWait;
 
 /// A client waits this long for a reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default size of the clients' pools together.
-pub(super) const DEFAULT_CONNECTIONS: u32 = 1_024;
+/// The connections of all clients together: the bounded pools of SDKs, and phones, which have none in common.
+pub(super) const SDK_CONNECTIONS: u32 = 1_024;
+pub(super) const PHONE_CONNECTIONS: u32 = 8_192;
 /// The requests of this time start together. A thread switch for each would cost as much as the
 /// servers' work.
 const TICK: Duration = Duration::from_millis(1);
@@ -108,7 +109,7 @@ struct Offer {
     start: Instant,
     /// For each second, the number of requests that are scheduled before its end.
     ends: Vec<u64>,
-    /// Each request in flight takes one. A request that finds none is not applied. If it waited instead, it would
+    /// Each request in flight takes one. A request that finds none is not sent. If it waited instead, it would
     /// be offered in a later phase.
     connections: Semaphore,
     seconds: Mutex<Vec<Period>>,
@@ -135,23 +136,20 @@ impl Offer {
         let load = Load::Open { rate, max_in_flight: usize::MAX, tick: TICK }.start(offer.clone());
         (offer, load)
     }
-
-    async fn request(&self) -> (usize, Outcome) {
-        let Ok(_connection) = self.connections.try_acquire() else {
-            return (0, Outcome::NotApplied);
-        };
-        self.workload.request().await
-    }
 }
 
 impl Caller for Offer {
     fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let lateness = turn.intended.elapsed();
-            let (kind, outcome) = self.request().await;
+            let scheduled = self.ends.partition_point(|end| *end <= turn.number);
+            let Ok(_connection) = self.connections.try_acquire() else {
+                self.seconds.lock()[scheduled].not_sent += 1;
+                return;
+            };
+            let (kind, outcome) = self.workload.request().await;
             let latency = turn.intended.elapsed();
             let arrival = usize::try_from(self.start.elapsed().as_secs()).unwrap_or(usize::MAX);
-            let scheduled = self.ends.partition_point(|end| *end <= turn.number);
             let mut seconds = self.seconds.lock();
             if let (Outcome::Answered, Some(period)) = (&outcome, seconds.get_mut(arrival)) {
                 period.answers[kind] += 1;
@@ -193,7 +191,7 @@ mod tests {
     async fn stalled_server_gets_every_request_and_shows_its_delay() {
         let server = StalledServer { until: Instant::now() + Duration::from_millis(2100) };
         let (offer, load) =
-            Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0], DEFAULT_CONNECTIONS);
+            Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0], PHONE_CONNECTIONS);
         load.finish().await;
         let seconds = offer.seconds.lock();
         let offered: Vec<f64> = seconds.iter().map(Period::offered).collect();
