@@ -271,3 +271,17 @@ fn encoded_numbers_sort_like_numbers() {
         last = bytes;
     }
 }
+
+/// A body stays in the log only if it is a slice of its entry. See `bilrost` in the profile `dev`.
+#[test]
+fn a_decoded_body_is_no_copy() {
+    #[derive(bilrost::Message)]
+    struct Send {
+        body: Bytes,
+    }
+    impl tercet_machine::Tagged for Send {}
+
+    let encoded = Send { body: vec![7; 200].into() }.to_bytes();
+    let decoded = Send::from_bytes(&encoded).expect("it decodes");
+    assert!(encoded.as_ptr_range().contains(&decoded.body.as_ptr()));
+}

@@ -3,7 +3,7 @@
 //! The calls go to all nodes in turn, so two of three are forwarded. Many run at once and share log
 //! entries, as on a busy server. The counts include the simulated sockets and disks.
 //!
-//! If a change lowers a count, lower its bound. `./tests/run costs --no-capture` prints the counts.
+//! If a change lowers a count, lower its bound. A failure prints the counts.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -40,15 +40,15 @@ struct Cost {
 struct Bounds {
     action: &'static str,
     allocations: u64,
-    /// How many bytes are allocated for each byte of the body.
+    /// How many bytes are allocated for each byte of the body. A copy into a reused buffer does not count.
     copies: u64,
     tasks_per_100: u64,
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 1000, copies: 100, tasks_per_100: 1000 },
-    Bounds { action: "ReceiveMessage", allocations: 1000, copies: 100, tasks_per_100: 1000 },
-    Bounds { action: "DeleteMessage", allocations: 1000, copies: 100, tasks_per_100: 1000 },
+    Bounds { action: "SendMessage", allocations: 115, copies: 23, tasks_per_100: 70 },
+    Bounds { action: "ReceiveMessage", allocations: 128, copies: 14, tasks_per_100: 70 },
+    Bounds { action: "DeleteMessage", allocations: 104, copies: 2, tasks_per_100: 70 },
 ];
 
 /// Runs `check` with three healthy nodes, and clients that call them in turn.

@@ -55,7 +55,11 @@ impl Notifications {
             let key = match run.world.wait_for(async || fetch_certificate(run, &file).await).await {
                 Some(Certificate::Found(pem)) => public_key(&pem),
                 // The old cluster key was thrown away.
-                Some(Certificate::Unknown) if run.plan.has(Feature::KeyRotations) => continue,
+                Some(Certificate::Unknown)
+                    if run.plan.has(Feature::KeyRotations) && !file.is_empty() =>
+                {
+                    continue;
+                }
                 Some(Certificate::Unknown) | None => None,
             };
             let Some(key) = key else {
@@ -82,10 +86,13 @@ async fn fetch_certificate(run: &Run, file: &str) -> Option<Certificate> {
     let address = Server::Queue.http_address(run.cluster.random_member());
     let request = Request::get(format!("/sns/{file}")).header(HOST, address.to_string());
     let response = HttpClient::new(address).send(request.body(Bytes::new()).ok()?).await.ok()?;
-    Some(match response.status() {
-        StatusCode::OK => Certificate::Found(String::from_utf8_lossy(response.body()).into_owned()),
-        _ => Certificate::Unknown,
-    })
+    match response.status() {
+        StatusCode::OK => {
+            Some(Certificate::Found(String::from_utf8_lossy(response.body()).into_owned()))
+        }
+        StatusCode::NOT_FOUND => Some(Certificate::Unknown),
+        _ => None,
+    }
 }
 
 fn public_key(pem: &str) -> Option<Vec<u8>> {
