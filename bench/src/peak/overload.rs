@@ -36,9 +36,9 @@ const RECOVERY_SECS: u32 = 2;
 /// The goals at the peak.
 const MIN_GOODPUT_SHARE: f64 = 0.8;
 const MAX_ADMITTED_P99_MS: f64 = 1000.0;
-/// A refusal is immediate if it takes at most ten periods of the cap. The queue may hold one for a second.
+/// A refusal is immediate if it takes at most ten periods of the cap. The queue may hold one for four seconds.
 const MAX_IMMEDIATE_REFUSAL_MS: f64 = 100.0;
-const MAX_HELD_REFUSAL_MS: f64 = 1_200.0;
+const MAX_HELD_REFUSAL_MS: f64 = 4_500.0;
 /// With later starts, the run measures the load generator.
 const MAX_LATENESS_P99_MS: f64 = 50.0;
 /// The goals after the peak. The median may rise by a factor, and by a period of the cap.
@@ -235,7 +235,7 @@ mod tests {
             (period(90, 200, refused(5)), calm(), ""),
             (period(70, 200, refused(5)), calm(), "goodput at the peak"),
             (period(90, 2000, refused(5)), calm(), "p99 of an admitted send"),
-            (period(90, 200, refused(1_500)), calm(), "p99 of a refusal"),
+            (period(90, 200, refused(4_600)), calm(), "p99 of a refusal"),
             (period(90, 200, Some((Outcome::TimedOut, 5))), calm(), "refusals say not applied"),
             (period(90, 200, refused(5)), period(30, 50, None), "median send after the peak"),
             (period(90, 200, refused(5)), period(30, 10, refused(5)), "answers after the peak"),

@@ -38,6 +38,8 @@ pub enum ServerBug {
     FlowsOutliveRights,
     /// A notification gets the cached signature of another one.
     MixesUpSignatures,
+    /// No refusal is held.
+    RefusesAtOnce,
 }
 
 #[cfg(feature = "simulation")]
@@ -50,7 +52,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -64,6 +66,7 @@ impl ServerBug {
         Self::LeaksPlaintext,
         Self::FlowsOutliveRights,
         Self::MixesUpSignatures,
+        Self::RefusesAtOnce,
     ];
 
     /// Gives this bug to all nodes on this thread.

@@ -8,8 +8,9 @@
 //! An idle server has finished nothing, and would refuse a burst. So nothing is refused while few
 //! calls are *late*.
 //!
-//! A refusal is not free. Clients that retry at once would fill the server with them. So refusals have a budget,
-//! and those beyond it are answered late. A connection of HTTP/1 has one call at a time, so that slows its client.
+//! A refusal is not free. Clients that retry at once would fill the server with them. So refusals are paced: they
+//! leave at a fixed share of the rate of answers, and are held until their turn. A connection of HTTP/1 has one call at
+//! a time, so that slows its client. Source: the generic cell rate algorithm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +28,14 @@ const LATE_SLOTS: usize = 2;
 /// Up to this many late calls are no overload.
 const MAX_LATE_CALLS: u64 = 32;
 
-/// One call is refused at once for each this many that finish. A refusal costs about a sixth of an answer.
+/// One call is refused for each this many that finish. A refusal costs up to a third of an answer.
 const FINISHED_PER_REFUSAL: u64 = 3;
-/// So many refusals in a second are always immediate.
-const MIN_REFUSALS: u64 = 32;
-/// A refusal beyond the budget is held for between half of this time and all of it.
-const MAX_HOLD: Duration = Duration::from_secs(1);
+/// The pace of refusals if few calls finish, as during an election.
+const MIN_REFUSALS_PER_S: u32 = 250;
+/// The refusals of this time may leave at once.
+const REFUSAL_BURST: Duration = Duration::from_millis(500);
+/// No refusal is held for longer, whatever the pace. It is far below the timeouts of the AWS SDKs.
+const MAX_HOLD: Duration = Duration::from_secs(4);
 
 /// The recent calls of a server, or of one of its clients. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +56,8 @@ struct RecentCalls {
     slots: [Slot; SLOTS],
     /// The start of the newest slot.
     newest: Instant,
+    /// When all refusals so far would have left at their pace, without a burst.
+    paced_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,8 +66,6 @@ struct Slot {
     running: u64,
     /// Calls that finished in this slot.
     finished: u64,
-    /// Calls that were refused at once in this slot.
-    refused: u64,
 }
 
 impl Admission {
@@ -81,15 +84,14 @@ impl Admission {
     #[must_use]
     pub fn hold_for_refusal(&self) -> Duration {
         let mut calls = self.0.lock();
-        let slots = calls.advance();
-        let finished: u64 = slots.iter().map(|slot| slot.finished).sum();
-        let refused: u64 = slots.iter().map(|slot| slot.refused).sum();
-        if refused < MIN_REFUSALS + finished / FINISHED_PER_REFUSAL {
-            slots[0].refused += 1;
-            return Duration::ZERO;
-        }
-        // Otherwise the held clients would return together.
-        rand::random_range(MAX_HOLD / 2..=MAX_HOLD)
+        let finished: u64 = calls.advance().iter().map(|slot| slot.finished).sum();
+        let per_s = u32::try_from(finished / FINISHED_PER_REFUSAL).unwrap_or(u32::MAX);
+        let interval = Duration::from_secs(1) / per_s.max(MIN_REFUSALS_PER_S);
+        let now = Instant::now();
+        let paced_until =
+            (calls.paced_until.max(now) + interval).min(now + REFUSAL_BURST + MAX_HOLD);
+        calls.paced_until = paced_until;
+        paced_until.saturating_duration_since(now + REFUSAL_BURST)
     }
 
     /// Counts a call. Leave out calls that wait on purpose, such as long polls, and those whose
@@ -114,7 +116,11 @@ impl Drop for RunningCall {
 
 impl Default for RecentCalls {
     fn default() -> Self {
-        Self { slots: [Slot::default(); SLOTS], newest: Instant::now() }
+        Self {
+            slots: [Slot::default(); SLOTS],
+            newest: Instant::now(),
+            paced_until: Instant::now(),
+        }
     }
 }
 
@@ -209,11 +215,14 @@ mod tests {
     async fn refusals_beyond_their_budget_are_held() {
         let mut server = Server::new(30);
         server.offer(30, STEPS_PER_S).await;
-        let holds: Vec<_> = (0..5_000).map(|_| server.admission.hold_for_refusal()).collect();
-        let immediate = holds.iter().filter(|hold| hold.is_zero()).count();
-        assert!((900..=1_100).contains(&immediate), "{immediate} for 3,000 answers");
-        assert!(holds.iter().all(|hold| *hold <= MAX_HOLD));
-        advance(Duration::from_secs(1)).await;
+        // 3,000 calls have finished in the last second.
+        let holds: Vec<_> = (0..10_000).map(|_| server.admission.hold_for_refusal()).collect();
+        let leaving_within =
+            |s| holds.iter().filter(|hold| **hold <= Duration::from_secs(s)).count();
+        assert!((450..=550).contains(&leaving_within(0)), "{}", leaving_within(0));
+        assert!((2_300..=2_700).contains(&leaving_within(2)), "{}", leaving_within(2));
+        assert_eq!(holds.last(), Some(&MAX_HOLD));
+        advance(MAX_HOLD + REFUSAL_BURST).await;
         assert!(server.admission.hold_for_refusal().is_zero());
     }
 

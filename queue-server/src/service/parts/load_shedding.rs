@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use tercet_machine::ServerBug;
 use tercet_net::{Admission, RunningCall};
 
 use crate::service::Caller;
@@ -156,11 +157,13 @@ impl LoadShedder {
         is_shed
     }
 
-    /// Waits before a call that was shed is refused, if its caller's refusals have used up their budget. Only for
+    /// Waits before a call that was shed is refused, until it is its turn among its caller's refusals. Only for
     /// HTTP/1: on a connection that carries many calls, held sends would take the places of deletes.
     pub(crate) async fn hold_refusal(&self, caller: &str) {
         let hold = self.by_caller.read().get(caller).map(|load| load.calls.hold_for_refusal());
-        if let Some(hold) = hold.filter(|hold| !hold.is_zero()) {
+        if let Some(hold) =
+            hold.filter(|hold| !hold.is_zero() && !ServerBug::RefusesAtOnce.is_planted())
+        {
             tokio::time::sleep(hold).await;
         }
     }

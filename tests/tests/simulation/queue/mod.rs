@@ -18,6 +18,7 @@ mod encryption;
 mod history;
 mod invariants;
 mod notifications;
+mod overload;
 mod plan;
 mod planted_bugs;
 mod probes;
