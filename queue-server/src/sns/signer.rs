@@ -3,7 +3,7 @@
 //! The key is derived from the cluster key. So all nodes have the same one, and no disk or backup
 //! holds it. The derivation takes some hundredths of a second, and runs at the first use.
 //!
-//! The modulus of 2,048 bits has three primes, which halves the time of a signature. A verifier sees
+//! The modulus of 2,048 bits has three primes, which makes a signature cheaper. A verifier sees
 //! no difference. Source: RFC 8017, section 3. OpenSSL allows as many for this size.
 
 use std::sync::OnceLock;
