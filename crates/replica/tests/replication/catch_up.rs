@@ -166,8 +166,10 @@ async fn corrupt_body(cluster: &mut LoopbackCluster, node: u64, number: u64) {
     // The first restart closes the log segment. Later starts do not read the records of a closed
     // segment, so they do not notice the damage.
     cluster.stop(node).await;
+    cluster.wait_until_unlocked(node).await;
     cluster.restart(node).await.expect("the node restarts");
     cluster.stop(node).await;
+    cluster.wait_until_unlocked(node).await;
     let path = cluster.data_dir(node).join("log/segment-00000000000000000001");
     let mut bytes = std::fs::read(&path).expect("the segment exists");
     let offset = bytes
@@ -274,6 +276,7 @@ async fn node_without_its_data_cannot_rejoin_under_its_id() {
     write_many(&cluster, 0..10).await;
     let lost = cluster.follower(SHARD).await;
     cluster.stop(lost).await;
+    cluster.wait_until_unlocked(lost).await;
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the data directory is removed");
     match cluster.restart(lost).await {
         Err(StartError::LostEntries { shard, last: 0, .. }) => assert_eq!(shard, SHARD),

@@ -69,6 +69,7 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
+    cluster.wait_until_unlocked(NODE).await;
     let dir = cluster.data_dir(NODE);
     let tables = find_files(&dir, ".sst");
     assert!(!tables.is_empty());

@@ -317,7 +317,7 @@ impl LoopbackCluster {
         PauseGuard(sender)
     }
 
-    /// Stops a node like SIGTERM, and waits until its data directory is unlocked.
+    /// Stops a node like SIGTERM. Its files may still be closing; see [`Self::wait_until_unlocked`].
     pub(crate) async fn stop(&mut self, node: u64) {
         let RunningNode { replica, hosted, shards, stop, server, runtime } =
             self.nodes.remove(&node).expect("the node is running");
@@ -328,6 +328,16 @@ impl LoopbackCluster {
             .expect("the server stops in time")
             .expect("the server does not panic");
         drop(runtime);
+    }
+
+    /// Waits until a stopped node has finished with its files.
+    pub(crate) async fn wait_until_unlocked(&self, node: u64) {
+        let lock = std::fs::File::open(self.data_dir(node).join("LOCK")).expect("it exists");
+        let deadline = Instant::now() + DEADLINE;
+        while lock.try_lock().is_err() {
+            assert!(Instant::now() < deadline, "node {node} keeps its data directory locked");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
     }
 
     /// Restarts a node with its data directory and port.

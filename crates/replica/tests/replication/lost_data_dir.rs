@@ -95,6 +95,7 @@ async fn check_rejected_after_data_loss(replacement: ReplacementDir, others: &[u
         cluster.propose(SHARD, &write(5, number)).await.expect("two nodes are a majority");
     }
     cluster.stop(LOST).await;
+    cluster.wait_until_unlocked(LOST).await;
     cluster.stop(UP_TO_DATE).await;
     fs::remove_dir_all(&directory).expect("the data directory is removed");
     if replacement == ReplacementDir::Stale {
@@ -135,6 +136,7 @@ async fn recovered_stale_data_dir_starts_beside_its_former_peers() {
     cluster.converge(SHARD).await;
     let (directory, stale) = (cluster.data_dir(LOST), make_stale_copy(&mut cluster).await);
     cluster.stop(LOST).await;
+    cluster.wait_until_unlocked(LOST).await;
     fs::remove_dir_all(&directory).expect("the data directory is removed");
     fs::rename(&stale, &directory).expect("the older copy is moved into place");
     recover(&directory).await;
