@@ -267,16 +267,12 @@ fn write_header_values(text: &mut String, parts: &Parts, name: &str) {
 
 /// Seconds since the Unix epoch of `yyyymmddThhmmssZ`.
 fn parse_timestamp(text: &str) -> Option<u64> {
+    // RFC 3339 has the same characters, with separators between them.
     let mut extended = *b"yyyy-mm-ddThh:mm:ssZ";
     let places = extended.iter_mut().filter(|byte| !b"-:".contains(byte));
     places.zip(text.as_bytes().first_chunk::<16>()?).for_each(|(place, byte)| *place = *byte);
-    Some(
-        humantime::parse_rfc3339(str::from_utf8(&extended).ok()?)
-            .ok()?
-            .duration_since(UNIX_EPOCH)
-            .ok()?
-            .as_secs(),
-    )
+    let time = humantime::parse_rfc3339(str::from_utf8(&extended).ok()?).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
 pub(super) fn format_timestamp(time_s: u64) -> String {
