@@ -157,6 +157,9 @@ class Part:
         self.call_merchant("refund", number="paid", refund="part", amount_fen=100)
         self.call_merchant("orders", number="open", amount_fen=70, subject="tea")
         self.expect_balances(7_700, 300, 0)
+        # Bob's lists are in another set, and follow a moment after his wallet.
+        shares = {"received": [{"claim": {"credit": "arrived"}}]}
+        retry(lambda: expect(self.servers.get("received", {"user": self.bob}), shares, "Bob's shares"))
 
     def reads(self):
         """Calls that change nothing, each as a method of `Servers` and its arguments."""
