@@ -228,6 +228,7 @@ impl Operation {
             }
             Self::RetrySuspenseItem(retry) => {
                 add(rows::suspense_item(retry.item));
+                add(rows::redirection(retry.item));
                 add(account(AccountKey::Suspense(retry.currency)));
                 add(account(AccountKey::Clearing(retry.to_shard, retry.currency)));
                 add(customer(retry.account));

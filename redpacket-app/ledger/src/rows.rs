@@ -22,6 +22,7 @@
 //! | 0x20 | merchant | `Merchant` |
 //! | 0x21 | deadline, order | empty |
 //! | 0x22 | order, journal number of a refund | the merchant's refund number |
+//! | 0x23 | journal number of a suspense item | the other account that an operator has booked it to |
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -53,6 +54,7 @@ pub(crate) const STATE: u8 = 0x1f;
 const MERCHANT: u8 = 0x20;
 const ORDER_DEADLINE: u8 = 0x21;
 const ORDER_REFUND: u8 = 0x22;
+const REDIRECTION: u8 = 0x23;
 /// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
@@ -120,6 +122,10 @@ pub(crate) fn pending_credits(account: AccountId) -> RowKey {
 
 pub(crate) fn suspense_item(number: JournalNumber) -> RowKey {
     by_number(SUSPENSE_ITEM, number)
+}
+
+pub(crate) fn redirection(item: JournalNumber) -> RowKey {
+    by_number(REDIRECTION, item)
 }
 
 pub(crate) fn spending_limit(account: AccountId) -> RowKey {

@@ -152,6 +152,9 @@ impl Transaction<'_> {
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
         self.delete(rows::suspense_item(number));
+        if account != item.account {
+            self.put(rows::redirection(number), account.to_bytes());
+        }
         let items = &mut self.state.counts.suspense_items;
         items.decrease(1);
         Ok(effect)

@@ -181,6 +181,11 @@ impl<'a> LedgerView<'a> {
         self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(MAX_PAGE_ITEMS))
     }
 
+    /// The account to which an operator has booked a suspense item, if it is not the one that the money was for.
+    pub fn redirection(&self, item: JournalNumber) -> Result<Option<AccountId>, LoadError> {
+        self.get(rows::redirection(item))
+    }
+
     fn page<K: Layout, V: Layout>(
         &self,
         from: &[u8],

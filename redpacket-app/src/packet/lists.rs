@@ -12,7 +12,8 @@ use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::Failure;
 use crate::sets::SetShards;
-use crate::tenpay::ledger_writer::has_arrived;
+use crate::tenpay::ledger_writer::status_in_wallet;
+use crate::tenpay::settlement::CreditStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
@@ -25,8 +26,7 @@ pub(crate) struct PageRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReceivedShare {
     pub(crate) item: ReceivedItem,
-    /// Whether its credit is in the user's wallet.
-    pub(crate) has_arrived: bool,
+    pub(crate) status: CreditStatus,
 }
 
 /// Packets that a user has sent, the newest first.
@@ -48,8 +48,8 @@ pub(crate) fn received(
         .packets
         .read_local(|state| lists::received(state.rows, user, page.after, page.limit))?;
     let with_status = |(cursor, item): (ListCursor, ReceivedItem)| {
-        let has_arrived = has_arrived(shards, cursor.packet, item.claim.share)?;
-        Ok((cursor, ReceivedShare { item, has_arrived }))
+        let status = status_in_wallet(shards, cursor.packet, item.claim.share)?;
+        Ok((cursor, ReceivedShare { item, status }))
     };
     Ok(ListPage {
         items: items.into_iter().map(with_status).collect::<Result<_, Failure>>()?,

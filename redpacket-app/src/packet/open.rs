@@ -32,18 +32,10 @@ use crate::queues::Queues;
 use crate::sets::{PacketShard, Set, SetCall};
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
+use crate::tenpay::settlement::CreditStatus;
 
 pub(super) const PACKET_UNKNOWN: failure::Refusal =
     failure::Refusal::Packets(Refusal::PacketUnknown);
-
-/// What a user is told about the credit of a share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
-pub(crate) enum CreditStatus {
-    /// The claim is stored, and a worker will book its credit.
-    Waiting = 0,
-    /// The wallet has the money.
-    Arrived = 1,
-}
 
 /// The reply to a grab or an open.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]

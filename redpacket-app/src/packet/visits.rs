@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use redpacket_packets::read::{self, PacketView};
 use redpacket_packets::{
-    CachedResult, ChatId, Credit, CreditState, OpenPacket, PacketId, PacketPassphraseHash,
-    PacketPhase, Refusal, Share, UserId,
+    CachedResult, ChatId, Credit, OpenPacket, PacketId, PacketPassphraseHash, PacketPhase, Refusal,
+    Share, UserId,
 };
 use tercet_machine::{LoadError, RowSource, ServerBug};
 use tercet_replica::View;
@@ -22,10 +22,11 @@ use tercet_replica::View;
 use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
-use crate::packet::open::{CreditStatus, Grab, Open, OpenOutcome, PACKET_UNKNOWN};
+use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::users::name_of;
 use crate::sets::{Set, SetCall};
-use crate::tenpay::ledger_writer::has_arrived;
+use crate::tenpay::ledger_writer::status_in_wallet;
+use crate::tenpay::settlement::CreditStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Grabbed {
@@ -52,6 +53,13 @@ pub(crate) struct OpenedShare {
     pub(crate) status: CreditStatus,
 }
 
+/// A packet, as one user sees it.
+pub(crate) struct PacketDetails {
+    pub(crate) view: PacketView,
+    /// The status of the user's own share. Only a user's own set knows what a wallet has taken.
+    pub(crate) own_status: Option<CreditStatus>,
+}
+
 impl Set {
     /// Whether a share is left for the user. Reserves nothing. Refuses: as [`read::grab`]. Errors:
     /// `Busy` if the packet's set is overloaded.
@@ -76,7 +84,7 @@ impl Set {
         passphrase: Option<PacketPassphraseHash>,
     ) -> Result<OpenedShare, Failure> {
         if let Some(credit) = self.cached_credit(packet, user)?
-            && has_arrived(&self.shards, packet, credit.share)?
+            && status_in_wallet(&self.shards, packet, credit.share)? == CreditStatus::Arrived
         {
             return Ok(OpenedShare { credit, status: CreditStatus::Arrived });
         }
@@ -100,8 +108,8 @@ impl Set {
         &self,
         Tap { packet, user }: Tap,
         may_have_share: bool,
-    ) -> Result<PacketView, Failure> {
-        let mut view = match self.cached_details(packet, user).await? {
+    ) -> Result<PacketDetails, Failure> {
+        let view = match self.cached_details(packet, user).await? {
             Some(view) => view,
             None => {
                 let get = |membership| GetPacket { packet, user, membership, may_have_share };
@@ -113,12 +121,10 @@ impl Set {
             }
         };
         // The packet learns later than the wallet that a credit has arrived.
-        let own = (1..).zip(&mut view.shares).find(|(_, share)| share.user == user);
-        if let Some((number, share)) = own {
-            let has_arrived = has_arrived(&self.shards, packet, number)?;
-            share.state = if has_arrived { CreditState::Credited } else { CreditState::Waiting };
-        }
-        Ok(view)
+        let own = (1..).zip(&view.shares).find(|(_, share)| share.user == user);
+        let own_status =
+            own.map(|(number, _)| status_in_wallet(&self.shards, packet, number)).transpose()?;
+        Ok(PacketDetails { view, own_status })
     }
 
     /// The details of an ended packet of another set, if this node has them and the user may see them.
@@ -167,17 +173,24 @@ impl Set {
     /// The status of a credit in the user's wallet, from its status in the packet's set. A credit
     /// that has not arrived is listed as pending, so that the user can spend it, except in a peak.
     async fn status_at_home(&self, credit: &Credit, status: CreditStatus) -> CreditStatus {
-        let is_booked = status == CreditStatus::Arrived;
-        if (is_booked && credit.packet.set() == self.shards.id)
-            || ServerBug::SaysArrivedEarly.is_planted()
-        {
+        if ServerBug::SaysArrivedEarly.is_planted() {
             return CreditStatus::Arrived;
+        }
+        let is_booked = status == CreditStatus::Arrived;
+        if is_booked && credit.packet.set() == self.shards.id {
+            // This replica may not have the booking yet.
+            return match status_in_wallet(&self.shards, credit.packet, credit.share) {
+                Ok(CreditStatus::Redirected) => CreditStatus::Redirected,
+                _ => CreditStatus::Arrived,
+            };
         }
         let can_wait = !self.shedder.is_in_peak() && !self.ledger_writer.is_slow();
         let max_wait =
             if is_booked && can_wait { IMMEDIATE_CREDIT_TIMEOUT } else { Duration::ZERO };
-        if self.ledger_writer.wait_for_arrival(credit.packet, credit.share, max_wait).await {
-            return CreditStatus::Arrived;
+        let status =
+            self.ledger_writer.wait_for_arrival(credit.packet, credit.share, max_wait).await;
+        if status != CreditStatus::Waiting {
+            return status;
         }
         // No money depends on the index, so the reply need not wait for it. An entry costs the ledger as
         // much as the credit, which a peak has put off.

@@ -30,6 +30,7 @@ use crate::limits::COMMAND_TIMEOUT;
 use crate::limits::IMMEDIATE_CREDIT_TIMEOUT;
 use crate::sets::SetShards;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
+use crate::tenpay::settlement::CreditStatus;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
 
 /// The ledger's id of a share.
@@ -115,10 +116,12 @@ impl LedgerWriter {
             Effect::Booked(_) => Ok(Booking::Settled),
             Effect::Sent(_) => Ok(Booking::Sent { index: reply.index }),
             // An operator may have moved it since.
-            Effect::InSuspense(_) if has_arrived(&self.shards, credit.packet, credit.share)? => {
-                Ok(Booking::Settled)
+            Effect::InSuspense(_) => {
+                match status_in_wallet(&self.shards, credit.packet, credit.share)? {
+                    CreditStatus::Arrived | CreditStatus::Redirected => Ok(Booking::Settled),
+                    CreditStatus::Waiting => Ok(Booking::Suspended),
+                }
             }
-            Effect::InSuspense(_) => Ok(Booking::Suspended),
             other => Err(unexpected(&other)),
         }
     }
@@ -139,17 +142,17 @@ impl LedgerWriter {
         self.shards.ledger.wait_delivered(index, target, max_wait).await
     }
 
-    /// Waits until a share for a user of this set is booked. Returns whether it is in the wallet.
+    /// Waits until a share for a user of this set is booked.
     pub(crate) async fn wait_for_arrival(
         &self,
         packet: PacketId,
         share: u16,
         max_wait: Duration,
-    ) -> bool {
+    ) -> CreditStatus {
         let (shard, key) = (&self.shards.ledger, arrival_key(self.shards.id, packet, share));
         let check = || shard.read_local(|state| settlement_state(state.rows, key));
         let state = wait_for_settlement(shard, Instant::now() + max_wait, check).await;
-        state == Ok(Some(SettlementState::Settled))
+        credit_status(state.ok().flatten())
     }
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
@@ -213,20 +216,29 @@ fn arrival_key(home: SetId, packet: PacketId, share: u16) -> IdempotencyKey {
     }
 }
 
-/// Whether a share of a user of this set is in the wallet, according to this node's replica.
-pub(crate) fn has_arrived(
+/// The status of a share of a user of this set, according to this node's replica.
+pub(crate) fn status_in_wallet(
     shards: &SetShards,
     packet: PacketId,
     share: u16,
-) -> Result<bool, Failure> {
+) -> Result<CreditStatus, Failure> {
     let key = arrival_key(shards.id, packet, share);
-    let state = shards.ledger.read_local(|state| settlement_state(state.rows, key))?;
-    Ok(state == Some(SettlementState::Settled))
+    Ok(credit_status(shards.ledger.read_local(|state| settlement_state(state.rows, key))?))
+}
+
+const fn credit_status(state: Option<SettlementState>) -> CreditStatus {
+    match state {
+        Some(SettlementState::Settled) => CreditStatus::Arrived,
+        Some(SettlementState::Redirected) => CreditStatus::Redirected,
+        Some(SettlementState::InTransit | SettlementState::Suspended) | None => {
+            CreditStatus::Waiting
+        }
+    }
 }
 
 /// The state of a credit in the user's shard, or `None` if it has not arrived there. A credit that
-/// the user's account cannot take goes to the suspense account. It counts as settled once an
-/// operator has moved it out of there.
+/// the user's account cannot take goes to the suspense account. An operator
+/// moves it from there to that account or to another one.
 pub(crate) fn settlement_state(
     rows: &dyn RowSource,
     key: IdempotencyKey,
@@ -239,6 +251,11 @@ pub(crate) fn settlement_state(
     // Read the first item from `number` on, to see whether this credit is still in the list.
     let suspended = view.suspense_items(JournalNumber(number.0.saturating_sub(1)), 1)?;
     let is_suspended = suspended.first().is_some_and(|(first, _)| *first == number);
-    let state = if is_suspended { SettlementState::Suspended } else { SettlementState::Settled };
-    Ok(Some(state))
+    Ok(Some(if is_suspended {
+        SettlementState::Suspended
+    } else if view.redirection(number)?.is_some() {
+        SettlementState::Redirected
+    } else {
+        SettlementState::Settled
+    }))
 }

@@ -30,6 +30,7 @@ use crate::sets::{Set, SetCall};
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::batcher::LedgerReply;
 use crate::tenpay::ledger_writer::{LedgerWriter, ledger_share};
+use crate::tenpay::settlement::CreditStatus;
 
 /// Pending credits of one account that are booked concurrently.
 const MAX_CREDITS_IN_FLIGHT: usize = MAX_CREDITS_PER_PAYMENT / 8;
@@ -197,11 +198,9 @@ impl PendingCredits {
         match self.shards.sets.call(packet.set(), BookCredit { share, account, money }).await {
             Ok(()) => {
                 let number = u16::try_from(share.share).unwrap_or(0);
-                if self
-                    .ledger_writer
-                    .wait_for_arrival(packet, number, PENDING_CREDITS_TIMEOUT)
-                    .await
-                {
+                let arrival =
+                    self.ledger_writer.wait_for_arrival(packet, number, PENDING_CREDITS_TIMEOUT);
+                if arrival.await == CreditStatus::Arrived {
                     return money.amount.0;
                 }
             }

@@ -22,13 +22,26 @@ use crate::tenpay::ledger_writer::settlement_state;
 /// The progress of a credit, payment or refund.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub(crate) enum SettlementState {
-    /// The money is credited to the target account, or to an account that an operator chose.
+    /// The money is credited to the target account.
     Settled = 1,
     /// The money has left the source account, and the outbox delivers it to the target's shard.
     InTransit = 0,
     /// The target account cannot be credited. The money waits in the suspense account for an
     /// operator.
     Suspended = 2,
+    /// It was suspended, and an operator has booked it to another account.
+    Redirected = 3,
+}
+
+/// What a user is told about the credit of a share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub(crate) enum CreditStatus {
+    /// The claim is stored, and a worker will book its credit.
+    Waiting = 0,
+    /// The wallet has the money.
+    Arrived = 1,
+    /// The wallet could not take it, and an operator has booked it to another account.
+    Redirected = 2,
 }
 
 /// Repeats `check` whenever the shard has applied an entry, until it returns a value. Returns `None`

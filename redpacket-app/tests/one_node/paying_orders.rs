@@ -219,7 +219,7 @@ async fn order_can_be_paid_again_after_the_payment_was_returned() {
     assert_eq!(refund_state().await, MoneyState::Suspended);
     let retry = RetrySuspenseItemRequest { id: id(7), shard, number, account: id(merchant) };
     fixture.ledger_client.retry_suspense_item(retry).await.expect("the refund is booked");
-    assert_eq!(refund_state().await, MoneyState::Arrived);
+    assert_eq!(refund_state().await, MoneyState::Redirected);
 
     assert_audit_passes(channel).await;
 }

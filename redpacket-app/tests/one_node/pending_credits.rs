@@ -244,3 +244,39 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
     }
     assert_audit_passes(channel).await;
 }
+
+#[tokio::test]
+async fn share_that_is_booked_to_another_account_never_shows_as_arrived() {
+    let (node, channel) = start(&["--open-registration"]).await;
+    let phone = node.phone();
+    let mut ledger_client = LedgerClient::new(channel.clone());
+    let recipients = [2, OTHER_SET + 2];
+    fixture(&phone, &recipients).await;
+    for (order, recipient) in [0x500, 0x600].into_iter().zip(recipients) {
+        let ceiling_fen = Some(FUND_FEN);
+        let restrict = RestrictAccountRequest { account: id(recipient), ceiling_fen, frozen: None };
+        ledger_client.restrict_account(restrict).await.expect("the maximum balance is set");
+        assert_eq!(send_and_open(&phone, order, recipient).await, CreditState::Waiting);
+        let (shard, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
+        let retry = RetrySuspenseItemRequest { id: id(order), shard, number, account: id(SENDER) };
+        ledger_client.retry_suspense_item(retry).await.expect("the credit is booked");
+
+        let session = acting_for(recipient);
+        // The list of a user in another set follows a moment later.
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let listed = loop {
+            match phone.received(&session, Page::default()).await {
+                Ok(page) if !page.received.is_empty() => break page.received,
+                _ => assert!(Instant::now() < deadline, "user {recipient} sees the share in time"),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        let details = phone.packet(&session, listed[0].packet).await.expect("the details");
+        let opened = send_and_open(&phone, order, recipient).await;
+        let shown = [listed[0].claim.credit, details.claims[0].credit, opened];
+        assert_eq!(shown, [CreditState::Redirected; 3], "user {recipient}");
+        let wallet = balance(&phone, recipient).await;
+        assert_eq!((wallet.balance_fen, wallet.pending_fen), (FUND_FEN, 0));
+    }
+    assert_audit_passes(channel).await;
+}

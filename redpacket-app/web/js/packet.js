@@ -80,7 +80,7 @@ export function Packet({ args: [id] }) {
   const state = useStore(userState);
   const isChanging = ({ packet, claims }) =>
     ["live", "expired"].includes(packet.state) ||
-    claims.some((claim) => claim.user === user && claim.credit !== "arrived");
+    claims.some((claim) => claim.user === user && claim.credit === "waiting");
   const { data: details, error } = useLoad(
     () => get("/api/packet", { packet: id, opened: lastOpened.value?.packet.packet === id }),
     [state],
@@ -94,7 +94,7 @@ export function Packet({ args: [id] }) {
     state?.received.find((item) => item.packet === id)?.claim,
     opened?.claim,
   ].filter(Boolean);
-  const claim = versions.find((claim) => claim.credit === "arrived") ?? versions[0];
+  const claim = versions.find(({ credit }) => ["arrived", "redirected"].includes(credit)) ?? versions[0];
   const isOwnDirect = packet?.sender === user && !packet.chat;
   const back = !packet ? "chats" : isOwnDirect ? "records/sent" : `chat/${packet.chat || "direct"}`;
   return html`

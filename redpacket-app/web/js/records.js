@@ -31,7 +31,8 @@ const receivedRow = ({ packet, sender_name, claim, is_luckiest }) => html`
     title=${sender_name}
     detail=${shortTime(claim.claimed_ms)}
   >
-    ${yuan(claim.fen)} ${claim.credit !== "arrived" && html`<small>${t("waitingShort")}</small>`}
+    ${yuan(claim.fen)} ${claim.credit === "waiting" && html`<small>${t("waitingShort")}</small>`}
+    ${claim.credit === "redirected" && html`<small>${t("redirectedShort")}</small>`}
     ${is_luckiest && html`<small class="gold">${t("luckiest")}</small>`}
   <//>
 `;

@@ -208,6 +208,11 @@ const TEXTS = {
   youGot: ["You got {0}", "你领到 {0}"],
   arrived: ["Arrived in your wallet", "已存入零钱"],
   waiting: ["Waiting: it is safe and on its way", "等待到账：钱是安全的，正在路上"],
+  redirected: [
+    "Your wallet could not take it, so it was paid to another account",
+    "零钱无法入账，已转入其他账户",
+  ],
+  redirectedShort: ["Paid elsewhere", "已转入其他账户"],
   waitingShort: ["Waiting", "等待到账"],
   takenOf: ["{0} of {1} opened, {2} of {3}", "已领取 {0}/{1} 个，共 {2}/{3}"],
   luckiest: ["Luckiest", "手气最佳"],

@@ -115,7 +115,9 @@ pub enum CreditState {
     Arrived,
     /// It waits in a queue and will be booked later.
     Waiting,
-    /// The reply to a grab does not tell the state of the credit.
+    /// The wallet could not take it, and an operator has booked it to another account.
+    Redirected,
+    /// The state is not told in the reply to a grab, nor for the share of another user.
     #[default]
     #[serde(rename = "")]
     Untold,

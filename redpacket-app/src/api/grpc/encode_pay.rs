@@ -40,6 +40,7 @@ const fn state(state: SettlementState) -> MoneyState {
         SettlementState::Settled => MoneyState::Arrived,
         SettlementState::InTransit => MoneyState::InTransit,
         SettlementState::Suspended => MoneyState::Suspended,
+        SettlementState::Redirected => MoneyState::Redirected,
     }
 }
 

@@ -8,7 +8,6 @@ use qrcode::render::svg;
 use redpacket_ledger::OrderState;
 use redpacket_packets::limits::MAX_PAGE_ITEMS;
 use redpacket_packets::lists::{ListCursor, ListPage, PacketItem};
-use redpacket_packets::read::PacketView;
 use redpacket_packets::{
     Chat, ChatId, Claim, Credit, Packet, PacketId, PacketPhase, PacketProgress, PacketType, UserId,
     credit_id,
@@ -21,12 +20,13 @@ use crate::failure::RequestError;
 use crate::limits::MAX_QR_TEXT_BYTES;
 use crate::packet::chats::ChatView;
 use crate::packet::lists::ReceivedShare;
-use crate::packet::open::CreditStatus;
 use crate::packet::timeline::{TimelineClaim, TimelineItem};
 use crate::packet::user_state::ListedItem;
+use crate::packet::visits::PacketDetails;
 use crate::pay::merchant_orders::OrderView;
 use crate::pay::packet_order::{PacketOrderState, PacketOrderStatus};
 use crate::tenpay::accounts::Balance;
+use crate::tenpay::settlement::CreditStatus;
 
 /// A JSON object with these members. Unlike `json!` it builds no tree, which would cost more than
 /// the rest of a read.
@@ -121,23 +121,33 @@ pub(super) fn own_claim(credit: &Credit, status: Option<CreditStatus>) -> ClaimJ
         share: credit.share,
         fen: credit.fen.0,
         claimed_ms: credit.claimed.0,
-        credit: match status {
-            Some(CreditStatus::Arrived) => "arrived",
-            Some(CreditStatus::Waiting) => "waiting",
-            None => "",
-        },
+        credit: credit_name(status),
         credit_id: id_to_hex(credit.id().0),
     }
 }
 
-fn stored_claim(packet: PacketId, user: UserId, claim: Claim, has_arrived: bool) -> ClaimJson {
+const fn credit_name(status: Option<CreditStatus>) -> &'static str {
+    match status {
+        Some(CreditStatus::Arrived) => "arrived",
+        Some(CreditStatus::Waiting) => "waiting",
+        Some(CreditStatus::Redirected) => "redirected",
+        None => "",
+    }
+}
+
+fn stored_claim(
+    packet: PacketId,
+    user: UserId,
+    claim: Claim,
+    status: Option<CreditStatus>,
+) -> ClaimJson {
     ClaimJson {
         user: id_to_hex(user.0),
         name: String::new(),
         share: claim.share,
         fen: claim.fen.0,
         claimed_ms: claim.claimed.0,
-        credit: if has_arrived { "arrived" } else { "waiting" },
+        credit: credit_name(status),
         credit_id: id_to_hex(credit_id(packet, claim.share).0),
     }
 }
@@ -179,13 +189,14 @@ pub(super) fn listed_packet((cursor, item): ListedItem<PacketItem>) -> impl Seri
 }
 
 /// A packet with its claims.
-pub(super) fn details(view: PacketView, viewer: UserId) -> impl Serialize {
+pub(super) fn details(
+    PacketDetails { view, own_status }: PacketDetails,
+    viewer: UserId,
+) -> impl Serialize {
     let claims = list((1..).zip(view.shares), |(number, share)| {
-        let claim = stored_claim(view.id, share.user, share.claim(number), share.is_credited());
-        // Only a user's own set knows whether the wallet has taken a credit that was delivered there.
-        let is_known = share.user == viewer || share.user.set() == view.id.set();
-        let credit = if is_known { claim.credit } else { "" };
-        ClaimJson { name: share.name, credit, ..claim }
+        let status = own_status.filter(|_| share.user == viewer);
+        let claim = stored_claim(view.id, share.user, share.claim(number), status);
+        ClaimJson { name: share.name, ..claim }
     });
     let has_luckiest = view.progress.luckiest(&view.packet).is_some();
     let luckiest = view.progress.largest.filter(|_| has_luckiest);
@@ -222,7 +233,7 @@ pub(super) fn received((cursor, share): ListedItem<ReceivedShare>, user: UserId)
         sender: id_to_hex(item.packet.terms.sender.0),
         kind: kind_name(&item.packet.terms.kind),
         sender_name: item.packet.sender_name,
-        claim: stored_claim(cursor.packet, user, item.claim, share.has_arrived),
+        claim: stored_claim(cursor.packet, user, item.claim, Some(share.status)),
         is_luckiest: item.is_luckiest,
     }
 }

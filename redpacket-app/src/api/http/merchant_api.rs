@@ -69,6 +69,7 @@ fn refund_json(order: OrderId, number: &str, refund: &RefundView) -> impl Serial
         SettlementState::Settled => "arrived",
         SettlementState::InTransit => "in_transit",
         SettlementState::Suspended => "suspended",
+        SettlementState::Redirected => "redirected",
     };
     object! {
         order: id_to_hex(order.0),
