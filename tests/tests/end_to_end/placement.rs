@@ -6,15 +6,18 @@
 //! A third adds shards to a cluster with zones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustix::process::Signal;
 use serde_json::Value;
 use tercet_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
 use tercet_proto::queue::v1::queue_client::QueueClient;
 use tercet_proto::queue::v1::{ConfirmHalfRequest, GetQueueRequest, TransactionPolicy};
-use tercet_tests::local::LocalCluster;
+use tercet_tests::local::{LocalCluster, binary, signal};
 use tonic::transport::Endpoint;
 
 use crate::hostile::{post_cmq, send_until_closed, sign_cmq};
@@ -322,4 +325,29 @@ fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     cluster.run_ok(&["shard", "add"]);
     let health = cluster.run_ok(&["cluster", "health", "--wait", "30s"]);
     assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
+}
+
+#[test]
+fn a_move_says_that_one_of_its_new_members_has_died() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--nodes", "6", "--queue-shards", "1"]);
+    let old = voters_by_shard(&cluster).remove(&1).expect("the shard has voters");
+    let new: Vec<String> =
+        (1..=6).map(|it| it.to_string()).filter(|it| !old.contains(it)).collect();
+    // The node that is added first is not the new leader, so no later step needs it.
+    let to = new.iter().rev().cloned().collect::<Vec<_>>().join(",");
+    let mut command = Command::new(binary("tercet"));
+    command.args(["shard", "move", "1", "--to", &to, "--dir"]).arg(cluster.path());
+    let mut moving = command.stderr(Stdio::piped()).spawn().expect("run tercet");
+    let stderr = BufReader::new(moving.stderr.take().expect("stderr is piped"));
+    let mut lines = stderr.lines().map_while(Result::ok);
+    let added = format!("added node {}", new[0]);
+    assert!(lines.any(|line| line.contains(&added)));
+    signal(moving.id(), Signal::STOP);
+    cluster.run_ok(&["dev", "kill", &new[0]]);
+    signal(moving.id(), Signal::CONT);
+
+    let rest = lines.collect::<Vec<_>>().join("\n");
+    assert!(!moving.wait().expect("it ends").success(), "{rest}");
+    assert!(rest.contains(&format!("node {} went down during the move", new[0])), "{rest}");
 }

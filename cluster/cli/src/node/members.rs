@@ -21,7 +21,7 @@ use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{
-    CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, STATUS_POLL_INTERVAL,
+    CATCH_UP_TIMEOUT, CHANGE_ATTEMPT_TIMEOUT, CHANGE_TIMEOUT, RESTART_TIMEOUT, STATUS_POLL_INTERVAL,
 };
 use crate::output::Progress;
 
@@ -153,7 +153,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Waits until a node has applied the entries of a shard that were committed a moment ago.
+    /// Waits until a node has applied the entries of a shard that were committed a moment ago. Fails if
+    /// the node is down for longer than a restart takes.
     pub(super) async fn wait_for_catch_up(
         &self,
         shard: u32,
@@ -162,12 +163,23 @@ impl<'a> Members<'a> {
     ) -> Result<(), Error> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         let mut committed_before = u64::MAX;
+        let mut last_seen = Instant::now();
         loop {
             let views = self.statuses().await;
             let shards = plan::shards(&views);
             let leader = shards.get(&shard).copied().flatten();
             let committed = leader.map_or(0, |leader| leader.status.committed_index);
             let node_view = views.iter().find(|view| view.node == node);
+            if let Some(Err(reason)) = node_view.map(|view| &view.reply) {
+                let text = format!("shard {shard}: node {node} is down: {reason}");
+                if last_seen.elapsed() > RESTART_TIMEOUT {
+                    return Err(Error::Other(format!("{text}; start it, and repeat the command")));
+                }
+                progress.show(&text);
+                sleep(STATUS_POLL_INTERVAL).await;
+                continue;
+            }
+            last_seen = Instant::now();
             let replica =
                 node_view.and_then(|view| plan::replica(view.reply.as_ref().ok()?, shard));
             let applied = replica.map_or(0, |replica| replica.applied_index);

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use tercet_admin::placement::{Placement, REPLICAS};
 
 use super::members::{Members, ShardChange};
-use super::placement::{apply_moves, live_nodes, wait_for_placement, warn_of_zones};
+use super::placement::{
+    apply_moves, live_nodes, responding_nodes, wait_for_placement, warn_of_zones,
+};
 use crate::admin::{known_shards, placement};
 use crate::cluster_dir::{ClusterFile, NodeKind};
 use crate::error::Error;
@@ -63,10 +65,23 @@ pub async fn move_unit(
         placement.shards.insert(*shard, members.shard_members(*shard).await?);
     }
     let voters = check_nodes(&placement, nodes, &live_nodes(&members).await?)?;
-    apply_moves(&members, &placement.move_unit(unit, &voters), &mut Progress::default()).await?;
-    for shard in shards {
-        members.transfer_leader(shard, nodes.first().map(String::as_str)).await?;
+    let moved = async {
+        apply_moves(&members, &placement.move_unit(unit, &voters), &mut Progress::default())
+            .await?;
+        for shard in shards {
+            members.transfer_leader(shard, nodes.first().map(String::as_str)).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    let moved = moved.await;
+    // A step may fail for that reason, or the move may end with a replica too few.
+    if let Some(node) = voters.difference(&responding_nodes(&members.statuses().await)).next() {
+        return Err(Error::Other(format!(
+            "node {node} went down during the move; start it and repeat the command, or name \
+             another node"
+        )));
     }
+    moved?;
     warn_of_zones(&members).await;
     Ok(())
 }
