@@ -3,7 +3,7 @@
 //! another shard. The cluster does both in the background, and these commands only start,
 //! watch and cancel them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use tercet_client::{
@@ -15,6 +15,9 @@ use crate::error::Error;
 use crate::output::{Output, Record, note};
 
 const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long `redrive start` waits to see whether the queue has any dead letter.
+const FIRST_MATCH_WAIT: Duration = Duration::from_secs(2);
+const FIRST_MATCH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Commands of `tercet queue redrive`.
 #[derive(Debug, Subcommand)]
@@ -69,9 +72,7 @@ pub(super) async fn redrive(
 ) -> Result<(), Error> {
     let queue = match command {
         RedriveCommand::Start { queue, to, from, attributes, max, rate, dry_run } => {
-            if to.is_none() {
-                warn_unless_dead_letter_queue(client, &queue).await?;
-            }
+            let wants_all_dead_letters = to.is_none() && from.is_none() && attributes.is_empty();
             let filter = MessageFilter {
                 origin_queue: from.unwrap_or_default(),
                 attributes: attributes.into_iter().collect(),
@@ -87,6 +88,9 @@ pub(super) async fn redrive(
                 ..StartRedriveRequest::default()
             };
             client.start_redrive(request).await.map_err(Error::queue(&queue))?;
+            if wants_all_dead_letters {
+                warn_if_nothing_matches(client, &queue).await?;
+            }
             queue
         }
         RedriveCommand::Status { queue } => queue,
@@ -100,19 +104,27 @@ pub(super) async fn redrive(
     Ok(())
 }
 
-/// It is no error, because the queue can still have dead letters: those of a subscription, or from
-/// before a policy was changed.
-async fn warn_unless_dead_letter_queue(client: &Client, queue: &str) -> Result<(), Error> {
-    if !client.dead_letter_sources(queue).await.map_err(Error::queue(queue))?.is_empty() {
-        return Ok(());
+/// People often name the queue whose messages have failed, and not its dead-letter queue. Only the scan
+/// can tell: dead letters may also come from a subscription, or from a policy that was removed since.
+async fn warn_if_nothing_matches(client: &Client, queue: &str) -> Result<(), Error> {
+    let until = Instant::now() + FIRST_MATCH_WAIT;
+    loop {
+        let progress = client.get_redrive(queue).await.map_err(Error::queue(queue))?;
+        if progress.matched > 0 || !progress.blocked.is_empty() || Instant::now() > until {
+            return Ok(());
+        }
+        if progress.ended {
+            break;
+        }
+        tokio::time::sleep(FIRST_MATCH_POLL_INTERVAL).await;
     }
     let attributes = client.get_queue(queue).await.map_err(Error::queue(queue))?.attributes;
     let policy = attributes.and_then(|attributes| attributes.dead_letter);
     let hint = match policy.map(|policy| policy.queue).filter(|dead| !dead.is_empty()) {
-        Some(dead) => format!("return its dead letters with: tercet queue redrive start {dead}"),
-        None => "move its messages with --to QUEUE".to_owned(),
+        Some(dead) => format!("return its own with: tercet queue redrive start {dead}"),
+        None => "move other messages with --to QUEUE".to_owned(),
     };
-    note(&format!("warning: {queue} is not the dead-letter queue of any queue; {hint}"));
+    note(&format!("warning: {queue} holds no dead letters that can return; {hint}"));
     Ok(())
 }
 
