@@ -31,6 +31,8 @@ pub(crate) struct Node {
     pub(crate) ignored_protections: Vec<Protection>,
     /// The URLs of the issuers that roles may trust.
     pub(crate) oidc_issuers: Vec<String>,
+    /// A line for each of them whose keys this node could not read at its last attempt.
+    pub(crate) issuer_warnings: RwLock<Vec<String>>,
     pub(crate) data_keys: Arc<DataKeys>,
     /// The content of [`RESTORATION_FILE`]. Empty if this node was not restored.
     pub(crate) restored_from: String,
@@ -72,6 +74,7 @@ impl Node {
             )),
             cluster_id: OnceLock::new(),
             oidc_issuers: config.oidc_issuers.iter().map(|issuer| issuer.url.clone()).collect(),
+            issuer_warnings: RwLock::default(),
             data_keys: Arc::new(DataKeys::new(cluster_keys)),
             quotas: Arc::default(),
             pool,

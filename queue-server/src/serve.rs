@@ -191,7 +191,7 @@ pub(crate) async fn serve(
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
     let federation = Arc::new(federation.map_err(RunError::Config)?);
-    tercet_runtime::spawn(Arc::clone(&federation).contact_issuers());
+    tercet_runtime::spawn(watch_issuers(Arc::clone(&federation), service.clone(), stopped.clone()));
     let console =
         Console::new(service.clone(), Arc::clone(&keys), &config).router(Arc::clone(&federation));
     let sqs = Sqs::new(service.clone(), Arc::clone(&keys), config.tls.is_some() && !config.plain);
@@ -246,6 +246,19 @@ pub(crate) async fn serve(
         Ok(Ok(result)) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
         Ok(Err(_)) | Err(_) => Ok(()),
+    }
+}
+
+/// Keeps the warnings about issuers in the status of the node up to date, until it stops.
+async fn watch_issuers(
+    federation: Arc<Federation>,
+    service: QueueService,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let report = |warnings| *service.node().issuer_warnings.write() = warnings;
+    tokio::select! {
+        () = federation.watch_issuers(report) => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
             }
         }
         lines.extend(status.blocked.iter().cloned());
+        lines.extend(status.issuer_warnings.iter().map(|text| format!("node {node}: {text}")));
         lines.extend(pending_replacements(&status.node_replacement, &responding));
         if status.drained {
             lines.push(format!(

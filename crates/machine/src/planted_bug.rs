@@ -40,6 +40,8 @@ pub enum ServerBug {
     MixesUpSignatures,
     /// No refusal is held.
     RefusesAtOnce,
+    /// The messages of a suspended subscription expire with the retention of its topic.
+    ExpiresSuspendedCopies,
 }
 
 #[cfg(feature = "simulation")]
@@ -52,7 +54,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -67,6 +69,7 @@ impl ServerBug {
         Self::FlowsOutliveRights,
         Self::MixesUpSignatures,
         Self::RefusesAtOnce,
+        Self::ExpiresSuspendedCopies,
     ];
 
     /// Gives this bug to all nodes on this thread.

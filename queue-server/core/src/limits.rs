@@ -160,6 +160,9 @@ pub const MAX_MISSING_ENDPOINT_ATTEMPTS: u32 = 3;
 /// How long a subscription keeps an expired message that its dead-letter queue does not
 /// accept. Units: seconds.
 pub const DEAD_LETTER_GRACE_S: u32 = MAX_RETENTION_S - MAX_TOPIC_RETENTION_S;
+/// How long a suspended subscription keeps a message. Its messages count against the quota of its topic, so
+/// a subscriber that has left must not keep them for ever. Units: milliseconds.
+pub const MAX_SUSPENSION_MS: u64 = DEAD_LETTER_GRACE_S as u64 * 1_000;
 /// Lanes whose ready messages are counted for waiting receives, if tenants have limits.
 pub const READY_LANES_COUNTED: usize = 32;
 /// Schedules of one queue.

@@ -28,7 +28,7 @@ use super::{OidcError, invalid, signatures};
 use crate::push::{PushClient, TlsClient};
 
 /// Keys are read again at this age, so that one that the issuer has withdrawn stops working.
-const REFRESH_AFTER: Duration = Duration::from_secs(300);
+pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(300);
 /// While the issuer does not answer, its keys are trusted up to this age.
 const MAX_AGE: Duration = Duration::from_secs(86_400);
 /// The issuer is not asked for its keys more often, whatever tokens arrive.
@@ -43,6 +43,7 @@ const MAX_EXCHANGES: usize = 16;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Discovery {
+    issuer: Option<String>,
     jwks_uri: String,
     authorization_endpoint: String,
     token_endpoint: String,
@@ -135,12 +136,14 @@ impl Issuer {
         }
     }
 
-    /// Reads its keys. A failure is logged.
-    pub(super) async fn contact(&self) {
-        match self.fetch().await {
-            Ok(published) => *self.published.lock() = Some(Arc::new(published)),
-            Err(reason) => drop(self.unreachable(&reason)),
-        }
+    /// Reads its keys. A failure is logged, and the error is a text for the operator.
+    pub(super) async fn contact(&self) -> Result<(), String> {
+        let published = self.fetch().await.map_err(|reason| {
+            self.unreachable(&reason);
+            format!("cannot read the keys of the issuer {}: {reason}", self.config.url)
+        })?;
+        *self.published.lock() = Some(Arc::new(published));
+        Ok(())
     }
 
     /// Where a browser goes to sign in.
@@ -200,7 +203,7 @@ impl Issuer {
         };
         if asked.is_none_or(|at| at.elapsed() >= MIN_FETCH_INTERVAL) {
             *asked = Some(Instant::now());
-            self.contact().await;
+            let _ = self.contact().await;
             *asked = Some(Instant::now());
         }
         // If the last read has failed, a key that is missing may still be the issuer's.
@@ -217,6 +220,11 @@ impl Issuer {
             );
             discovery = serde_json::from_value(self.get(&url).await?)
                 .map_err(|it| format!("{url}: {it}"))?;
+        }
+        // Its tokens have that name, so none of them would be accepted.
+        if let Some(name) = discovery.issuer.as_ref().filter(|name| **name != self.config.url) {
+            let name = name.replace(char::is_control, "");
+            return Err(format!("it calls itself {name:.200}; use exactly that URL"));
         }
         let set = self.get(self.config.keys.as_ref().unwrap_or(&discovery.jwks_uri)).await?;
         // A key of an unknown kind must not hide the others.

@@ -14,6 +14,7 @@ mod issuer;
 mod signatures;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Deserialize;
 use tercet_queue_directory::Trust;
@@ -30,6 +31,8 @@ const EXCHANGES_PER_S: u32 = 100;
 const MAX_TOKEN_BYTES: usize = 20_000;
 /// The length of a session for which none was asked, if its role allows that. Source: STS.
 const DEFAULT_SESSION_S: u32 = 3_600;
+/// How soon an issuer that has failed is asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(15);
 
 /// Why a token gives no session. No text has any part of the token but its issuer and its verified claims.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,9 +68,16 @@ impl Federation {
         Ok(Self { issuers, keys, budget: RateLimits::new(EXCHANGES_PER_S) })
     }
 
-    /// Reads the keys of each issuer, so that a wrong setting shows in the log at the start.
-    pub(crate) async fn contact_issuers(self: Arc<Self>) {
-        futures::future::join_all(self.issuers.iter().map(Issuer::contact)).await;
+    /// Reads the keys of each issuer now and then, so that a wrong setting or an outage shows before a program
+    /// needs a session. `report` gets the warnings for the operator. It never ends, unless there is no issuer.
+    pub(crate) async fn watch_issuers(&self, report: impl Fn(Vec<String>)) {
+        while !self.issuers.is_empty() {
+            let results = futures::future::join_all(self.issuers.iter().map(Issuer::contact)).await;
+            let warnings: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+            let pause = if warnings.is_empty() { issuer::REFRESH_AFTER } else { RETRY_PAUSE };
+            report(warnings);
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// The issuer at which people sign in to the console.

@@ -27,8 +27,8 @@ use parking_lot::Mutex;
 use tercet_machine::RequestId;
 use tercet_net::{Budget, BudgetPermit, SharedBudget};
 use tercet_queue_core::{
-    Command, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply, RetryStrategy,
-    SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
+    Command, DueWork, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply,
+    RetryStrategy, SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
@@ -380,12 +380,29 @@ impl Pusher {
                 Ok(None) => {
                     // Visible messages could not be received. The pause prevents a busy loop.
                     if self.has_ready(queue) {
+                        self.record_suspension(queue).await;
                         sleep(RETRY_PAUSE).await;
                     }
                     return;
                 }
                 Err(_) => {}
             }
+        }
+    }
+
+    /// Tells the state machine now and then that a subscription is suspended, so that its messages do not age.
+    /// For a subscription of a queue, the attempts to forward do that.
+    async fn record_suspension(&self, queue: QueueId) {
+        let is_due = self.shard.read_stale(|view| {
+            let flow = view.machine.flow_of(queue);
+            let failure = view.machine.subscription_status(queue).and_then(|it| it.failing);
+            flow.is_some_and(|flow| !Rights::of(&self.node).allow_flow(&flow))
+                && failure.is_none_or(|failure| failure.retry <= view.now)
+        });
+        if is_due == Ok(true) {
+            let command = Command::Tick { items: vec![DueWork::suspension(queue)] };
+            // The next worker tries again.
+            let _ = self.shard.propose(RequestId::NONE, &command).await;
         }
     }
 

@@ -213,6 +213,57 @@ fn flows_wait_while_their_creator_lacks_the_right_and_lose_nothing() {
 }
 
 #[test]
+fn a_redrive_to_the_sources_waits_while_its_creator_lacks_the_right() {
+    let node = start_with(&[
+        "queue create dead",
+        "queue create jobs --dead-letter-queue dead --dead-letter-after 1 --max-messages 1",
+    ]);
+    fail_a_message(&node, "jobs");
+    wait_until("the dead letter arrives", || visible(&node, "dead") == 1);
+    operate_line(&node, "queue send jobs fills-it");
+    let team = Team::new(&node, &["dead=operate", "jobs=send"]);
+    team.run("queue redrive start dead");
+    team.regrant("jobs=");
+    wait_until("health names it", || {
+        operate_line(&node, "cluster health").contains("dead:redrive")
+    });
+    let flows = read_json(&node, &format!("key flows {}", team.key.id()));
+    assert_eq!(
+        (&flows[0]["source"], &flows[0]["suspended"]),
+        (&json!("dead:redrive"), &json!(true))
+    );
+
+    operate_line(&node, "queue purge jobs --yes");
+    team.regrant("jobs=send");
+    wait_until("it resumes", || {
+        read_json(&node, "queue redrive status dead")["state"] == "completed"
+    });
+    assert_eq!((visible(&node, "dead"), visible(&node, "jobs")), (0, 1));
+}
+
+#[test]
+fn a_redrive_of_the_dead_letters_of_a_subscription_gives_no_warning() {
+    let node = start_with(&[
+        "queue create dead",
+        "queue create gone",
+        "topic create news",
+        "subscription create news all --queue gone --dead-letter-queue dead",
+        "queue delete gone --yes",
+        "topic publish news offer",
+    ]);
+    wait_until("the dead letter arrives", || visible(&node, "dead") == 1);
+    let output = Team::new(&node, &["*=operate"]).run("queue redrive start dead --dry-run");
+    assert!(!output.contains("warning"), "{output}");
+}
+
+#[test]
+fn health_warns_of_an_issuer_whose_keys_cannot_be_read() {
+    let node = SingleNode::with_keys(&["--oidc-issuer=http://127.0.0.1:9"]).wait_until_ready();
+    let warning = "cannot read the keys of the issuer http://127.0.0.1:9";
+    wait_until("health warns", || operate_line(&node, "cluster health").contains(warning));
+}
+
+#[test]
 fn a_successor_takes_all_flows_over_also_after_a_revocation() {
     let node = start_with(&["queue create inbox", "topic create news"]);
     let grants = ["news=subscribe", "inbox=send", "t-*=manage,send"];

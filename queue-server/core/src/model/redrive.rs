@@ -44,6 +44,8 @@ pub struct RedriveOptions {
     /// messages stay.
     #[bilrost(encoding(packed))]
     pub allowed_origins: Option<Vec<String>>,
+    /// The key pair or role that started it; see [`crate::Flow::creator`].
+    pub creator: String,
 }
 
 /// Which messages a redrive moves: those that match all conditions.
@@ -173,6 +175,12 @@ impl RedriveJob {
     /// When the next step is due. Returns `None` if the job has ended.
     pub(crate) fn due(&self) -> Option<TimestampMs> {
         (self.state == RedriveState::Running).then_some(self.next_step_at)
+    }
+
+    /// Whether it waits for a permission of its creator.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.state == RedriveState::Running && self.blocked == Some(BlockedReason::RightEnded)
     }
 
     /// Fails the job if a target is missing and the options forbid waiting for it.

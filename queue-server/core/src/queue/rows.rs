@@ -60,6 +60,8 @@ pub(crate) struct QueueCounters {
     /// The time was set back to this, and the queue has not been empty since. So its messages may
     /// have times in the future.
     pub(crate) set_back_to: Option<TimestampMs>,
+    /// For the queue of a subscription: until when it counts as suspended, unless the leader finds it so again.
+    pub(crate) suspended_until: TimestampMs,
 }
 
 impl Default for QueueCounters {
@@ -74,6 +76,7 @@ impl Default for QueueCounters {
             totals: QueueTotals::default(),
             held_before: TimestampMs(0),
             set_back_to: None,
+            suspended_until: TimestampMs(0),
         }
     }
 }

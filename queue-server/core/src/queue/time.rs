@@ -1,11 +1,13 @@
 //! The ages of messages, and what a queue does when the time of its shard jumps (see `time_jumps`).
 
-use tercet_machine::{Layout as _, Rows, TimestampMs};
+use tercet_machine::{Layout as _, Rows, ServerBug, TimestampMs};
 
+use crate::limits::{MAX_FORWARD_RETRY_MS, MAX_SUSPENSION_MS};
 use crate::model::delay::SetBack;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
 use crate::model::position::lane_of;
+use crate::model::queue_kind::QueueKind;
 use crate::model::schedule::Schedule;
 use crate::model::work_outcome::WorkOutcome;
 use crate::parts::half_messages::HalfMessage;
@@ -19,8 +21,24 @@ const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
 
 impl Queue {
     /// When a message that is there since `since` reaches an age. A held one never does.
+    ///
+    /// The messages of a suspended subscription begin to age when it resumes, but wait for that no longer than
+    /// [`MAX_SUSPENSION_MS`]. Invariant: an older message never reaches an age later than a newer one.
     pub(crate) fn time_of_age(&self, since: TimestampMs, age_ms: u64) -> TimestampMs {
-        if since < self.counters.held_before { NEVER } else { since.plus(age_ms) }
+        if since < self.counters.held_before {
+            return NEVER;
+        }
+        let after_suspension = self.counters.suspended_until.plus(age_ms);
+        since.plus(age_ms).max(after_suspension.min(since.plus(MAX_SUSPENSION_MS)))
+    }
+
+    /// Records that the leader has found the flow out of this queue suspended. A queue with a name keeps the
+    /// retention that its owner has chosen.
+    pub(crate) fn record_suspension(&mut self, now: TimestampMs) {
+        if self.kind != QueueKind::Named && !ServerBug::ExpiresSuspendedCopies.is_planted() {
+            // The leader looks again at the next attempt.
+            self.counters.suspended_until = now.plus(MAX_FORWARD_RETRY_MS);
+        }
     }
 
     /// When the retention of a message ends.
@@ -101,6 +119,7 @@ impl Queue {
         let has_messages = self.count() > 0;
         let counters = &mut self.counters;
         counters.dead_letter_retry_at = counters.dead_letter_retry_at.min(now);
+        counters.suspended_until = counters.suspended_until.min(now);
         if let Some(failure) = &mut counters.failing {
             failure.since = failure.since.min(now);
             failure.retry = failure.retry.min(now);

@@ -11,6 +11,7 @@ use tercet_machine::{Context, Rows, TimestampMs};
 
 use crate::commands::due_work::DueWork;
 use crate::limits::MAX_TICK_ITEMS;
+use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, QueueId};
@@ -151,6 +152,9 @@ impl QueueMachine {
                 self.change_live(queue, |it| it.end_overrides(now, rows))
             }
             (DueWork::Block { queue, reason, is_forward }, _) => self.change_live(queue, |it| {
+                if reason == BlockedReason::RightEnded {
+                    it.record_suspension(now);
+                }
                 if is_forward {
                     it.record_forward_failure(now, reason);
                 } else {

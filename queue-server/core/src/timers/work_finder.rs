@@ -168,7 +168,8 @@ impl<'a> WorkFinder<'a> {
         Ok(self.spent > before)
     }
 
-    /// Puts a `Block` before the first of a queue's items whose message may not enter its target.
+    /// Puts a `Block` before the first of a queue's items whose message may not enter its target, or
+    /// would expire because its subscription is suspended.
     fn block_unless_admitted(
         &self,
         queue: QueueId,
@@ -178,6 +179,12 @@ impl<'a> WorkFinder<'a> {
         let Some(flow) = self.machine.flow_of(queue).filter(|_| !items.is_empty()) else {
             return Ok(());
         };
+        if kind == WorkKind::Expire {
+            if flow.subscription.is_some() && !self.policy.is_permitted(&flow) {
+                items.insert(0, DueWork::suspension(queue));
+            }
+            return Ok(());
+        }
         let is_forward = kind == WorkKind::Forwards;
         let target = match kind {
             WorkKind::Forwards => flow.endpoint,

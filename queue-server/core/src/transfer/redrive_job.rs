@@ -6,7 +6,7 @@
 //! each message again, moves it, and advances the cursor. With an explicit target, the job waits at
 //! the current message while that target is missing or full. Without an explicit target, each
 //! message returns to its origin: blocked messages are skipped, and the job scans the queue again
-//! afterwards.
+//! afterwards. Each job waits at a message that its creator may no longer move.
 
 use tercet_machine::{Context, Count as _, Layout, Rows, StoreFailure, TimestampMs};
 
@@ -107,7 +107,8 @@ impl QueueMachine {
             job.remaining_moves().min(job.options.rate.map_or(u64::MAX, u64::from));
         let max_candidates =
             usize::try_from(max_candidates).unwrap_or(usize::MAX).min(MAX_REDRIVE_CANDIDATES);
-        let mut batch = RedriveBatch { from: job.cursor, to: end, candidates: Vec::new() };
+        let mut batch =
+            RedriveBatch { from: job.cursor, to: end, candidates: Vec::new(), is_suspended: false };
         let rows = self.messages(bodies.rows(), queue.id, &seqs)?;
         let wanted = &job.options.filter.attributes;
         for (seq, row) in seqs.into_iter().zip(rows) {
@@ -133,6 +134,12 @@ impl QueueMachine {
                 read_body = Some(body);
             }
             let target = job.target(queue, &row).filter(|_| !job.options.is_dry_run);
+            let source = &queue.definition.name;
+            if target.is_some_and(|target| !policy.may_redrive(&job.options, source, target.name)) {
+                batch.to = seq;
+                batch.is_suspended = true;
+                break;
+            }
             let is_remote = target.is_some_and(|target| self.is_remote(target));
             let body = match read_body {
                 Some(body) => BodyForTick::Found(is_remote.then_some(body)),
@@ -147,7 +154,7 @@ impl QueueMachine {
                 }
             }
         }
-        Ok(Some(batch).filter(|batch| batch.from < batch.to))
+        Ok(Some(batch).filter(|batch| batch.from < batch.to || batch.is_suspended))
     }
 
     /// For the refusals, see [`crate::TopicCommand::Redrive`].
@@ -255,6 +262,11 @@ impl QueueMachine {
         if job.options.to.is_some() || job.cursor == 0 {
             (job.blocked, job.blocked_messages) = (None, 0);
         }
+        if batch.is_suspended {
+            job.blocked = Some(BlockedReason::RightEnded);
+        } else if job.is_suspended() {
+            job.blocked = None;
+        }
         for candidate in batch.candidates {
             let seq = candidate.seq;
             if seq < job.cursor || seq >= end {
@@ -306,7 +318,8 @@ impl QueueMachine {
         let is_at_end = end == u64::MAX;
         // Another shard may still reject messages in transit.
         let has_transfers = self.queues.get(&id).is_some_and(|queue| queue.leases.in_transit() > 0);
-        let must_wait = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
+        let is_blocked = job.blocked.is_some() && (job.options.to.is_some() || is_at_end);
+        let must_wait = is_blocked || job.is_suspended();
         let retry_ms = if must_wait {
             REDRIVE_RETRY_MS
         } else if self.queues.get(&id).is_some_and(Queue::is_transit_full) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::model::flow::Flow;
+use crate::model::redrive::RedriveOptions;
 
 /// The leader's part in a tick. Its answers never reach `apply`, except through the tick.
 pub trait TickPolicy {
@@ -11,6 +12,11 @@ pub trait TickPolicy {
 
     /// Whether the creator of a flow still has the permissions for it.
     fn is_permitted(&self, _flow: &Flow<'_>) -> bool {
+        true
+    }
+
+    /// Whether the creator of a redrive may still move a message from the queue `source` to `target`.
+    fn may_redrive(&self, _options: &RedriveOptions, _source: &str, _target: &str) -> bool {
         true
     }
 

@@ -57,6 +57,7 @@ fn redrive_options() -> RedriveOptions {
     };
     RedriveOptions {
         allowed_origins: None,
+        creator: String::new(),
         to: Some(remote_address()),
         filter,
         max_messages: Some(7),
@@ -188,7 +189,10 @@ fn format_of_topic_replies_and_items_is_stable() {
             "290c050a29080402040705026869",
         ),
         (
-            DueWork::Redrive { queue, batch: RedriveBatch { from: 1, to: u64::MAX, candidates } },
+            DueWork::Redrive {
+                queue,
+                batch: RedriveBatch { from: 1, to: u64::MAX, candidates, is_suspended: false },
+            },
             "2920051e2d1c04020518040104fffefefefefefefefe050204070106040805026869",
         ),
     ];

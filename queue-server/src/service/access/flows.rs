@@ -1,8 +1,8 @@
-//! Whether a flow may go on: a subscription, a dead-letter policy or a schedule. Each remembers the key pair
-//! or role that made it, and the leader asks for its permissions whenever messages would move. So nothing
+//! Whether a flow may go on: a subscription, a dead-letter policy, a schedule or a redrive. Each remembers the
+//! key pair or role that made it, and the leader asks for its permissions whenever messages would move. So nothing
 //! has to be told of a revocation, and a flow resumes by itself when the permission returns.
 
-use tercet_queue_core::Flow;
+use tercet_queue_core::{Flow, RedriveOptions};
 use tercet_queue_directory::{DirectoryMachine, KeyPair, Permission};
 use tercet_replica::RaftGroup;
 
@@ -54,6 +54,22 @@ impl<'a> Rights<'a> {
     /// Whether the creator of a flow could make it again.
     pub(crate) fn allow_flow(self, flow: &Flow<'_>) -> bool {
         flow.creator.is_empty() || self.allow(flow.creator, &needed_for(flow))
+    }
+
+    /// Whether the creator of a redrive could start it again, for a message that moves to `target`.
+    pub(crate) fn allow_redrive(
+        self,
+        options: &RedriveOptions,
+        source: &str,
+        target: &str,
+    ) -> bool {
+        let allow = |needed| self.allow(&options.creator, &needed);
+        if options.to.is_some() {
+            return allow(RequiredPermission::manage(source, Some([target])));
+        }
+        allow(RequiredPermission::one(Permission::Operate, source))
+            && (allow(RequiredPermission::one(Permission::Operate, target))
+                || allow(RequiredPermission::one(Permission::Send, target)))
     }
 
     /// Whether `creator` could put a schedule of `queue` again.

@@ -56,6 +56,7 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
     Ok(StatusReply {
         node_replacement: node.replacement_status(),
         blocked: overview::blocked(node),
+        issuer_warnings: node.issuer_warnings.read().clone(),
         reached_limits: service.reached_limits().list(),
         directory_full: is_full == Some(Ok(true)),
         cluster_keys: node.data_keys.cluster_keys().fingerprints(),
@@ -357,6 +358,7 @@ pub(in crate::service) fn status_for(
     let mut reply = status(service)?;
     if !caller.may(Permission::Read, ALL) {
         reply.blocked.clear();
+        reply.issuer_warnings.clear();
         reply.reached_limits.iter_mut().for_each(|limit| limit.names.clear());
     }
     Ok(reply)

@@ -52,6 +52,7 @@ pub(crate) fn filter(wire: &wire::MessageFilter) -> SearchFilter {
 pub(crate) fn redrive_options(
     call: &wire::StartRedriveRequest,
     to: Option<QueueAddress>,
+    creator: String,
 ) -> Result<RedriveOptions, Refusal> {
     let conditions = call.filter.clone().unwrap_or_default();
     if !(conditions.body_contains.is_empty()
@@ -78,6 +79,7 @@ pub(crate) fn redrive_options(
         id: call.id.clone(),
         fail_if_target_missing: call.fail_if_target_missing,
         allowed_origins: call.scope.clone().map(|scope| scope.patterns),
+        creator,
     })
 }
 

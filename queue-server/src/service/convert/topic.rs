@@ -290,7 +290,7 @@ pub(crate) fn subscription(status: SubscriptionStatus) -> wire::GetSubscriptionR
         created_ms: status.created.0,
         modified_ms: status.modified.0,
         waiting: counts.visible + counts.leased + counts.delayed,
-        given_up: status.totals.given_up + status.totals.dead_lettered,
+        given_up: status.totals.given_up + status.totals.expired + status.totals.dead_lettered,
         blocked,
         creator: attributes.creator,
         suspended: false,

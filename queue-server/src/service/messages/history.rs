@@ -21,6 +21,7 @@ use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult, flatten};
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::leader_call::WithCreator;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::queues::admin::address_of;
 use crate::service::queues::inspection::wait_texts;
@@ -262,17 +263,17 @@ pub(in crate::service) async fn start_redrive(
             .map(|source| (Permission::Send, source.as_str()));
         caller.authorize("StartRedrive", &RequiredPermission::All(needed.collect()))?;
     }
-    at_leader(service, call).await
+    at_leader(service, WithCreator::of(caller, call)).await
 }
 
 pub(in crate::service) async fn start_redrive_in(
     leader: ShardLeader<'_>,
-    call: StartRedriveRequest,
+    WithCreator { call, creator }: WithCreator<StartRedriveRequest>,
 ) -> ServiceResult<StartRedriveReply> {
     let service = leader.service;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     let target = address_of(service, &call.target).await?;
-    let options = convert::redrive_options(&call, target)?;
+    let options = convert::redrive_options(&call, target, creator)?;
     let command = Command::Topic(TopicCommand::Redrive { queue, options });
     leader.propose_change(request, &command).await?;
     Ok(StartRedriveReply {})

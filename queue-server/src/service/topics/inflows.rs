@@ -41,7 +41,7 @@ pub(in crate::service) async fn list_inflows_in(
     let rights = Rights::of(service.node());
     let inflows = shard.read(|view| match call.creator.as_str() {
         "" => leading_into(view.machine, rights, &call.queue).map(|(inflow, _)| inflow).collect(),
-        creator => made_by(view.machine, rights, creator),
+        id => made_by(view.machine, rights, |creator| rights.owns(id, creator)).collect(),
     });
     let (inflows, next) = page(inflows.await?, |inflow| &inflow.source, (&call.after, limit));
     Ok(ListInflowsReply { inflows, next })
@@ -58,21 +58,43 @@ fn to_wire(flow: &Flow<'_>, rights: Rights<'_>, brings_dead_letters: bool) -> In
     }
 }
 
-/// The flows of a key pair or role, also those that it has taken over.
-fn made_by(machine: &QueueMachine, rights: Rights<'_>, id: &str) -> Vec<Inflow> {
-    let flows = machine.flows().filter(|(_, flow)| rights.owns(id, flow.creator));
-    let mut inflows: Vec<_> =
-        flows.map(|(_, flow)| to_wire(&flow, rights, flow.subscription.is_none())).collect();
-    for (queue_id, queue) in machine.queue_names() {
-        let schedules = machine.schedules(queue_id).filter(|it| rights.owns(id, &it.creator));
-        inflows.extend(schedules.map(|schedule| Inflow {
+fn redrive_to_wire(queue: &str, job: &RedriveJob) -> Inflow {
+    Inflow {
+        source: format!("{queue}:redrive"),
+        brings: "redriven messages".to_owned(),
+        creator: job.options.creator.clone(),
+        suspended: job.is_suspended(),
+    }
+}
+
+/// The redrive that moves messages out of a queue now.
+fn running_redrive(machine: &QueueMachine, queue: QueueId) -> Option<&RedriveJob> {
+    let newest = machine.redrives_of(queue).next();
+    newest.filter(|job| job.state == RedriveState::Running && !job.options.is_dry_run)
+}
+
+/// The flows of the key pairs and roles that `is_wanted` selects.
+pub(in crate::service) fn made_by<'a>(
+    machine: &'a QueueMachine,
+    rights: Rights<'a>,
+    is_wanted: impl Fn(&str) -> bool + Copy + 'a,
+) -> impl Iterator<Item = Inflow> + 'a {
+    let flows = machine.flows().filter(move |(_, flow)| is_wanted(flow.creator));
+    let flows = flows.map(move |(_, flow)| to_wire(&flow, rights, flow.subscription.is_none()));
+    let schedules = machine.queue_names().flat_map(move |(id, queue)| {
+        let schedules = machine.schedules(id).filter(move |it| is_wanted(&it.creator));
+        schedules.map(move |schedule| Inflow {
             source: format!("{queue}:schedule:{}", schedule.name),
             brings: "scheduled messages".to_owned(),
             creator: schedule.creator.clone(),
             suspended: !rights.allow_schedule(&schedule.creator, queue),
-        }));
-    }
-    inflows
+        })
+    });
+    let redrives = machine.queue_names().filter_map(move |(id, queue)| {
+        let job = running_redrive(machine, id).filter(|job| is_wanted(&job.options.creator))?;
+        Some(redrive_to_wire(queue, job))
+    });
+    flows.chain(schedules).chain(redrives)
 }
 
 /// What leads into `queue`, each with the command that ends it.
@@ -88,22 +110,13 @@ fn leading_into<'a>(
             command_to_end(machine, id, &flow, queue),
         )
     });
-    let redriven = machine
-        .queue_names()
-        .filter(move |(id, _)| machine.redrives_of(*id).any(|job| moves_to(job, queue)));
-    flows.chain(redriven.map(|(id, name)| {
-        let inflow = Inflow {
-            source: format!("{name}:redrive"),
-            brings: "redriven messages".to_owned(),
-            ..Inflow::default()
-        };
-        (inflow, Command::Topic(TopicCommand::StopRedrive { queue: id, id: String::new() }))
-    }))
-}
-
-fn moves_to(job: &RedriveJob, queue: &str) -> bool {
-    let has_target = job.options.to.as_ref().is_some_and(|target| target.queue == queue);
-    has_target && job.state == RedriveState::Running && !job.options.is_dry_run
+    let redrives = machine.queue_names().filter_map(move |(id, name)| {
+        let job = running_redrive(machine, id)?;
+        job.options.to.as_ref().filter(|target| target.queue == queue)?;
+        let stop = TopicCommand::StopRedrive { queue: id, id: String::new() };
+        Some((redrive_to_wire(name, job), Command::Topic(stop)))
+    });
+    flows.chain(redrives)
 }
 
 /// The command after which the flow out of the queue `id` no longer leads into `target`.

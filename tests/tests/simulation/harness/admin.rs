@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tercet_admin::health::{HealthReport, NodeState, leader};
 use tercet_net::{Connector, server_dialer};
 use tercet_proto::admin::v1::{ShardStatus, StatusReply, StatusRequest};
-use tercet_proto::credentials::{Authorized, CallCredentials};
+use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
 use tercet_proto::rpc::{self, Rpc};
 use tokio::time::timeout;
 use tonic::Status;
@@ -29,7 +29,16 @@ pub(crate) fn channel(address: SocketAddr) -> Channel {
 
 /// Calls a node once, on a new connection.
 pub(super) async fn call<R: Rpc>(address: SocketAddr, request: &R) -> Result<R::Reply, Status> {
-    let credentials = CallCredentials::new(None, &address.to_string(), false);
+    call_as(None, address, request).await
+}
+
+/// As [`call`], with a key pair.
+pub(crate) async fn call_as<R: Rpc>(
+    key: Option<&Credentials>,
+    address: SocketAddr,
+    request: &R,
+) -> Result<R::Reply, Status> {
+    let credentials = CallCredentials::new(key, &address.to_string(), false);
     let channel = Authorized::new(channel(address), credentials);
     let reply = timeout(CALL_TIMEOUT, rpc::call(&channel, request)).await;
     reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time")))

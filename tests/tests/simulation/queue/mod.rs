@@ -29,4 +29,5 @@ mod schedules;
 mod sdk;
 mod seeds;
 mod subscriber;
+mod suspensions;
 mod workload;

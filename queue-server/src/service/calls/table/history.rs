@@ -11,8 +11,8 @@ use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::leader_call::{LeaderCall, WithCreator};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::by_id;
 use crate::service::messages::by_id::CHANGE_TIMEOUT;
@@ -298,9 +298,9 @@ impl ServiceOperation for StartRedriveRequest {
     }
 }
 
-impl LeaderCall for StartRedriveRequest {
+impl LeaderCall for WithCreator<StartRedriveRequest> {
     fn target(&self) -> Option<(NameKind, &str)> {
-        Some((NameKind::Queue, &self.queue))
+        Some((NameKind::Queue, &self.call.queue))
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {

@@ -66,7 +66,7 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<ListDeadLetterSourcesRequest>(),
     handler::<ListInflowsRequest>(),
     handler::<CutInflowRequest>(),
-    handler::<StartRedriveRequest>(),
+    handler::<WithCreator<StartRedriveRequest>>(),
     handler::<StopRedriveRequest>(),
     handler::<GetRedriveRequest>(),
     handler::<OutboxStatusRequest>(),
