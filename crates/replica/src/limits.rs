@@ -62,6 +62,10 @@ pub const READ_BLOCK_BYTES: usize = 128 * 1024;
 pub const READ_AHEAD_BLOCKS: u64 = 3;
 /// The blocks that a shard keeps while its backlogs are consumed.
 pub const MAX_READ_BLOCKS: usize = 32;
+/// The blocks that a shard may keep whatever the others do. They are enough for one backlog.
+pub const MIN_READ_BLOCKS: usize = 5;
+/// The further blocks of all shards of a node. They take 34 MiB.
+pub const MAX_SHARED_READ_BLOCKS: usize = 256;
 /// A body is read through the read buffer only if both its size and its distance from the previous
 /// body are at most this.
 pub const MAX_READ_BUFFER_GAP_BYTES: usize = READ_BLOCK_BYTES / 16;

@@ -9,19 +9,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::codec::payload_bytes;
-use crate::limits::{MIN_TAIL_CACHE_SHARE_BYTES, TAIL_CACHE_BYTES};
+use tokio::sync::Semaphore;
+
+use crate::limits::{MAX_SHARED_READ_BLOCKS, MIN_TAIL_CACHE_SHARE_BYTES, TAIL_CACHE_BYTES};
 use crate::raft_types::Entry;
 
 /// The estimated memory of a cached entry besides its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The bytes that the caches of all shards of a process use together.
-#[derive(Debug, Default)]
-pub(crate) struct TailBudget(AtomicUsize);
+/// What the caches of all shards of a process use together.
+#[derive(Debug)]
+pub(crate) struct CacheBudget {
+    tail_bytes: AtomicUsize,
+    /// One permit for each block of a read buffer, beyond the few that each shard may have.
+    pub(super) read_blocks: Arc<Semaphore>,
+}
 
-impl TailBudget {
+impl Default for CacheBudget {
+    fn default() -> Self {
+        let read_blocks = Arc::new(Semaphore::new(MAX_SHARED_READ_BLOCKS));
+        Self { tail_bytes: AtomicUsize::default(), read_blocks }
+    }
+}
+
+impl CacheBudget {
     fn is_exceeded(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > TAIL_CACHE_BYTES
+        self.tail_bytes.load(Ordering::Relaxed) > TAIL_CACHE_BYTES
     }
 }
 
@@ -34,26 +47,26 @@ pub(super) struct TailCache {
     bytes: usize,
     /// The index of the last entry that is synced to the disk.
     synced_index: Option<u64>,
-    budget: Arc<TailBudget>,
+    budget: Arc<CacheBudget>,
     /// Whether an entry was added since the last call of [`Self::release_if_idle`].
     is_used: bool,
 }
 
 impl Drop for TailCache {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.tail_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 impl TailCache {
-    pub(super) fn new(budget: Arc<TailBudget>) -> Self {
+    pub(super) fn new(budget: Arc<CacheBudget>) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, synced_index: None, budget, is_used: false }
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
         let bytes = memory_bytes(&entry);
         self.bytes += bytes;
-        self.budget.0.fetch_add(bytes, Ordering::Relaxed);
+        self.budget.tail_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.entries.push_back(entry);
         self.is_used = true;
         self.evict_over_budget();
@@ -78,7 +91,7 @@ impl TailCache {
     fn release_memory_of(&mut self, removed: Option<&Entry>) {
         let bytes = removed.map_or(0, memory_bytes);
         self.bytes -= bytes;
-        self.budget.0.fetch_sub(bytes, Ordering::Relaxed);
+        self.budget.tail_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Whether the oldest entry is synced, and not the only one.
@@ -187,7 +200,7 @@ mod tests {
 
     #[test]
     fn caches_stay_within_the_budget_and_idle_ones_are_released() {
-        let budget = Arc::new(TailBudget::default());
+        let budget = Arc::new(CacheBudget::default());
         let mut caches = [0; 3].map(|_| TailCache::new(Arc::clone(&budget)));
         for cache in &mut caches {
             fill(cache, 2 * TAIL_CACHE_BYTES);
@@ -196,7 +209,7 @@ mod tests {
         let slack = 2 * ENTRY_BYTES + 3 * MIN_TAIL_CACHE_SHARE_BYTES;
         assert!(used(&caches) <= TAIL_CACHE_BYTES + slack, "{} bytes", used(&caches));
         assert_eq!(
-            budget.0.load(Ordering::Relaxed),
+            budget.tail_bytes.load(Ordering::Relaxed),
             used(&caches),
             "the budget is the sum of the caches"
         );
@@ -209,7 +222,7 @@ mod tests {
             );
         }
         drop(caches);
-        assert_eq!(budget.0.load(Ordering::Relaxed), 0, "the memory is returned");
+        assert_eq!(budget.tail_bytes.load(Ordering::Relaxed), 0, "the memory is returned");
     }
 
     #[test]

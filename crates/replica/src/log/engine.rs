@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
 use tercet_machine::ShardId;
 
-use super::cache::TailBudget;
+use super::cache::CacheBudget;
 use super::read_buffer::ReadBuffer;
 use crate::codec::Frame;
 use crate::raft_types::{LogId, Vote};
@@ -149,7 +149,7 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     }
 
     /// The memory that the caches of all shards share.
-    fn tail_budget(&self) -> Arc<TailBudget> {
+    fn cache_budget(&self) -> Arc<CacheBudget> {
         Arc::default()
     }
 }

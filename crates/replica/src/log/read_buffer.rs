@@ -19,9 +19,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::cache::CacheBudget;
 use crate::limits::{
-    MAX_READ_BLOCKS, MAX_READ_BUFFER_GAP_BYTES, READ_AHEAD_BLOCKS, READ_BLOCK_BYTES,
+    MAX_READ_BLOCKS, MAX_READ_BUFFER_GAP_BYTES, MIN_READ_BLOCKS, READ_AHEAD_BLOCKS,
+    READ_BLOCK_BYTES,
 };
 use crate::memory_only;
 
@@ -38,13 +41,17 @@ pub(super) trait LogFile: Send + Sync + 'static {
 }
 
 /// The blocks of one shard. Clones share them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct ReadBuffer(Arc<Mutex<Blocks>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Blocks {
     /// The oldest first.
     blocks: VecDeque<Block>,
+    /// The blocks that all shards of the node share.
+    shared: Arc<Semaphore>,
+    /// One of those for each block beyond [`MIN_READ_BLOCKS`].
+    permits: Vec<OwnedSemaphorePermit>,
     /// The positions of the last bodies that no block had, the oldest first.
     misses: VecDeque<u64>,
     /// Whether there was a request since the last call of [`ReadBuffer::release_if_idle`].
@@ -86,6 +93,10 @@ impl BodyRange {
 }
 
 impl ReadBuffer {
+    pub(super) fn new(budget: &CacheBudget) -> Self {
+        Self(Arc::new(Mutex::new(Blocks::new(Arc::clone(&budget.read_blocks)))))
+    }
+
     /// Reads a body. Errors: those of the file; `WouldBlock` if this thread must not wait for the disk.
     pub(super) fn read(&self, body: BodyRange, file: &Arc<impl LogFile>) -> io::Result<Bytes> {
         if let Some(bytes) = self.read_buffered(body, file) {
@@ -142,14 +153,14 @@ impl ReadBuffer {
 
     /// Discards the blocks, so that later bodies are read from the disk.
     pub(super) fn clear(&self) {
-        *self.0.lock() = Blocks::default();
+        self.0.lock().clear();
     }
 
     /// Frees the memory if there was no request since the last call.
     pub(super) fn release_if_idle(&self) {
         let mut blocks = self.0.lock();
         if !std::mem::take(&mut blocks.is_used) {
-            *blocks = Blocks::default();
+            blocks.clear();
         }
     }
 }
@@ -161,6 +172,31 @@ fn read_exactly(file: &impl LogFile, position: u64, length: usize) -> io::Result
 }
 
 impl Blocks {
+    const fn new(shared: Arc<Semaphore>) -> Self {
+        Self {
+            blocks: VecDeque::new(),
+            shared,
+            permits: Vec::new(),
+            misses: VecDeque::new(),
+            is_used: false,
+        }
+    }
+
+    fn clear(&mut self) {
+        *self = Self::new(Arc::clone(&self.shared));
+    }
+
+    /// Takes the room for one more block, if the limits of the shard and of the node allow that.
+    fn grow(&mut self) -> bool {
+        match self.blocks.len() {
+            ..MIN_READ_BLOCKS => true,
+            MAX_READ_BLOCKS.. => false,
+            _ => {
+                Arc::clone(&self.shared).try_acquire_owned().map(|it| self.permits.push(it)).is_ok()
+            }
+        }
+    }
+
     fn find(&mut self, start: u64) -> Option<&mut Block> {
         self.blocks.iter_mut().rfind(|block| block.start == start)
     }
@@ -170,7 +206,7 @@ impl Blocks {
         if let Some(block) = self.find(start) {
             return !std::mem::replace(&mut block.is_loading, true);
         }
-        if self.blocks.len() >= MAX_READ_BLOCKS {
+        if !self.grow() {
             self.blocks.pop_front();
         }
         self.blocks.push_back(Block { start, is_loading: true, ..Block::default() });
@@ -219,6 +255,7 @@ mod tests {
 
     use super::*;
     use crate::codec::Frame;
+    use crate::limits::MAX_SHARED_READ_BLOCKS;
     use crate::log::{BodyLocation, LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
     use crate::raft_types::{Entry, LogId, Payload};
 
@@ -259,13 +296,17 @@ mod tests {
         Ok(())
     }
 
+    fn own_buffer() -> ReadBuffer {
+        ReadBuffer::new(&CacheBudget::default())
+    }
+
     const fn small_body(position: u64) -> BodyRange {
         BodyRange { position, bytes: BODY_BYTES, synced_end: u64::MAX }
     }
 
     #[test]
     fn neighbours_are_read_with_one_call() {
-        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        let (buffer, file) = (own_buffer(), Arc::default());
         let far = 10 * BLOCK_BYTES;
         let block = READ_BLOCK_BYTES + MAX_READ_BUFFER_GAP_BYTES;
         let large = MAX_READ_BUFFER_GAP_BYTES + 1;
@@ -292,7 +333,7 @@ mod tests {
     /// Without a runtime, the work of the background is done at once.
     #[test]
     fn the_consumers_of_two_backlogs_wait_for_the_disk_only_at_first() {
-        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        let (buffer, file) = (own_buffer(), Arc::default());
         let mut waits = 0;
         for offset in (0..20 * BLOCK_BYTES).step_by(1_100) {
             for body in [offset, 100 * BLOCK_BYTES + offset].map(small_body) {
@@ -307,8 +348,28 @@ mod tests {
     }
 
     #[test]
+    fn the_shards_of_a_node_share_a_limit_and_each_still_reads_ahead() {
+        let (budget, file) = (CacheBudget::default(), Arc::default());
+        let buffers: Vec<_> = (0..12).map(|_| ReadBuffer::new(&budget)).collect();
+        for buffer in &buffers {
+            let mut waits = 0;
+            for body in (0..40 * BLOCK_BYTES).step_by(4_000).map(small_body) {
+                if memory_only::run(|| read_checked(buffer, &file, body)).is_err() {
+                    waits += 1;
+                    read_checked(buffer, &file, body).expect("read");
+                }
+            }
+            assert!(waits <= 4, "{waits} reads have waited for the disk");
+        }
+        let blocks: usize = buffers.iter().map(|buffer| buffer.0.lock().blocks.len()).sum();
+        assert_eq!(blocks, MAX_SHARED_READ_BLOCKS + buffers.len() * MIN_READ_BLOCKS);
+        buffers.iter().for_each(ReadBuffer::clear);
+        assert_eq!(budget.read_blocks.available_permits(), MAX_SHARED_READ_BLOCKS);
+    }
+
+    #[test]
     fn one_batch_loads_one_block_and_scattered_reads_do_not_evict_it() {
-        let (buffer, file) = (ReadBuffer::default(), Arc::<TestFile>::default());
+        let (buffer, file) = (own_buffer(), Arc::<TestFile>::default());
         let batch = (0..10).map(|number| BLOCK_BYTES + number * 1_100);
         let scattered = (10..110).map(|block| block * BLOCK_BYTES);
         for position in batch.chain(scattered).chain([BLOCK_BYTES + 20_000]) {
@@ -321,7 +382,7 @@ mod tests {
 
     #[test]
     fn a_block_that_is_loading_is_not_read_again() {
-        let (buffer, file) = (ReadBuffer::default(), Arc::<TestFile>::default());
+        let (buffer, file) = (own_buffer(), Arc::<TestFile>::default());
         assert!(buffer.0.lock().reserve(0));
         for position in [0, 100, 200] {
             read_checked(&buffer, &file, small_body(position)).expect("read");
@@ -331,7 +392,7 @@ mod tests {
 
     #[test]
     fn unreadable_neighbours_do_not_affect_a_body() {
-        let buffer = ReadBuffer::default();
+        let buffer = own_buffer();
         let file = Arc::new(TestFile { has_bad_sector: true, ..TestFile::default() });
         for position in [1000, 1100, 1200] {
             read_checked(&buffer, &file, small_body(position)).expect("read");
@@ -340,7 +401,7 @@ mod tests {
 
     #[test]
     fn idle_buffer_is_released() {
-        let (buffer, file) = (ReadBuffer::default(), Arc::default());
+        let (buffer, file) = (own_buffer(), Arc::default());
         for position in [0, 100] {
             read_checked(&buffer, &file, small_body(position)).expect("read");
         }

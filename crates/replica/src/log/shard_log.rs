@@ -79,11 +79,11 @@ impl Drop for PurgeHold {
 impl ShardLog {
     /// Opens the log of a shard. Fails if it is damaged; the replica must not start then.
     pub(crate) fn open(shard: ShardId, engine: Arc<dyn LogEngine>) -> io::Result<Self> {
-        let (state, tail_budget) = (engine.start(shard)?, engine.tail_budget());
+        let (state, cache_budget) = (engine.start(shard)?, engine.cache_budget());
         let last = state.last.as_ref().map(|id| id.index);
         let shared = SharedState {
             state,
-            tail: TailCache::new(tail_budget),
+            tail: TailCache::new(Arc::clone(&cache_budget)),
             purge_holds: 0,
             last_damaged: None,
             conflict: None,
@@ -97,7 +97,7 @@ impl ShardLog {
             last_index: Arc::new(AtomicU64::new(last.unwrap_or(0))),
             purge_limit: Arc::default(),
             remote: Arc::default(),
-            read_buffer: ReadBuffer::default(),
+            read_buffer: ReadBuffer::new(&cache_budget),
         })
     }
 

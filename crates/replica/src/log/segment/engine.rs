@@ -22,7 +22,7 @@ use super::scan::{BlockReader, scan_log};
 use super::scrub::scrub_step;
 use super::writer::{LogWriter, log_position};
 use crate::codec;
-use crate::log::cache::TailBudget;
+use crate::log::cache::CacheBudget;
 use crate::log::engine::{
     BodyLocation, LogEngine, LogJob, LogScrubStep, ScrubPosition, ShardLogState,
 };
@@ -37,7 +37,7 @@ pub(crate) struct SegmentLog {
     /// The writer's queue. `None` if the log is read-only, and during `drop`.
     jobs: Option<Sender<LogJob>>,
     writer: Option<thread::JoinHandle<()>>,
-    tail_budget: Arc<TailBudget>,
+    cache_budget: Arc<CacheBudget>,
 }
 
 impl Drop for SegmentLog {
@@ -87,7 +87,7 @@ impl SegmentLog {
         let (jobs, queue) = channel();
         let thread = thread::Builder::new().name("log-writer".into());
         let writer = thread.spawn(move || writer.run(&queue, &histogram))?;
-        Ok(Self { index, jobs: Some(jobs), writer: Some(writer), tail_budget: Arc::default() })
+        Ok(Self { index, jobs: Some(jobs), writer: Some(writer), cache_budget: Arc::default() })
     }
 
     /// Opens a log without changing it, for a recovery. All submitted jobs fail. The sync marker may
@@ -98,7 +98,7 @@ impl SegmentLog {
             SyncMarker::check(&marker, scanned.extent())?;
         }
         let index = Arc::new(RwLock::new(scanned.index));
-        Ok(Self { index, jobs: None, writer: None, tail_budget: Arc::default() })
+        Ok(Self { index, jobs: None, writer: None, cache_budget: Arc::default() })
     }
 
     /// If the sync marker is missing, accepts the log as it is. Only a recovery may do this, because
@@ -263,7 +263,7 @@ impl LogEngine for SegmentLog {
         scrub_step(&self.index, from, max_bytes)
     }
 
-    fn tail_budget(&self) -> Arc<TailBudget> {
-        Arc::clone(&self.tail_budget)
+    fn cache_budget(&self) -> Arc<CacheBudget> {
+        Arc::clone(&self.cache_budget)
     }
 }
