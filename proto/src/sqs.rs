@@ -20,6 +20,12 @@ pub fn arn(service: &str, region: &str, resource: &str) -> String {
     format!("arn:aws:{service}:{region}:{ACCOUNT}:{resource}")
 }
 
+/// The time of each message, from the field `sent_ms` of the reply to a send or publish. There a single time
+/// stands for all. The times never end.
+pub fn sent_times(sent_ms: &[u64]) -> impl Iterator<Item = u64> {
+    sent_ms.iter().copied().chain(std::iter::repeat(sent_ms.first().copied().unwrap_or_default()))
+}
+
 /// Whether a message attribute with this data type has bytes, and not a text.
 #[must_use]
 pub fn is_binary(data_type: &str) -> bool {

@@ -263,6 +263,16 @@ impl Writer {
         Self(BytesMut::with_capacity(bytes))
     }
 
+    /// A writer that continues `bytes`. It copies them only if they are shared.
+    pub(crate) fn continuing(bytes: Bytes) -> Self {
+        Self(bytes.into())
+    }
+
+    /// Makes room for `bytes` more.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.0.reserve(bytes);
+    }
+
     /// Appends one byte.
     #[inline]
     pub fn u8(&mut self, value: u8) {

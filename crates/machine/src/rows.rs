@@ -304,6 +304,26 @@ impl Rows {
         }
     }
 
+    /// Appends what `write` writes to a row, or creates the row. The row is copied once in a batch, and
+    /// not for each call.
+    ///
+    /// Invariant: as for [`Self::get_if_known`].
+    pub fn append(&mut self, key: &[u8], write: impl FnOnce(&mut Writer)) {
+        let extend = |value: Option<Bytes>| {
+            let mut out = Writer::continuing(value.unwrap_or_default());
+            write(&mut out);
+            Some(out.finish())
+        };
+        if let Some(row) = self.declared_mut(key) {
+            let value = row.change.take().unwrap_or_else(|| row.loaded.clone());
+            row.change = Some(extend(value));
+        } else if let Some(row) = self.written.get_mut(key) {
+            row.value = extend(row.value.take());
+        } else {
+            self.write_undeclared(Key::copy_from_slice(key), extend(None));
+        }
+    }
+
     /// Creates a row that does not exist yet. Prefer this to [`Self::put`] for short-lived rows: if
     /// the row is deleted before it reaches the store, nothing is written.
     ///

@@ -507,17 +507,13 @@ pub(crate) fn read_install_response(body: Bytes) -> Result<Vote, DecodeError> {
 
 /// Encodes a response.
 pub(crate) fn write_response(response: Result<Bytes, impl Display>) -> Bytes {
-    let mut out = Writer::default();
-    match response {
-        Ok(body) => {
-            out.u8(0);
-            out.raw(&body);
-        }
-        Err(error) => {
-            out.u8(1);
-            out.raw(error.to_string().as_bytes());
-        }
-    }
+    let (status, body) = match response {
+        Ok(body) => (0, body),
+        Err(error) => (1, Bytes::from(error.to_string())),
+    };
+    let mut out = Writer::with_capacity(1 + body.len());
+    out.u8(status);
+    out.raw(&body);
     out.finish()
 }
 

@@ -18,6 +18,7 @@ use crate::model::refusal::Refusal;
 use crate::model::reply::{Accepted, Reply};
 use crate::parts::dedup::{DedupKey, FirstResult};
 use crate::parts::unique_keys::{HashedKey, Holder, HolderPlace};
+use crate::queue::send::PerMessage;
 use crate::queue::state::Queue;
 
 /// The queue in another shard that gets a copy of each new window, because a migration
@@ -71,7 +72,7 @@ impl Queue {
         now: TimestampMs,
         keys: impl Iterator<Item = Option<DedupKey>>,
         rows: &Rows,
-    ) -> Vec<Duplicate> {
+    ) -> PerMessage<Duplicate> {
         let mut first_index: BTreeMap<DedupKey, usize> = BTreeMap::new();
         let classify = |(index, key): (usize, Option<DedupKey>)| {
             let Some(key) = key else { return Duplicate::No };

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tercet_machine::{Context, Rows, TimestampMs};
 
 use crate::commands::command::NewMessage;
@@ -25,9 +26,12 @@ use crate::parts::unique_keys::HolderPlace;
 use crate::queue::duplicates::Duplicate;
 use crate::queue::state::{Queue, Usage};
 
+/// A value for each message of a send or publish. Most have one message, which takes no allocation.
+pub(crate) type PerMessage<T> = SmallVec<[T; 1]>;
+
 /// The messages of one send or publish, in order.
 #[derive(Default)]
-pub(crate) struct Acceptances(Vec<Accepted>);
+pub(crate) struct Acceptances(PerMessage<Accepted>);
 
 impl Acceptances {
     pub(crate) fn push(&mut self, accepted: Accepted) {
@@ -74,20 +78,28 @@ impl Queue {
         let keys = messages.iter().map(|message| self.dedup_key(&message.group, &message.dedup_id));
         let mut duplicate_checks = self.find_duplicates(context.now, keys, rows);
         self.find_taken_keys(&messages, &mut duplicate_checks);
-        let is_new = |index: &usize| {
-            duplicate_checks.get(*index).is_none_or(|check| *check == Duplicate::No)
-        };
-        let new_messages = messages.iter().enumerate().filter(|(index, _)| is_new(index));
-        let new_messages: Vec<&NewMessage> = new_messages.map(|(_, message)| message).collect();
-        self.check_send(context, &messages, &new_messages)?;
-        self.check_lanes(&new_messages, capacity.lanes)?;
-        self.check_half_messages(&new_messages, capacity.half_messages)?;
+        self.check_all(context, &messages, &duplicate_checks, capacity)?;
         let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
         if let Some(key) = key {
             let result = FirstResult::Send(reply.clone());
             self.remember_result(key, result, context.now, rows);
         }
         Ok(reply)
+    }
+
+    /// Checks all messages, and the room for those that are not duplicates.
+    fn check_all(
+        &self,
+        context: &Context,
+        messages: &[NewMessage],
+        duplicate_checks: &[Duplicate],
+        capacity: Usage,
+    ) -> Result<(), Refusal> {
+        let new = messages.iter().zip(duplicate_checks).filter(|(_, it)| **it == Duplicate::No);
+        let new_messages: PerMessage<&NewMessage> = new.map(|(message, _)| message).collect();
+        self.check_send(context, messages, &new_messages)?;
+        self.check_lanes(&new_messages, capacity.lanes)?;
+        self.check_half_messages(&new_messages, capacity.half_messages)
     }
 
     /// Stores the messages that are not duplicates.
@@ -98,7 +110,7 @@ impl Queue {
         duplicate_checks: &[Duplicate],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
-        let mut all = Acceptances(Vec::with_capacity(messages.len()));
+        let mut all = Acceptances(PerMessage::with_capacity(messages.len()));
         let (mut first_seq, mut duplicates) = (0, Vec::new());
         for ((index, message), duplicate) in (0..).zip(messages).zip(duplicate_checks) {
             if let Some(original) = all.original(*duplicate) {

@@ -261,11 +261,17 @@ pub(crate) fn dedup(queue: QueueId, id: &[u8]) -> Key {
     key.finish()
 }
 
-pub(crate) fn dedup_pack(queue: QueueId, (until, number): DedupPack) -> Key {
-    let mut key = start(DEDUP_PACK, queue, 21);
-    key.u64(until.0);
-    key.u64(number);
-    key.finish()
+pub(crate) fn dedup_pack(queue: QueueId, pack: DedupPack) -> Key {
+    Key::copy_from_slice(&dedup_pack_array(queue, pack))
+}
+
+/// As [`dedup_pack`], without an allocation.
+pub(crate) fn dedup_pack_array(queue: QueueId, (until, number): DedupPack) -> [u8; 21] {
+    let mut key = [0; 21];
+    let (start, end) = key.split_at_mut(13);
+    start.copy_from_slice(&numbered_array(DEDUP_PACK, queue, until.0));
+    end.copy_from_slice(&number.to_be_bytes());
+    key
 }
 
 /// Reads the components of the key of a pack of remembered keys.

@@ -173,18 +173,22 @@ impl CmqHttp {
                 }
             };
         // Only new requests are throttled, because that error means that nothing was applied.
-        let running =
-            self.cmq.admit(&caller, CallClass::of_action(action.name), action.is_long_poll());
-        let is_shed = running.is_err();
-        let permit = match running.and_then(|it| Ok((self.charge(&caller, body_bytes)?, it))) {
-            Ok(permit) => permit,
+        let class = CallClass::of_action(action.name);
+        let running = match self.cmq.admit(&caller, class, action.is_long_poll()) {
+            Ok(running) => running,
             Err(error) => {
                 let response = encode_error(error);
                 pending.end(&response);
-                if is_shed {
-                    drop(pairs);
-                    self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
-                }
+                drop(pairs);
+                self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
+                return response;
+            }
+        };
+        let permit = match self.charge(&caller, body_bytes) {
+            Ok(permit) => (permit, running),
+            Err(error) => {
+                let response = encode_error(error);
+                pending.end(&response);
                 return response;
             }
         };

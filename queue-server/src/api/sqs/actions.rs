@@ -181,14 +181,12 @@ impl SqsCall<'_> {
         sent_ms: &[u64],
         sequences: &[u64],
     ) -> Vec<StoredMessage> {
-        let stored = |(index, id): (usize, &u64)| StoredMessage {
-            message_id: self.message_id(
-                *id,
-                sent_ms.get(index).or(sent_ms.first()).copied().unwrap_or_default(),
-            ),
+        let messages = ids.iter().zip(tercet_proto::sqs::sent_times(sent_ms)).enumerate();
+        let stored = messages.map(|(index, (id, sent_ms))| StoredMessage {
+            message_id: self.message_id(*id, sent_ms),
             sequence_number: sequences.get(index).copied().map(sequence_number),
-        };
-        ids.iter().enumerate().map(stored).collect()
+        });
+        stored.collect()
     }
 
     pub(super) fn queue_url(&self, queue: &str) -> String {

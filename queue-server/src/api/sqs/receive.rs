@@ -1,10 +1,12 @@
 //! SQS's ReceiveMessage. Its visibility timeout is the duration of a lease in the service.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer, ser};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
 use tercet_proto::sqs::{self, MAX_RECEIVED_MESSAGES, ReceiptHandle, Source};
@@ -50,13 +52,31 @@ struct ReceivedMessage {
     receipt_handle: String,
     #[serde(rename = "MD5OfBody")]
     body_md5: String,
-    body: String,
+    body: BodyText,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<&'static str, String>,
     #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
     message_attributes_md5: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     message_attributes: BTreeMap<String, AttributeValue>,
+}
+
+/// A body that is valid text for SQS. Usually it shares the bytes of the message.
+struct BodyText(Bytes);
+
+impl BodyText {
+    fn new(body: Bytes) -> Self {
+        match message_text(&body) {
+            Cow::Borrowed(_) => Self(body),
+            Cow::Owned(repaired) => Self(repaired.into()),
+        }
+    }
+}
+
+impl Serialize for BodyText {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(str::from_utf8(&self.0).map_err(ser::Error::custom)?)
+    }
 }
 
 impl SqsCall<'_> {
@@ -170,13 +190,13 @@ impl SqsCall<'_> {
                 sqs::system_attributes(Source { queue, region: self.region, cluster_id }, &message);
             system_attributes.extend(all.filter(|(name, _)| is_selected(name)));
         }
-        let body = message_text(&message.body).into_owned();
+        let body = BodyText::new(message.body);
         let attributes = select_attributes(message.attributes, attribute_names);
         let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
         ReceivedMessage {
             message_id: self.message_id(message.id, message.enqueued_ms),
             receipt_handle: handle.encode(queue),
-            body_md5: body_md5(body.as_bytes()),
+            body_md5: body_md5(&body.0),
             body,
             attributes: system_attributes,
             message_attributes_md5: attributes_md5(&attributes),

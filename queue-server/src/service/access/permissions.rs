@@ -24,17 +24,34 @@ pub(in crate::service) const ALL: &str = "";
 const MAX_SHOWN_NAME_BYTES: usize = 200;
 
 /// What a key pair must be allowed to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum RequiredPermission<'a> {
     /// Any valid key pair will do.
     AnyKey,
+    /// As [`Self::All`] with one element, but without an allocation.
+    One((Permission, &'a str)),
     /// Each of these permissions, on the queue or topic that is named with it.
     All(Vec<(Permission, &'a str)>),
 }
 
+impl PartialEq for RequiredPermission<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.list() == other.list()
+    }
+}
+
 impl<'a> RequiredPermission<'a> {
-    pub(crate) fn one(permission: Permission, name: &'a str) -> Self {
-        Self::All(vec![(permission, name)])
+    pub(crate) const fn one(permission: Permission, name: &'a str) -> Self {
+        Self::One((permission, name))
+    }
+
+    /// Each permission with its name. The first name is what the request is about.
+    pub(in crate::service) fn list(&self) -> &[(Permission, &'a str)] {
+        match self {
+            Self::AnyKey => &[],
+            Self::One(permission) => std::slice::from_ref(permission),
+            Self::All(permissions) => permissions,
+        }
     }
 
     /// The permission to manage `name`, and to send to each target. Empty targets are ignored.
@@ -57,24 +74,15 @@ impl<'a> RequiredPermission<'a> {
 
     /// Refuses: `PermissionDenied`, with the first missing permission in its text.
     pub(crate) fn check(&self, pair: &KeyPair) -> ServiceResult<()> {
-        let Self::All(permissions) = self else { return Ok(()) };
-        match permissions.iter().find(|(permission, name)| !pair.allows(*permission, name)) {
+        match self.list().iter().find(|(permission, name)| !pair.allows(*permission, name)) {
             Some((permission, name)) => Err(denial(*permission, name)),
             None => Ok(()),
         }
     }
 
-    /// As [`Self::name`], in the form in which users write it.
+    /// The queue or topic that the request is about, in the form in which users write it.
     pub(in crate::service) fn shown_name(&self) -> &str {
-        shown(self.name())
-    }
-
-    /// The queue or topic that the request is about.
-    fn name(&self) -> &str {
-        match self {
-            Self::AnyKey => ALL,
-            Self::All(permissions) => permissions.first().map_or(ALL, |(_, name)| name),
-        }
+        shown(self.list().first().map_or(ALL, |(_, name)| name))
     }
 }
 

@@ -37,8 +37,7 @@ struct Access {
 
 impl Access {
     fn of(needed: &RequiredPermission<'_>) -> Option<Self> {
-        let RequiredPermission::All(permissions) = needed else { return None };
-        let (permission, _) = permissions.first()?;
+        let (permission, _) = needed.list().first()?;
         Some(Self { permission: *permission, name: needed.shown_name().to_owned() })
     }
 }

@@ -60,13 +60,13 @@ impl ForwardedCalls {
             .map_err(ServiceError::not_applied)?;
         let traceparent = Some(call.traceparent.as_str());
         let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
-        run(&service, &call, request).instrument(span).await
+        run(&service, call, request).instrument(span).await
     }
 }
 
 /// Runs a call that another node has forwarded to this one. Returns the encoded answer.
-async fn run(service: &QueueService, call: &ForwardedCall, request: Bytes) -> ServiceResult<Bytes> {
-    match call.name.as_str() {
+async fn run(service: &QueueService, call: ForwardedCall, request: Bytes) -> ServiceResult<Bytes> {
+    match str::from_utf8(&call.name).unwrap_or_default() {
         NODE_STATUS => Ok(encode_answer(&nodes::status(service)?)),
         QUOTA_USAGE => {
             let report = Message::decode(request).map_err(ServiceError::not_applied)?;
@@ -81,6 +81,8 @@ async fn run(service: &QueueService, call: &ForwardedCall, request: Bytes) -> Se
             if !shard.is_leader() {
                 return Err(shard.leader().into());
             }
+            // Its name shares its memory with other calls.
+            drop(call);
             (handler.start)(ShardLeader { service, shard: &shard }, request)?.await
         }
     }

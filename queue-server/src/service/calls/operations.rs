@@ -161,15 +161,13 @@ impl QueueService {
         let needed = operation.permission();
         let mut call = AdmittedCall::admit(self, caller, O::NAME, &needed)?;
         let audit = operation.audit();
-        if let RequiredPermission::All(permissions) = &needed {
-            // The further names are target queues.
-            let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));
-            for ((permission, name), kind) in permissions.iter().zip(kinds) {
-                self.check_transport(caller, O::NAME, kind, *permission, name)?;
-                // Whoever sees a body receives it.
-                if matches!(audit, Some(Audit::Read(_))) {
-                    self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
-                }
+        // The further names are target queues.
+        let kinds = std::iter::once(O::KIND).chain(std::iter::repeat(NameKind::Queue));
+        for ((permission, name), kind) in needed.list().iter().zip(kinds) {
+            self.check_transport(caller, O::NAME, kind, *permission, name)?;
+            // Whoever sees a body receives it.
+            if matches!(audit, Some(Audit::Read(_))) {
+                self.check_transport(caller, O::NAME, kind, Permission::Receive, name)?;
             }
         }
         if let Some(audit) = audit {

@@ -25,19 +25,40 @@ impl ShardLeader<'_> {
         request: RequestId,
         command: &Command,
     ) -> ServiceResult<Applied<Reply>> {
-        let proposed = if command.has_bodies() {
+        if command.has_bodies() {
             // Boxed, so that the future of a delete has no room for a second command.
-            let start =
-                async { self.start_proposal(request, &self.seal(command.clone()).await?).await };
-            start.boxed().await?
-        } else {
-            self.start_proposal(request, command).await?
-        };
+            return self.propose_sealed(request, command.clone(), |_| {}).boxed().await;
+        }
+        let proposed = self.enqueue(request, command).await?;
         self.wait_for_reply(proposed.reply, command).await
     }
 
+    /// As [`Self::propose`], without a copy of the command. `on_enqueued` runs when the command has its
+    /// place in the log's order.
+    pub(in crate::service) async fn propose_sealed(
+        self,
+        request: RequestId,
+        command: Command,
+        on_enqueued: impl FnOnce(&Proposed),
+    ) -> ServiceResult<Applied<Reply>> {
+        let command = self.seal(command).await?;
+        let proposed = self.enqueue(request, &command).await?;
+        on_enqueued(&proposed);
+        self.wait_for_reply(proposed.reply, &command).await
+    }
+
+    /// Proposes a receive, whose caller waits for the reply by itself.
+    pub(in crate::service) async fn start_receive(
+        self,
+        request: RequestId,
+        receive: &Command,
+    ) -> ServiceResult<PendingReply> {
+        assert!(!receive.has_bodies(), "only `propose_sealed` proposes bodies");
+        Ok(self.enqueue(request, receive).await?.reply)
+    }
+
     /// Encrypts the bodies of a command.
-    pub(in crate::service) async fn seal(self, command: Command) -> ServiceResult<Command> {
+    async fn seal(self, command: Command) -> ServiceResult<Command> {
         if ServerBug::LeaksPlaintext.is_planted() && matches!(command, Command::SendWithKey { .. })
         {
             return Ok(command);
@@ -47,18 +68,12 @@ impl ShardLeader<'_> {
         Ok(command.sealed(|body| sealer.seal(body)))
     }
 
-    /// The first half of [`Self::propose`]. Invariant: the command has no bodies, or comes from [`Self::seal`].
-    pub(in crate::service) async fn start_proposal(
-        self,
-        request: RequestId,
-        command: &Command,
-    ) -> ServiceResult<Proposed> {
+    async fn enqueue(self, request: RequestId, command: &Command) -> ServiceResult<Proposed> {
         let proposed = self.service.node().quotas.propose(self.shard, request, command).await;
         proposed.inspect_err(|error| self.record_limit(command, error))
     }
 
-    /// The second half of [`Self::propose`].
-    pub(in crate::service) async fn wait_for_reply(
+    async fn wait_for_reply(
         self,
         reply: PendingReply,
         command: &Command,

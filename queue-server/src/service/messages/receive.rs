@@ -482,7 +482,7 @@ async fn propose_receive(
     command: &Command,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let began = std::time::Instant::now();
-    let reply = leader.start_proposal(request, command).await?.reply;
+    let reply = leader.start_receive(request, command).await?;
     collect_leases(leader.shard, queue, [ProposedReceive { reply, began }]).await
 }
 

@@ -37,14 +37,11 @@ pub(in crate::service) async fn send_in(
         key if key.is_empty() => Command::Send { queue, messages },
         key => Command::SendWithKey { queue, key, messages },
     };
-    let applied = async {
-        let command = leader.seal(command).await?;
-        let proposed = leader.start_proposal(request, &command).await?;
+    let applied = leader.propose_sealed(request, command, |proposed| {
         if proposed.may_receive {
             service.waiters().piggyback_receive(shard, queue, message_count);
         }
-        leader.wait_for_reply(proposed.reply, &command).await
-    };
+    });
     let applied = applied.await;
     spans.end(
         service.node().replica(),

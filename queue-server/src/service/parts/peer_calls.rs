@@ -22,9 +22,13 @@ use crate::service::error::{ServiceError, ServiceResult};
 pub(in crate::service) const NODE_STATUS: &str = "StatusRequest";
 
 /// Encodes a call for the leader of `shard`. `name` is that of the request's type.
-pub(in crate::service) fn encode_call(name: &str, shard: ShardId, request: &impl Message) -> Bytes {
+pub(in crate::service) fn encode_call(
+    name: &'static str,
+    shard: ShardId,
+    request: &impl Message,
+) -> Bytes {
     let header = ForwardedCall {
-        name: name.to_owned(),
+        name: name.into(),
         shard: shard.0,
         traceparent: traces::traceparent().unwrap_or_default(),
     };
@@ -38,8 +42,10 @@ pub(in crate::service) fn encode_error(error: ServiceError) -> Bytes {
 
 /// Encodes a message behind its header, which has a length prefix.
 fn with_header(header: &impl Message, message: &impl Message) -> Bytes {
-    const PREFIX_BYTES: usize = 4;
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + header.encoded_len() + message.encoded_len());
+    // A vector without spare room becomes `Bytes` without an allocation.
+    let header_bytes = header.encoded_len();
+    let prefix_bytes = prost::length_delimiter_len(header_bytes);
+    let mut bytes = Vec::with_capacity(prefix_bytes + header_bytes + message.encoded_len());
     let encoded = header.encode_length_delimited(&mut bytes).and(message.encode(&mut bytes));
     encoded.expect("a vector grows");
     bytes.into()
@@ -72,11 +78,11 @@ pub(in crate::service) fn unanswered(reason: NoResponse) -> ServiceError {
 pub(in crate::service) async fn call_node<R: Message + Default>(
     replica: &RaftNode,
     node: &Leader,
-    name: &str,
+    name: &'static str,
     request: &impl Message,
     time_limit: Duration,
 ) -> ServiceResult<R> {
-    let header = ForwardedCall { name: name.to_owned(), ..ForwardedCall::default() };
+    let header = ForwardedCall { name: name.into(), ..ForwardedCall::default() };
     let call = with_header(&header, request);
     let answer = replica.forward_call(node, call, time_limit).await;
     let answer = answer.map_err(|error| unanswered(error.into()))?;
@@ -87,8 +93,8 @@ pub(in crate::service) async fn call_node<R: Message + Default>(
 #[derive(Clone, PartialEq, prost::Message)]
 pub(in crate::service) struct ForwardedCall {
     /// Name of the request's type.
-    #[prost(string, tag = "1")]
-    pub(in crate::service) name: String,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(in crate::service) name: Bytes,
     #[prost(uint32, tag = "2")]
     pub(in crate::service) shard: u32,
     /// The W3C trace context. It is empty if the call is not traced.

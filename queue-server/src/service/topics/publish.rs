@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tercet_proto::queue::v1::*;
+use tercet_proto::sqs::sent_times;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
     Command, NameKind, NotifyFormat, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
@@ -83,11 +84,8 @@ fn sign_notifications(
     });
     let Ok(Some((subscriptions, attributes))) = found else { return };
     let published = messages.iter().zip(&options.matches.recipients).zip(&reply.ids);
-    for (index, ((message, recipients), id)) in published.enumerate() {
-        let sent_ms = reply.sent_ms.get(index).or(reply.sent_ms.first());
-        if let Some(&sent_ms) = sent_ms
-            && recipients.queues.iter().any(|queue| subscriptions.contains(queue))
-        {
+    for (((message, recipients), id), sent_ms) in published.zip(sent_times(&reply.sent_ms)) {
+        if recipients.queues.iter().any(|queue| subscriptions.contains(queue)) {
             let published = PublishedMessage {
                 topic: name,
                 attributes: &attributes,

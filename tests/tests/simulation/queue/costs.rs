@@ -46,9 +46,9 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 115, copies: 23, tasks_per_100: 70 },
-    Bounds { action: "ReceiveMessage", allocations: 128, copies: 14, tasks_per_100: 70 },
-    Bounds { action: "DeleteMessage", allocations: 104, copies: 2, tasks_per_100: 70 },
+    Bounds { action: "SendMessage", allocations: 99, copies: 22, tasks_per_100: 70 },
+    Bounds { action: "ReceiveMessage", allocations: 108, copies: 12, tasks_per_100: 70 },
+    Bounds { action: "DeleteMessage", allocations: 91, copies: 2, tasks_per_100: 70 },
 ];
 
 /// Runs `check` with three healthy nodes, and clients that call them in turn.

@@ -32,6 +32,8 @@ use crate::storage::scan::{row_error, scan_rows};
 
 /// The hash in the pack of a key that has a lookup row.
 const NOT_INDEXED: u64 = 0;
+/// The hash and the length of an entry.
+const RECORD_HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
 const DECODES: &str = "the rows of remembered keys can be decoded";
 
 /// The packs of a queue's keys, by their hashes.
@@ -185,9 +187,12 @@ impl Dedup {
             return;
         }
         let summary = &self.summary;
-        let open_pack = summary.open_pack.map(|pack| keys::dedup_pack(self.queue, pack));
-        if open_pack.as_ref() != prefetch.last() {
-            prefetch.extend(open_pack);
+        let open_pack = summary.open_pack.map(|pack| keys::dedup_pack_array(self.queue, pack));
+        // All commands of a batch need it.
+        if let Some(open_pack) = open_pack
+            && prefetch.last().is_none_or(|last| *last != open_pack[..])
+        {
+            prefetch.push(Key::copy_from_slice(&open_pack));
         }
         prefetch.extend(self.indexed_pack_key(key));
         prefetch.extend(self.lookup_row_key(key));
@@ -246,7 +251,7 @@ impl Dedup {
             self.summary.lookup_rows.decrease(1);
         }
         let pack = self.new_pack(end);
-        rows.put(keys::dedup_pack(self.queue, pack), append_record(&[], NOT_INDEXED, &entry));
+        self.append_record(pack, NOT_INDEXED, &entry, rows);
         if let Some(key) = entry.key.row_key(self.queue) {
             rows.put(key, LookupRow { pack, entry }.to_bytes());
         }
@@ -265,18 +270,27 @@ impl Dedup {
             }
             rows.put(key, others.finish());
         }
-        let open = self.summary.open_pack.filter(|open| open.0 == end);
-        let open =
-            open.and_then(|open| Some((open, rows.get(&keys::dedup_pack(self.queue, open))?)));
-        let (pack, value) = match open.filter(|(_, value)| value.len() < DEDUP_PACK_BYTES) {
-            Some((open, value)) => (open, append_record(value, hash, entry)),
-            None => (self.new_pack(end), append_record(&[], hash, entry)),
+        let has_room = |open: &DedupPack| {
+            let value = rows.get(&keys::dedup_pack_array(self.queue, *open));
+            value.is_some_and(|value| value.len() < DEDUP_PACK_BYTES)
         };
-        rows.put(keys::dedup_pack(self.queue, pack), value);
+        let open = self.summary.open_pack.filter(|open| open.0 == end).filter(has_room);
+        let pack = open.unwrap_or_else(|| self.new_pack(end));
+        self.append_record(pack, hash, entry, rows);
         self.index.insert(hash, pack);
         let summary = &mut self.summary;
         summary.open_pack = Some(pack);
         summary.last_indexed_end = summary.last_indexed_end.max(end);
+    }
+
+    fn append_record(&self, pack: DedupPack, hash: u64, entry: &DedupEntry, rows: &mut Rows) {
+        rows.append(&keys::dedup_pack_array(self.queue, pack), |out| {
+            let entry_bytes = bilrost::Message::encoded_len(entry);
+            out.reserve(RECORD_HEADER_BYTES.saturating_add(entry_bytes));
+            out.u64(hash);
+            out.len(entry_bytes);
+            entry.encode(out);
+        });
     }
 
     fn new_pack(&mut self, end: TimestampMs) -> DedupPack {
@@ -350,15 +364,4 @@ impl Dedup {
         }
         WorkOutcome::Done
     }
-}
-
-fn append_record(pack: &[u8], hash: u64, entry: &DedupEntry) -> Bytes {
-    const HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
-    let entry = entry.to_bytes();
-    let mut out =
-        Writer::with_capacity(pack.len().saturating_add(HEADER_BYTES).saturating_add(entry.len()));
-    out.raw(pack);
-    out.u64(hash);
-    out.bytes(&entry);
-    out.finish()
 }
