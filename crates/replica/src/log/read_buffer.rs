@@ -186,14 +186,21 @@ impl Blocks {
         *self = Self::new(Arc::clone(&self.shared));
     }
 
-    /// Takes the room for one more block, if the limits of the shard and of the node allow that.
-    fn grow(&mut self) -> bool {
-        match self.blocks.len() {
-            ..MIN_READ_BLOCKS => true,
-            MAX_READ_BLOCKS.. => false,
-            _ => {
-                Arc::clone(&self.shared).try_acquire_owned().map(|it| self.permits.push(it)).is_ok()
-            }
+    /// Makes room for one more block. A shard leaves as many of the shared blocks free as it has, so that
+    /// those which begin to read later get their part.
+    fn make_room(&mut self) {
+        let free = self.shared.available_permits();
+        if self.permits.len() > free + 1 {
+            self.permits.pop();
+            self.blocks.pop_front();
+        }
+        if self.blocks.len() < MIN_READ_BLOCKS {
+            return;
+        }
+        let may_grow = self.blocks.len() < MAX_READ_BLOCKS && self.permits.len() < free;
+        match may_grow.then(|| Arc::clone(&self.shared).try_acquire_owned()) {
+            Some(Ok(permit)) => self.permits.push(permit),
+            _ => drop(self.blocks.pop_front()),
         }
     }
 
@@ -206,9 +213,7 @@ impl Blocks {
         if let Some(block) = self.find(start) {
             return !std::mem::replace(&mut block.is_loading, true);
         }
-        if !self.grow() {
-            self.blocks.pop_front();
-        }
+        self.make_room();
         self.blocks.push_back(Block { start, is_loading: true, ..Block::default() });
         true
     }
@@ -351,9 +356,11 @@ mod tests {
     fn the_shards_of_a_node_share_a_limit_and_each_still_reads_ahead() {
         let (budget, file) = (CacheBudget::default(), Arc::default());
         let buffers: Vec<_> = (0..12).map(|_| ReadBuffer::new(&budget)).collect();
-        for buffer in &buffers {
+        // The first shards would take all, if they gave nothing back.
+        for (turn, buffer) in (0..).zip(buffers.iter().cycle().take(3 * buffers.len())) {
             let mut waits = 0;
-            for body in (0..40 * BLOCK_BYTES).step_by(4_000).map(small_body) {
+            let start = turn * 100 * BLOCK_BYTES;
+            for body in (start..start + 30 * BLOCK_BYTES).step_by(4_000).map(small_body) {
                 if memory_only::run(|| read_checked(buffer, &file, body)).is_err() {
                     waits += 1;
                     read_checked(buffer, &file, body).expect("read");
@@ -361,8 +368,11 @@ mod tests {
             }
             assert!(waits <= 4, "{waits} reads have waited for the disk");
         }
-        let blocks: usize = buffers.iter().map(|buffer| buffer.0.lock().blocks.len()).sum();
-        assert_eq!(blocks, MAX_SHARED_READ_BLOCKS + buffers.len() * MIN_READ_BLOCKS);
+        let blocks: Vec<usize> =
+            buffers.iter().map(|buffer| buffer.0.lock().blocks.len()).collect();
+        let limit = MAX_SHARED_READ_BLOCKS + buffers.len() * MIN_READ_BLOCKS;
+        assert!(blocks.iter().sum::<usize>() <= limit, "{blocks:?}");
+        assert!(blocks.iter().all(|count| *count >= 3 * MIN_READ_BLOCKS), "{blocks:?}");
         buffers.iter().for_each(ReadBuffer::clear);
         assert_eq!(budget.read_blocks.available_permits(), MAX_SHARED_READ_BLOCKS);
     }
