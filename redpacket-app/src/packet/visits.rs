@@ -25,7 +25,7 @@ use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
 use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::users::name_of;
 use crate::sets::{Set, SetCall};
-use crate::tenpay::ledger_writer::status_in_wallet;
+use crate::tenpay::ledger_writer::{status_after_booking, status_in_wallet};
 use crate::tenpay::settlement::CreditStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,11 +178,7 @@ impl Set {
         }
         let is_booked = status == CreditStatus::Arrived;
         if is_booked && credit.packet.set() == self.shards.id {
-            // This replica may not have the booking yet.
-            return match status_in_wallet(&self.shards, credit.packet, credit.share) {
-                Ok(CreditStatus::Redirected) => CreditStatus::Redirected,
-                _ => CreditStatus::Arrived,
-            };
+            return status_after_booking(&self.shards, credit.packet, credit.share);
         }
         let can_wait = !self.shedder.is_in_peak() && !self.ledger_writer.is_slow();
         let max_wait =

@@ -226,6 +226,20 @@ pub(crate) fn status_in_wallet(
     Ok(credit_status(shards.ledger.read_local(|state| settlement_state(state.rows, key))?))
 }
 
+/// As [`status_in_wallet`], for a share of this set's own packet that the ledger's leader has booked. This
+/// replica may not have that booking yet.
+pub(crate) fn status_after_booking(
+    shards: &SetShards,
+    packet: PacketId,
+    share: u16,
+) -> CreditStatus {
+    let key = arrival_key(shards.id, packet, share);
+    match shards.ledger.read_local(|state| settlement_state(state.rows, key)) {
+        Ok(None) => CreditStatus::Arrived,
+        state => credit_status(state.ok().flatten()),
+    }
+}
+
 const fn credit_status(state: Option<SettlementState>) -> CreditStatus {
     match state {
         Some(SettlementState::Settled) => CreditStatus::Arrived,

@@ -94,7 +94,8 @@ export function Packet({ args: [id] }) {
     state?.received.find((item) => item.packet === id)?.claim,
     opened?.claim,
   ].filter(Boolean);
-  const claim = versions.find(({ credit }) => ["arrived", "redirected"].includes(credit)) ?? versions[0];
+  const claim =
+    versions.find(({ credit }) => ["arrived", "redirected"].includes(credit)) ?? versions[0];
   const isOwnDirect = packet?.sender === user && !packet.chat;
   const back = !packet ? "chats" : isOwnDirect ? "records/sent" : `chat/${packet.chat || "direct"}`;
   return html`
