@@ -45,6 +45,8 @@ pub(crate) const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time until a new member has copied a shard.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long a new member may be silent at the end of a move.
+pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(8);
 /// How long a node that is catching up may be down.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -6,22 +6,24 @@
 //! A third adds shards to a cluster with zones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::io::{Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rustix::process::Signal;
 use serde_json::Value;
 use tercet_client::{Client, ClientConfig, NewMessage, QueueAttributes, Receive};
 use tercet_proto::queue::v1::queue_client::QueueClient;
 use tercet_proto::queue::v1::{ConfirmHalfRequest, GetQueueRequest, TransactionPolicy};
-use tercet_tests::local::{LocalCluster, binary, signal};
+use tercet_tests::local::{LocalCluster, binary};
 use tonic::transport::Endpoint;
 
 use crate::hostile::{post_cmq, send_until_closed, sign_cmq};
 use crate::operations::run_blocking;
+use crate::teams::wait_until;
 use crate::traffic::{QUEUES, Traffic, drain};
 
 /// Queues without background traffic. Queues created in succession are in different shards.
@@ -327,6 +329,15 @@ fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
 }
 
+/// The two ends of a socket that is full of spaces, so that a write to the second one waits for a read.
+fn full_socket() -> (UnixStream, UnixStream) {
+    let (reader, mut writer) = UnixStream::pair().expect("a pair of sockets");
+    writer.set_nonblocking(true).expect("set the mode");
+    while writer.write(&[b' '; 1_024]).is_ok() {}
+    writer.set_nonblocking(false).expect("set the mode");
+    (reader, writer)
+}
+
 #[test]
 fn a_move_says_that_one_of_its_new_members_has_died() {
     let cluster = LocalCluster::empty();
@@ -336,18 +347,21 @@ fn a_move_says_that_one_of_its_new_members_has_died() {
         (1..=6).map(|it| it.to_string()).filter(|it| !old.contains(it)).collect();
     // The node that is added first is not the new leader, so no later step needs it.
     let to = new.iter().rev().cloned().collect::<Vec<_>>().join(",");
-    let mut command = Command::new(binary("tercet"));
-    command.args(["shard", "move", "1", "--to", &to, "--dir"]).arg(cluster.path());
-    let mut moving = command.stderr(Stdio::piped()).spawn().expect("run tercet");
-    let stderr = BufReader::new(moving.stderr.take().expect("stderr is piped"));
-    let mut lines = stderr.lines().map_while(Result::ok);
-    let added = format!("added node {}", new[0]);
-    assert!(lines.any(|line| line.contains(&added)));
-    signal(moving.id(), Signal::STOP);
+    // The command cannot end before its progress is read.
+    let (mut progress, stderr) = full_socket();
+    let mut moving = Command::new(binary("tercet"))
+        .args(["shard", "move", "1", "--to", &to, "--dir"])
+        .arg(cluster.path())
+        .stderr(OwnedFd::from(stderr))
+        .spawn()
+        .expect("run tercet");
+    let replica = cluster.path().join(&new[0]).join("shard-1");
+    wait_until("the move begins", || replica.exists());
     cluster.run_ok(&["dev", "kill", &new[0]]);
-    signal(moving.id(), Signal::CONT);
 
-    let rest = lines.collect::<Vec<_>>().join("\n");
+    let mut output = String::new();
+    progress.read_to_string(&mut output).expect("read the progress");
+    let rest = output.trim_start();
     assert!(!moving.wait().expect("it ends").success(), "{rest}");
     assert!(rest.contains(&format!("node {} went down during the move", new[0])), "{rest}");
 }
