@@ -69,7 +69,7 @@ pub(crate) enum RoleCommand {
         /// Name of the role.
         name: String,
     },
-    /// Delete a role. Its sessions end, and its subscriptions, dead-letter policies and schedules are suspended.
+    /// Delete a role. Its sessions end, and its subscriptions, dead-letter policies, schedules and redrives are suspended.
     #[command(after_help = "Example: tercet role delete orders")]
     Delete {
         /// Name of the role.

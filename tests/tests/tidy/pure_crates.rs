@@ -16,7 +16,7 @@ const PURE_CRATES: [&str; 6] = [
     "redpacket-packets",
 ];
 /// What a pure crate may use besides the other pure crates.
-const PURE_DEPENDENCIES: [&str; 3] = ["bytes", "bilrost", "sha2"];
+const PURE_DEPENDENCIES: [&str; 4] = ["bytes", "bilrost", "sha2", "smallvec"];
 const FORBIDDEN_WORDS: [&str; 9] =
     ["async", "await", "SystemTime", "Instant", "HashMap", "HashSet", "RandomState", "f32", "f64"];
 const FORBIDDEN_STD_MODULES: [&str; 8] =

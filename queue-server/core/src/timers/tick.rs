@@ -151,17 +151,9 @@ impl QueueMachine {
             (DueWork::EndOverrides { queue }, _) => {
                 self.change_live(queue, |it| it.end_overrides(now, rows))
             }
-            (DueWork::Block { queue, reason, is_forward }, _) => self.change_live(queue, |it| {
-                if reason == BlockedReason::RightEnded {
-                    it.record_suspension(now);
-                }
-                if is_forward {
-                    it.record_forward_failure(now, reason);
-                } else {
-                    it.block_dead_letters(reason, now);
-                }
-                WorkOutcome::Done
-            }),
+            (DueWork::Block { queue, reason, is_forward }, _) => {
+                self.change_live(queue, |it| it.block(reason, is_forward, now))
+            }
             (DueWork::RateSlots { queue }, _) => {
                 self.change_any(queue, rows, |it, _| it.end_due_slots(now))
             }
@@ -207,6 +199,19 @@ impl QueueMachine {
 }
 
 impl Queue {
+    /// Records why the leader lets no copies, or no dead letters, leave.
+    fn block(&mut self, reason: BlockedReason, is_forward: bool, now: TimestampMs) -> WorkOutcome {
+        if reason == BlockedReason::RightEnded {
+            self.record_suspension(now);
+        }
+        if is_forward {
+            self.record_forward_failure(now, reason);
+        } else {
+            self.block_dead_letters(reason, now);
+        }
+        WorkOutcome::Done
+    }
+
     /// Ends a lease if it still exists and has expired. That counts as a failed delivery.
     fn end_expired_lease(
         &mut self,

@@ -179,7 +179,9 @@ impl<'a> WorkFinder<'a> {
         let Some(flow) = self.machine.flow_of(queue).filter(|_| !items.is_empty()) else {
             return Ok(());
         };
-        if kind == WorkKind::Expire {
+        let may_expire = kind == WorkKind::Expire
+            || (matches!(kind, WorkKind::Leases | WorkKind::Wake) && flow.dead_letters.is_none());
+        if may_expire {
             if flow.subscription.is_some() && !self.policy.is_permitted(&flow) {
                 items.insert(0, DueWork::suspension(queue));
             }

@@ -46,7 +46,11 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
     let backlogs = outbox.iter().filter(|pair| pair.waiting > 0).map(backlog_json);
     let backlogs: Vec<Value> = backlogs.collect();
     let statuses = views.iter().filter_map(|view| view.status.as_ref().ok());
-    let blocked: Vec<&String> = statuses.flat_map(|status| &status.blocked).collect();
+    let blocked: Vec<&String> = statuses.clone().flat_map(|status| &status.blocked).collect();
+    let of_issuers = statuses.flat_map(|status| {
+        status.issuer_warnings.iter().map(|text| format!("node {}: {text}", status.node))
+    });
+    let warnings: Vec<String> = health.warnings.iter().cloned().chain(of_issuers).collect();
     let now_ms = now_ms(console);
     let previous = cached.as_ref().filter(|(taken_at, _)| taken_at.elapsed() < MAX_SNAPSHOT_GAP);
     // When this console first saw each reason.
@@ -61,7 +65,7 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
         "health": health.summary(),
         "reasons": health.reasons,
         "since_ms": since_ms,
-        "warnings": health.warnings,
+        "warnings": warnings,
         "blocked": blocked,
         "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
         "shards": shards.into_iter().map(|id| shard_json(&views, id)).collect::<Vec<_>>(),

@@ -67,7 +67,10 @@ impl<'a> Rights<'a> {
         if options.to.is_some() {
             return allow(RequiredPermission::manage(source, Some([target])));
         }
-        allow(RequiredPermission::one(Permission::Operate, source))
+        let reads_content =
+            options.filter.header.is_some() || !options.filter.attributes.is_empty();
+        let on_source = if reads_content { Permission::Manage } else { Permission::Operate };
+        allow(RequiredPermission::one(on_source, source))
             && (allow(RequiredPermission::one(Permission::Operate, target))
                 || allow(RequiredPermission::one(Permission::Send, target)))
     }

@@ -44,8 +44,7 @@ fn suspended(node: &Node) -> Vec<String> {
     let mut lines = Vec::new();
     for shard in node.shards().into_iter().filter(RaftGroup::is_leader) {
         let read = shard.read_stale(|view| {
-            let flows = inflows::made_by(view.machine, rights, |creator| !creator.is_empty());
-            let suspended = flows.filter(|flow| flow.suspended).take(MAX_BLOCKED_LINES);
+            let suspended = inflows::suspended(view.machine, rights).take(MAX_BLOCKED_LINES);
             suspended.map(|flow| describe_suspended(&flow)).collect::<Vec<_>>()
         });
         lines.extend(read.unwrap_or_default());

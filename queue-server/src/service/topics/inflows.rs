@@ -1,10 +1,12 @@
 //! What flows into a queue: the subscriptions, dead-letter policies and redrives of all teams that lead there. The
 //! owner of the queue can list and cut them, without any permission on their sources.
 
+use std::collections::BTreeSet;
+
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
-    AttributeChanges, Command, Flow, QueueId, QueueMachine, RedriveJob, RedriveState,
+    AttributeChanges, Command, Flow, QueueId, QueueMachine, RedriveJob, RedriveState, Schedule,
     SubscriptionChanges, TopicCommand,
 };
 
@@ -41,7 +43,7 @@ pub(in crate::service) async fn list_inflows_in(
     let rights = Rights::of(service.node());
     let inflows = shard.read(|view| match call.creator.as_str() {
         "" => leading_into(view.machine, rights, &call.queue).map(|(inflow, _)| inflow).collect(),
-        id => made_by(view.machine, rights, |creator| rights.owns(id, creator)).collect(),
+        creator => made_by(view.machine, rights, creator),
     });
     let (inflows, next) = page(inflows.await?, |inflow| &inflow.source, (&call.after, limit));
     Ok(ListInflowsReply { inflows, next })
@@ -58,12 +60,26 @@ fn to_wire(flow: &Flow<'_>, rights: Rights<'_>, brings_dead_letters: bool) -> In
     }
 }
 
-fn redrive_to_wire(queue: &str, job: &RedriveJob) -> Inflow {
+fn schedule_to_wire(queue: &str, schedule: &Schedule, rights: Rights<'_>) -> Inflow {
+    Inflow {
+        source: format!("{queue}:schedule:{}", schedule.name),
+        brings: "scheduled messages".to_owned(),
+        creator: schedule.creator.clone(),
+        suspended: !rights.allow_schedule(&schedule.creator, queue),
+    }
+}
+
+fn redrive_to_wire(queue: &str, job: &RedriveJob, rights: Rights<'_>) -> Inflow {
+    let suspended = match &job.options.to {
+        Some(target) => !rights.allow_redrive(&job.options, queue, &target.queue),
+        // Only the job knows where its next message returns to.
+        None => !rights.allow_redrive(&job.options, queue, queue) || job.is_suspended(),
+    };
     Inflow {
         source: format!("{queue}:redrive"),
         brings: "redriven messages".to_owned(),
         creator: job.options.creator.clone(),
-        suspended: job.is_suspended(),
+        suspended,
     }
 }
 
@@ -73,28 +89,37 @@ fn running_redrive(machine: &QueueMachine, queue: QueueId) -> Option<&RedriveJob
     newest.filter(|job| job.state == RedriveState::Running && !job.options.is_dry_run)
 }
 
-/// The flows of the key pairs and roles that `is_wanted` selects.
-pub(in crate::service) fn made_by<'a>(
+/// The flows of a key pair or role, also those that it has taken over.
+fn made_by(machine: &QueueMachine, rights: Rights<'_>, id: &str) -> Vec<Inflow> {
+    let flows = machine.flows().filter(|(_, flow)| rights.owns(id, flow.creator));
+    let mut inflows: Vec<_> =
+        flows.map(|(_, flow)| to_wire(&flow, rights, flow.subscription.is_none())).collect();
+    for (queue_id, queue) in machine.queue_names() {
+        let schedules = machine.schedules(queue_id).filter(|it| rights.owns(id, &it.creator));
+        inflows.extend(schedules.map(|schedule| schedule_to_wire(queue, schedule, rights)));
+        let redrive = running_redrive(machine, queue_id);
+        let redrive = redrive.filter(|job| rights.owns(id, &job.options.creator));
+        inflows.extend(redrive.map(|job| redrive_to_wire(queue, job, rights)));
+    }
+    inflows
+}
+
+/// The suspended flows of a shard. Of the schedules of one queue and one creator only the first is
+/// listed, so that the work follows the number of queues.
+pub(in crate::service) fn suspended<'a>(
     machine: &'a QueueMachine,
     rights: Rights<'a>,
-    is_wanted: impl Fn(&str) -> bool + Copy + 'a,
-) -> impl Iterator<Item = Inflow> + 'a {
-    let flows = machine.flows().filter(move |(_, flow)| is_wanted(flow.creator));
+) -> impl Iterator<Item = Inflow> {
+    let flows = machine.flows().filter(move |(_, flow)| !rights.allow_flow(flow));
     let flows = flows.map(move |(_, flow)| to_wire(&flow, rights, flow.subscription.is_none()));
-    let schedules = machine.queue_names().flat_map(move |(id, queue)| {
-        let schedules = machine.schedules(id).filter(move |it| is_wanted(&it.creator));
-        schedules.map(move |schedule| Inflow {
-            source: format!("{queue}:schedule:{}", schedule.name),
-            brings: "scheduled messages".to_owned(),
-            creator: schedule.creator.clone(),
-            suspended: !rights.allow_schedule(&schedule.creator, queue),
-        })
+    let jobs = machine.queue_names().flat_map(move |(id, queue)| {
+        let mut creators = BTreeSet::new();
+        let schedules =
+            machine.schedules(id).filter(move |it| creators.insert(it.creator.as_str()));
+        let schedules = schedules.map(move |schedule| schedule_to_wire(queue, schedule, rights));
+        schedules.chain(running_redrive(machine, id).map(|job| redrive_to_wire(queue, job, rights)))
     });
-    let redrives = machine.queue_names().filter_map(move |(id, queue)| {
-        let job = running_redrive(machine, id).filter(|job| is_wanted(&job.options.creator))?;
-        Some(redrive_to_wire(queue, job))
-    });
-    flows.chain(schedules).chain(redrives)
+    flows.chain(jobs.filter(|job| job.suspended))
 }
 
 /// What leads into `queue`, each with the command that ends it.
@@ -114,7 +139,7 @@ fn leading_into<'a>(
         let job = running_redrive(machine, id)?;
         job.options.to.as_ref().filter(|target| target.queue == queue)?;
         let stop = TopicCommand::StopRedrive { queue: id, id: String::new() };
-        Some((redrive_to_wire(name, job), Command::Topic(stop)))
+        Some((redrive_to_wire(name, job, rights), Command::Topic(stop)))
     });
     flows.chain(redrives)
 }

@@ -95,7 +95,7 @@ impl Scenario {
             .await;
         }
         let message = NewMessage { body: "job".into(), ..Default::default() };
-        let messages = vec![message; REDRIVEN as usize];
+        let messages = (0..REDRIVEN).map(|_| message.clone()).collect();
         self.as_team(SendRequest { queue: "dead".into(), messages, ..Default::default() }).await;
         self.as_team(StartRedriveRequest {
             queue: "dead".into(),
@@ -104,6 +104,12 @@ impl Scenario {
             ..Default::default()
         })
         .await;
+    }
+
+    async fn publish(&self) {
+        let messages = vec![NewPublication { body: "offer".into(), ..Default::default() }];
+        self.as_operator(PublishRequest { topic: TOPIC.into(), messages, ..Default::default() })
+            .await;
     }
 
     async fn subscription(&self, name: &str) -> GetSubscriptionReply {
@@ -123,9 +129,12 @@ impl Scenario {
 
     async fn run(&self) {
         self.start_flows().await;
+        // Its push fails, so it is in a backoff when the right ends.
+        self.publish().await;
+        sleep(PROPAGATION_TIME).await;
         self.grant("read").await;
         let moved = self.visible("jobs").await;
-        // No copy waits yet.
+        // No copy waits for the queue yet.
         let status = self.cluster.status().await;
         let warnings: Vec<&String> = status.responding().flat_map(|it| &it.blocked).collect();
         for flow in ["news/to-queue", "news/to-url", "dead:redrive"] {
@@ -133,17 +142,15 @@ impl Scenario {
             self.expect(is_named, &format!("hidden suspension: {flow} is not in {warnings:?}"));
         }
 
-        let messages = vec![NewPublication { body: "offer".into(), ..Default::default() }];
-        self.as_operator(PublishRequest { topic: TOPIC.into(), messages, ..Default::default() })
-            .await;
+        self.publish().await;
         sleep(SUSPENSION).await;
         self.expect(self.visible("jobs").await == moved, "ended right: the redrive goes on");
 
         self.grant("manage,send").await;
         sleep(Duration::from_secs(5)).await;
-        self.expect(self.subscription("to-url").await.waiting == 1, "lost: the copy for a URL");
+        self.expect(self.subscription("to-url").await.waiting == 2, "lost: the copy for a URL");
         sleep(RESUMPTION).await;
-        self.expect(self.visible("inbox").await == 1, "lost: the copy for a queue");
+        self.expect(self.visible("inbox").await == 2, "lost: the copy for a queue");
         self.expect(
             self.visible("jobs").await == REDRIVEN,
             "progress: the redrive does not resume",
