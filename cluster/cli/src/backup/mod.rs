@@ -65,15 +65,27 @@ pub(crate) async fn run(options: &CommonOptions, command: BackupCommand) -> Resu
     }
 }
 
+/// A URL is a valid relative path, and would become a local folder such as `s3:`.
+fn check_new_directory(directory: &Path) -> Result<(), Error> {
+    let name = directory.display().to_string();
+    if name.contains("://") {
+        return Err(Error::InvalidArgument(format!(
+            "{name} is a URL; write the backup to a directory, and copy that to the bucket"
+        )));
+    }
+    if directory.exists() {
+        return Err(Error::Other(format!("{name} exists; choose a new directory")));
+    }
+    Ok(())
+}
+
 async fn create(
     options: &CommonOptions,
     directory: &Path,
     since: Option<&Path>,
 ) -> Result<(), Error> {
     let name = directory.display().to_string();
-    if directory.exists() {
-        return Err(Error::Other(format!("{name} exists; choose a new directory")));
-    }
+    check_new_directory(directory)?;
     let cluster = options.cluster.nodes().await?;
     let mut progress = Progress::default();
     let older = since.map(|since| OlderBackup::read(since, &mut progress)).transpose()?;
@@ -198,6 +210,13 @@ impl From<BackupError> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_needs_a_new_directory_and_not_a_url() {
+        for (path, is_valid) in [("no-such/backup", true), ("s3://bucket/x", false), (".", false)] {
+            assert_eq!(check_new_directory(Path::new(path)).is_ok(), is_valid, "{path}");
+        }
+    }
 
     #[test]
     fn the_directory_shard_is_not_counted_as_a_queue_shard() {
