@@ -183,7 +183,9 @@ fn check_node(cluster: &Cluster, connectivity: &Connectivity, result: &NodeResul
             Some(failure) if !is_chance && must_serve(cluster, connectivity, *node, *unit) => {
                 world.report(format!("stall: node {node} does not serve unit {unit}: {failure:?}"));
             }
-            // A node retries a receive for 10 s. It is probed only after a send has succeeded.
+            // A node retries a receive for 10 s. It is probed only after a send has succeeded, so it fails
+            // only by chance, or if large packets reach the leader and its large replies are dropped.
+            Some(Failure::TooSlow("ReceiveMessage")) if cluster.faults().drop_large_packets() => {}
             Some(Failure::TooSlow(call)) if !is_gray => {
                 world.report(format!("slow failure: {call} at node {node}, for unit {unit}"));
             }
