@@ -20,8 +20,8 @@ pub fn arn(service: &str, region: &str, resource: &str) -> String {
     format!("arn:aws:{service}:{region}:{ACCOUNT}:{resource}")
 }
 
-/// The time of each message, from the field `sent_ms` of the reply to a send or publish. There a single time
-/// stands for all. The times never end.
+/// The time of each message, from the field `sent_ms` of the reply to a send or publish. If that field has a
+/// single time, it stands for all messages. The iterator is endless, so zip it with the ids.
 pub fn sent_times(sent_ms: &[u64]) -> impl Iterator<Item = u64> {
     sent_ms.iter().copied().chain(std::iter::repeat(sent_ms.first().copied().unwrap_or_default()))
 }

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::codec::payload_bytes;
 use tokio::sync::Semaphore;
 
+use crate::codec::payload_bytes;
 use crate::limits::{MAX_SHARED_READ_BLOCKS, MIN_TAIL_CACHE_SHARE_BYTES, TAIL_CACHE_BYTES};
 use crate::raft_types::Entry;
 

@@ -60,7 +60,8 @@ pub(crate) struct QueueCounters {
     /// The time was set back to this, and the queue has not been empty since. So its messages may
     /// have times in the future.
     pub(crate) set_back_to: Option<TimestampMs>,
-    /// For the queue of a subscription: until when it counts as suspended, unless the leader finds it so again.
+    /// For the queue of a subscription: the end of its last suspension. While that lasts, the leader keeps
+    /// moving this time ahead.
     pub(crate) suspended_until: TimestampMs,
 }
 

@@ -22,8 +22,10 @@ const NEVER: TimestampMs = TimestampMs(u64::MAX / 4);
 impl Queue {
     /// When a message that is there since `since` reaches an age. A held one never does.
     ///
-    /// The messages of a suspended subscription begin to age when it resumes, but wait for that no longer than
-    /// [`MAX_SUSPENSION_MS`]. Invariant: an older message never reaches an age later than a newer one.
+    /// In a suspended subscription, the age counts from the end of the suspension. That keeps a message for at
+    /// most [`MAX_SUSPENSION_MS`] after `since`.
+    ///
+    /// Invariant: an older message never reaches an age later than a newer one.
     pub(crate) fn time_of_age(&self, since: TimestampMs, age_ms: u64) -> TimestampMs {
         if since < self.counters.held_before {
             return NEVER;
