@@ -32,10 +32,20 @@ use crate::queues::Queues;
 use crate::sets::{PacketShard, Set, SetCall};
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
-use crate::tenpay::settlement::CreditStatus;
 
 pub(super) const PACKET_UNKNOWN: failure::Refusal =
     failure::Refusal::Packets(Refusal::PacketUnknown);
+
+/// What the packet's set knows about a credit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+pub(crate) enum CreditProgress {
+    /// The claim is stored, and a worker will book its credit.
+    Waiting = 0,
+    /// It has left the escrow. Only the ledger of the user's set knows where it is now.
+    LeftEscrow = 1,
+    /// The ledger has just confirmed that the user's wallet has it.
+    InWallet = 2,
+}
 
 /// The reply to a grab or an open.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
@@ -43,10 +53,9 @@ pub(crate) enum OpenOutcome {
     /// The user may open the packet. Only a grab has this reply.
     #[bilrost(tag(1), message)]
     Available { shares: u16, needs_passphrase: bool },
-    /// The user has this share. For a user of another set, `Arrived` means that the credit has left
-    /// the escrow. A grab does not look up the status.
+    /// The user has this share. A grab does not look up the progress.
     #[bilrost(tag(2), message)]
-    Claimed { credit: Credit, status: CreditStatus },
+    Claimed { credit: Credit, progress: CreditProgress },
     /// The user has no share. `holders` are all users with one, or none if the node has not applied
     /// all claims yet.
     #[bilrost(tag(3), message)]
@@ -87,7 +96,7 @@ impl SetCall for Grab {
                 Ok(OpenOutcome::Available { shares, needs_passphrase })
             }
             GrabResult::Claimed(credit) => {
-                Ok(OpenOutcome::Claimed { credit, status: CreditStatus::Waiting })
+                Ok(OpenOutcome::Claimed { credit, progress: CreditProgress::Waiting })
             }
             GrabResult::Refused(refusal) => refuse(shard, packet, refusal),
         }
@@ -118,7 +127,7 @@ impl SetCall for Open {
             OpenOutcome::Claimed { credit, .. } => {
                 return Ok(OpenOutcome::Claimed {
                     credit,
-                    status: opener.status_of(&credit).await?,
+                    progress: opener.progress_of(&credit).await?,
                 });
             }
             sold_out @ OpenOutcome::SoldOut { .. } => return Ok(sold_out),
@@ -126,7 +135,7 @@ impl SetCall for Open {
         let command = Command::OpenPacket(open);
         match opener.shard.propose(&command, COMMAND_TIMEOUT).await?.reply {
             Reply::Opened(credit) => {
-                Ok(OpenOutcome::Claimed { credit, status: opener.settle(&credit).await })
+                Ok(OpenOutcome::Claimed { credit, progress: opener.settle(&credit).await })
             }
             Reply::Refused(refusal) => refuse(&opener.shard, packet, refusal),
             other => Err(unexpected(&other)),
@@ -158,56 +167,63 @@ pub(crate) struct PacketOpener {
 }
 
 impl PacketOpener {
-    /// The status of an earlier claim. If its credit is neither booked nor queued, this call tries
+    /// The progress of an earlier claim. If its credit is neither booked nor queued, this call tries
     /// again to book it.
-    async fn status_of(&self, credit: &Credit) -> Result<CreditStatus, Failure> {
+    async fn progress_of(&self, credit: &Credit) -> Result<CreditProgress, Failure> {
         let stored =
             self.shard.read_local(|state| read::credit(state.rows, credit.packet, credit.share))?;
         Ok(match stored.map(|(_, state)| state) {
-            Some(CreditState::Credited | CreditState::CreditedFromQueue) => CreditStatus::Arrived,
-            Some(CreditState::Queued) => CreditStatus::Waiting,
+            Some(CreditState::Credited | CreditState::CreditedFromQueue) => {
+                CreditProgress::LeftEscrow
+            }
+            Some(CreditState::Queued) => CreditProgress::Waiting,
             Some(CreditState::Waiting) | None => self.settle(credit).await,
         })
     }
 
     /// Books a credit, or hands it to the queue. In a peak the reply waits for neither, unless the queue is down.
-    async fn settle(&self, credit: &Credit) -> CreditStatus {
+    async fn settle(&self, credit: &Credit) -> CreditProgress {
         let is_in_peak = self.shedder.is_in_peak();
         let skips_ledger = (is_in_peak && !self.queues.is_unanswered())
             || self.ledger_writer.is_slow()
             || self.degradation.has_queued_credits();
-        if !skips_ledger && self.try_book(credit).await {
-            return CreditStatus::Arrived;
+        if !skips_ledger && let Some(progress) = self.try_book(credit).await {
+            return progress;
         }
         let enqueued = tercet_runtime::spawn(self.clone().enqueue(*credit).in_current_span());
         if !is_in_peak {
             // Whoever sees "waiting" should find the credit in the queue. The task goes on afterwards.
             let _ = timeout(QUEUE_CONFIRMATION_WAIT, enqueued).await;
         }
-        CreditStatus::Waiting
+        CreditProgress::Waiting
     }
 
-    /// Tries to book the credit. Returns whether it has left the escrow within a short timeout, and
-    /// was not suspended.
-    async fn try_book(&self, credit: &Credit) -> bool {
+    /// Tries to book the credit. Returns `None` if it has not left the escrow within a short timeout, or
+    /// is suspended.
+    async fn try_book(&self, credit: &Credit) -> Option<CreditProgress> {
         match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
             Ok(Booking::Settled) => {
                 self.credit_status.mark_credited_later(credit.packet, credit.share);
+                Some(CreditProgress::InWallet)
+            }
+            Ok(Booking::Redirected) => {
+                self.credit_status.mark_credited_later(credit.packet, credit.share);
+                Some(CreditProgress::LeftEscrow)
             }
             // The user's home sees the credit arrive, so the reply need not wait.
             Ok(Booking::Sent { index }) => {
                 drop(tercet_runtime::spawn(self.clone().follow_delivery(*credit, index)));
+                Some(CreditProgress::LeftEscrow)
             }
-            Ok(Booking::Suspended) => return false,
+            Ok(Booking::Suspended) => None,
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
                     let (packet, share) = (credit.packet.bits(), credit.share);
                     tracing::error!(packet, share, %failure, "the ledger refuses a credit");
                 }
-                return false;
+                None
             }
         }
-        true
     }
 
     /// Marks a credit for another set once it is delivered, and queues it if that takes long.

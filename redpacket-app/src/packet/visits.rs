@@ -22,10 +22,10 @@ use tercet_replica::View;
 use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
-use crate::packet::open::{Grab, Open, OpenOutcome, PACKET_UNKNOWN};
+use crate::packet::open::{CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::users::name_of;
 use crate::sets::{Set, SetCall};
-use crate::tenpay::ledger_writer::{status_after_booking, status_in_wallet};
+use crate::tenpay::ledger_writer::status_in_wallet;
 use crate::tenpay::settlement::CreditStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +93,9 @@ impl Set {
             open: OpenPacket { packet, user, membership, passphrase, name: name.clone() },
         };
         match self.visit(packet, user, open).await? {
-            OpenOutcome::Claimed { credit, status } => {
+            OpenOutcome::Claimed { credit, progress } => {
                 self.results.lock().insert_claim(&credit);
-                Ok(OpenedShare { credit, status: self.status_at_home(&credit, status).await })
+                Ok(OpenedShare { credit, status: self.status_at_home(&credit, progress).await })
             }
             OpenOutcome::SoldOut { holders } => Err(self.sold_out(packet, holders)),
             other @ OpenOutcome::Available { .. } => Err(unexpected(&other)),
@@ -170,16 +170,13 @@ impl Set {
         Refusal::SoldOut.into()
     }
 
-    /// The status of a credit in the user's wallet, from its status in the packet's set. A credit
+    /// The status of a credit in the user's wallet, from its progress in the packet's set. A credit
     /// that has not arrived is listed as pending, so that the user can spend it, except in a peak.
-    async fn status_at_home(&self, credit: &Credit, status: CreditStatus) -> CreditStatus {
-        if ServerBug::SaysArrivedEarly.is_planted() {
+    async fn status_at_home(&self, credit: &Credit, progress: CreditProgress) -> CreditStatus {
+        if progress == CreditProgress::InWallet || ServerBug::SaysArrivedEarly.is_planted() {
             return CreditStatus::Arrived;
         }
-        let is_booked = status == CreditStatus::Arrived;
-        if is_booked && credit.packet.set() == self.shards.id {
-            return status_after_booking(&self.shards, credit.packet, credit.share);
-        }
+        let is_booked = progress == CreditProgress::LeftEscrow;
         let can_wait = !self.shedder.is_in_peak() && !self.ledger_writer.is_slow();
         let max_wait =
             if is_booked && can_wait { IMMEDIATE_CREDIT_TIMEOUT } else { Duration::ZERO };

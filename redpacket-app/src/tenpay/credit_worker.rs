@@ -74,7 +74,7 @@ impl CreditWorker {
             {
                 Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
             }
-            Ok(Booking::Settled | Booking::Sent { .. }) => {
+            Ok(Booking::Settled | Booking::Redirected | Booking::Sent { .. }) => {
                 self.credit_status.mark_credited(credit).await
             }
             Ok(Booking::Suspended) => {

@@ -58,8 +58,10 @@ const fn is_new_business(operation: &Operation) -> bool {
 /// What has become of a credit in the packet's set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Booking {
-    /// It is in the user's account, or in one that an operator chose.
+    /// It is in the user's account.
     Settled,
+    /// An operator has booked it to another account.
+    Redirected,
     /// The user's account cannot take it, and it waits for an operator.
     Suspended,
     /// It is for another set, and was in the outbox after the log entry at `index`.
@@ -118,7 +120,8 @@ impl LedgerWriter {
             // An operator may have moved it since.
             Effect::InSuspense(_) => {
                 match status_in_wallet(&self.shards, credit.packet, credit.share)? {
-                    CreditStatus::Arrived | CreditStatus::Redirected => Ok(Booking::Settled),
+                    CreditStatus::Arrived => Ok(Booking::Settled),
+                    CreditStatus::Redirected => Ok(Booking::Redirected),
                     CreditStatus::Waiting => Ok(Booking::Suspended),
                 }
             }
@@ -224,20 +227,6 @@ pub(crate) fn status_in_wallet(
 ) -> Result<CreditStatus, Failure> {
     let key = arrival_key(shards.id, packet, share);
     Ok(credit_status(shards.ledger.read_local(|state| settlement_state(state.rows, key))?))
-}
-
-/// As [`status_in_wallet`], for a share of this set's own packet that the ledger's leader has booked. This
-/// replica may not have that booking yet.
-pub(crate) fn status_after_booking(
-    shards: &SetShards,
-    packet: PacketId,
-    share: u16,
-) -> CreditStatus {
-    let key = arrival_key(shards.id, packet, share);
-    match shards.ledger.read_local(|state| settlement_state(state.rows, key)) {
-        Ok(None) => CreditStatus::Arrived,
-        state => credit_status(state.ok().flatten()),
-    }
 }
 
 const fn credit_status(state: Option<SettlementState>) -> CreditStatus {

@@ -20,6 +20,7 @@ mod packet_workload;
 mod plan;
 mod planted_bugs;
 mod probes;
+mod redirections;
 mod run;
 mod seeds;
 mod set_moves;
