@@ -178,8 +178,27 @@ impl LocalCluster {
     }
 }
 
+/// Prints the end of each node's log. The directory does not outlive its test.
+fn print_logs(dir: &Path) {
+    const LINES: usize = 12;
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut logs: Vec<_> = files.filter(|path| path.extension() == Some("log".as_ref())).collect();
+    logs.sort();
+    for log in logs {
+        let text = std::fs::read_to_string(&log).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        eprintln!("--- {}", log.display());
+        for line in &lines[lines.len().saturating_sub(LINES)..] {
+            eprintln!("{line:.300}");
+        }
+    }
+}
+
 impl Drop for LocalCluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            print_logs(self.dir.path());
+        }
         // `wait` closes the standard input first.
         if !self.watchdog.wait().is_ok_and(|status| status.success()) {
             eprintln!("the cluster in {} did not stop", self.dir.path().display());
