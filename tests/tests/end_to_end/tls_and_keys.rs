@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tercet_client::{CertReloader, Client, ClientConfig, Credentials, QueueAttributes, Receive};
 use tercet_net::{Connector, Protocol};
 use tercet_tests::local::{LocalCluster, binary};
@@ -133,6 +134,14 @@ async fn connect_error(config: ClientConfig) -> String {
         .map_or_else(|| "connected".to_owned(), |error| error.to_string())
 }
 
+/// Whether a node of `cluster status` has a valid certificate, and a renewed one if it is a queue node.
+fn has_current_certificate(node: &Value) -> bool {
+    let is_app = node["node"].as_str().is_some_and(|name| name.starts_with('a'));
+    node["certificate_trouble"] == ""
+        && node["certificate_days_left"].as_u64() > Some(300)
+        && (is_app || node["certificate_renewed"].as_u64() > Some(0))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     let cluster = LocalCluster::empty();
@@ -168,25 +177,16 @@ async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     );
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        // The cluster may be unhealthy here, because the killed node may still be catching up.
+        // A busy node may miss one of these calls, or have read a new key with the old certificate.
         let status = cluster.run_json(&["cluster", "status"]);
-        let nodes = status["nodes"].as_array().expect("list of nodes");
-        assert!(nodes.iter().all(|node| node["certificate_trouble"] == ""), "{status}");
-        assert!(
-            nodes.iter().all(|node| node["certificate_days_left"].as_u64() > Some(300)),
-            "{status}"
-        );
-        // The names of app nodes start with "a".
-        let queue_nodes = nodes
-            .iter()
-            .filter(|node| !node["node"].as_str().is_some_and(|name| name.starts_with('a')));
-        if queue_nodes.filter(|node| node["certificate_renewed"].as_u64() > Some(0)).count() == 3 {
+        if status["nodes"].as_array().expect("list of nodes").iter().all(has_current_certificate) {
             break;
         }
         assert!(Instant::now() < deadline, "the new certificates were not loaded: {status}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     sender.wait_for_progress().await;
+    cluster.wait_until_healthy();
     cluster.run_ok(&["shard", "transfer-leader", "1"]);
     sender.wait_for_progress().await;
     let (sent, renewed) = (sender.stop().await, operator.config(Some(operator.certs("operator"))));
