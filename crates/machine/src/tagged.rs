@@ -77,7 +77,7 @@ macro_rules! tagged_enum {
         const _: () = {
             use ::bilrost::encoding::{
                 Capped, DecodeContext, EmptyState, ForOverwrite, NonEmptyOneof,
-                NonEmptyOneofDecoder, RawMessage, RawMessageDecoder, RuntimeTagMeasurer,
+                NonEmptyOneofDecoder, RawMessage, RawMessageBorrowDecoder, RawMessageDecoder, RuntimeTagMeasurer,
                 TagRevWriter, TagWriter, WireType,
             };
 
@@ -142,6 +142,20 @@ macro_rules! tagged_enum {
                     }
                     *self = Self::oneof_decode_field(tag, wire_type, input, context)?;
                     Ok(())
+                }
+            }
+
+            // The derived code of an enum that contains itself needs this.
+            impl<'a> RawMessageBorrowDecoder<'a> for $name {
+                fn raw_borrow_decode_field(
+                    &mut self,
+                    tag: u32,
+                    wire_type: WireType,
+                    is_repeated: bool,
+                    input: Capped<&'a [u8]>,
+                    context: DecodeContext,
+                ) -> Result<(), ::bilrost::DecodeError> {
+                    self.raw_decode_field(tag, wire_type, is_repeated, input, context)
                 }
             }
         };

@@ -70,6 +70,16 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         command.check_sizes()?;
+        self.dispatch(context, command, rows)
+    }
+
+    /// Applies a command whose sizes are checked.
+    fn dispatch(
+        &mut self,
+        context: &Context,
+        command: Command,
+        rows: &mut Rows,
+    ) -> Result<Reply, Refusal> {
         let shard_capacity = self.capacity().in_flight;
         match command {
             Command::CreateQueue { name, attributes, token } => {
@@ -133,7 +143,27 @@ impl QueueMachine {
                 self.resume_schedule(queue, &name, revision, next, rows)
             }
             Command::Topic(command) => self.apply_topic_command(context, command, rows),
+            Command::Merged { commands } => Ok(self.apply_merged(context, commands, rows)),
         }
+    }
+
+    fn apply_merged(
+        &mut self,
+        context: &Context,
+        commands: Vec<Command>,
+        rows: &mut Rows,
+    ) -> Reply {
+        let mut replies = Vec::with_capacity(commands.len());
+        for command in commands {
+            let reply = self.dispatch(context, command, rows).unwrap_or_else(Reply::Refused);
+            let is_last =
+                matches!(reply, Reply::Empty | Reply::Received { has_passed_over: true, .. });
+            replies.push(reply);
+            if is_last {
+                break;
+            }
+        }
+        Reply::Merged { replies }
     }
 }
 
@@ -189,6 +219,9 @@ impl Machine for QueueMachine {
             }
             Command::Topic(TopicCommand::Publish { topic, messages, options }) => {
                 self.prefetch_publish(*topic, messages, options, keys);
+            }
+            Command::Merged { commands } => {
+                commands.iter().take(MAX_BATCH).for_each(|command| self.keys(command, keys));
             }
             _ => {}
         }

@@ -284,6 +284,18 @@ pub enum Command {
         /// Its first due time from now on. Those during the pause are skipped.
         next: Option<TimestampMs>,
     },
+    /// Applies sends, receives or settlements for one queue in order, as if each were a command of its
+    /// own. Reply: `Merged`. It ends after a receive that finds nothing or passes over a dead letter,
+    /// which bounds its work.
+    ///
+    /// Refuses: `CountOutOfRange` for any other command, or for more messages than one of them may
+    /// have, and `SendTooLarge`.
+    #[bilrost(tag(28), message)]
+    Merged {
+        /// The commands.
+        #[bilrost(recurses)]
+        commands: Vec<Command>,
+    },
 }
 
 tercet_machine::tagged_enum!(Command::DeleteQueue { name });

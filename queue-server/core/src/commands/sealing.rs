@@ -10,7 +10,10 @@ use crate::model::message_attributes::size_before_sealing;
 impl Command {
     /// Whether it brings a body, which [`Self::sealed`] would encrypt.
     #[must_use]
-    pub const fn has_bodies(&self) -> bool {
+    pub fn has_bodies(&self) -> bool {
+        if let Self::Merged { commands } = self {
+            return commands.iter().any(Self::has_bodies);
+        }
         matches!(
             self,
             Self::Send { .. }
@@ -29,18 +32,24 @@ impl Command {
     /// Call [`Self::check_sizes`] first, because nobody can check the attributes afterwards.
     #[must_use]
     pub fn sealed(mut self, seal: impl Fn(&[u8]) -> Bytes) -> Self {
-        match &mut self {
+        self.seal_bodies(&seal);
+        self
+    }
+
+    fn seal_bodies(&mut self, seal: &impl Fn(&[u8]) -> Bytes) {
+        match self {
+            Self::Merged { commands } => commands.iter_mut().for_each(|it| it.seal_bodies(seal)),
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
-                messages.iter_mut().for_each(|message| seal_message(message, &seal));
+                messages.iter_mut().for_each(|message| seal_message(message, seal));
             }
-            Self::RunSchedule { run, .. } => seal_message(&mut run.message, &seal),
+            Self::RunSchedule { run, .. } => seal_message(&mut run.message, seal),
             Self::PutSchedule { schedule, .. } => {
                 schedule.sealed_size =
                     Some(size_before_sealing(&schedule.body, schedule.attribute_bytes));
                 schedule.body = seal(&schedule.body);
             }
             Self::Topic(TopicCommand::Publish { messages, .. }) => {
-                messages.iter_mut().for_each(|message| seal_publication(message, &seal));
+                messages.iter_mut().for_each(|message| seal_publication(message, seal));
             }
             Self::Topic(
                 TopicCommand::Subscribe { notice, .. }
@@ -48,7 +57,6 @@ impl Command {
             ) if !notice.is_empty() => *notice = seal(notice),
             _ => {}
         }
-        self
     }
 }
 

@@ -50,6 +50,7 @@ impl Command {
             }
             Self::ReceiveWithKey { key, count, .. } => check_count(*count).and(check_id(key)),
             Self::Settle { settlements, .. } => check_count(settlements.len()),
+            Self::Merged { commands } => check_merged(commands),
             Self::Confirm { ids, .. } => check_count(ids.len()),
             Self::Rewind { positions, .. } => {
                 Refusal::CountOutOfRange.unless(positions.len() <= MAX_REWIND_POSITIONS)
@@ -116,6 +117,32 @@ impl Command {
             | Self::Topic(_) => Refusal::CommandTooLarge.unless(fits(MAX_SMALL_COMMAND_BYTES)),
         }
     }
+}
+
+/// Together, merged commands are no larger than one of them may be.
+fn check_merged(commands: &[Command]) -> Result<(), Refusal> {
+    let mut first_queue = None;
+    let mut total: usize = 0;
+    let mut bytes: usize = 0;
+    for command in commands {
+        let (queue, count) = match command {
+            Command::Send { queue, messages } | Command::SendWithKey { queue, messages, .. } => {
+                bytes = messages.iter().map(NewMessage::size).fold(bytes, usize::saturating_add);
+                (queue, messages.len())
+            }
+            Command::Receive { queue, count, .. }
+            | Command::ReceiveWithKey { queue, count, .. } => {
+                (queue, usize::try_from(*count).unwrap_or(usize::MAX))
+            }
+            Command::Settle { queue, settlements } => (queue, settlements.len()),
+            _ => return Err(Refusal::CountOutOfRange),
+        };
+        total = total.saturating_add(count);
+        Refusal::CountOutOfRange.unless(*first_queue.get_or_insert(queue) == queue)?;
+        check_count(total).and(command.check_sizes())?;
+    }
+    check_count(total)?;
+    Refusal::SendTooLarge.unless(bytes <= MAX_SEND_BYTES)
 }
 
 /// The size limit of a command that sets the attributes of a subscription.

@@ -117,6 +117,13 @@ pub enum Reply {
     /// The message is on its way to another shard, which may still reject it.
     #[bilrost(tag(15), message)]
     InTransit,
+    /// The replies to merged commands, in order. Commands beyond them were not applied.
+    #[bilrost(tag(16), message)]
+    Merged {
+        /// The replies.
+        #[bilrost(recurses)]
+        replies: Vec<Reply>,
+    },
 }
 
 tercet_machine::tagged_enum!(Reply::Done);

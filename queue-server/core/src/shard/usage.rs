@@ -64,6 +64,12 @@ impl Command {
             Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
                 Some(sum(&mut messages.iter().map(NewMessage::size)))
             }
+            Self::Merged { commands } => {
+                commands.iter().filter_map(Self::volume).reduce(|sum, next| MessageVolume {
+                    count: sum.count.saturating_add(next.count),
+                    bytes: sum.bytes.saturating_add(next.bytes),
+                })
+            }
             Self::RunSchedule { run, .. } => {
                 Some(MessageVolume::default().plus_message(run.message.size()))
             }
@@ -123,6 +129,7 @@ impl QueueMachine {
             Command::Topic(TopicCommand::Publish { topic, .. }) => {
                 self.topics.by_id.get(topic).map(|topic| topic.definition.name.as_str())
             }
+            Command::Merged { commands } => self.subject_of(commands.first()?),
             Command::Tick { .. } => None,
         }
     }
@@ -150,6 +157,7 @@ impl QueueMachine {
                 in_queue(queue, ready.try_into().unwrap_or(usize::MAX))
             }
             Command::Settle { queue, settlements } => in_queue(queue, settlements.len()),
+            Command::Merged { commands } => commands.iter().map(|it| self.work_of(it)).sum(),
             Command::Confirm { queue, ids, .. } => in_queue(queue, ids.len()),
             Command::Rewind { queue, positions, .. } => in_queue(queue, positions.len()),
             Command::Topic(TopicCommand::Publish { options, .. }) => {
@@ -199,6 +207,9 @@ impl QueueMachine {
                 self.check_lane_share(team, run.message.lanes().into())
             }
             Command::Topic(command) => self.check_topic_share(team, command),
+            Command::Merged { commands } => {
+                commands.iter().try_for_each(|command| self.check_share(team, command))
+            }
             Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
                 let lanes = messages.iter().map(|message| u64::from(message.lanes())).sum();
                 self.check_lane_share(team, lanes)?;

@@ -218,6 +218,7 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
     let attributes = Attributes::default().changed(changes.clone());
     check(&[
         (Command::SendWithKey { queue, key: key(), messages: vec![] }, "4505040205016b"),
+        (Command::Merged { commands: vec![Command::Purge { queue }] }, "7106050425020402"),
         (
             Command::ReceiveWithKey { queue, key: key(), count: 1, lease_ms: None },
             "4907040205016b0401",
@@ -301,6 +302,7 @@ fn format_of_replies_is_stable() {
             "111f051b04070481fffefefe020481fffefefefe06041e05060402040104090401",
         ),
         (Reply::Empty, "1500"),
+        (Reply::Merged { replies: vec![Reply::Empty] }, "410405021500"),
         (Reply::Settled { results: vec![None, Some(Refusal::StaleReceipt)] }, "1906050400020018"),
         (Reply::Extended { deadline: TimestampMs(30), results: vec![None] }, "1d05041e050100"),
         (Reply::Purged { messages: 3 }, "21020403"),

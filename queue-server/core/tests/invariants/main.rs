@@ -19,6 +19,7 @@ mod idempotency;
 mod lane_lifetime;
 mod leases;
 mod many_lanes;
+mod merged_commands;
 mod message_attributes;
 mod message_changes;
 mod message_options;
