@@ -42,6 +42,8 @@ pub enum ServerBug {
     RefusesAtOnce,
     /// The messages of a suspended subscription expire with the retention of its topic.
     ExpiresSuspendedCopies,
+    /// A merged call gets the reply to another one.
+    MixesUpMergedCalls,
 }
 
 #[cfg(feature = "simulation")]
@@ -54,7 +56,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -70,6 +72,7 @@ impl ServerBug {
         Self::MixesUpSignatures,
         Self::RefusesAtOnce,
         Self::ExpiresSuspendedCopies,
+        Self::MixesUpMergedCalls,
     ];
 
     /// Gives this bug to all nodes on this thread.

@@ -11,6 +11,7 @@ use crate::service::metrics::request_durations::RequestDurations;
 use crate::service::parts::duplicates::Duplicates;
 use crate::service::parts::load_shedding::LoadShedder;
 use crate::service::parts::matchers::Matchers;
+use crate::service::parts::mergers::Mergers;
 use crate::service::parts::name_locks::NameLocks;
 use crate::service::parts::reached_limits::ReachedLimits;
 use crate::service::parts::router::Router;
@@ -33,6 +34,7 @@ pub(super) struct WeakService {
 struct Parts {
     router: Router,
     waiters: Arc<Waiters>,
+    mergers: Mergers,
     matchers: Matchers,
     name_locks: NameLocks,
     reached_limits: ReachedLimits,
@@ -45,6 +47,7 @@ impl QueueService {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         let parts = Parts {
             waiters: Arc::default(),
+            mergers: Mergers::default(),
             duplicates: OnceLock::new(),
             name_locks: NameLocks::default(),
             matchers: Matchers::new(Arc::clone(&node.pool)),
@@ -104,6 +107,10 @@ impl QueueService {
 
     pub(super) fn router(&self) -> &Router {
         &self.parts.router
+    }
+
+    pub(super) fn mergers(&self) -> &Mergers {
+        &self.parts.mergers
     }
 
     pub(super) fn waiters(&self) -> &Arc<Waiters> {

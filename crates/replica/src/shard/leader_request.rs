@@ -129,7 +129,7 @@ impl LeaderMessage {
 
 /// The deadline of a request, and what its attempts have shown so far. A caller that follows a
 /// request from shard to shard uses the same value for all of them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Retries {
     /// `None` if there is only one attempt.
     deadline: Option<Instant>,

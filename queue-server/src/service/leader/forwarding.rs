@@ -51,7 +51,16 @@ pub(in crate::service) async fn at_leader<C: LeaderCall>(
     service: &QueueService,
     mut call: C,
 ) -> ServiceResult<C::Reply> {
-    follow_route(service, &mut call).await?.of::<C>()
+    at_leader_within(service, &mut call, &mut Retries::within(LEADER_TIMEOUT)).await
+}
+
+/// As [`at_leader`], for a call that may have had earlier attempts.
+pub(super) async fn at_leader_within<C: LeaderCall>(
+    service: &QueueService,
+    call: &mut C,
+    retries: &mut Retries,
+) -> ServiceResult<C::Reply> {
+    follow_route(service, call, retries).await?.of::<C>()
 }
 
 /// Runs a call at the leader of this shard.
@@ -75,16 +84,19 @@ pub(in crate::service) async fn at_leader_of<C: LeaderCall>(
     ask_leader(service, &shard, &mut call.clone(), &mut Retries::none()).await?.of::<C>()
 }
 
-async fn follow_route(service: &QueueService, call: &mut dyn AnyCall) -> ServiceResult<AnyReply> {
-    let mut retries = Retries::within(LEADER_TIMEOUT);
+async fn follow_route(
+    service: &QueueService,
+    call: &mut dyn AnyCall,
+    retries: &mut Retries,
+) -> ServiceResult<AnyReply> {
     let mut shard = shard_of(service, call).await?;
     loop {
-        let error = match ask_leader(service, &shard, call, &mut retries).await {
+        let error = match ask_leader(service, &shard, call, retries).await {
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
         // Boxed, so that the future of a call stays small.
-        shard = Box::pin(next_shard(service, shard.id(), call, error, &mut retries)).await?;
+        shard = Box::pin(next_shard(service, shard.id(), call, error, retries)).await?;
     }
 }
 

@@ -2,4 +2,5 @@
 
 pub(super) mod forwarding;
 pub(super) mod leader_call;
+pub(super) mod merging;
 pub(super) mod shard_leader;

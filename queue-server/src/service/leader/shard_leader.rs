@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use tercet_machine::{RequestId, ServerBug, ShardId};
 use tercet_proto::queue::v1 as wire;
 use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
-use tercet_replica::{Applied, PendingReply, RaftGroup};
+use tercet_replica::{Applied, Commit, PendingReply, RaftGroup};
 
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::parts::quotas::Proposed;
@@ -45,6 +45,28 @@ impl ShardLeader<'_> {
         let proposed = self.enqueue(request, &command).await?;
         on_enqueued(&proposed);
         self.wait_for_reply(proposed.reply, &command).await
+    }
+
+    /// Proposes commands for one queue as one. Returns the reply to each, and their log entry. The last
+    /// commands may have no reply, see [`Command::Merged`].
+    pub(in crate::service) async fn propose_merged(
+        self,
+        commands: Vec<Command>,
+        on_enqueued: impl FnOnce(&Proposed),
+    ) -> ServiceResult<(Vec<Reply>, Commit)> {
+        let mut command = Command::Merged { commands };
+        if command.has_bodies() {
+            command = self.seal(command).await?;
+        }
+        // No limit is recorded here. If one refuses the whole, it may still admit each part.
+        let quotas = &self.service.node().quotas;
+        let proposed = quotas.propose(self.shard, RequestId::NONE, &command).await?;
+        on_enqueued(&proposed);
+        let applied = self.shard.wait_for_reply(proposed.reply).await?;
+        match applied.reply {
+            Reply::Merged { replies } => Ok((replies, applied.commit)),
+            other => Err(other.into()),
+        }
     }
 
     /// Proposes a receive, whose caller waits for the reply by itself.

@@ -32,6 +32,7 @@ use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
 };
 use crate::service::leader::forwarding::at_leader;
+use crate::service::leader::merging::{Replies, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::check_refusal;
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
@@ -172,7 +173,7 @@ pub(in crate::service) async fn receive(
     call: ReceiveRequest,
 ) -> ServiceResult<ReceiveReply> {
     let request = call.request;
-    poll_until_closing(service, request, pin!(at_leader(service, call))).await
+    poll_until_closing(service, request, pin!(at_leader_merged(service, call))).await
 }
 
 /// As [`receive_in`], for a call with `as_notifications`.
@@ -247,6 +248,76 @@ pub(in crate::service) async fn receive_in(
     Ok(ReceiveReply { messages })
 }
 
+/// As [`receive_in`], for a group of calls. It serves as many as there are messages for, and never waits.
+pub(in crate::service) async fn receive_together(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    mut calls: Vec<ReceiveRequest>,
+) -> ServiceResult<Replies<ReceiveRequest>> {
+    let ShardLeader { service, shard } = leader;
+    let wanted = calls.iter().fold(0, |sum: u32, call| sum.saturating_add(call.max_messages));
+    let ready = shard.with_machine(|machine| machine.ready(queue))?.unwrap_or(0);
+    // Large messages do not fit into one reply.
+    if messages_to_lease(shard, queue, wanted)? < wanted {
+        return Ok(Vec::new());
+    }
+    let waiter = service.waiters().join(shard.id(), queue);
+    let Some(reservation) = waiter.reserve_spare(ready, wanted) else { return Ok(Vec::new()) };
+    let mut spare = reservation.count();
+    let commands = calls.iter_mut().map_while(|call| {
+        let key = std::mem::take(&mut call.idempotency_key);
+        let command = receive_command(queue, key, call.max_messages, call.lease_ms);
+        let has_message = spare > 0;
+        spare = spare.saturating_sub(call.max_messages.into());
+        has_message.then_some(command)
+    });
+    let began = std::time::Instant::now();
+    let (replies, commit) = leader.propose_merged(commands.collect(), |_| {}).await?;
+    drop(reservation);
+
+    let mut deliveries = Vec::with_capacity(replies.len());
+    let mut counts = Vec::with_capacity(replies.len());
+    for reply in replies {
+        let before = deliveries.len();
+        if let Reply::Received { deliveries: own, has_passed_over } = reply {
+            deliveries.extend(own);
+            if has_passed_over {
+                wait_for_tick(shard, queue).await;
+            }
+        }
+        counts.push(deliveries.len() - before);
+    }
+    let messages = read_messages(leader, queue, &deliveries).await?;
+    record_receives(service.node().replica(), &calls[0].queue, &messages, commit, began);
+
+    // Messages that have gone meanwhile are missing.
+    let mut messages = messages.into_iter().peekable();
+    let mut deliveries = deliveries.as_slice();
+    let replies = calls.iter().zip(counts).map(|(call, count)| {
+        let own = deliveries.split_off(..count)?;
+        let messages =
+            own.iter().filter_map(|it| messages.next_if(|next| next.receipt == it.receipt.0));
+        let reply = Some(ReceiveReply { messages: messages.collect() })
+            .filter(|it| !it.messages.is_empty())?;
+        record_call(leader, queue, call);
+        service.node().consumers.record_deliveries(shard, queue, &call.consumer, own);
+        Some(reply)
+    });
+    Ok(replies.collect())
+}
+
+/// Counts a receive, and remembers its consumer.
+fn record_call(
+    ShardLeader { service, shard }: ShardLeader<'_>,
+    queue: QueueId,
+    call: &ReceiveRequest,
+) {
+    let node = service.node();
+    let receive = CountedRequest::receive(call.max_messages as usize);
+    node.request_counters().count(shard.id(), queue.0, receive);
+    node.consumers.record_receive((shard.id(), queue), &call.consumer);
+}
+
 /// The usual receive of an AWS SDK has a key and finds messages. It runs in the task of its caller: if that goes away,
 /// the messages stay leased for the retry. Any other receive gets a task of its own.
 async fn take_messages(
@@ -310,15 +381,13 @@ struct Receive {
 impl Receive {
     /// Refuses: `WaitTooLong`, `QueueNotFound`.
     async fn new(leader: ShardLeader<'_>, call: ReceiveRequest) -> ServiceResult<Self> {
-        let ShardLeader { service, shard } = leader;
+        let shard = leader.shard;
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
             return Err(ServiceRefusal::WaitTooLong.into());
         }
         let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
-        let node = service.node();
-        node.request_counters().count(shard.id(), queue.0, CountedRequest::receive(max_count));
-        node.consumers.record_receive((shard.id(), queue), &call.consumer);
+        record_call(leader, queue, &call);
         let key = &call.idempotency_key;
         let is_valid =
             (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;

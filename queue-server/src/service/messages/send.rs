@@ -6,12 +6,13 @@
 
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::{Command, DeliveryNumber, Refusal, Reply, is_fifo};
+use tercet_queue_core::{Command, DeliveryNumber, QueueId, Refusal, Reply, is_fifo};
 use tercet_replica::Commit;
 
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
+use crate::service::leader::merging::Replies;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -29,14 +30,7 @@ pub(in crate::service) async fn send_in(
         queue.0,
         CountedRequest::send(message_count),
     );
-    let is_fifo = is_fifo(&call.queue);
-    let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
-    let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
-    let spans = SendSpans::start(&call.queue, &mut messages);
-    let command = match call.idempotency_key {
-        key if key.is_empty() => Command::Send { queue, messages },
-        key => Command::SendWithKey { queue, key, messages },
-    };
+    let (command, spans) = send_command(queue, call)?;
     let applied = leader.propose_sealed(request, command, |proposed| {
         if proposed.may_receive {
             service.waiters().piggyback_receive(shard, queue, message_count);
@@ -49,16 +43,61 @@ pub(in crate::service) async fn send_in(
         applied.as_ref().ok().map(|applied| applied.commit),
     );
     let applied = applied?;
-    match applied.reply {
-        Reply::Sent { ids, duplicates, sequences, sent, .. } => Ok(SendReply {
-            ids: ids.into_iter().map(|id| id.0).collect(),
-            durability: Some(durability(applied.commit)),
-            duplicates,
-            sequences,
-            sent_ms: sent.into_iter().map(|time| time.0).collect(),
-        }),
-        other => Err(other.into()),
+    send_reply(applied.reply, applied.commit).map_err(ServiceError::from)
+}
+
+/// As [`send_in`], for a group of calls.
+pub(in crate::service) async fn send_together(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    calls: Vec<SendRequest>,
+) -> ServiceResult<Replies<SendRequest>> {
+    let ShardLeader { service, shard } = leader;
+    shard.check_disk_space().map_err(ServiceError::not_applied)?;
+    let message_count = calls.iter().map(|call| call.messages.len()).sum();
+    let commands = calls.into_iter().map(|call| send_command(queue, call));
+    let (commands, spans): (Vec<_>, Vec<_>) = commands.collect::<ServiceResult<_>>()?;
+    let applied = leader.propose_merged(commands, |proposed| {
+        if proposed.may_receive {
+            service.waiters().piggyback_receive(shard, queue, message_count);
+        }
+    });
+    let applied = applied.await;
+    let commit = applied.as_ref().ok().map(|(_, commit)| *commit);
+    for spans in spans {
+        spans.end(service.node().replica(), shard.id(), commit);
     }
+    let (replies, commit) = applied?;
+    let replies: Vec<_> = replies.into_iter().map(|it| send_reply(it, commit).ok()).collect();
+    for reply in replies.iter().flatten() {
+        let send = CountedRequest::send(reply.ids.len());
+        service.node().request_counters().count(shard.id(), queue.0, send);
+    }
+    Ok(replies)
+}
+
+fn send_command(queue: QueueId, call: SendRequest) -> ServiceResult<(Command, SendSpans)> {
+    let is_fifo = is_fifo(&call.queue);
+    let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
+    let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
+    let spans = SendSpans::start(&call.queue, &mut messages);
+    let command = match call.idempotency_key {
+        key if key.is_empty() => Command::Send { queue, messages },
+        key => Command::SendWithKey { queue, key, messages },
+    };
+    Ok((command, spans))
+}
+
+/// Errors: the reply, unless it says that the messages are stored.
+fn send_reply(reply: Reply, commit: Commit) -> Result<SendReply, Reply> {
+    let Reply::Sent { ids, duplicates, sequences, sent, .. } = reply else { return Err(reply) };
+    Ok(SendReply {
+        ids: ids.into_iter().map(|id| id.0).collect(),
+        durability: Some(durability(commit)),
+        duplicates,
+        sequences,
+        sent_ms: sent.into_iter().map(|time| time.0).collect(),
+    })
 }
 
 pub(in crate::service) async fn ack_in(
@@ -118,20 +157,47 @@ pub(in crate::service) async fn settle_in(
     leader: ShardLeader<'_>,
     call: SettleRequest,
 ) -> ServiceResult<SettleReply> {
-    let ShardLeader { service, shard } = leader;
-    let is_honoured = |one: &tercet_proto::queue::v1::Settlement| {
-        one.lease_ms == 0 || one.action() == tercet_proto::queue::v1::SettleAction::SetLease
-    };
-    ensure_honoured(call.settlements.iter().all(is_honoured), "lease_ms needs SET_LEASE")?;
-    let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
-    let settlements = settlements.ok_or(ServiceRefusal::ValueMissing)?;
+    let settlements = settlements_of(&call)?;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
-    if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
-        service.node().request_counters().count(shard.id(), queue.0, CountedRequest::Delete);
-    }
+    count_delete(leader, queue, &call);
     let receipts: Vec<u64> = call.settlements.iter().map(|entry| entry.receipt).collect();
     let command = Command::Settle { queue, settlements };
     Ok(SettleReply { results: propose_settle(leader, request, command, &receipts).await? })
+}
+
+/// As [`settle_in`], for a group of calls.
+pub(in crate::service) async fn settle_together(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    calls: Vec<SettleRequest>,
+) -> ServiceResult<Replies<SettleRequest>> {
+    let commands =
+        calls.iter().map(|call| Ok(Command::Settle { queue, settlements: settlements_of(call)? }));
+    let commands = commands.collect::<ServiceResult<_>>()?;
+    let (replies, _) = leader.propose_merged(commands, |_| {}).await?;
+    let replies = calls.iter().zip(replies).map(|(call, reply)| {
+        let receipts = call.settlements.iter().map(|entry| entry.receipt);
+        let results = receipt_results(reply, receipts).ok()?;
+        count_delete(leader, queue, call);
+        Some(SettleReply { results })
+    });
+    Ok(replies.collect())
+}
+
+fn settlements_of(call: &SettleRequest) -> ServiceResult<Vec<tercet_queue_core::Settlement>> {
+    let is_honoured =
+        |one: &Settlement| one.lease_ms == 0 || one.action() == SettleAction::SetLease;
+    ensure_honoured(call.settlements.iter().all(is_honoured), "lease_ms needs SET_LEASE")?;
+    let settlements: Option<Vec<_>> = call.settlements.iter().map(settlement).collect();
+    Ok(settlements.ok_or(ServiceRefusal::ValueMissing)?)
+}
+
+/// Counts a call as a delete, unless it only changes leases.
+fn count_delete(leader: ShardLeader<'_>, queue: QueueId, call: &SettleRequest) {
+    if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
+        let counters = leader.service.node().request_counters();
+        counters.count(leader.shard.id(), queue.0, CountedRequest::Delete);
+    }
 }
 
 /// Proposes a command that settles messages, and returns a result for each receipt.
@@ -144,15 +210,24 @@ async fn propose_settle(
     if let Some(duplicates) = leader.service.duplicates() {
         duplicates.before_settle(&mut command);
     }
-    let (results, deadline_ms) = match leader.propose(request, &command).await?.reply {
+    let reply = leader.propose(request, &command).await?.reply;
+    receipt_results(reply, receipts.iter().copied()).map_err(ServiceError::from)
+}
+
+/// Errors: the reply, unless it has a result for each receipt.
+fn receipt_results(
+    reply: Reply,
+    receipts: impl Iterator<Item = u64>,
+) -> Result<Vec<ReceiptResult>, Reply> {
+    let (results, deadline_ms) = match reply {
         Reply::Settled { results } => (results, 0),
         Reply::Extended { deadline, results } => (results, deadline.0),
-        other => return Err(other.into()),
+        other => return Err(other),
     };
-    let result = |(receipt, refusal): (&u64, Option<Refusal>)| {
-        receipt_result(*receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
+    let result = |(receipt, refusal): (u64, Option<Refusal>)| {
+        receipt_result(receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })
     };
-    Ok(receipts.iter().zip(results).map(result).collect())
+    Ok(receipts.zip(results).map(result).collect())
 }
 
 fn delivery_numbers(receipts: &[u64]) -> impl Iterator<Item = DeliveryNumber> {

@@ -3,6 +3,7 @@
 pub(super) mod duplicates;
 pub(super) mod load_shedding;
 pub(super) mod matchers;
+pub(super) mod mergers;
 pub(super) mod name_locks;
 pub(super) mod peer_calls;
 pub(super) mod quotas;

@@ -321,6 +321,16 @@ impl Waiter<'_> {
         Ok(None)
     }
 
+    /// Reserves up to `count` of the `ready` messages, if any is left that no other receive has reserved.
+    pub(in crate::service) fn reserve_spare(
+        &self,
+        ready: u64,
+        count: u32,
+    ) -> Option<Reservation<'_>> {
+        let spare = ready.saturating_sub(self.queue.reserved.load(Ordering::Relaxed));
+        (spare > 0).then(|| self.reserve(count.min(spare.try_into().unwrap_or(u32::MAX))))
+    }
+
     /// A waiting receive takes only unreserved messages. A receive without a wait is proposed
     /// regardless, and the order in the log decides.
     fn try_reserve(
@@ -343,6 +353,13 @@ impl Waiter<'_> {
     fn reserve(&self, count: u32) -> Reservation<'_> {
         self.queue.reserved.fetch_add(count.into(), Ordering::Relaxed);
         Reservation { queue: &self.queue, count: count.into() }
+    }
+}
+
+impl Reservation<'_> {
+    /// The number of messages.
+    pub(in crate::service) const fn count(&self) -> u64 {
+        self.count
     }
 }
 

@@ -66,6 +66,8 @@ pub(crate) struct Plan {
     pub(crate) shrinks_limits: bool,
     /// The attempts that an SDK makes of one call.
     pub(crate) max_attempts: u32,
+    /// Whether many clients call one queue at the same moment, so that nodes merge their calls.
+    pub(crate) has_crowd: bool,
 }
 
 impl Plan {
@@ -79,6 +81,7 @@ impl Plan {
             shrinks_limits: rng.random_bool(0.7),
             max_attempts: if rng.random() { 3 } else { 10 },
             hogs: Hog::ALL.into_iter().filter(|_| rng.random_bool(0.1)).collect(),
+            has_crowd: rng.random_bool(0.3),
         }
     }
 
@@ -89,6 +92,7 @@ impl Plan {
             features: vec![feature],
             hogs: Vec::new(),
             shrinks_limits: false,
+            has_crowd: false,
             ..Self::random(seed)
         }
     }

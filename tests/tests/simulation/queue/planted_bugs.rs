@@ -385,6 +385,16 @@ fn a_notification_with_the_signature_of_another() {
     });
 }
 
+#[test]
+fn a_merged_call_with_the_reply_to_another() {
+    let plan = |seed| Plan { has_crowd: true, ..Plan::quiet(seed, Feature::DeadLetters) };
+    assert_reported(&["message id"], |seed| {
+        run_plan(plan(seed), || ServerBug::MixesUpMergedCalls.plant(), inject_faults)
+    });
+    let report = run_plan(plan(1), || (), inject_faults);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 /// The fault comes after some seconds of work, and stays.
 fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &[&str]) {
     assert_reported(expected, |seed| {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
+use futures::future::join_all;
 use rand::seq::IteratorRandom as _;
 use rand::{random, random_range, random_ratio};
 use serde_json::{Value, json};
@@ -28,6 +29,8 @@ const POISON_INTERVAL: u64 = 7;
 const LARGE_PADDING_BYTES: usize = 30_000;
 /// How often the consumers of [`Queue::Limited`] fail a poison message.
 const POISON_RELEASES: u64 = 2;
+/// The clients of a crowd, for each node.
+const CROWD_PER_NODE: usize = 8;
 
 /// Starts the clients. Returns those that add messages, which end when the faults are healed.
 pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
@@ -65,6 +68,9 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     }
     if run.plan.has(Feature::Revocations) {
         sources.push(run.world.clients.run(rights::keep_revoking(Rc::clone(run))));
+    }
+    if run.plan.has_crowd {
+        sources.push(run.world.clients.run(crowd(Rc::clone(run))));
     }
     if run.plan.has(Feature::Migrations) {
         run.world.clients.run(migrate_queues(Rc::clone(run)));
@@ -465,6 +471,29 @@ async fn consume(run: Rc<Run>, queue: Queue) {
         }
         let is_idle = messages.is_empty() || queue == Queue::Hoard;
         pause(if is_idle { 200..900 } else { 1..50 }).await;
+    }
+}
+
+/// Many clients send, receive or delete at the same moment. Each time they take another queue.
+async fn crowd(run: Rc<Run>) {
+    while run.world.phase() < Phase::Healed
+        && let Some(queue) = Queue::of(&run.plan).choose(&mut rand::rng())
+    {
+        let clients = || 0..CROWD_PER_NODE * run.cluster.members().len();
+        // The other queues have an order to keep, or would take long to drain.
+        if matches!(queue, Queue::Jobs | Queue::Unique) {
+            let messages: Vec<_> =
+                clients().map(|_| [NewMessage::for_queue(&run, queue)]).collect();
+            join_all(messages.iter().map(|message| send_and_record(&run, queue, message))).await;
+        }
+        let receives = clients().map(|_| receive(&run, queue, Duration::from_secs(2)));
+        let received = join_all(receives).await;
+        // Only the first of each batch, because the rest of a message group must not overtake it.
+        let messages = received.iter().filter_map(|batch| batch.first());
+        let is_poison = |message: &Received| message.number.is_multiple_of(POISON_INTERVAL);
+        let done = messages.filter(|message| !is_poison(message) && queue != Queue::Hoard);
+        join_all(done.map(|message| delete(&run, queue, message))).await;
+        pause(500..3_000).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tercet_proto::Message as _;
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::NameKind;
+use tercet_queue_core::{NameKind, QueueId};
 use tercet_queue_directory::Permission::{Receive, Send};
 
 use crate::service::access::permissions::RequiredPermission;
@@ -16,14 +16,19 @@ use crate::service::leader::forwarding::LEADER_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
+use crate::service::leader::merging::{Mergeable, Replies, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::half_messages;
 use crate::service::messages::receive;
 use crate::service::messages::send;
 use crate::service::metrics::consumers::consumer_name;
+use crate::service::parts::mergers::{Merger, Mergers};
 use crate::service::state::QueueService;
 use crate::service::topics::publish;
-use crate::service::{Caller, Undelivered};
+use crate::service::{Caller, ServiceResult, Undelivered};
+
+/// So many bytes of a send weigh as much as one message, so that a group has at most a mebibyte.
+const BYTES_PER_WEIGHT: usize = 8 * 1024;
 
 impl ServiceOperation for SendRequest {
     fn permission(&self) -> RequiredPermission<'_> {
@@ -35,7 +40,7 @@ impl ServiceOperation for SendRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader_merged(context.service, self).boxed()
     }
 }
 
@@ -50,6 +55,27 @@ impl LeaderCall for SendRequest {
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         send::send_in(leader, self).boxed()
+    }
+}
+
+impl Mergeable for SendRequest {
+    const GROUP_NAME: &'static str = "SendRequestGroup";
+
+    fn merger(mergers: &Mergers) -> &Merger<Self> {
+        &mergers.sends
+    }
+
+    fn weight(&self) -> Option<usize> {
+        let weight = || self.messages.len().max(self.encoded_len().div_ceil(BYTES_PER_WEIGHT));
+        (self.request.is_none() && !self.idempotency_key.is_empty()).then(weight)
+    }
+
+    async fn run_together(
+        calls: Vec<Self>,
+        leader: ShardLeader<'_>,
+        queue: QueueId,
+    ) -> ServiceResult<Replies<Self>> {
+        send::send_together(leader, queue, calls).await
     }
 }
 
@@ -110,6 +136,29 @@ impl LeaderCall for ReceiveRequest {
             return receive::receive_notifications_in(leader, self).boxed();
         }
         receive::receive_in(leader, self).boxed()
+    }
+}
+
+impl Mergeable for ReceiveRequest {
+    const GROUP_NAME: &'static str = "ReceiveRequestGroup";
+
+    fn merger(mergers: &Mergers) -> &Merger<Self> {
+        &mergers.receives
+    }
+
+    /// Without a key, the messages of a caller that is gone would have to return to the queue.
+    fn weight(&self) -> Option<usize> {
+        let is_valid = self.wait_ms.is_none_or(|wait_ms| wait_ms <= MAX_WAIT_MS);
+        let has_key = self.request.is_none() && !self.idempotency_key.is_empty();
+        (is_valid && has_key && !self.as_notifications).then_some(self.max_messages as usize)
+    }
+
+    async fn run_together(
+        calls: Vec<Self>,
+        leader: ShardLeader<'_>,
+        queue: QueueId,
+    ) -> ServiceResult<Replies<Self>> {
+        receive::receive_together(leader, queue, calls).await
     }
 }
 
@@ -179,7 +228,7 @@ impl ServiceOperation for SettleRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader(context.service, self).boxed()
+        at_leader_merged(context.service, self).boxed()
     }
 }
 
@@ -190,6 +239,26 @@ impl LeaderCall for SettleRequest {
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         send::settle_in(leader, self).boxed()
+    }
+}
+
+impl Mergeable for SettleRequest {
+    const GROUP_NAME: &'static str = "SettleRequestGroup";
+
+    fn merger(mergers: &Mergers) -> &Merger<Self> {
+        &mergers.settles
+    }
+
+    fn weight(&self) -> Option<usize> {
+        self.request.is_none().then_some(self.settlements.len())
+    }
+
+    async fn run_together(
+        calls: Vec<Self>,
+        leader: ShardLeader<'_>,
+        queue: QueueId,
+    ) -> ServiceResult<Replies<Self>> {
+        send::settle_together(leader, queue, calls).await
     }
 }
 

@@ -17,6 +17,7 @@ use tercet_proto::queue::v1::*;
 
 use super::forwarded_calls::{Handler, handler};
 use crate::service::leader::leader_call::WithCreator;
+use crate::service::leader::merging::Group;
 use crate::service::messages::notifications::SignRequest;
 use crate::service::messages::receive::ReturnMessagesRequest;
 use crate::service::queues::admin::{FencedCreateQueue, GetAttributesRequest};
@@ -31,6 +32,9 @@ pub(super) static LEADER_CALLS: &[Handler] = &[
     handler::<ExtendRequest>(),
     handler::<ReleaseRequest>(),
     handler::<SettleRequest>(),
+    handler::<Group<SendRequest>>(),
+    handler::<Group<ReceiveRequest>>(),
+    handler::<Group<SettleRequest>>(),
     handler::<PublishRequest>(),
     handler::<SignRequest>(),
     handler::<ConfirmHalfRequest>(),

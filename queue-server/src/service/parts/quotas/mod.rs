@@ -116,8 +116,8 @@ impl Meter {
         }
     }
 
-    /// A batch needs only one token, because it may be larger than the bucket.
-    fn check(&mut self, volume: MessageVolume) -> ServiceResult<()> {
+    /// Checks that the messages fit, and that the bucket has `tokens`.
+    fn check(&mut self, volume: MessageVolume, tokens: u64) -> ServiceResult<()> {
         self.refill();
         let Quota { pattern, max_stored_bytes, max_sends_per_s, .. } = &self.quota;
         let stored = self.stored_bytes();
@@ -128,10 +128,11 @@ impl Meter {
                  consume messages, or have it raised; see: tercet quota list"
             )));
         }
-        match max_sends_per_s.filter(|_| self.tokens < 1.0) {
+        let missing = tokens as f64 - self.tokens;
+        match max_sends_per_s.filter(|_| missing > 0.0) {
             Some(max) => Err(ServiceError::RateLimited {
                 text: format!("the quota {pattern} allows {max} sends per second; retry later"),
-                retry_after: Duration::from_secs_f64((1.0 - self.tokens) / max.max(1) as f64),
+                retry_after: Duration::from_secs_f64(missing / max.max(1) as f64),
             }),
             None => Ok(()),
         }
@@ -180,7 +181,7 @@ impl Quotas {
         target: &str,
         volume: MessageVolume,
     ) -> bool {
-        self.admit_where(|pattern| is_entered(pattern, source, target), volume).is_ok()
+        self.admit_where(|pattern| is_entered(pattern, source, target), volume, 1).is_ok()
     }
 
     /// Where the subscriptions of a topic may push.
@@ -229,7 +230,10 @@ impl Quotas {
             if self.has_quota(&name)
                 && let Some(volume) = command.volume()
             {
-                self.admit(&name, volume)?;
+                // Merged sends pass only if each would pass alone.
+                let tokens =
+                    if matches!(command, Command::Merged { .. }) { volume.count } else { 1 };
+                self.admit_where(|pattern| matches_pattern(pattern, &name), volume, tokens)?;
             }
         }
         let reply = turn.propose(shard, request, command, work).await?;
@@ -242,18 +246,20 @@ impl Quotas {
 
     /// Counts a send against all quotas that match `name`, unless one of them refuses it.
     fn admit(&self, name: &str, volume: MessageVolume) -> ServiceResult<()> {
-        self.admit_where(|pattern| matches_pattern(pattern, name), volume)
+        self.admit_where(|pattern| matches_pattern(pattern, name), volume, 1)
     }
 
+    /// A batch needs only one of the `tokens` of a rate, because it may be larger than the bucket.
     fn admit_where(
         &self,
         applies: impl Fn(&str) -> bool,
         volume: MessageVolume,
+        tokens: u64,
     ) -> ServiceResult<()> {
         let mut meters = self.meters.lock();
         let matching = meters.values_mut().filter(|meter| applies(&meter.quota.pattern));
         let mut matching: Vec<&mut Meter> = matching.collect();
-        matching.iter_mut().try_for_each(|meter| meter.check(volume))?;
+        matching.iter_mut().try_for_each(|meter| meter.check(volume, tokens))?;
         for meter in matching {
             meter.admitted_bytes += volume.bytes;
             meter.own_sends += volume.count;

@@ -1,0 +1,132 @@
+//! Each test makes its calls from one task, so that all but the first few are merged.
+
+use std::collections::BTreeSet;
+
+use tercet_proto::admin::v1::{Quota, SetQuotaRequest};
+use tercet_proto::queue::v1::{Message, *};
+use tercet_queue_core::Refusal;
+use tercet_queue_core::limits::MAX_BATCH;
+
+use super::*;
+use crate::service::test_node::TestNode;
+use crate::service::{Caller, Origin, ServiceOperation};
+
+const QUEUE: &str = "orders";
+/// More than one group takes.
+const CALLS: usize = 2 * MAX_BATCH;
+
+async fn call_all<O: ServiceOperation>(
+    node: &TestNode,
+    calls: impl IntoIterator<Item = O>,
+) -> Vec<ServiceResult<O::Reply>> {
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    join_all(calls.into_iter().map(|call| node.service.call(&caller, call))).await
+}
+
+async fn all_succeed<O: ServiceOperation>(
+    node: &TestNode,
+    calls: impl IntoIterator<Item = O>,
+) -> Vec<O::Reply> {
+    let results = call_all(node, calls).await;
+    results.into_iter().collect::<ServiceResult<_>>().expect("all calls succeed")
+}
+
+async fn start() -> TestNode {
+    let node = TestNode::start().await;
+    let attributes = Some(QueueAttributes { max_message_bytes: Some(1_024), ..Default::default() });
+    let create = CreateQueueRequest { queue: QUEUE.to_owned(), attributes, ..Default::default() };
+    all_succeed(&node, [create]).await;
+    node
+}
+
+fn send(number: usize) -> SendRequest {
+    SendRequest {
+        queue: QUEUE.to_owned(),
+        messages: vec![NewMessage { body: number.to_string().into(), ..Default::default() }],
+        idempotency_key: format!("send {number}"),
+        ..Default::default()
+    }
+}
+
+fn receive(number: usize) -> ReceiveRequest {
+    ReceiveRequest {
+        queue: QUEUE.to_owned(),
+        max_messages: 1,
+        wait_ms: Some(0),
+        idempotency_key: format!("receive {number}"),
+        ..Default::default()
+    }
+}
+
+fn delete(&Message { id, receipt, .. }: &Message) -> SettleRequest {
+    let settlement =
+        Settlement { receipt, action: SettleAction::Ack.into(), message_id: id, lease_ms: 0 };
+    SettleRequest { queue: QUEUE.to_owned(), settlements: vec![settlement], ..Default::default() }
+}
+
+#[tokio::test]
+async fn each_call_gets_its_own_reply_and_so_does_its_retry() {
+    let node = start().await;
+    let sent = all_succeed(&node, (0..CALLS).map(send)).await;
+    let received = all_succeed(&node, (0..CALLS).map(receive)).await;
+    for message in received.iter().map(|reply| &reply.messages[0]) {
+        let number: usize = String::from_utf8_lossy(&message.body).parse().expect("a number");
+        assert_eq!(sent[number].ids, [message.id]);
+    }
+    let receipts: Vec<u64> = received.iter().map(|reply| reply.messages[0].receipt).collect();
+    assert_eq!(BTreeSet::from_iter(&receipts).len(), CALLS);
+
+    let sent_again = all_succeed(&node, (0..CALLS).rev().map(send)).await;
+    assert!(sent_again.iter().rev().map(|it| &it.ids).eq(sent.iter().map(|it| &it.ids)));
+    let received_again = all_succeed(&node, (0..CALLS).map(receive)).await;
+    assert!(received_again.iter().map(|reply| reply.messages[0].receipt).eq(receipts.clone()));
+
+    let deleted = all_succeed(&node, received.iter().map(|reply| delete(&reply.messages[0]))).await;
+    let results = deleted.iter().map(|reply| (reply.results[0].receipt, reply.results[0].refusal));
+    assert_eq!(Vec::from_iter(results), Vec::from_iter(receipts.into_iter().map(|it| (it, 0))));
+    assert!(node.service.mergers().sends.is_idle(), "nothing is kept");
+}
+
+#[tokio::test]
+async fn a_bad_call_fails_alone() {
+    let node = start().await;
+    let mut sends: Vec<_> = (0..CALLS).map(send).collect();
+    // The first is refused in its place, and the second with its whole group.
+    sends[10].messages[0].body = vec![b'x'; 2_000].into();
+    sends[CALLS - 10].idempotency_key = "k".repeat(200);
+    let results = call_all(&node, sends).await;
+    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert!(results[10].as_ref().is_err_and(|error| error.is_refusal(Refusal::BodyTooLarge)));
+    assert!(errors.len() == 2 && errors[1].is_refusal(Refusal::DedupIdOutOfRange), "{errors:?}");
+    let received = all_succeed(&node, (0..CALLS).map(receive)).await;
+    assert_eq!(received.iter().map(|reply| reply.messages.len()).sum::<usize>(), CALLS - 2);
+}
+
+#[tokio::test]
+async fn long_polls_without_a_message_go_on_waiting() {
+    let node = start().await;
+    all_succeed(&node, (0..10).map(send)).await;
+    let polls = (0..30).map(|number| ReceiveRequest { wait_ms: Some(20_000), ..receive(number) });
+    let send_later = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        all_succeed(&node, (10..30).map(send)).await
+    };
+    let (received, _) = tokio::join!(all_succeed(&node, polls), send_later);
+    assert!(received.iter().all(|reply| reply.messages.len() == 1));
+}
+
+#[tokio::test]
+async fn merged_sends_do_not_exceed_the_rate_of_a_quota() {
+    let node = start().await;
+    let quota =
+        Quota { pattern: QUEUE.to_owned(), max_sends_per_s: Some(20), ..Default::default() };
+    all_succeed(&node, [SetQuotaRequest { quota: Some(quota) }]).await;
+    while node.service.node().quotas.teams().of(QUEUE).is_none() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let began = std::time::Instant::now();
+    let results = call_all(&node, (0..100).map(send)).await;
+    let allowed = 21 + began.elapsed().as_millis() / 50;
+    let admitted = results.iter().flatten().count() as u128;
+    assert!((20..=allowed).contains(&admitted), "{admitted} of {allowed}");
+}
