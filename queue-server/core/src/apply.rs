@@ -154,10 +154,18 @@ impl QueueMachine {
         rows: &mut Rows,
     ) -> Reply {
         let mut replies = Vec::with_capacity(commands.len());
+        let mut leased: usize = 0;
         for command in commands {
             let reply = self.dispatch(context, command, rows).unwrap_or_else(Reply::Refused);
-            let is_last =
-                matches!(reply, Reply::Empty | Reply::Received { has_passed_over: true, .. });
+            let is_last = match &reply {
+                Reply::Empty => true,
+                Reply::Received { deliveries, has_passed_over } => {
+                    // A repeated receive gets as many messages as the first, whatever its count.
+                    leased = leased.saturating_add(deliveries.len());
+                    *has_passed_over || leased >= MAX_BATCH
+                }
+                _ => false,
+            };
             replies.push(reply);
             if is_last {
                 break;

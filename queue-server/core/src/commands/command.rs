@@ -285,8 +285,8 @@ pub enum Command {
         next: Option<TimestampMs>,
     },
     /// Applies sends, receives or settlements for one queue in order, as if each were a command of its
-    /// own. Reply: `Merged`. It ends after a receive that finds nothing or passes over a dead letter,
-    /// which bounds its work.
+    /// own. Reply: `Merged`. To bound its work, it ends after a receive that finds nothing, passes over
+    /// a dead letter, or brings the leases to `MAX_BATCH`.
     ///
     /// Refuses: `CountOutOfRange` for any other command, or for more messages than one of them may
     /// have, and `SendTooLarge`.

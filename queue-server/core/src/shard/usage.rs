@@ -207,22 +207,32 @@ impl QueueMachine {
                 self.check_lane_share(team, run.message.lanes().into())
             }
             Command::Topic(command) => self.check_topic_share(team, command),
-            Command::Merged { commands } => {
-                commands.iter().try_for_each(|command| self.check_share(team, command))
-            }
-            Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
-                let lanes = messages.iter().map(|message| u64::from(message.lanes())).sum();
-                self.check_lane_share(team, lanes)?;
-                let half = count(messages.iter().filter(|message| message.is_half).count());
-                let own = || self.queues_of(team).map(|queue| queue.usage().half_messages).sum();
-                let used = self.usage.half_messages;
-                Refusal::TooManyHalfMessages.unless(fits(half, own, used, MAX_HALF_MESSAGES))
-            }
-            Command::Receive { count, .. } | Command::ReceiveWithKey { count, .. } => {
-                Refusal::TooManyLeased.unless(self.has_in_flight_share(team, (*count).into()))
-            }
-            _ => Ok(()),
+            Command::Merged { commands } => self.check_message_share(team, commands),
+            other => self.check_message_share(team, std::slice::from_ref(other)),
         }
+    }
+
+    /// Checks what the sends and receives among `commands` take together.
+    fn check_message_share(&self, team: &str, commands: &[Command]) -> Result<(), Refusal> {
+        let messages = commands.iter().flat_map(|command| match command {
+            Command::Send { messages, .. } | Command::SendWithKey { messages, .. } => {
+                messages.as_slice()
+            }
+            _ => &[],
+        });
+        let lanes = messages.clone().map(|message| u64::from(message.lanes())).sum();
+        self.check_lane_share(team, lanes)?;
+        let half = messages.filter(|message| message.is_half).count() as u64;
+        let own = || self.queues_of(team).map(|queue| queue.usage().half_messages).sum();
+        let used = self.usage.half_messages;
+        Refusal::TooManyHalfMessages.unless(fits(half, own, used, MAX_HALF_MESSAGES))?;
+        let leases = commands.iter().map(|command| match command {
+            Command::Receive { count, .. } | Command::ReceiveWithKey { count, .. } => {
+                u64::from(*count)
+            }
+            _ => 0,
+        });
+        Refusal::TooManyLeased.unless(self.has_in_flight_share(team, leases.sum()))
     }
 
     fn check_topic_share(&self, team: &str, command: &TopicCommand) -> Result<(), Refusal> {

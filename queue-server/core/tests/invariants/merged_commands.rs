@@ -73,3 +73,11 @@ fn only_small_commands_for_the_messages_of_one_queue_are_merged() {
     assert_eq!(test.run(&empty), Reply::Refused(Refusal::CountOutOfRange));
     assert_eq!(test.status(queue).totals.sent, 0);
 }
+
+#[test]
+fn repeats_of_a_large_receive_do_not_multiply_the_work() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    test.run(&Command::Send { queue, messages: vec![message("x", 0); MAX_BATCH] });
+    test.run(&receive(queue, "a", MAX_BATCH));
+    assert_eq!(run_merged(&mut test, &vec![receive(queue, "a", 1); MAX_BATCH]).len(), 1);
+}

@@ -249,8 +249,13 @@ fn is_misrouted(error: &ServiceError, request: Option<wire::RequestId>) -> bool 
     }
 }
 
+/// Whether a call without a request id was not applied, and may succeed in another shard.
+pub(super) fn needs_other_route(error: &ServiceError) -> bool {
+    error.is_missing() || is_misrouted(error, None)
+}
+
 /// The error of a call of which an earlier attempt may have been applied.
-fn after_lost_answer(error: ServiceError) -> ServiceError {
+pub(super) fn after_lost_answer(error: ServiceError) -> ServiceError {
     match error {
         ServiceError::Refused { text, .. } => {
             ServiceError::unknown(format!("an answer was lost, and then: {text}"))

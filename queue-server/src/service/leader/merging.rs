@@ -3,18 +3,18 @@
 //!
 //! ```text
 //!  call ─┬─ few calls of its queue are running ─────────────────────────────> alone to the leader
-//!        └─ group ──> one call, one command ─┬─ served: its own reply             ^
-//!                                            └─ refused, or no message for it ────┘
+//!        └─ group ──> one call, one command ─┬─ its own reply or refusal           ^
+//!                                            └─ group refused, or no message ──────┘
 //! ```
 //!
 //! A group waits for no timer, only for the other tasks that are ready to run. It takes the usual way of
-//! a call and no other. Long polls, and the errors that concern one call, are left to the way alone.
+//! a call and no other. Long polls, and following a queue that has moved, are left to the way alone.
 //!
 //! Invariant: a call goes on alone only if the group has not applied it, or if it is repeatable.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tercet_machine::ServerBug;
@@ -24,19 +24,23 @@ use tercet_queue_core::{NameKind, QueueId};
 use tercet_replica::Retries;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
+use tokio::time::Instant;
 
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::leader::forwarding::{LEADER_TIMEOUT, at_leader_within};
+use crate::service::leader::forwarding::{
+    LEADER_TIMEOUT, after_lost_answer, at_leader_within, needs_other_route,
+};
 use crate::service::leader::leader_call::{LeaderCall, ReplyFuture};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::mergers::{GroupResult, Member, Merger, Mergers, RunningCall};
+use crate::service::parts::peer_calls::{decode_answer, encode_error};
 use crate::service::state::QueueService;
 
 /// A heavier call gains little, and stays alone. See [`Mergeable::weight`].
 const MAX_WEIGHT: usize = 16;
 
-/// The reply to each call of a group, in their order. A call without one has changed nothing.
-pub(in crate::service) type Replies<C> = Vec<Option<<C as RequestMessage>::Reply>>;
+/// The result of each call of a group, in their order. A call without one has changed nothing.
+pub(in crate::service) type Results<C> = Vec<Option<ServiceResult<<C as RequestMessage>::Reply>>>;
 
 /// A call for a queue that can share a command with others of its type. Its [`Group`] must be in the
 /// list `LEADER_CALLS`.
@@ -50,12 +54,12 @@ pub(in crate::service) trait Mergeable: LeaderCall {
     /// `MAX_BATCH`. Either all calls with a weight are idempotent, or none.
     fn weight(&self) -> Option<usize>;
 
-    /// Runs a group. The replies may end early. After a refusal, nothing has changed.
+    /// Runs a group. The results may end early. After a refusal, nothing has changed.
     fn run_together(
         calls: Vec<Self>,
         leader: ShardLeader<'_>,
         queue: QueueId,
-    ) -> impl Future<Output = ServiceResult<Replies<Self>>> + Send;
+    ) -> impl Future<Output = ServiceResult<Results<Self>>> + Send;
 }
 
 /// Calls for one queue. Only nodes send it.
@@ -66,19 +70,35 @@ pub(in crate::service) struct Group<C: Message + Default> {
     calls: Vec<C>,
 }
 
-/// [`Replies`], on their way back.
+/// [`Results`], on their way back.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
 pub(in crate::service) struct GroupReply<R: Message + Default> {
     #[prost(message, repeated, tag = "1")]
-    replies: Vec<OptionalReply<R>>,
+    results: Vec<CallResult<R>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
-struct OptionalReply<R: Message + Default> {
+struct CallResult<R: Message + Default> {
     #[prost(message, optional, tag = "1")]
     reply: Option<R>,
+    /// As in the answer to a forwarded call.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    error: Option<Bytes>,
+}
+
+impl<R: Message + Default> CallResult<R> {
+    fn new(result: Option<ServiceResult<R>>) -> Self {
+        match result.transpose() {
+            Ok(reply) => Self { reply, error: None },
+            Err(error) => Self { reply: None, error: Some(encode_error(error)) },
+        }
+    }
+
+    fn into_result(self) -> Option<ServiceResult<R>> {
+        self.reply.map(Ok).or_else(|| decode_answer(self.error?).err().map(Err))
+    }
 }
 
 impl<C: Mergeable> RequestMessage for Group<C> {
@@ -100,10 +120,8 @@ impl<C: Mergeable> LeaderCall for Group<C> {
         let run = async move {
             let (_, name) = self.target().ok_or(ServiceError::not_applied("the group is empty"))?;
             let (queue, _) = leader.resolve_ids(name, None).await?;
-            let replies = C::run_together(self.calls, leader, queue).await?;
-            Ok(GroupReply {
-                replies: replies.into_iter().map(|reply| OptionalReply { reply }).collect(),
-            })
+            let results = C::run_together(self.calls, leader, queue).await?;
+            Ok(GroupReply { results: results.into_iter().map(CallResult::new).collect() })
         };
         run.boxed()
     }
@@ -154,39 +172,62 @@ async fn run_next_groups<C: Mergeable>(service: QueueService, queue: Arc<str>) {
 }
 
 async fn run_group<C: Mergeable>(service: &QueueService, members: Vec<Member<C>>) {
-    let (calls, callers): (Vec<_>, Vec<_>) =
+    let (calls, mut callers): (Vec<_>, Vec<_>) =
         members.into_iter().map(|member| (member.call, member.caller)).unzip();
     let mut group = Group { calls };
     let mut retries = Retries::within(LEADER_TIMEOUT);
-    let result = match group.calls.len() {
-        1 => Ok(GroupReply::default()),
-        _ => at_leader_within(service, &mut group, &mut retries).await,
+    let began = Instant::now();
+    let all_gone = async {
+        for caller in &mut callers {
+            caller.closed().await;
+        }
     };
-    let (mut replies, failure) = match result {
-        Ok(reply) => (reply.replies, None),
-        // It may be due to one call, or to their number.
-        Err(ServiceError::Refused { .. } | ServiceError::RateLimited { .. }) => (Vec::new(), None),
-        Err(error) => (Vec::new(), Some(error)),
+    let mut results = tokio::select! {
+        biased;
+        results = ask_together(service, &mut group, &mut retries) => results,
+        () = all_gone => return,
     };
     if ServerBug::MixesUpMergedCalls.is_planted() {
-        replies.reverse();
+        results.reverse();
     }
-    let mut replies = replies.into_iter();
+    let mut results = results.into_iter();
     for (mut call, caller) in group.calls.into_iter().zip(callers) {
-        let result = match (replies.next().and_then(|it| it.reply), &failure) {
-            (Some(reply), _) => GroupResult::Done(Ok(reply)),
-            (None, Some(error)) => GroupResult::Done(Err(error.clone())),
-            (None, None) => {
-                if retries.is_in_doubt() {
-                    // This marks it as a retry.
-                    call.shorten_wait(Duration::ZERO);
-                }
-                GroupResult::Alone(call, retries.clone())
-            }
+        let result = match results.next().flatten() {
+            Some(Err(error)) if retries.is_in_doubt() => Some(Err(after_lost_answer(error))),
+            Some(Err(error)) if needs_other_route(&error) => None,
+            result => result,
         };
+        let result = result.map_or_else(
+            || {
+                call.shorten_wait(began.elapsed());
+                GroupResult::Alone(call, retries.clone())
+            },
+            GroupResult::Done,
+        );
         // The caller may have gone meanwhile. So may that of a call that is alone.
         let _ = caller.send(result);
     }
+}
+
+/// Runs a group at its leader, unless it has only one call.
+async fn ask_together<C: Mergeable>(
+    service: &QueueService,
+    group: &mut Group<C>,
+    retries: &mut Retries,
+) -> Results<C> {
+    if group.calls.len() == 1 {
+        return Vec::new();
+    }
+    let error = match at_leader_within(service, group, retries).await {
+        Ok(reply) => return reply.results.into_iter().map(CallResult::into_result).collect(),
+        Err(error) => error,
+    };
+    // A refusal may be due to one call, or to their number. After a lost answer it looks unknown.
+    let goes_on_alone = match error {
+        ServiceError::Refused { .. } | ServiceError::RateLimited { .. } => true,
+        _ => retries.is_in_doubt() && group.is_idempotent() && retries.pause().await,
+    };
+    group.calls.iter().map(|_| (!goes_on_alone).then(|| Err(error.clone()))).collect()
 }
 
 #[cfg(test)]

@@ -58,15 +58,18 @@ impl ShardLeader<'_> {
         if command.has_bodies() {
             command = self.seal(command).await?;
         }
-        // No limit is recorded here. If one refuses the whole, it may still admit each part.
+        // A limit that refuses the whole is not recorded, because it may still admit each part.
         let quotas = &self.service.node().quotas;
         let proposed = quotas.propose(self.shard, RequestId::NONE, &command).await?;
         on_enqueued(&proposed);
         let applied = self.shard.wait_for_reply(proposed.reply).await?;
-        match applied.reply {
-            Reply::Merged { replies } => Ok((replies, applied.commit)),
-            other => Err(other.into()),
+        let Reply::Merged { replies } = applied.reply else { return Err(applied.reply.into()) };
+        for reply in &replies {
+            if let Reply::Refused(refusal) = reply {
+                self.record_limit(&command, &(*refusal).into());
+            }
         }
+        Ok((replies, applied.commit))
     }
 
     /// Proposes a receive, whose caller waits for the reply by itself.

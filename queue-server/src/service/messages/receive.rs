@@ -32,7 +32,7 @@ use crate::service::error::{
     ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
 };
 use crate::service::leader::forwarding::at_leader;
-use crate::service::leader::merging::{Replies, at_leader_merged};
+use crate::service::leader::merging::{Results, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::check_refusal;
 use crate::service::messages::notifications::{NotificationReader, wrap_in_notifications};
@@ -253,7 +253,7 @@ pub(in crate::service) async fn receive_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
     mut calls: Vec<ReceiveRequest>,
-) -> ServiceResult<Replies<ReceiveRequest>> {
+) -> ServiceResult<Results<ReceiveRequest>> {
     let ShardLeader { service, shard } = leader;
     let wanted = calls.iter().fold(0, |sum: u32, call| sum.saturating_add(call.max_messages));
     let ready = shard.with_machine(|machine| machine.ready(queue))?.unwrap_or(0);
@@ -277,33 +277,43 @@ pub(in crate::service) async fn receive_together(
 
     let mut deliveries = Vec::with_capacity(replies.len());
     let mut counts = Vec::with_capacity(replies.len());
+    let mut needs_tick = false;
     for reply in replies {
         let before = deliveries.len();
         if let Reply::Received { deliveries: own, has_passed_over } = reply {
             deliveries.extend(own);
-            if has_passed_over {
-                wait_for_tick(shard, queue).await;
-            }
+            needs_tick |= has_passed_over;
         }
         counts.push(deliveries.len() - before);
     }
-    let messages = read_messages(leader, queue, &deliveries).await?;
-    record_receives(service.node().replica(), &calls[0].queue, &messages, commit, began);
+    let node = service.node();
+    let read = shard.read_stale(|view| read_rows(view, &node.data_keys, queue, &deliveries));
+    let (messages, read_count) = read_after_change(read)?;
+    record_receives(node.replica(), &calls[0].queue, &messages, commit, began);
+    if needs_tick {
+        wait_for_tick(shard, queue).await;
+    }
 
-    // Messages that have gone meanwhile are missing.
     let mut messages = messages.into_iter().peekable();
-    let mut deliveries = deliveries.as_slice();
-    let replies = calls.iter().zip(counts).map(|(call, count)| {
-        let own = deliveries.split_off(..count)?;
-        let messages =
+    let mut read = &deliveries[..read_count];
+    let results = calls.iter().zip(counts).map(|(call, count)| {
+        let Some(own) = read.split_off(..count) else {
+            read = &[];
+            // They stay leased, so that a retry with the key gets them.
+            return Some(Err(ServiceError::unknown("the messages did not fit into the reply")));
+        };
+        // Messages that have gone meanwhile are missing.
+        let own_messages =
             own.iter().filter_map(|it| messages.next_if(|next| next.receipt == it.receipt.0));
-        let reply = Some(ReceiveReply { messages: messages.collect() })
-            .filter(|it| !it.messages.is_empty())?;
+        let reply = ReceiveReply { messages: own_messages.collect() };
+        if reply.messages.is_empty() {
+            return None;
+        }
         record_call(leader, queue, call);
-        service.node().consumers.record_deliveries(shard, queue, &call.consumer, own);
-        Some(reply)
+        node.consumers.record_deliveries(shard, queue, &call.consumer, own);
+        Some(Ok(reply))
     });
-    Ok(replies.collect())
+    Ok(results.collect())
 }
 
 /// Counts a receive, and remembers its consumer.
@@ -456,10 +466,10 @@ impl Receive {
                     Err(Refusal::TooManyLeased.into())
                 }
                 WaitResult::Piggybacked(receives, _reservation) => {
-                    collect_leases(shard, queue, receives).await
+                    collect_leases(shard, receives).await
                 }
                 WaitResult::Propose(_reservation) => {
-                    propose_receive(leader, queue, request, &command).await
+                    propose_receive(leader, request, &command).await
                 }
             };
             match leases {
@@ -490,7 +500,7 @@ impl Receive {
     async fn read(
         &self,
         leader: ShardLeader<'_>,
-        GrantedLeases { deliveries, commit, began }: GrantedLeases,
+        GrantedLeases { deliveries, commit, began, needs_tick }: GrantedLeases,
     ) -> ServiceResult<Vec<Message>> {
         let node = leader.service.node();
         let messages = read_messages(leader, self.queue, &deliveries).await?;
@@ -501,6 +511,10 @@ impl Receive {
             &deliveries,
         );
         record_receives(node.replica(), &self.call.queue, &messages, commit, began);
+        // Only after the read, because that tick may also move a message with a lease of no duration.
+        if needs_tick {
+            wait_for_tick(leader.shard, self.queue).await;
+        }
         Ok(messages)
     }
 
@@ -546,13 +560,12 @@ impl Attempts {
 
 async fn propose_receive(
     leader: ShardLeader<'_>,
-    queue: QueueId,
     request: RequestId,
     command: &Command,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let began = std::time::Instant::now();
     let reply = leader.start_receive(request, command).await?;
-    collect_leases(leader.shard, queue, [ProposedReceive { reply, began }]).await
+    collect_leases(leader.shard, [ProposedReceive { reply, began }]).await
 }
 
 /// Waits for [`LIMIT_PAUSE`]. Returns whether the poll goes on.
@@ -577,13 +590,14 @@ struct GrantedLeases {
     commit: Commit,
     /// When that command was proposed.
     began: std::time::Instant,
+    /// Whether a command has passed over a dead letter, which the next tick moves.
+    needs_tick: bool,
 }
 
 /// Waits for the replies of receive commands. Returns `None` if none found a message. If any
 /// command has leased messages, they are returned, and the errors of the others are ignored.
 async fn collect_leases(
     shard: &RaftGroup<QueueMachine>,
-    queue: QueueId,
     receives: impl IntoIterator<Item = ProposedReceive>,
 ) -> ServiceResult<Option<GrantedLeases>> {
     let (mut leases, mut failure) = (None, None);
@@ -592,13 +606,11 @@ async fn collect_leases(
             Ok(Applied {
                 reply: Reply::Received { deliveries, has_passed_over }, commit, ..
             }) => {
-                if has_passed_over {
-                    wait_for_tick(shard, queue).await;
-                }
-                match &mut leases {
-                    Some(GrantedLeases { deliveries: earlier, .. }) => earlier.extend(deliveries),
-                    None => leases = Some(GrantedLeases { deliveries, commit, began }),
-                }
+                let first =
+                    GrantedLeases { deliveries: Vec::new(), commit, began, needs_tick: false };
+                let leases: &mut GrantedLeases = leases.get_or_insert(first);
+                leases.deliveries.extend(deliveries);
+                leases.needs_tick |= has_passed_over;
             }
             Ok(Applied { reply: Reply::Empty, .. }) => {}
             Ok(Applied { reply, .. }) => failure = failure.or(Some(reply.into())),

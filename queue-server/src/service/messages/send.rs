@@ -12,7 +12,7 @@ use tercet_replica::Commit;
 use crate::service::convert::{new_message, receipt_result, settlement};
 use crate::service::ensure_honoured;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
-use crate::service::leader::merging::Replies;
+use crate::service::leader::merging::Results;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::spans::SendSpans;
 use crate::service::metrics::request_counters::CountedRequest;
@@ -43,7 +43,7 @@ pub(in crate::service) async fn send_in(
         applied.as_ref().ok().map(|applied| applied.commit),
     );
     let applied = applied?;
-    send_reply(applied.reply, applied.commit).map_err(ServiceError::from)
+    send_reply(applied.reply, applied.commit)
 }
 
 /// As [`send_in`], for a group of calls.
@@ -51,15 +51,15 @@ pub(in crate::service) async fn send_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
     calls: Vec<SendRequest>,
-) -> ServiceResult<Replies<SendRequest>> {
+) -> ServiceResult<Results<SendRequest>> {
     let ShardLeader { service, shard } = leader;
     shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let message_count = calls.iter().map(|call| call.messages.len()).sum();
+    let counts: Vec<usize> = calls.iter().map(|call| call.messages.len()).collect();
     let commands = calls.into_iter().map(|call| send_command(queue, call));
     let (commands, spans): (Vec<_>, Vec<_>) = commands.collect::<ServiceResult<_>>()?;
     let applied = leader.propose_merged(commands, |proposed| {
         if proposed.may_receive {
-            service.waiters().piggyback_receive(shard, queue, message_count);
+            service.waiters().piggyback_receive(shard, queue, counts.iter().sum());
         }
     });
     let applied = applied.await;
@@ -68,12 +68,10 @@ pub(in crate::service) async fn send_together(
         spans.end(service.node().replica(), shard.id(), commit);
     }
     let (replies, commit) = applied?;
-    let replies: Vec<_> = replies.into_iter().map(|it| send_reply(it, commit).ok()).collect();
-    for reply in replies.iter().flatten() {
-        let send = CountedRequest::send(reply.ids.len());
-        service.node().request_counters().count(shard.id(), queue.0, send);
+    for count in counts {
+        service.node().request_counters().count(shard.id(), queue.0, CountedRequest::send(count));
     }
-    Ok(replies)
+    Ok(replies.into_iter().map(|reply| Some(send_reply(reply, commit))).collect())
 }
 
 fn send_command(queue: QueueId, call: SendRequest) -> ServiceResult<(Command, SendSpans)> {
@@ -88,9 +86,10 @@ fn send_command(queue: QueueId, call: SendRequest) -> ServiceResult<(Command, Se
     Ok((command, spans))
 }
 
-/// Errors: the reply, unless it says that the messages are stored.
-fn send_reply(reply: Reply, commit: Commit) -> Result<SendReply, Reply> {
-    let Reply::Sent { ids, duplicates, sequences, sent, .. } = reply else { return Err(reply) };
+fn send_reply(reply: Reply, commit: Commit) -> ServiceResult<SendReply> {
+    let Reply::Sent { ids, duplicates, sequences, sent, .. } = reply else {
+        return Err(reply.into());
+    };
     Ok(SendReply {
         ids: ids.into_iter().map(|id| id.0).collect(),
         durability: Some(durability(commit)),
@@ -170,16 +169,15 @@ pub(in crate::service) async fn settle_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
     calls: Vec<SettleRequest>,
-) -> ServiceResult<Replies<SettleRequest>> {
+) -> ServiceResult<Results<SettleRequest>> {
     let commands =
         calls.iter().map(|call| Ok(Command::Settle { queue, settlements: settlements_of(call)? }));
     let commands = commands.collect::<ServiceResult<_>>()?;
     let (replies, _) = leader.propose_merged(commands, |_| {}).await?;
     let replies = calls.iter().zip(replies).map(|(call, reply)| {
         let receipts = call.settlements.iter().map(|entry| entry.receipt);
-        let results = receipt_results(reply, receipts).ok()?;
         count_delete(leader, queue, call);
-        Some(SettleReply { results })
+        Some(receipt_results(reply, receipts).map(|results| SettleReply { results }))
     });
     Ok(replies.collect())
 }
@@ -211,18 +209,17 @@ async fn propose_settle(
         duplicates.before_settle(&mut command);
     }
     let reply = leader.propose(request, &command).await?.reply;
-    receipt_results(reply, receipts.iter().copied()).map_err(ServiceError::from)
+    receipt_results(reply, receipts.iter().copied())
 }
 
-/// Errors: the reply, unless it has a result for each receipt.
 fn receipt_results(
     reply: Reply,
     receipts: impl Iterator<Item = u64>,
-) -> Result<Vec<ReceiptResult>, Reply> {
+) -> ServiceResult<Vec<ReceiptResult>> {
     let (results, deadline_ms) = match reply {
         Reply::Settled { results } => (results, 0),
         Reply::Extended { deadline, results } => (results, deadline.0),
-        other => return Err(other),
+        other => return Err(other.into()),
     };
     let result = |(receipt, refusal): (u64, Option<Refusal>)| {
         receipt_result(receipt, refusal, if refusal.is_none() { deadline_ms } else { 0 })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tercet_proto::Message as _;
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 use tercet_queue_core::{NameKind, QueueId};
 use tercet_queue_directory::Permission::{Receive, Send};
 
@@ -16,7 +17,7 @@ use crate::service::leader::forwarding::LEADER_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::leader_call::ReplyFuture;
-use crate::service::leader::merging::{Mergeable, Replies, at_leader_merged};
+use crate::service::leader::merging::{Mergeable, Results, at_leader_merged};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::half_messages;
 use crate::service::messages::receive;
@@ -67,14 +68,14 @@ impl Mergeable for SendRequest {
 
     fn weight(&self) -> Option<usize> {
         let weight = || self.messages.len().max(self.encoded_len().div_ceil(BYTES_PER_WEIGHT));
-        (self.request.is_none() && !self.idempotency_key.is_empty()).then(weight)
+        (self.request.is_none() && is_key(&self.idempotency_key)).then(weight)
     }
 
     async fn run_together(
         calls: Vec<Self>,
         leader: ShardLeader<'_>,
         queue: QueueId,
-    ) -> ServiceResult<Replies<Self>> {
+    ) -> ServiceResult<Results<Self>> {
         send::send_together(leader, queue, calls).await
     }
 }
@@ -149,7 +150,7 @@ impl Mergeable for ReceiveRequest {
     /// Without a key, the messages of a caller that is gone would have to return to the queue.
     fn weight(&self) -> Option<usize> {
         let is_valid = self.wait_ms.is_none_or(|wait_ms| wait_ms <= MAX_WAIT_MS);
-        let has_key = self.request.is_none() && !self.idempotency_key.is_empty();
+        let has_key = self.request.is_none() && is_key(&self.idempotency_key);
         (is_valid && has_key && !self.as_notifications).then_some(self.max_messages as usize)
     }
 
@@ -157,7 +158,7 @@ impl Mergeable for ReceiveRequest {
         calls: Vec<Self>,
         leader: ShardLeader<'_>,
         queue: QueueId,
-    ) -> ServiceResult<Replies<Self>> {
+    ) -> ServiceResult<Results<Self>> {
         receive::receive_together(leader, queue, calls).await
     }
 }
@@ -257,7 +258,7 @@ impl Mergeable for SettleRequest {
         calls: Vec<Self>,
         leader: ShardLeader<'_>,
         queue: QueueId,
-    ) -> ServiceResult<Replies<Self>> {
+    ) -> ServiceResult<Results<Self>> {
         send::settle_together(leader, queue, calls).await
     }
 }
@@ -358,6 +359,10 @@ impl ServiceOperation for OpenSessionRequest {
     fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
         nodes::open_session(context.service, self, context.caller).boxed()
     }
+}
+
+fn is_key(idempotency_key: &str) -> bool {
+    (1..=MAX_DEDUP_ID_BYTES).contains(&idempotency_key.len())
 }
 
 /// What is left of a wait. A long poll stays one, because a limit refuses only short polls.

@@ -1,6 +1,7 @@
 //! Each test makes its calls from one task, so that all but the first few are merged.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tercet_proto::admin::v1::{Quota, SetQuotaRequest};
 use tercet_proto::queue::v1::{Message, *};
@@ -31,11 +32,24 @@ async fn all_succeed<O: ServiceOperation>(
     results.into_iter().collect::<ServiceResult<_>>().expect("all calls succeed")
 }
 
-async fn start() -> TestNode {
+async fn start(max_message_bytes: u32) -> TestNode {
     let node = TestNode::start().await;
-    let attributes = Some(QueueAttributes { max_message_bytes: Some(1_024), ..Default::default() });
+    let attributes =
+        Some(QueueAttributes { max_message_bytes: Some(max_message_bytes), ..Default::default() });
     let create = CreateQueueRequest { queue: QUEUE.to_owned(), attributes, ..Default::default() };
     all_succeed(&node, [create]).await;
+    node
+}
+
+/// The queue takes 20 sends a second.
+async fn start_with_quota() -> TestNode {
+    let node = start(1_024).await;
+    let quota =
+        Quota { pattern: QUEUE.to_owned(), max_sends_per_s: Some(20), ..Default::default() };
+    all_succeed(&node, [SetQuotaRequest { quota: Some(quota) }]).await;
+    while node.service.node().quotas.teams().of(QUEUE).is_none() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     node
 }
 
@@ -66,7 +80,7 @@ fn delete(&Message { id, receipt, .. }: &Message) -> SettleRequest {
 
 #[tokio::test]
 async fn each_call_gets_its_own_reply_and_so_does_its_retry() {
-    let node = start().await;
+    let node = start(1_024).await;
     let sent = all_succeed(&node, (0..CALLS).map(send)).await;
     let received = all_succeed(&node, (0..CALLS).map(receive)).await;
     for message in received.iter().map(|reply| &reply.messages[0]) {
@@ -89,11 +103,11 @@ async fn each_call_gets_its_own_reply_and_so_does_its_retry() {
 
 #[tokio::test]
 async fn a_bad_call_fails_alone() {
-    let node = start().await;
+    let node = start(1_024).await;
     let mut sends: Vec<_> = (0..CALLS).map(send).collect();
     // The first is refused in its place, and the second with its whole group.
     sends[10].messages[0].body = vec![b'x'; 2_000].into();
-    sends[CALLS - 10].idempotency_key = "k".repeat(200);
+    sends[CALLS - 10].messages[0].dedup_id = "k".repeat(200);
     let results = call_all(&node, sends).await;
     let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     assert!(results[10].as_ref().is_err_and(|error| error.is_refusal(Refusal::BodyTooLarge)));
@@ -104,7 +118,7 @@ async fn a_bad_call_fails_alone() {
 
 #[tokio::test]
 async fn long_polls_without_a_message_go_on_waiting() {
-    let node = start().await;
+    let node = start(1_024).await;
     all_succeed(&node, (0..10).map(send)).await;
     let polls = (0..30).map(|number| ReceiveRequest { wait_ms: Some(20_000), ..receive(number) });
     let send_later = async {
@@ -117,16 +131,82 @@ async fn long_polls_without_a_message_go_on_waiting() {
 
 #[tokio::test]
 async fn merged_sends_do_not_exceed_the_rate_of_a_quota() {
-    let node = start().await;
-    let quota =
-        Quota { pattern: QUEUE.to_owned(), max_sends_per_s: Some(20), ..Default::default() };
-    all_succeed(&node, [SetQuotaRequest { quota: Some(quota) }]).await;
-    while node.service.node().quotas.teams().of(QUEUE).is_none() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let node = start_with_quota().await;
     let began = std::time::Instant::now();
     let results = call_all(&node, (0..100).map(send)).await;
     let allowed = 21 + began.elapsed().as_millis() / 50;
     let admitted = results.iter().flatten().count() as u128;
     assert!((20..=allowed).contains(&admitted), "{admitted} of {allowed}");
+}
+
+#[tokio::test]
+async fn receives_whose_messages_exceed_the_reply_of_their_group_get_all_with_a_retry() {
+    const MIB: u32 = 1 << 20;
+    const LARGE: usize = 30;
+    let node = start(MIB).await;
+    // They make the mean size small.
+    all_succeed(&node, (LARGE..4 * CALLS).map(send)).await;
+    all_succeed(&node, [PurgeQueueRequest { queue: QUEUE.to_owned(), ..Default::default() }]).await;
+    for mut call in (0..LARGE).map(send) {
+        call.messages[0].body = vec![b'x'; MIB as usize].into();
+        all_succeed(&node, [call]).await;
+    }
+    let receives = || (0..LARGE / 3).map(|it| ReceiveRequest { max_messages: 3, ..receive(it) });
+    // So many other receives run that all of these are merged.
+    let _running = [(); 4].map(|()| node.service.mergers().receives.begin(QUEUE));
+    let results = call_all(&node, receives()).await;
+    assert!(results.iter().any(Result::is_err), "the reply is full");
+    for (result, retry) in results.into_iter().zip(receives()) {
+        let again = all_succeed(&node, [retry]).await.remove(0).messages;
+        assert_eq!(again.len(), 3);
+        match result {
+            Ok(reply) => {
+                assert!(reply.messages.iter().map(|it| it.id).eq(again.iter().map(|it| it.id)))
+            }
+            Err(error) => assert!(matches!(error, ServiceError::Unknown { .. }), "{error}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_message_becomes_a_dead_letter_while_its_last_receive_is_answered() {
+    const MESSAGES: usize = 50;
+    for has_key in [true, false] {
+        let node = TestNode::start().await;
+        let dead_letter = DeadLetterPolicy {
+            queue: "dead".to_owned(),
+            max_times: 1,
+            count: DeadLetterCount::Received.into(),
+        };
+        for (queue, dead_letter) in [("dead", None), (QUEUE, Some(dead_letter))] {
+            let attributes = Some(QueueAttributes { dead_letter, ..Default::default() });
+            let create =
+                CreateQueueRequest { queue: queue.to_owned(), attributes, ..Default::default() };
+            all_succeed(&node, [create]).await;
+        }
+        all_succeed(&node, (0..MESSAGES).map(send)).await;
+        let receives = (0..MESSAGES).map(receive).map(|mut call| {
+            call.lease_ms = Some(0);
+            call.idempotency_key.retain(|_| has_key);
+            call
+        });
+        let received = all_succeed(&node, receives).await;
+        let count: usize = received.iter().map(|reply| reply.messages.len()).sum();
+        assert_eq!(count, MESSAGES, "with keys: {has_key}");
+    }
+}
+
+#[tokio::test]
+async fn a_quota_counts_a_refused_send_once() {
+    let node = start_with_quota().await;
+    let too_large = (0..18).map(send).map(|mut call| {
+        call.messages[0].body = vec![b'x'; 2_000].into();
+        call
+    });
+    for result in call_all(&node, too_large).await {
+        assert!(
+            result.as_ref().is_err_and(|it| it.is_refusal(Refusal::BodyTooLarge)),
+            "{result:?}"
+        );
+    }
 }
