@@ -1,6 +1,6 @@
 //! Counts the work of three nodes for a call of SQS, so that no change loses speed unnoticed.
 //!
-//! The calls go to all nodes in turn, so two of three are forwarded. Many run at once and share log
+//! The calls go to all nodes in turn, so two of three are forwarded. Many run at once, are merged and share log
 //! entries, as on a busy server. The counts include the simulated sockets and disks.
 //!
 //! If a change lowers a count, lower its bound. A failure prints the counts.
@@ -46,9 +46,9 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 99, copies: 22, tasks_per_100: 70 },
-    Bounds { action: "ReceiveMessage", allocations: 108, copies: 12, tasks_per_100: 70 },
-    Bounds { action: "DeleteMessage", allocations: 91, copies: 2, tasks_per_100: 70 },
+    Bounds { action: "SendMessage", allocations: 82, copies: 20, tasks_per_100: 20 },
+    Bounds { action: "ReceiveMessage", allocations: 83, copies: 10, tasks_per_100: 20 },
+    Bounds { action: "DeleteMessage", allocations: 74, copies: 2, tasks_per_100: 20 },
 ];
 
 /// Runs `check` with three healthy nodes, and clients that call them in turn.
