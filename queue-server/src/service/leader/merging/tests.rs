@@ -161,7 +161,7 @@ async fn receives_whose_messages_exceed_the_reply_of_their_group_get_all_with_a_
         assert_eq!(again.len(), 3);
         match result {
             Ok(reply) => {
-                assert!(reply.messages.iter().map(|it| it.id).eq(again.iter().map(|it| it.id)))
+                assert!(reply.messages.iter().map(|it| it.id).eq(again.iter().map(|it| it.id)));
             }
             Err(error) => assert!(matches!(error, ServiceError::Unknown { .. }), "{error}"),
         }
