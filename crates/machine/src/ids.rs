@@ -32,7 +32,7 @@ impl TimestampMs {
 ///
 /// Until the first release, raise it with each change that would make a build misread the data of
 /// an earlier one. From then on it stays, and formats grow by [`FeatureLevel`]s.
-pub const FORMAT_VERSION: u8 = 6;
+pub const FORMAT_VERSION: u8 = 7;
 
 /// The first file that a node writes into its data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";

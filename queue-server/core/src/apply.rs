@@ -93,13 +93,12 @@ impl QueueMachine {
             Command::SendWithKey { queue, key, messages } => {
                 self.send(context, queue, Some(DedupKey::Send(key)), messages, rows)
             }
-            Command::ReceiveWithKey { queue, key, count, lease_ms } if !key.is_empty() => {
+            Command::ReceiveWithKey { queue, key, count, lease_ms } => {
                 let options = ReceiveOptions { count: count as usize, lease_ms, shard_capacity };
                 let key = DedupKey::Receive(key);
                 self.apply_to(queue, |queue| queue.receive_with_key(context, key, options, rows))
             }
-            Command::Receive { queue, count, lease_ms }
-            | Command::ReceiveWithKey { queue, count, lease_ms, .. } => {
+            Command::Receive { queue, count, lease_ms } => {
                 let options = ReceiveOptions { count: count as usize, lease_ms, shard_capacity };
                 self.apply_to(queue, |queue| queue.receive(context, options, rows))
             }
@@ -217,12 +216,12 @@ impl Machine for QueueMachine {
             }
             Command::SendWithKey { queue, key, messages } => {
                 if let Some(queue) = self.queues.get(queue) {
-                    queue.dedup.prefetch_entry(&DedupKey::Send(key.clone()), keys);
+                    queue.dedup.prefetch_entry(&DedupKey::Send(*key), keys);
                     queue.prefetch_dedup_ids(messages, keys);
                 }
             }
             Command::ReceiveWithKey { queue, key, .. } => {
-                let key = DedupKey::Receive(key.clone());
+                let key = DedupKey::Receive(*key);
                 self.queues.get(queue).inspect(|queue| queue.dedup.prefetch_entry(&key, keys));
             }
             Command::Topic(TopicCommand::Publish { topic, messages, options }) => {

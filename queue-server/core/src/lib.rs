@@ -68,6 +68,7 @@ pub use model::event::{EventKind, QueueEvent};
 pub use model::filter::keys::FilterKind;
 pub use model::filter::policy::FilterScope;
 pub use model::flow::Flow;
+pub use model::idempotency_key::IdempotencyKey;
 pub use model::ids::{DeliveryNumber, MessageId, QueueId, TopicId};
 pub use model::message::{Header, MessageRow, Origin, TopicOrigin, UniqueMode};
 pub use model::message_attributes::{MessageAttribute, append_attributes};

@@ -13,6 +13,7 @@ use crate::commands::message_change::MessageChange;
 use crate::commands::topic_command::TopicCommand;
 use crate::limits::PRIORITY_DEFAULT;
 use crate::model::attributes::{AttributeChanges, Attributes};
+use crate::model::idempotency_key::IdempotencyKey;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::{Header, UniqueMode, size};
 use crate::model::message_attributes::{check_body, plain_len};
@@ -179,21 +180,21 @@ pub enum Command {
     SendWithKey {
         /// The queue.
         queue: QueueId,
-        /// The idempotency key, at most 128 bytes.
-        key: String,
+        /// The idempotency key.
+        key: IdempotencyKey,
         /// The messages in order.
         messages: Vec<NewMessage>,
     },
     /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
     /// unchanged: then the leases restart, and the reply has the same messages and receipts.
     ///
-    /// Refuses: as `Receive`, and `DedupIdOutOfRange`.
+    /// Refuses: as `Receive`.
     #[bilrost(tag(18), message)]
     ReceiveWithKey {
         /// The queue.
         queue: QueueId,
-        /// The idempotency key, at most 128 bytes.
-        key: String,
+        /// The idempotency key.
+        key: IdempotencyKey,
         /// Maximum number of messages to return.
         count: u32,
         /// As for `Receive`.
@@ -306,6 +307,31 @@ impl Tagged for Command {
 }
 
 impl Command {
+    /// [`Self::Send`], or [`Self::SendWithKey`] if there is a key.
+    pub const fn send(
+        queue: QueueId,
+        key: Option<IdempotencyKey>,
+        messages: Vec<NewMessage>,
+    ) -> Self {
+        match key {
+            None => Self::Send { queue, messages },
+            Some(key) => Self::SendWithKey { queue, key, messages },
+        }
+    }
+
+    /// [`Self::Receive`], or [`Self::ReceiveWithKey`] if there is a key.
+    pub const fn receive(
+        queue: QueueId,
+        key: Option<IdempotencyKey>,
+        count: u32,
+        lease_ms: Option<u64>,
+    ) -> Self {
+        match key {
+            None => Self::Receive { queue, count, lease_ms },
+            Some(key) => Self::ReceiveWithKey { queue, key, count, lease_ms },
+        }
+    }
+
     /// A `Settle` with the same action for all receipts.
     pub fn settle_each(
         queue: QueueId,

@@ -33,10 +33,11 @@ impl Command {
     pub fn check_sizes(&self) -> Result<(), Refusal> {
         let fits = |limit| bilrost::Message::encoded_len(self) <= limit;
         match self {
-            Self::Send { messages, .. } => check_send(messages),
-            Self::SendWithKey { key, messages, .. } => check_send(messages).and(check_id(key)),
+            Self::Send { messages, .. } | Self::SendWithKey { messages, .. } => {
+                check_send(messages)
+            }
             Self::Topic(TopicCommand::Publish { messages, options, .. }) => {
-                check_id(&options.key).and(check_publish(messages))?;
+                check_publish(messages)?;
                 let copies = options.deduplicating.len().saturating_mul(messages.len());
                 Refusal::CommandTooLarge.unless(
                     copies <= MAX_PREFETCHED_COPIES
@@ -45,10 +46,9 @@ impl Command {
                 )?;
                 Refusal::PublishTooLarge.unless(options.matches.copies() <= MAX_PUBLISH_COPIES)
             }
-            Self::Receive { count, .. } | Self::TakeTransactionChecks { count, .. } => {
-                check_count(*count)
-            }
-            Self::ReceiveWithKey { key, count, .. } => check_count(*count).and(check_id(key)),
+            Self::Receive { count, .. }
+            | Self::ReceiveWithKey { count, .. }
+            | Self::TakeTransactionChecks { count, .. } => check_count(*count),
             Self::Settle { settlements, .. } => check_count(settlements.len()),
             Self::Merged { commands } => check_merged(commands),
             Self::Confirm { ids, .. } => check_count(ids.len()),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tercet_machine::TimestampMs;
 
+use crate::model::idempotency_key::IdempotencyKey;
 use crate::model::ids::{QueueId, TopicId};
 use crate::model::message::{Header, UniqueMode, size};
 use crate::model::message_attributes::plain_len;
@@ -188,9 +189,8 @@ pub struct Publication {
 /// [`crate::QueueMachine::endpoint_queues`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct PublishOptions {
-    /// The idempotency key, at most 128 bytes, or empty. If the topic remembers it, the reply is
-    /// that of the first publish.
-    pub key: String,
+    /// If the topic remembers this key, the reply is that of the first publish.
+    pub key: Option<IdempotencyKey>,
     /// Whether a message that matches no subscription is accepted, and dropped.
     pub allows_unmatched: bool,
     /// The subscriptions whose queues exist in no shard. Their copies become dead letters.

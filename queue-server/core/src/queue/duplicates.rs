@@ -70,19 +70,19 @@ impl Queue {
     pub(crate) fn find_duplicates(
         &self,
         now: TimestampMs,
-        keys: impl Iterator<Item = Option<DedupKey>>,
+        keys: &[Option<DedupKey>],
         rows: &Rows,
     ) -> PerMessage<Duplicate> {
-        let mut first_index: BTreeMap<DedupKey, usize> = BTreeMap::new();
-        let classify = |(index, key): (usize, Option<DedupKey>)| {
-            let Some(key) = key else { return Duplicate::No };
-            if let Some(FirstResult::Message(original)) = self.dedup.first_result(&key, now, rows) {
+        let mut first_index: BTreeMap<&DedupKey, usize> = BTreeMap::new();
+        let classify = |index: usize| {
+            let Some(Some(key)) = keys.get(index) else { return Duplicate::No };
+            if let Some(FirstResult::Message(original)) = self.dedup.first_result(key, now, rows) {
                 return Duplicate::OfMessage(original);
             }
             let original_index = *first_index.entry(key).or_insert(index);
             if original_index == index { Duplicate::No } else { Duplicate::InBatch(original_index) }
         };
-        keys.enumerate().map(classify).collect()
+        (0..keys.len()).map(classify).collect()
     }
 
     /// The answer to a send or publish of `count` messages, if its idempotency key is remembered.

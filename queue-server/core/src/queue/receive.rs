@@ -90,7 +90,6 @@ impl Queue {
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let (now, lease_ms) = (context.now, self.lease_ms(options)?);
-        Refusal::DedupIdOutOfRange.unless(key.is_valid())?;
         let first_result = self.dedup.first_result(&key, now, rows);
         let leases = first_result.and_then(|first_result| self.unchanged_leases(&first_result));
         let reply =

@@ -76,10 +76,11 @@ impl Queue {
             return reply;
         }
         let keys = messages.iter().map(|message| self.dedup_key(&message.group, &message.dedup_id));
-        let mut duplicate_checks = self.find_duplicates(context.now, keys, rows);
+        let keys: PerMessage<_> = keys.collect();
+        let mut duplicate_checks = self.find_duplicates(context.now, &keys, rows);
         self.find_taken_keys(&messages, &mut duplicate_checks);
         self.check_all(context, &messages, &duplicate_checks, capacity)?;
-        let reply = self.store_all(context, messages, &duplicate_checks, rows)?;
+        let reply = self.store_all(context, messages, keys, &duplicate_checks, rows)?;
         if let Some(key) = key {
             let result = FirstResult::Send(reply.clone());
             self.remember_result(key, result, context.now, rows);
@@ -107,12 +108,15 @@ impl Queue {
         &mut self,
         context: &Context,
         messages: Vec<NewMessage>,
+        dedup_keys: PerMessage<Option<DedupKey>>,
         duplicate_checks: &[Duplicate],
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let mut all = Acceptances(PerMessage::with_capacity(messages.len()));
         let (mut first_seq, mut duplicates) = (0, Vec::new());
-        for ((index, message), duplicate) in (0..).zip(messages).zip(duplicate_checks) {
+        let messages = messages.into_iter().zip(dedup_keys);
+        for ((index, (message, dedup_key)), duplicate) in (0..).zip(messages).zip(duplicate_checks)
+        {
             if let Some(original) = all.original(*duplicate) {
                 let event = NewEvent::new(context.now, original.id, EventKind::Duplicate, 0);
                 self.record_event(event, rows);
@@ -120,7 +124,7 @@ impl Queue {
                 all.push(original);
                 continue;
             }
-            let accepted = self.accept(context, &message.group, &message.dedup_id, rows)?;
+            let accepted = self.accept(context, &message.group, dedup_key, rows)?;
             let seq = self.store(message, accepted, rows);
             first_seq = if first_seq == 0 { seq } else { first_seq };
             all.push(accepted);
@@ -135,7 +139,7 @@ impl Queue {
         &mut self,
         context: &Context,
         group: &str,
-        dedup_id: &str,
+        dedup_key: Option<DedupKey>,
         rows: &mut Rows,
     ) -> Result<Accepted, Refusal> {
         let id = MessageId::new(context.shard, self.id, self.counters.next_message);
@@ -143,7 +147,7 @@ impl Queue {
         self.counters.next_message = self.counters.next_message.saturating_add(1);
         self.counters.totals.sent = self.counters.totals.sent.saturating_add(1);
         let accepted = Accepted { id, sequence: self.last_sequence(group), sent: context.now };
-        if let Some(key) = self.dedup_key(group, dedup_id) {
+        if let Some(key) = dedup_key {
             self.remember_result(key, FirstResult::Message(accepted), context.now, rows);
         }
         Ok(accepted)

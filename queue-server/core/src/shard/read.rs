@@ -11,6 +11,7 @@ use tercet_machine::{BodyRef, Key, Layout, RowSource, ShardId, StoreFailure, Tim
 use crate::limits::{MAX_LIST_ITEMS, MAX_SEARCH_ROWS};
 use crate::model::address::BlockedReason;
 use crate::model::attributes::Attributes;
+use crate::model::idempotency_key::IdempotencyKey;
 use crate::model::ids::QueueId;
 use crate::model::message::MessageRow;
 use crate::model::position::lane_of;
@@ -440,10 +441,10 @@ impl QueueMachine {
         &self,
         rows: &dyn RowSource,
         queue: QueueId,
-        key: &str,
+        key: IdempotencyKey,
     ) -> Result<bool, StoreFailure> {
-        let key = DedupKey::Receive(key.to_owned());
-        let Some(queue) = self.live_queue(queue).filter(|_| key.is_valid()) else {
+        let key = DedupKey::Receive(key);
+        let Some(queue) = self.live_queue(queue) else {
             return Ok(false);
         };
         Ok(queue

@@ -46,7 +46,7 @@ impl QueueMachine {
         else {
             return Err(Refusal::TopicMissing);
         };
-        let key = (!options.key.is_empty()).then(|| DedupKey::Send(options.key.clone()));
+        let key = options.key.map(DedupKey::Send);
         if let Some(reply) = own.first_reply(key.as_ref(), messages.len(), context.now, rows) {
             return reply;
         }
@@ -54,7 +54,8 @@ impl QueueMachine {
         let latest = context.now.plus(MAX_DELAY_MS);
         Refusal::DelayOutOfRange.unless(messages.iter().all(|it| it.deliver_at <= latest))?;
         let keys = messages.iter().map(|message| own.dedup_key(&message.group, &message.dedup_id));
-        let duplicates = own.find_duplicates(context.now, keys, rows);
+        let keys: Vec<_> = keys.collect();
+        let duplicates = own.find_duplicates(context.now, &keys, rows);
         let mut matches = options.matches.checked(topic, messages.len())?;
         let is_matched = matches.iter().all(|queues| !queues.is_empty());
         for (queues, _) in
@@ -69,10 +70,11 @@ impl QueueMachine {
             Refusal::NothingMatches.unless(is_matched)?;
         }
         let mut all = Acceptances::default();
-        for (index, (message, queues)) in messages.iter().zip(&matches).enumerate() {
+        for (index, ((message, queues), dedup_key)) in
+            messages.iter().zip(&matches).zip(keys).enumerate()
+        {
             let original = duplicates.get(index).and_then(|duplicate| all.original(*duplicate));
-            let accept =
-                |own: &mut Queue| own.accept(context, &message.group, &message.dedup_id, rows);
+            let accept = |own: &mut Queue| own.accept(context, &message.group, dedup_key, rows);
             let accepted = original.or_else(|| self.change_queue(id.queue(), accept)?.ok());
             let accepted = accepted.expect("the topic exists, and its ids were checked");
             all.push(accepted);
@@ -101,8 +103,8 @@ impl QueueMachine {
         options: &PublishOptions,
         keys: &mut Vec<Key>,
     ) {
-        if let Some(own) = self.queues.get(&topic.queue()).filter(|_| !options.key.is_empty()) {
-            own.dedup.prefetch_entry(&DedupKey::Send(options.key.clone()), keys);
+        if let Some((own, key)) = self.queues.get(&topic.queue()).zip(options.key) {
+            own.dedup.prefetch_entry(&DedupKey::Send(key), keys);
         }
         let copies = options.deduplicating.len().saturating_mul(messages.len());
         // A larger command is refused.
@@ -226,7 +228,7 @@ impl QueueMachine {
             if queue.original_of_copy(&row, context.now).is_some() {
                 return None;
             }
-            let id = queue.accept(context, "", "", rows).ok()?.id;
+            let id = queue.accept(context, "", None, rows).ok()?.id;
             queue.remove_replaced(&row, context.now, rows);
             let row =
                 MessageRow { id, body_bytes: queue.count_sent_bytes(&body, sealed_size), ..row };

@@ -2,6 +2,7 @@
 //! only gain fields and variants. The first byte of a row's key is its *kind*; `src/storage/keys.rs` lists the kinds.
 
 use core::fmt::{Debug, Write as _};
+use tercet_queue_core::IdempotencyKey;
 
 use bytes::Bytes;
 use tercet_machine::{DenseKeyRange, Layout, Machine as _, ShardId, TimestampMs};
@@ -217,11 +218,19 @@ fn format_of_keys_settlements_and_metadata_is_stable() {
     };
     let attributes = Attributes::default().changed(changes.clone());
     check(&[
-        (Command::SendWithKey { queue, key: key(), messages: vec![] }, "4505040205016b"),
+        (
+            Command::SendWithKey { queue, key: IdempotencyKey::of("k"), messages: vec![] },
+            "45160402051207f65028a929c3548207ee16486f37dd39d5",
+        ),
         (Command::Merged { commands: vec![Command::Purge { queue }] }, "7106050425020402"),
         (
-            Command::ReceiveWithKey { queue, key: key(), count: 1, lease_ms: None },
-            "4907040205016b0401",
+            Command::ReceiveWithKey {
+                queue,
+                key: IdempotencyKey::of("k"),
+                count: 1,
+                lease_ms: None,
+            },
+            "49180402051207f65028a929c3548207ee16486f37dd39d50401",
         ),
         (
             Command::Settle { queue, settlements: actions.map(settlement).into() },
@@ -249,22 +258,22 @@ fn format_of_idempotency_keys_and_message_attributes_is_stable() {
         (hex(&body).as_str(), attribute_bytes),
         ("7800000001000000016e00000001740000000176", 19)
     );
-    let (key, messages) =
-        ("k".to_owned(), vec![NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) }]);
-    test.run(&Command::SendWithKey { queue, key: key.clone(), messages });
+    let key = IdempotencyKey::of("k");
+    let messages = vec![NewMessage { dedup_id: "d".to_owned(), ..message("x", 0) }];
+    test.run(&Command::SendWithKey { queue, key, messages });
     test.run(&Command::ReceiveWithKey { queue, key, count: 1, lease_ms: Some(1) });
     let golden = [
         (
-            "1b000000010503090164",
-            "050900c8fea6febb300401052305050503090164051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
+            "1b 00000001 050c09016407a7aea98d5bdc70d0",
+            "050900c8fea6febb300401052c050e050c09016407a7aea98d5bdc70d0051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
         ),
         (
             "1c000000010000018bcfe9fbe00000000000000002",
-            "de8ae7403294e9f300000029050309016b051709150d130481fffefefe80fffe0504010c80cf94febb3004e0f6a6febb30040104015b9e3b815999fd6c0000002305030d016b05110d0f0481cf94febb300481fffefefefe0204e0f6a6febb3004020401",
+            "8254c329a92850f60000003a0514091207f65028a929c3548207ee16486f37dd39d5051709150d130481fffefefe80fffe0504010c80cf94febb3004e0f6a6febb30040104017dab3cd656d7af090000003405140d1207f65028a929c3548207ee16486f37dd39d505110d0f0481cf94febb300481fffefefefe0204e0f6a6febb3004020401",
         ),
         (
             "1c000000010000018bcfe9ffc80000000000000001",
-            "00000000000000000000002305050503090164051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
+            "00000000000000000000002c050e050c09016407a7aea98d5bdc70d0051305110481fffefefe80fffe050880cf94febb3004c8fea6febb30",
         ),
     ];
     check_kinds(&test, |kind| matches!(kind, 0x1b | 0x1c), &golden);
@@ -388,7 +397,7 @@ const ROWS: &[(&str, &str)] = &[
     ),
     (
         "1c 00000002 0000018bcfe652c40000000000000001",
-        "af7722ce10f984350000002705050503090164051505130487fffefefe82fffe0504070481cf94febb3004e1a398febb300801",
+        "d070dc5b8da9aea700000030050e050c09016407a7aea98d5bdc70d0051505130487fffefefe82fffe0504070481cf94febb3004e1a398febb300801",
     ),
     ("25 00000002 0000000000000000", "0100000001010507000020000000010000018bcfe5680000000001"),
     ("27 00000002 0700002000000006", "0c80acf0ffbb300486fffefefe82fffe05"),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tercet_machine::{ShardId, TimestampMs};
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DedupLookup, DueWork, EncryptedSecret, FilterKind,
     FilterScope, Header, Matches, MessageId, NotifyFormat, Publication, PublishOptions,
@@ -119,7 +120,7 @@ fn format_of_topic_commands_is_stable() {
     let matches = Matches { revision: 5, recipients, is_too_costly: true };
     let checked = vec![QueueId(4)];
     let options = PublishOptions {
-        key: name(),
+        key: Some(IdempotencyKey::of("k")),
         allows_unmatched: true,
         missing,
         deduplicating,
@@ -141,7 +142,7 @@ fn format_of_topic_commands_is_stable() {
         (TopicCommand::Unsubscribe { topic: name(), name: "s".to_owned() }, "51086506050174050173"),
         (
             TopicCommand::Publish { topic: TopicId(1), messages: vec![message], options },
-            "5146694404010525050268690401050605016b05017605016105017205017405016705016405060373717301710519050174040104020403050c0405050405020204010004010404",
+            "5157695504010525050268690401050605016b0501760501610501720501740501670501640506037371730171052a051207f65028a929c3548207ee16486f37dd39d5040104020403050c0405050405020204010004010404",
         ),
         (
             TopicCommand::Redrive { queue: QueueId(2), options: redrive_options() },

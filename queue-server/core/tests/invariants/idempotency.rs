@@ -3,6 +3,7 @@
 
 use tercet_machine::Machine as _;
 use tercet_queue_core::AttributeChanges;
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::SettleAction::{Ack, SetLease};
 use tercet_queue_core::{
     Attributes, Command, LeasedMessage, MigrationPhase, NewMessage, PublishOptions, QueueId,
@@ -15,11 +16,15 @@ use crate::test_shard::{TestShard, message};
 use crate::topics::{create_topic, publication, pushed, subscribe};
 
 fn send(test: &mut TestShard, queue: QueueId, key: &str, messages: &[NewMessage]) -> Reply {
-    test.run(&Command::SendWithKey { queue, key: key.to_owned(), messages: messages.to_vec() })
+    test.run(&Command::SendWithKey {
+        queue,
+        key: IdempotencyKey::of(key),
+        messages: messages.to_vec(),
+    })
 }
 
 fn receive(test: &mut TestShard, queue: QueueId, key: &str) -> Vec<LeasedMessage> {
-    let key = key.to_owned();
+    let key = IdempotencyKey::of(key);
     match test.run(&Command::ReceiveWithKey { queue, key, count: 2, lease_ms: Some(1_000) }) {
         Reply::Received { deliveries, .. } => deliveries,
         Reply::Empty => Vec::new(),
@@ -67,7 +72,7 @@ fn ten_ticks_delete_the_keys_of_a_second() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     for number in 0..40_000 {
         test.advance_ms(u64::from(number % 40 == 0));
-        let (key, messages) = (number.to_string(), vec![message("a", 0)]);
+        let (key, messages) = (IdempotencyKey::of(&number.to_string()), vec![message("a", 0)]);
         test.run_without_reload(&Command::SendWithKey { queue, key, messages });
     }
     test.run(&Command::Purge { queue });
@@ -115,7 +120,10 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     let topic = create_topic(&mut test, "news", TopicAttributes::default());
     let publish = |test: &mut TestShard, key: &str, count: usize| {
         let messages = vec![publication("a", &[]); count];
-        let options = PublishOptions { key: key.to_owned(), ..PublishOptions::default() };
+        let options = PublishOptions {
+            key: IdempotencyKey::parse(key).expect("a short key"),
+            ..PublishOptions::default()
+        };
         let waiting =
             |test: &TestShard| test.machine().topic_status(topic).expect("exists").waiting;
         let before = waiting(test);
@@ -133,7 +141,6 @@ fn repeated_publish_copies_nothing_for_five_minutes() {
     test.tick();
     assert_eq!(publish(&mut test, "k", 1), Ok((ids, 0)));
     assert_eq!(publish(&mut test, "k", 2), Err(Refusal::IdempotencyKeyReused));
-    assert_eq!(publish(&mut test, &"k".repeat(129), 1), Err(Refusal::DedupIdOutOfRange));
     assert_eq!(
         (test.receive_bodies(old, 9, 1_000).len(), test.receive_bodies(new, 9, 1_000).len()),
         (1, 0)
@@ -163,8 +170,6 @@ fn refused_send_is_not_remembered() {
     let attributes = Attributes { max_messages: 1, ..Attributes::default() };
     let (mut test, queue) = TestShard::with_queue(attributes);
     let one_message = [message("a", 0)];
-    let too_long = send(&mut test, queue, &"k".repeat(129), &one_message);
-    assert_eq!(too_long, Reply::Refused(Refusal::DedupIdOutOfRange));
     let first = send(&mut test, queue, &"k".repeat(128), &one_message);
     assert_eq!(send(&mut test, queue, "other", &one_message), Reply::Refused(Refusal::QueueFull));
     assert_eq!(
@@ -216,7 +221,10 @@ fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
     for _ in 0..2 {
         test.advance_ms(999);
         test.tick();
-        assert_eq!(test.machine().is_repeated_receive(&test.store, queue, "k"), Ok(true));
+        assert_eq!(
+            test.machine().is_repeated_receive(&test.store, queue, IdempotencyKey::of("k")),
+            Ok(true)
+        );
         let restarted = |delivery: &LeasedMessage| LeasedMessage {
             deadline: test.now.plus(1_000),
             ..*delivery
@@ -224,7 +232,10 @@ fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
         let expected: Vec<_> = first.iter().map(restarted).collect();
         assert_eq!(receive(&mut test, queue, "k"), expected);
     }
-    assert_eq!(test.machine().is_repeated_receive(&test.store, queue, "other"), Ok(false));
+    assert_eq!(
+        test.machine().is_repeated_receive(&test.store, queue, IdempotencyKey::of("other")),
+        Ok(false)
+    );
     assert_eq!(receive(&mut test, queue, "other").len(), 1);
     assert_eq!(test.status(queue).totals.received, 3);
 }
@@ -250,7 +261,11 @@ fn keys_of_a_short_window_share_rows() {
     let (mut test, queue) = TestShard::with_queue(attributes);
     let send = |number: u32| {
         let message = NewMessage { dedup_id: number.to_string(), ..message("a", 0) };
-        Command::SendWithKey { queue, key: number.to_string(), messages: vec![message] }
+        Command::SendWithKey {
+            queue,
+            key: IdempotencyKey::of(&number.to_string()),
+            messages: vec![message],
+        }
     };
     let first: Vec<_> = (0..1_000).map(|number| test.run_without_reload(&send(number))).collect();
     test.run(&Command::Purge { queue });
@@ -287,4 +302,12 @@ fn id_is_found_after_its_queue_changes_between_a_short_and_a_long_window() {
         test.tick();
         assert_eq!(test.leftover_rows(), 0);
     }
+}
+
+#[test]
+fn a_key_has_at_most_128_bytes() {
+    let longest = "k".repeat(128);
+    assert_eq!(IdempotencyKey::parse(""), Ok(None));
+    assert_eq!(IdempotencyKey::parse(&longest), Ok(Some(IdempotencyKey::of(&longest))));
+    assert_eq!(IdempotencyKey::parse(&"k".repeat(129)), Err(Refusal::DedupIdOutOfRange));
 }

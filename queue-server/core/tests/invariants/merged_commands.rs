@@ -1,5 +1,6 @@
 //! Merged commands: each has the effect and the reply that it would have alone.
 
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::SettleAction::Ack;
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{Attributes, Command, QueueId, Refusal, Reply};
@@ -7,12 +8,12 @@ use tercet_queue_core::{Attributes, Command, QueueId, Refusal, Reply};
 use crate::test_shard::{TestShard, message};
 
 fn send(queue: QueueId, key: &str, body: &'static str) -> Command {
-    Command::SendWithKey { queue, key: key.to_owned(), messages: vec![message(body, 0)] }
+    Command::SendWithKey { queue, key: IdempotencyKey::of(key), messages: vec![message(body, 0)] }
 }
 
 fn receive(queue: QueueId, key: &str, count: usize) -> Command {
     let count = count.try_into().expect("a small count");
-    Command::ReceiveWithKey { queue, key: key.to_owned(), count, lease_ms: Some(1_000) }
+    Command::ReceiveWithKey { queue, key: IdempotencyKey::of(key), count, lease_ms: Some(1_000) }
 }
 
 fn run_merged(test: &mut TestShard, commands: &[Command]) -> Vec<Reply> {
@@ -26,8 +27,11 @@ fn run_merged(test: &mut TestShard, commands: &[Command]) -> Vec<Reply> {
 fn each_has_its_own_reply_and_its_own_key() {
     let (mut merged, queue) = TestShard::with_queue(Attributes::default());
     let (mut alone, _) = TestShard::with_queue(Attributes::default());
-    let reused_key =
-        Command::SendWithKey { queue, key: "a".to_owned(), messages: vec![message("x", 0); 2] };
+    let reused_key = Command::SendWithKey {
+        queue,
+        key: IdempotencyKey::of("a"),
+        messages: vec![message("x", 0); 2],
+    };
     let sends = [send(queue, "a", "1"), send(queue, "a", "1"), reused_key, send(queue, "b", "2")];
     let receives = [receive(queue, "c", 1), receive(queue, "c", 1), receive(queue, "d", 1)];
     let mut last = Vec::new();
@@ -64,7 +68,6 @@ fn only_small_commands_for_the_messages_of_one_queue_are_merged() {
         (Command::Merged { commands: vec![first.clone()] }, Refusal::CountOutOfRange),
         (receive(queue, "b", MAX_BATCH), Refusal::CountOutOfRange),
         (receive(queue, "b", 0), Refusal::CountOutOfRange),
-        (send(queue, &"k".repeat(129), "2"), Refusal::DedupIdOutOfRange),
     ] {
         let merged = Command::Merged { commands: vec![first.clone(), second] };
         assert_eq!(test.run(&merged), Reply::Refused(refusal), "{merged:?}");

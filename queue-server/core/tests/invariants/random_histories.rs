@@ -11,6 +11,7 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use tercet_machine::{
     EntryWriter, Layout as _, LogIndex, Machine, MemoryStore, RequestId, TimestampMs,
 };
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::limits::LANE_NUMBER_BITS;
 use tercet_queue_core::{
     AttributeChanges, Attributes, Command, DeadLetterCount, DeliveryNumber, DueWork, EventKind,
@@ -218,7 +219,8 @@ impl History {
             }
             Step::SendWithKey(name, key, messages) => self.with_queue(*name, |history, at| {
                 let expected = history.model.send_with_key(at, key, messages, now);
-                let (queue, key, messages) = (history.id(at), (*key).to_owned(), messages.clone());
+                let (queue, key, messages) =
+                    (history.id(at), IdempotencyKey::of(key), messages.clone());
                 (history.run(Command::SendWithKey { queue, key, messages }), expected)
             }),
             Step::Settle(pick, action) => self.settle(*pick, *action),

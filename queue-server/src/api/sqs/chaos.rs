@@ -93,7 +93,7 @@ impl Chaos {
         let queue = request.queue.clone();
         let attributes = service::local_attributes(call.service, &queue);
         let Some(attributes) = attributes.filter(|_| !is_fifo(&queue)) else {
-            return call.receive_with_retries(request).await;
+            return call.receive_with_retries(|| request.clone()).await;
         };
         if is_short_poll && self.happens(EMPTY_POLL_ODDS) {
             return Ok(Vec::new());
@@ -107,7 +107,7 @@ impl Chaos {
             request.max_messages += REORDERED_MESSAGES;
         }
         // The service has shuffled them.
-        let mut messages = call.receive_with_retries(request).await?;
+        let mut messages = call.receive_with_retries(|| request.clone()).await?;
         if messages.len() > wanted {
             let surplus = messages.drain(wanted..).map(|message| message.receipt).collect();
             service::undo_receives(call.service, queue, surplus).await?;

@@ -106,7 +106,7 @@ impl SqsCall<'_> {
         let is_short_poll =
             wait_ms.or_else(|| service::local_default_wait_s(self.service, queue)) == Some(0);
         let _running = is_short_poll.then(|| self.service.load_shedder().begin(self.caller));
-        let request = ReceiveRequest {
+        let request = || ReceiveRequest {
             request: None,
             queue: queue.to_owned(),
             max_messages,
@@ -118,7 +118,7 @@ impl SqsCall<'_> {
         };
         let received = match self.chaos {
             None => self.receive_with_retries(request).await,
-            Some(chaos) => chaos.receive(self, request, is_short_poll).boxed().await,
+            Some(chaos) => chaos.receive(self, request(), is_short_poll).boxed().await,
         };
         let mut messages = match received {
             // At the limit of messages in flight, a FIFO queue returns none instead of an error.
@@ -148,14 +148,13 @@ impl SqsCall<'_> {
     /// key, the messages of a failed attempt become visible again when their leases end.
     pub(super) async fn receive_with_retries(
         &self,
-        mut request: ReceiveRequest,
+        new_request: impl Fn() -> ReceiveRequest,
     ) -> ServiceResult<Vec<Message>> {
+        let mut request = new_request();
         let mut deadline = None;
         loop {
             let wait = Duration::from_millis(request.wait_ms.unwrap_or(MAX_WAIT_MS).into());
-            match with_timeout(CALL_TIMEOUT + wait, self.service.call(self.caller, request.clone()))
-                .await
-            {
+            match with_timeout(CALL_TIMEOUT + wait, self.service.call(self.caller, request)).await {
                 Ok(reply) => return Ok(reply.messages),
                 Err(error @ ServiceError::Refused { .. }) => return Err(error),
                 Err(error)
@@ -166,6 +165,7 @@ impl SqsCall<'_> {
                 Err(_) => {}
             }
             sleep(RETRY_PAUSE).await;
+            request = new_request();
             // Another full wait could exceed the client's timeout. A limit refuses a short poll.
             request.wait_ms = Some(request.wait_ms.unwrap_or(1).min(1));
             request.first_attempt = false;

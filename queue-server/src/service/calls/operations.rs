@@ -17,7 +17,6 @@ use crate::service::cluster::backups;
 use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::direct_shard;
 use crate::service::leader::leader_call::LeaderCall;
-use crate::service::leader::leader_call::ReplyFuture;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 
@@ -55,8 +54,17 @@ pub(crate) trait ServiceOperation: RequestMessage {
     fn take_back(_reply: Self::Reply, _service: &QueueService, _queue: String) {}
 
     /// Runs the request on the node that was called, after the permission was checked.
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self>;
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self>;
 }
+
+/// The future of the reply to `R`. Sends, receives and deletes return theirs as it is. The rare
+/// operations box theirs, so that the future of a protocol's call stays small.
+pub(crate) trait Replying<R: RequestMessage>:
+    Future<Output = ServiceResult<R::Reply>> + Send
+{
+}
+
+impl<R: RequestMessage, F: Future<Output = ServiceResult<R::Reply>> + Send> Replying<R> for F {}
 
 /// The node that was called, and its caller.
 #[derive(Clone, Copy)]

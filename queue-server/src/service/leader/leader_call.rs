@@ -43,6 +43,14 @@ pub(crate) trait LeaderCall: RequestMessage {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self>;
+
+    /// As [`Self::run_at_leader`], but leaves the call for a retry at another node.
+    fn attempt_at_leader(
+        &self,
+        leader: ShardLeader<'_>,
+    ) -> impl Future<Output = ServiceResult<Self::Reply>> + Send {
+        self.clone().run_at_leader(leader)
+    }
 }
 
 /// A [`LeaderCall`] of any type.
@@ -60,8 +68,7 @@ pub(in crate::service) trait AnyCall: Send + Sync {
 
     fn encode(&self, shard: ShardId) -> Bytes;
 
-    /// Runs a copy of the call, so that it can be retried.
-    fn run_here<'a>(&self, leader: ShardLeader<'a>) -> BoxFuture<'a, ServiceResult<AnyReply>>;
+    fn run_here<'a>(&'a self, leader: ShardLeader<'a>) -> BoxFuture<'a, ServiceResult<AnyReply>>;
 }
 
 impl<C: LeaderCall> AnyCall for C {
@@ -89,8 +96,8 @@ impl<C: LeaderCall> AnyCall for C {
         encode_call(C::NAME, shard, self)
     }
 
-    fn run_here<'a>(&self, leader: ShardLeader<'a>) -> BoxFuture<'a, ServiceResult<AnyReply>> {
-        let reply = self.clone().run_at_leader(leader);
+    fn run_here<'a>(&'a self, leader: ShardLeader<'a>) -> BoxFuture<'a, ServiceResult<AnyReply>> {
+        let reply = self.attempt_at_leader(leader);
         Box::pin(async move { Ok(AnyReply::Local(Box::new(reply.await?))) })
     }
 }

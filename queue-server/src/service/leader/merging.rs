@@ -56,7 +56,7 @@ pub(in crate::service) trait Mergeable: LeaderCall {
 
     /// Runs a group. The results may end early. After a refusal, nothing has changed.
     fn run_together(
-        calls: Vec<Self>,
+        calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> impl Future<Output = ServiceResult<Results<Self>>> + Send;
@@ -117,13 +117,14 @@ impl<C: Mergeable> LeaderCall for Group<C> {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        let run = async move {
-            let (_, name) = self.target().ok_or(ServiceError::not_applied("the group is empty"))?;
-            let (queue, _) = leader.resolve_ids(name, None).await?;
-            let results = C::run_together(self.calls, leader, queue).await?;
-            Ok(GroupReply { results: results.into_iter().map(CallResult::new).collect() })
-        };
-        run.boxed()
+        async move { self.attempt_at_leader(leader).await }.boxed()
+    }
+
+    async fn attempt_at_leader(&self, leader: ShardLeader<'_>) -> ServiceResult<Self::Reply> {
+        let (_, name) = self.target().ok_or(ServiceError::not_applied("the group is empty"))?;
+        let (queue, _) = leader.resolve_ids(name, None).await?;
+        let results = C::run_together(&self.calls, leader, queue).await?;
+        Ok(GroupReply { results: results.into_iter().map(CallResult::new).collect() })
     }
 }
 

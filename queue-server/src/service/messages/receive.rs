@@ -15,7 +15,7 @@ use tercet_proto::limits::{
 };
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
 use tercet_proto::sqs::{DEFAULT_REGION, MAX_RECEIVED_MESSAGES};
-use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     Attributes, Command, DeliveryNumber, LeasedMessage, QueueId, QueueMachine, Refusal, Reply,
     SettleAction,
@@ -39,7 +39,7 @@ use crate::service::messages::notifications::{NotificationReader, wrap_in_notifi
 use crate::service::messages::spans::record_receives;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::parts::waiters::{
-    MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult, receive_command,
+    MessageSource, ProposedReceive, ReadyMessages, StandingReceive, WaitResult,
 };
 use crate::service::state::QueueService;
 
@@ -153,10 +153,10 @@ impl MessageSource for QueueSource<'_> {
     }
 
     fn standing_receive(&self) -> Option<StandingReceive> {
-        let Receive { ref call, request, count, lease_ms, .. } = *self.receive;
+        let Receive { key, request, count, lease_ms, .. } = *self.receive;
         let is_lease_long = Duration::from_millis(lease_ms) >= MIN_STANDING_LEASE;
         (request == RequestId::NONE && is_lease_long)
-            .then(|| StandingReceive::new(count, lease_ms, call.idempotency_key.clone()))
+            .then(|| StandingReceive::new(count, lease_ms, key))
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -252,7 +252,7 @@ pub(in crate::service) async fn receive_in(
 pub(in crate::service) async fn receive_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
-    mut calls: Vec<ReceiveRequest>,
+    calls: &[ReceiveRequest],
 ) -> ServiceResult<Results<ReceiveRequest>> {
     let ShardLeader { service, shard } = leader;
     let wanted = calls.iter().fold(0, |sum: u32, call| sum.saturating_add(call.max_messages));
@@ -264,9 +264,9 @@ pub(in crate::service) async fn receive_together(
     let waiter = service.waiters().join(shard.id(), queue);
     let Some(reservation) = waiter.reserve_spare(ready, wanted) else { return Ok(Vec::new()) };
     let mut spare = reservation.count();
-    let commands = calls.iter_mut().map_while(|call| {
-        let key = std::mem::take(&mut call.idempotency_key);
-        let command = receive_command(queue, key, call.max_messages, call.lease_ms);
+    let commands = calls.iter().map_while(|call| {
+        let key = Some(IdempotencyKey::of(&call.idempotency_key));
+        let command = Command::receive(queue, key, call.max_messages, call.lease_ms);
         let has_message = spare > 0;
         spare = spare.saturating_sub(call.max_messages.into());
         has_message.then_some(command)
@@ -335,7 +335,7 @@ async fn take_messages(
     call: ReceiveRequest,
 ) -> ServiceResult<Vec<Message>> {
     let mut receive = Receive::new(leader, call).await?;
-    if receive.request == RequestId::NONE && !receive.call.idempotency_key.is_empty() {
+    if receive.request == RequestId::NONE && receive.key.is_some() {
         let without_waiting = poll_fn(|_| Poll::Ready(()));
         let messages = receive.take(leader, without_waiting).await?;
         if !messages.is_empty() || receive.wait.is_zero() {
@@ -377,6 +377,7 @@ struct Receive {
     call: ReceiveRequest,
     queue: QueueId,
     request: RequestId,
+    key: Option<IdempotencyKey>,
     /// An invalid receive is proposed at once, so that the state machine refuses it.
     is_valid: bool,
     /// How many messages it leases.
@@ -389,7 +390,7 @@ struct Receive {
 }
 
 impl Receive {
-    /// Refuses: `WaitTooLong`, `QueueNotFound`.
+    /// Refuses: `WaitTooLong`, `QueueNotFound`, `DedupIdOutOfRange`.
     async fn new(leader: ShardLeader<'_>, call: ReceiveRequest) -> ServiceResult<Self> {
         let shard = leader.shard;
         if call.wait_ms.is_some_and(|wait| wait > MAX_WAIT_MS) {
@@ -398,9 +399,8 @@ impl Receive {
         let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
         record_call(leader, queue, &call);
-        let key = &call.idempotency_key;
-        let is_valid =
-            (1..=MAX_MESSAGES_PER_CALL).contains(&max_count) && key.len() <= MAX_DEDUP_ID_BYTES;
+        let key = IdempotencyKey::parse(&call.idempotency_key)?;
+        let is_valid = (1..=MAX_MESSAGES_PER_CALL).contains(&max_count);
         let defaults = shard.with_machine(|machine| match machine.attributes(queue) {
             Some(attributes) => QueueDefaults::of(attributes),
             // The queue is gone, and the state machine refuses the command.
@@ -415,16 +415,17 @@ impl Receive {
         } else {
             call.max_messages
         };
-        let is_repeat = !key.is_empty()
-            && !call.first_attempt
-            && is_repeated_receive(shard, queue, key).boxed().await?;
+        let is_repeat = match key.filter(|_| !call.first_attempt) {
+            Some(key) => is_repeated_receive(shard, queue, key).boxed().await?,
+            None => false,
+        };
         let lease_ms = call.lease_ms.unwrap_or(defaults.lease_ms);
-        Ok(Self { call, queue, request, is_valid, count, lease_ms, wait, until, is_repeat })
+        Ok(Self { call, queue, request, key, is_valid, count, lease_ms, wait, until, is_repeat })
     }
 
     /// Whether a retry gets the same messages.
     fn is_repeatable(&self) -> bool {
-        self.request != RequestId::NONE || !self.call.idempotency_key.is_empty()
+        self.request != RequestId::NONE || self.key.is_some()
     }
 
     /// Waits for messages, leases them and reads them. The wait ends early when `cancelled`
@@ -443,8 +444,7 @@ impl Receive {
         }
         let mut is_repeat = std::mem::take(&mut self.is_repeat);
         let source = QueueSource { shard, receive: self };
-        let key = self.call.idempotency_key.clone();
-        let command = receive_command(queue, key, count, self.call.lease_ms);
+        let command = Command::receive(queue, self.key, count, self.call.lease_ms);
         service.waiters().listen_to(shard);
         let waiter = service.waiters().join(shard.id(), queue);
         let mut ticks = 0..MAX_AWAITED_TICKS;
@@ -646,7 +646,7 @@ async fn wait_for_tick(shard: &RaftGroup<QueueMachine>, queue: QueueId) -> bool 
 async fn is_repeated_receive(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
-    key: &str,
+    key: IdempotencyKey,
 ) -> ServiceResult<bool> {
     let find =
         |view: &View<'_, QueueMachine>| view.machine.is_repeated_receive(view.rows, queue, key);

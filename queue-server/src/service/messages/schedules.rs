@@ -11,6 +11,7 @@ use futures::future::join_all;
 use tercet_machine::{RequestId, ServerBug, ShardId, TimestampMs};
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     BlockedReason, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, Schedule,
     ScheduleRun, UniqueMode, is_fifo,
@@ -188,10 +189,7 @@ pub(in crate::service) async fn run_schedule_in(
     // Due times are whole seconds. This run must not get the UUID of one.
     let time = now.plus(now.0.is_multiple_of(1_000).into());
     let messages = vec![message_for(&call.queue, wire_schedule(leader.service, &schedule)?, time)?];
-    let command = match call.idempotency_key {
-        key if key.is_empty() => Command::Send { queue, messages },
-        key => Command::SendWithKey { queue, key, messages },
-    };
+    let command = Command::send(queue, IdempotencyKey::parse(&call.idempotency_key)?, messages);
     match leader.propose(request, &command).await?.reply {
         Reply::Sent { ids, sent, duplicates, .. } => Ok(RunScheduleReply {
             id: ids.first().map_or(0, |id| id.0),

@@ -6,6 +6,7 @@
 
 use tercet_machine::RequestId;
 use tercet_proto::queue::v1::*;
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{Command, DeliveryNumber, QueueId, Refusal, Reply, is_fifo};
 use tercet_replica::Commit;
 
@@ -19,7 +20,7 @@ use crate::service::metrics::request_counters::CountedRequest;
 
 pub(in crate::service) async fn send_in(
     leader: ShardLeader<'_>,
-    call: SendRequest,
+    mut call: SendRequest,
 ) -> ServiceResult<SendReply> {
     let ShardLeader { service, shard } = leader;
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
@@ -30,7 +31,8 @@ pub(in crate::service) async fn send_in(
         queue.0,
         CountedRequest::send(message_count),
     );
-    let (command, spans) = send_command(queue, call)?;
+    let messages = std::mem::take(&mut call.messages);
+    let (command, spans) = send_command(queue, &call, messages.into_iter())?;
     let applied = leader.propose_sealed(request, command, |proposed| {
         if proposed.may_receive {
             service.waiters().piggyback_receive(shard, queue, message_count);
@@ -50,16 +52,17 @@ pub(in crate::service) async fn send_in(
 pub(in crate::service) async fn send_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
-    calls: Vec<SendRequest>,
+    calls: &[SendRequest],
 ) -> ServiceResult<Results<SendRequest>> {
     let ShardLeader { service, shard } = leader;
     shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let counts: Vec<usize> = calls.iter().map(|call| call.messages.len()).collect();
-    let commands = calls.into_iter().map(|call| send_command(queue, call));
+    let counts = calls.iter().map(|call| call.messages.len());
+    let commands =
+        calls.iter().map(|call| send_command(queue, call, call.messages.iter().cloned()));
     let (commands, spans): (Vec<_>, Vec<_>) = commands.collect::<ServiceResult<_>>()?;
     let applied = leader.propose_merged(commands, |proposed| {
         if proposed.may_receive {
-            service.waiters().piggyback_receive(shard, queue, counts.iter().sum());
+            service.waiters().piggyback_receive(shard, queue, counts.clone().sum());
         }
     });
     let applied = applied.await;
@@ -74,16 +77,18 @@ pub(in crate::service) async fn send_together(
     Ok(replies.into_iter().map(|reply| Some(send_reply(reply, commit))).collect())
 }
 
-fn send_command(queue: QueueId, call: SendRequest) -> ServiceResult<(Command, SendSpans)> {
+/// `messages` are those of `call`, moved or shared.
+fn send_command(
+    queue: QueueId,
+    call: &SendRequest,
+    messages: impl Iterator<Item = NewMessage>,
+) -> ServiceResult<(Command, SendSpans)> {
+    let key = IdempotencyKey::parse(&call.idempotency_key)?;
     let is_fifo = is_fifo(&call.queue);
-    let messages = call.messages.into_iter().map(|message| new_message(message, is_fifo));
+    let messages = messages.map(|message| new_message(message, is_fifo));
     let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
     let spans = SendSpans::start(&call.queue, &mut messages);
-    let command = match call.idempotency_key {
-        key if key.is_empty() => Command::Send { queue, messages },
-        key => Command::SendWithKey { queue, key, messages },
-    };
-    Ok((command, spans))
+    Ok((Command::send(queue, key, messages), spans))
 }
 
 fn send_reply(reply: Reply, commit: Commit) -> ServiceResult<SendReply> {
@@ -168,7 +173,7 @@ pub(in crate::service) async fn settle_in(
 pub(in crate::service) async fn settle_together(
     leader: ShardLeader<'_>,
     queue: QueueId,
-    calls: Vec<SettleRequest>,
+    calls: &[SettleRequest],
 ) -> ServiceResult<Results<SettleRequest>> {
     let commands =
         calls.iter().map(|call| Ok(Command::Settle { queue, settlements: settlements_of(call)? }));

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_machine::{RequestId, ShardId};
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{Command, QueueId, QueueMachine, queue_of_key};
 use tercet_replica::{ChangeListener, PendingReply, RaftGroup};
 use tokio::sync::{MutexGuard, Notify, watch};
@@ -110,32 +111,22 @@ pub(in crate::service) struct StandingReceive {
     /// How many more messages it may lease.
     remaining: u32,
     lease_ms: u64,
-    /// The idempotency key, or empty. A retry gets the reply of one command, so only one is proposed.
-    key: String,
+    /// A retry gets the reply of one command, so with a key only one is proposed.
+    key: Option<IdempotencyKey>,
     proposals: Vec<ProposedReceive>,
 }
 
 impl StandingReceive {
-    pub(in crate::service) const fn new(count: u32, lease_ms: u64, key: String) -> Self {
+    pub(in crate::service) const fn new(
+        count: u32,
+        lease_ms: u64,
+        key: Option<IdempotencyKey>,
+    ) -> Self {
         Self { remaining: count, lease_ms, key, proposals: Vec::new() }
     }
 
     const fn has_proposals(&self) -> bool {
         !self.proposals.is_empty()
-    }
-}
-
-/// `key` is the idempotency key, or empty.
-pub(in crate::service) fn receive_command(
-    queue: QueueId,
-    key: String,
-    count: u32,
-    lease_ms: Option<u64>,
-) -> Command {
-    if key.is_empty() {
-        Command::Receive { queue, count, lease_ms }
-    } else {
-        Command::ReceiveWithKey { queue, key, count, lease_ms }
     }
 }
 
@@ -204,12 +195,12 @@ impl Waiters {
         };
         let mut standing = waiters.standing.lock();
         let Some(standing) = standing.as_mut() else { return };
-        let sent = u32::try_from(message_count).ok().filter(|_| standing.key.is_empty());
+        let sent = u32::try_from(message_count).ok().filter(|_| standing.key.is_none());
         let count = standing.remaining.min(sent.unwrap_or(u32::MAX));
         if count == 0 {
             return;
         }
-        let command = receive_command(queue, standing.key.clone(), count, Some(standing.lease_ms));
+        let command = Command::receive(queue, standing.key, count, Some(standing.lease_ms));
         // If this fails, the waiter proposes its own receive after the send is applied.
         let Ok(reply) = shard.start_proposal(RequestId::NONE, &command, None) else { return };
         standing.proposals.push(ProposedReceive { reply, began: std::time::Instant::now() });

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tercet_proto::queue::v1::*;
 use tercet_proto::sqs::sent_times;
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
     Command, NameKind, NotifyFormat, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
@@ -38,7 +39,7 @@ pub(in crate::service) async fn publish_in(
         machine.topic_attributes(topic).is_some_and(|topic| topic.content_dedup)
     })?;
     let options = PublishOptions {
-        key: call.idempotency_key,
+        key: IdempotencyKey::parse(&call.idempotency_key)?,
         allows_unmatched: call.allow_unmatched,
         ..publish_options(leader, topic, call.messages.len()).await?
     };

@@ -2,6 +2,7 @@
 //! expiry, temporary queues, topics, limits, unique keys and schedules.
 
 use bytes::Bytes;
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     Attributes, Backoff, Command, DeadLetterCount, DeadLetterPolicy, DeliveryNumber,
     EncryptedSecret, MessageAction, NewMessage, PeekState, Publication, PublishOptions,
@@ -10,7 +11,7 @@ use tercet_queue_core::{
     TopicId, TransactionPolicy,
 };
 
-use super::{Run, SHARD, is_level, scatter};
+use super::{Run, SHARD, is_level};
 
 /// Messages of each kind in a round.
 const MESSAGES: u64 = 16;
@@ -68,14 +69,20 @@ impl Run<QueueMachine> {
         let matcher =
             self.stored.machine().topic_filters(topic).expect("the topic exists").compile();
         let matches = matcher.find_matches(&messages, usize::MAX);
-        let options = PublishOptions { key: self.key(0), matches, ..PublishOptions::default() };
+        let options =
+            PublishOptions { key: Some(self.key(0)), matches, ..PublishOptions::default() };
         let publish = TopicCommand::Publish { topic, messages, options };
         self.accept("send", &Command::Topic(publish));
     }
 
     /// A key that no other round uses.
-    fn key(&self, number: u64) -> String {
-        format!("{:016x}", scatter(self.round * 1_000 + number))
+    fn key(&self, number: u64) -> IdempotencyKey {
+        IdempotencyKey::of(&self.name(number))
+    }
+
+    /// A name that no other round uses.
+    fn name(&self, number: u64) -> String {
+        (self.round * 1_000 + number).to_string()
     }
 
     fn send(&mut self, queue: QueueId, number: u64, messages: Vec<NewMessage>) -> Reply {
@@ -140,7 +147,7 @@ fn create_queues(run: &mut Run<QueueMachine>) -> Queues {
 /// Each tenant and each unique key is new. The messages fail once.
 fn limited_round(run: &mut Run<QueueMachine>, queue: QueueId) {
     let of_tenant =
-        |number| NewMessage { tenant: run.key(number), unique_key: run.key(number), ..message() };
+        |number| NewMessage { tenant: run.name(number), unique_key: run.name(number), ..message() };
     let mut messages: Vec<_> = (0..=MESSAGES).map(of_tenant).collect();
     messages[0].deliver_at = run.now.plus(86_400_000);
     let Reply::Sent { ids, .. } = run.send(queue, 0, messages) else { panic!("{queue:?}") };
@@ -167,7 +174,7 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
         run.send(standard, number, vec![message(), delayed]);
     }
     let in_group =
-        |number| NewMessage { group: run.key(number), dedup_id: run.key(number), ..message() };
+        |number| NewMessage { group: run.name(number), dedup_id: run.name(number), ..message() };
     let ordered: Vec<_> = (0..MESSAGES).map(in_group).collect();
     // The second send has only duplicates.
     for number in 0..2 {
@@ -183,7 +190,7 @@ fn round(run: &mut Run<QueueMachine>, queues: &Queues) {
     run.publish(topic, published.clone());
     // This subscription is removed before a tick has forwarded its copy.
     run.subscribe("news.fifo", "brief", "orders.fifo");
-    let (group, dedup_id) = (run.key(MESSAGES), run.key(MESSAGES));
+    let (group, dedup_id) = (run.name(MESSAGES), run.name(MESSAGES));
     run.publish(fifo_topic, Publication { group, dedup_id, ..published });
     let unsubscribe = TopicCommand::Unsubscribe { topic: "news.fifo".into(), name: "brief".into() };
     run.accept("manage", &Command::Topic(unsubscribe));

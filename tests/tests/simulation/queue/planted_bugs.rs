@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tercet_machine::{
     Context, Machine as _, MachineBug, Rows, ServerBug, ShardId, plant_in_machine,
 };
+use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     Attributes, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, SettleAction,
     TopicCommand, UniqueMode,
@@ -153,7 +154,7 @@ fn change_command(bug: Bug, context: &Context, command: &mut Command) {
             run.next = run.next.map(|next| next.plus(1_000));
         }
         (Bug::ReusesReceipts, Command::ReceiveWithKey { key, count, lease_ms, .. }) => {
-            "always the same".clone_into(key);
+            *key = IdempotencyKey::of("always the same");
             *count = 1;
             *lease_ms = Some(8_000);
         }

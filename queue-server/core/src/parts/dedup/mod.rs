@@ -14,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 use tercet_machine::{Key, Layout, Tagged, TimestampMs};
 
 use crate::limits::{MAX_DEDUP_ID_BYTES, MAX_MESSAGE_GROUP_BYTES};
+use crate::model::idempotency_key::IdempotencyKey;
 use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::reply::{Accepted, Reply};
 use crate::storage::keys;
@@ -22,18 +23,23 @@ use crate::storage::keys;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, bilrost::Oneof)]
 pub(crate) enum DedupKey {
     /// A deduplication id. It is compared within the message group `group`, or within the whole
-    /// queue if `group` is empty.
+    /// queue if `group` is empty. `hash` is that of both.
     #[bilrost(tag(1), message)]
-    Message { group: String, id: String },
+    Message {
+        group: String,
+        id: String,
+        #[bilrost(encoding(fixed))]
+        hash: u64,
+    },
     /// The idempotency key of a send or a publish.
     #[bilrost(2)]
-    Send(String),
+    Send(IdempotencyKey),
     /// The idempotency key of a receive.
     #[bilrost(3)]
-    Receive(String),
+    Receive(IdempotencyKey),
 }
 
-tercet_machine::tagged_enum!(DedupKey::Send(text));
+tercet_machine::tagged_enum!(DedupKey::Send(key));
 impl Tagged for DedupKey {}
 
 /// The original result, which is returned again for a repeated message or request.
@@ -67,29 +73,30 @@ impl Tagged for DedupEntry {}
 
 impl DedupKey {
     pub(crate) fn message(group: &str, id: &str) -> Self {
-        Self::Message { group: group.to_owned(), id: id.to_owned() }
+        let group_len = u8::try_from(group.len()).unwrap_or(u8::MAX);
+        let digest = Sha256::new_with_prefix([group_len]).chain_update(group).chain_update(id);
+        let hash = u64::from_be_bytes(digest.finalize().first_chunk().copied().unwrap_or_default());
+        Self::Message { group: group.to_owned(), id: id.to_owned(), hash }
     }
 
     pub(crate) const fn is_valid(&self) -> bool {
         match self {
-            Self::Message { group, id } => {
+            Self::Message { group, id, .. } => {
                 group.len() <= MAX_MESSAGE_GROUP_BYTES && id.len() <= MAX_DEDUP_ID_BYTES
             }
-            Self::Send(key) | Self::Receive(key) => key.len() <= MAX_DEDUP_ID_BYTES,
+            Self::Send(_) | Self::Receive(_) => true,
         }
     }
 
     /// A hash that is never 0. No client can find a key with the hash of a given one.
     pub(crate) fn hash(&self) -> u64 {
-        let (kind, group, id) = match self {
-            Self::Message { group, id } => (0, group.as_str(), id),
-            Self::Send(key) => (1, "", key),
-            Self::Receive(key) => (2, "", key),
+        let hash = match self {
+            Self::Message { hash, .. } => *hash,
+            Self::Send(key) => key.hash(),
+            // A send and a receive may have the same key.
+            Self::Receive(key) => !key.hash(),
         };
-        let prefix = [kind, u8::try_from(group.len()).unwrap_or(u8::MAX)];
-        let digest =
-            Sha256::new_with_prefix(prefix).chain_update(group).chain_update(id).finalize();
-        u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()).max(1)
+        hash.max(1)
     }
 
     /// The key of its lookup row, or `None` if it exceeds the length limit.

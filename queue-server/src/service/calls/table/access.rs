@@ -8,9 +8,9 @@ use tercet_queue_directory::limits::MAX_GRANTS;
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::cluster::{api_keys, data_keys, quotas};
-use crate::service::leader::leader_call::ReplyFuture;
 
 /// Grants as `tercet key` takes them. A request with more than these is refused.
 fn describe(grants: &[KeyGrant]) -> String {
@@ -33,7 +33,7 @@ impl ServiceOperation for CreateKeyRequest {
         Some(format!(": key {}", reply.id))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::create_key(context.service, self).boxed()
     }
 }
@@ -51,7 +51,7 @@ impl ServiceOperation for CreateRoleRequest {
         )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::create_role(context.service, self).boxed()
     }
 }
@@ -61,7 +61,7 @@ impl ServiceOperation for ListKeysRequest {
         RequiredPermission::one(Manage, ALL)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::list_keys(context.service, self).boxed()
     }
 }
@@ -76,7 +76,7 @@ impl ServiceOperation for RotateKeyRequest {
         Some(Audit::Change(format!("{part} {}", self.id)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::rotate_key(context.service, self).boxed()
     }
 }
@@ -90,7 +90,7 @@ impl ServiceOperation for GrantKeyRequest {
         Some(Audit::Change(format!("key {}: {}", self.id, describe(&self.grants))))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::grant_key(context.service, self).boxed()
     }
 }
@@ -105,7 +105,7 @@ impl ServiceOperation for UpdateKeyRequest {
         Some(Audit::Change(format!("key {}{expiry}", self.id)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::update_key(context.service, self).boxed()
     }
 }
@@ -119,7 +119,7 @@ impl ServiceOperation for HandOverRequest {
         Some(Audit::Change(format!("the flows of {:.100} to {:.100}", self.from, self.to)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::hand_over(context.service, self).boxed()
     }
 }
@@ -133,7 +133,7 @@ impl ServiceOperation for RevokeKeyRequest {
         Some(Audit::Change(format!("key {}", self.id)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         api_keys::revoke_key(context.service, self).boxed()
     }
 }
@@ -151,7 +151,7 @@ impl ServiceOperation for RotateDataKeyRequest {
         Some(format!(", under the cluster key {}", reply.cluster_key))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         data_keys::rotate_data_key(context.service, self).boxed()
     }
 }
@@ -167,7 +167,7 @@ impl ServiceOperation for SetQuotaRequest {
         Some(Audit::Change(pattern + &push_to.unwrap_or_default()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         quotas::set_quota(context.service, self).boxed()
     }
 }
@@ -177,7 +177,7 @@ impl ServiceOperation for ListQuotasRequest {
         RequiredPermission::AnyKey
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         quotas::list_quotas(context.service, self, context.caller).boxed()
     }
 }
@@ -191,7 +191,7 @@ impl ServiceOperation for DeleteQuotaRequest {
         Some(Audit::Change(self.pattern.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         quotas::delete_quota(context.service, self).boxed()
     }
 }

@@ -7,6 +7,7 @@ use tercet_queue_directory::Permission::{Manage, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::cluster::backups;
 use crate::service::cluster::nodes;
@@ -22,7 +23,7 @@ impl ServiceOperation for StatusRequest {
         RequiredPermission::AnyKey
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         std::future::ready(nodes::status_for(context.service, context.caller)).boxed()
     }
 }
@@ -36,7 +37,7 @@ impl ServiceOperation for TransferLeaderRequest {
         Some(Audit::Change(format!("shard {} to {}", self.shard, self.to)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::transfer_leader(context.service, self).boxed()
     }
 }
@@ -46,7 +47,7 @@ impl ServiceOperation for StateHashRequest {
         RequiredPermission::one(Manage, ALL)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::state_hash(context.service, self).boxed()
     }
 }
@@ -56,7 +57,7 @@ impl ServiceOperation for OutboxStatusRequest {
         RequiredPermission::one(Read, ALL)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::outbox_status(context.service, self).boxed()
     }
 }
@@ -72,7 +73,7 @@ impl ServiceOperation for QueuesRequest {
         RequiredPermission::one(Read, ALL)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::queue_overview(context.service, self).boxed()
     }
 }
@@ -92,7 +93,7 @@ impl ServiceOperation for AddMemberRequest {
         Some(Audit::Change(format!("shard {} node {} at {}", self.shard, self.node, self.grpc)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::add_member(context.service, self).boxed()
     }
 }
@@ -116,7 +117,7 @@ impl ServiceOperation for PromoteMemberRequest {
         Some(Audit::Change(format!("shard {} node {}", self.shard, self.node)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::promote_member(context.service, self).boxed()
     }
 }
@@ -140,7 +141,7 @@ impl ServiceOperation for RemoveMemberRequest {
         Some(Audit::Change(format!("shard {} node {}", self.shard, self.node)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::remove_member(context.service, self).boxed()
     }
 }
@@ -164,7 +165,7 @@ impl ServiceOperation for AddShardRequest {
         Some(Audit::Change(format!("shard {}", self.shard)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::add_shard(context.service, self).boxed()
     }
 }
@@ -178,7 +179,7 @@ impl ServiceOperation for DrainRequest {
         Some(Audit::Change(format!("drained {}", self.drained)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::drain(context.service, self).boxed()
     }
 }
@@ -192,7 +193,7 @@ impl ServiceOperation for AcceptTimeRequest {
         Some(Audit::Change(String::new()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::accept_time(context.service).boxed()
     }
 }
@@ -206,7 +207,7 @@ impl ServiceOperation for PauseWritesRequest {
         Some(Audit::Change(format!("shard {}", self.shard)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         backups::pause_writes(context.service, self).boxed()
     }
 }
@@ -220,7 +221,7 @@ impl ServiceOperation for ResumeWritesRequest {
         Some(Audit::Change(format!("shard {}", self.shard)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         backups::resume_writes(context.service, self).boxed()
     }
 }

@@ -8,6 +8,7 @@ use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
@@ -34,7 +35,7 @@ impl ServiceOperation for PeekRequest {
         describe_shown(&reply.messages)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         history::peek(context.service, self).boxed()
     }
 }
@@ -52,7 +53,7 @@ impl ServiceOperation for SearchRequest {
         describe_shown(&reply.messages)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         history::search(context.service, self).boxed()
     }
 }
@@ -84,7 +85,7 @@ impl ServiceOperation for ExplainRequest {
         describe_shown(reply.message.as_slice())
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -108,7 +109,7 @@ impl ServiceOperation for ListEventsRequest {
         RequiredPermission::one(Read, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -132,7 +133,7 @@ impl ServiceOperation for InspectQueueRequest {
         RequiredPermission::one(Operate, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -167,7 +168,7 @@ impl ServiceOperation for ChangeMessagesRequest {
         )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         by_id::change_messages(context.service, self, context.caller).boxed()
     }
 }
@@ -195,7 +196,7 @@ impl ServiceOperation for RewindRequest {
         Some(Audit::Change(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -219,7 +220,7 @@ impl ServiceOperation for ListDeadLetterSourcesRequest {
         RequiredPermission::one(Read, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         lists::list_dead_letter_sources(context.service, self, context.caller).boxed()
     }
 }
@@ -239,7 +240,7 @@ impl ServiceOperation for ListInflowsRequest {
         RequiredPermission::one(Manage, if self.creator.is_empty() { &self.queue } else { ALL })
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         inflows::list_inflows(context.service, self).boxed()
     }
 }
@@ -263,7 +264,7 @@ impl ServiceOperation for CutInflowRequest {
         Some(Audit::Change(format!("{:.400} to queue {}", self.source, self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         inflows::cut_inflow(context.service, self).boxed()
     }
 }
@@ -293,7 +294,7 @@ impl ServiceOperation for StartRedriveRequest {
         (!self.dry_run).then(|| Audit::Change(format!("{} to {to}", self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         history::start_redrive(context.service, self, context.caller).boxed()
     }
 }
@@ -317,7 +318,7 @@ impl ServiceOperation for StopRedriveRequest {
         Some(Audit::Change(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -337,7 +338,7 @@ impl ServiceOperation for GetRedriveRequest {
         RequiredPermission::one(Read, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }

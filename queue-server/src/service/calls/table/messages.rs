@@ -10,6 +10,7 @@ use tercet_queue_core::{NameKind, QueueId};
 use tercet_queue_directory::Permission::{Receive, Send};
 
 use crate::service::access::permissions::RequiredPermission;
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::calls::request_ids::digest_input_of_messages;
 use crate::service::cluster::nodes;
@@ -40,8 +41,8 @@ impl ServiceOperation for SendRequest {
         digest_input_of_messages(&self.queue, &mut self.messages)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader_merged(context.service, self).boxed()
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        at_leader_merged(context.service, self)
     }
 }
 
@@ -72,7 +73,7 @@ impl Mergeable for SendRequest {
     }
 
     async fn run_together(
-        calls: Vec<Self>,
+        calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
@@ -102,8 +103,8 @@ impl ServiceOperation for ReceiveRequest {
         drop(Undelivered::new(service, queue, reply.messages));
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        receive::receive(context.service, self).boxed()
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        receive::receive(context.service, self)
     }
 }
 
@@ -155,7 +156,7 @@ impl Mergeable for ReceiveRequest {
     }
 
     async fn run_together(
-        calls: Vec<Self>,
+        calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
@@ -168,7 +169,7 @@ impl ServiceOperation for AckRequest {
         RequiredPermission::one(Receive, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -188,7 +189,7 @@ impl ServiceOperation for ExtendRequest {
         RequiredPermission::one(Receive, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -208,7 +209,7 @@ impl ServiceOperation for ReleaseRequest {
         RequiredPermission::one(Receive, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -228,8 +229,8 @@ impl ServiceOperation for SettleRequest {
         RequiredPermission::one(Receive, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
-        at_leader_merged(context.service, self).boxed()
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        at_leader_merged(context.service, self)
     }
 }
 
@@ -255,7 +256,7 @@ impl Mergeable for SettleRequest {
     }
 
     async fn run_together(
-        calls: Vec<Self>,
+        calls: &[Self],
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
@@ -274,7 +275,7 @@ impl ServiceOperation for PublishRequest {
         digest_input_of_messages(&self.topic, &mut self.messages)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -298,7 +299,7 @@ impl ServiceOperation for ConfirmHalfRequest {
         RequiredPermission::one(Send, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -327,7 +328,7 @@ impl ServiceOperation for TakeTransactionChecksRequest {
         input
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         half_messages::take_transaction_checks(context.service, self).boxed()
     }
 }
@@ -356,7 +357,7 @@ impl ServiceOperation for OpenSessionRequest {
         RequiredPermission::AnyKey
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::open_session(context.service, self, context.caller).boxed()
     }
 }

@@ -8,6 +8,7 @@ use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::ReplyFuture;
@@ -24,7 +25,7 @@ impl ServiceOperation for LocateRequest {
         RequiredPermission::one(Read, name)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         admin::locate(context.service, self).boxed()
     }
 }
@@ -43,7 +44,7 @@ impl ServiceOperation for CreateQueueRequest {
         )))
     }
 
-    fn run(self, CallContext { service, caller }: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, CallContext { service, caller }: CallContext<'_>) -> impl Replying<Self> {
         Box::pin(async move {
             let needed = RequiredPermission::manage(
                 &self.queue,
@@ -66,7 +67,7 @@ impl ServiceOperation for ListQueuesRequest {
         RequiredPermission::AnyKey
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         lists::list_queues(context.service, self, context.caller).boxed()
     }
 }
@@ -86,7 +87,7 @@ impl ServiceOperation for GetQueueRequest {
         RequiredPermission::one(Read, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -126,7 +127,7 @@ impl ServiceOperation for SetQueueAttributesRequest {
         )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
@@ -150,7 +151,7 @@ impl ServiceOperation for DeleteQueueRequest {
         Some(Audit::Change(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         admin::delete_queue(context.service, self).boxed()
     }
 }
@@ -174,7 +175,7 @@ impl ServiceOperation for PurgeQueueRequest {
         Some(Audit::Change(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -199,7 +200,7 @@ impl ServiceOperation for PutScheduleRequest {
         Some(Audit::Change(format!("{name:.80} of {}", self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
@@ -227,7 +228,7 @@ impl ServiceOperation for ListSchedulesRequest {
         Some(Audit::Read(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -255,7 +256,7 @@ impl ServiceOperation for DeleteScheduleRequest {
         Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -279,7 +280,7 @@ impl ServiceOperation for PauseScheduleRequest {
         Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -303,7 +304,7 @@ impl ServiceOperation for RunScheduleRequest {
         Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -327,7 +328,7 @@ impl ServiceOperation for MigrateQueueRequest {
         Some(Audit::Change(format!("{} to shard {}", self.queue, self.shard)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         migrations::migrate_queue(context.service, self).boxed()
     }
 }
@@ -351,7 +352,7 @@ impl ServiceOperation for CancelMigrationRequest {
         Some(Audit::Change(self.queue.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -371,7 +372,7 @@ impl ServiceOperation for GetMigrationRequest {
         RequiredPermission::one(Read, &self.queue)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         migrations::get_migration(context.service, self).boxed()
     }
 }

@@ -9,6 +9,7 @@ use tercet_queue_directory::Permission::{Manage, Read, Subscribe};
 
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::RequiredPermission;
+use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::convert::target_queues;
 use crate::service::leader::forwarding::at_leader;
@@ -33,7 +34,7 @@ impl ServiceOperation for CreateTopicRequest {
         Some(Audit::Change(self.topic.clone()))
     }
 
-    fn run(self, CallContext { service, caller }: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, CallContext { service, caller }: CallContext<'_>) -> impl Replying<Self> {
         Box::pin(async move {
             let needed = RequiredPermission::one(Manage, &self.topic);
             if !caller.has(&needed) {
@@ -53,7 +54,7 @@ impl ServiceOperation for ListTopicsRequest {
         RequiredPermission::AnyKey
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         lists::list_topics(context.service, self, context.caller).boxed()
     }
 }
@@ -75,7 +76,7 @@ impl ServiceOperation for GetTopicRequest {
         RequiredPermission::one(Read, &self.topic)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -105,7 +106,7 @@ impl ServiceOperation for SetTopicAttributesRequest {
         Some(Audit::Change(self.topic.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -131,7 +132,7 @@ impl ServiceOperation for DeleteTopicRequest {
         Some(Audit::Change(self.topic.clone()))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
 }
@@ -166,7 +167,7 @@ impl ServiceOperation for SubscribeRequest {
         )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
@@ -188,7 +189,7 @@ impl ServiceOperation for ListSubscriptionsRequest {
         RequiredPermission::one(Read, &self.topic)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         subscriptions::list_subscriptions(context.service, self, context.caller).boxed()
     }
 }
@@ -214,7 +215,7 @@ impl ServiceOperation for GetSubscriptionRequest {
         RequiredPermission::one(Read, &self.topic)
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         subscriptions::get_subscription(context.service, self, context.caller).boxed()
     }
 }
@@ -253,7 +254,7 @@ impl ServiceOperation for SetSubscriptionRequest {
         )))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
@@ -279,7 +280,7 @@ impl ServiceOperation for UnsubscribeRequest {
         Some(Audit::Change(format!("{} of {}", self.name, self.topic)))
     }
 
-    fn run(self, context: CallContext<'_>) -> ReplyFuture<'_, Self> {
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, WithCreator::of(context.caller, self)).boxed()
     }
 }
