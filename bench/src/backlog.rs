@@ -374,14 +374,23 @@ impl BacklogClient {
 
 /// Runs the operators' command, which must be in the same directory as this program.
 async fn operate(directory: &ClusterDir, arguments: &[&str]) -> Result<(), Error> {
+    operate_with(directory, arguments, &[]).await.map(drop)
+}
+
+/// The same with further variables in the environment. Returns the standard output.
+pub(crate) async fn operate_with(
+    directory: &ClusterDir,
+    arguments: &[&str],
+    variables: &[(&str, &str)],
+) -> Result<Vec<u8>, Error> {
     let this_program = std::env::current_exe().map_err(Error::call("path of this program"))?;
     let program = this_program.with_file_name("tercet");
     let mut command = Command::new(&program);
-    command.args(arguments).arg("--dir").arg(directory.path());
+    command.args(arguments).arg("--dir").arg(directory.path()).envs(variables.iter().copied());
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;
     let output = output.map_err(Error::on(&program))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     Err(Error::call(&format!("tercet {}", arguments.join(" ")))(text.trim()))

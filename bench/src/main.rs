@@ -9,12 +9,14 @@
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
+//!  backups         what scheduled backups cost a deep queue, and what the loss of all disks does
 //!  bystander       one team does its worst; the sends and timers of another are measured
 //!  fault, volume   the fault injector, for the scripts in cluster/chaos
 //!  simulate        seeds of the deterministic simulation
 //! ```
 
 mod backlog;
+mod backups;
 mod bystander;
 mod check;
 mod demo;
@@ -82,6 +84,8 @@ enum BenchCommand {
     Soak(soak::Soak),
     /// Fill a queue, back it up, copy it to a new node, restart each node, and drain it.
     Backlog(backlog::BacklogBenchmark),
+    /// Back a deep queue up every minute under load, destroy all disks, and restore it.
+    Backups(backups::BackupBenchmark),
     /// Let one team do its worst, and measure the sends and the timers of another.
     Bystander(bystander::BystanderBenchmark),
     /// Inject a fault into nodes of a local cluster, and heal it when stdin is closed.
@@ -109,6 +113,7 @@ impl BenchCommand {
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
+            Self::Backups(benchmark) => Box::pin(benchmark.run()).await,
             Self::Bystander(benchmark) => Box::pin(benchmark.run()).await,
             Self::Fault(fault) => Box::pin(fault.run()).await,
             Self::Volume(volume) => volume.run(),

@@ -91,11 +91,13 @@ const SCRIPT_COMMAND_LINES: &str = "
     cert renew
     cert status --within 60d
     cert describe F
-    backup create G --since F
+    backup create G --full --take-over --keep 7d --backup-key F
+    backup list G --last 3
+    backup restore-queue G@3 q --as r
     backup verify F
     backup restore F
-    recover run 3 --yes
-    recover run --data F
+    recover --lost 2,3 --abandon --yes
+    cluster release --dry-run
     check replicas
     context set prod --server H:1
     context list
@@ -152,8 +154,7 @@ fn contradictions_and_missing_values_are_refused() {
         "cert issue F --ca A",
         "cert issue F --ca A --node 2 --client ops",
         "cert issue F --ca A --client ops --valid-for 10000d",
-        "recover run",
-        "recover run 3 --data F",
+        "recover",
         "shard rebalance --replicas 4",
     ] {
         assert!(parse(line).is_err(), "{line:?}");

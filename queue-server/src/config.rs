@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Parser;
 use tercet_admin::placement::REPLICAS;
+use tercet_backup::limits::MIN_INTERVAL;
+use tercet_backup::{BackupError, BackupKeys, BackupName, Location};
 use tercet_config::parse_member;
 use tercet_machine::FeatureLevel;
 use tercet_net::{ListenerFlags, check_listeners};
+use tercet_proto::controls::parse_duration;
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
@@ -120,11 +124,28 @@ pub struct Config {
     /// Memory for the cache and the write buffers of the stored rows of all shards.
     #[arg(long, default_value = "40", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
-    /// Start a new cluster from this backup, a folder written by `tercet backup create`. The same
+    /// Start a new cluster from this backup: TARGET@NUMBER, or TARGET@latest. The same
     /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
-    #[arg(long)]
-    pub restore: Option<PathBuf>,
+    #[arg(long, value_name = "BACKUP")]
+    pub restore: Option<BackupName>,
+    /// Take backups to s3://BUCKET/PREFIX, which the AWS_ variables configure, or to a directory that
+    /// all nodes share. The same on every node.
+    #[arg(long, value_name = "TARGET")]
+    pub backup_target: Option<Location>,
+    /// Time from one backup to the next.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = parse_backup_time)]
+    pub backup_interval: Duration,
+    /// How far back a restore can go. Older backups are deleted.
+    #[arg(long, default_value = "7d", value_name = "DURATION", value_parser = parse_backup_time)]
+    pub backup_keep: Duration,
+    /// gRPC address of a node of the payment server, which the backups then cover too. Repeatable.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub backup_with: Vec<String>,
+    /// File with the key that encrypts backups, in the form of a cluster key. The same on every node.
+    /// Default: the cluster key.
+    #[arg(long, value_name = "FILE")]
+    pub backup_key: Option<PathBuf>,
     /// Milliseconds for which the node keeps serving after SIGTERM, while /readyz already fails. It
     /// must be longer than a load balancer needs to notice that.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
@@ -211,6 +232,9 @@ impl Config {
         if members.len() < self.members.len() {
             return Some("two --member flags have the same id; give each node its own".to_owned());
         }
+        if self.backup_target.is_none() && !self.backup_with.is_empty() {
+            return Some("--backup-with needs --backup-target".to_owned());
+        }
         let listener =
             |flag, address, allows_plain| tercet_net::Listener { flag, address, allows_plain };
         let mut listeners =
@@ -235,6 +259,11 @@ impl Config {
             ("--push-allow loopback", self.push_allow.contains(&PushAllow::Loopback)),
         ];
         flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag).collect()
+    }
+
+    /// Reads the keys of backups.
+    pub(crate) fn backup_keys(&self) -> Result<BackupKeys, BackupError> {
+        BackupKeys::read(self.backup_key.as_deref().or(self.cluster_key.as_deref()))
     }
 
     /// The highest feature level (the set of commands and formats) that this node may use.
@@ -280,6 +309,12 @@ fn parse_base_url(text: &str) -> Result<String, &'static str> {
     is_valid
         .then(|| text.trim_end_matches('/').to_owned())
         .ok_or("expected http[s]://HOST[:PORT][/PATH]")
+}
+
+fn parse_backup_time(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?)
+        .filter(|time| *time >= MIN_INTERVAL)
+        .ok_or_else(|| "expected at least 1s".to_owned())
 }
 
 fn parse_replicas(text: &str) -> Result<usize, String> {

@@ -14,6 +14,7 @@
 //! `tercet-queue-directory` has the names, the key pairs and the quotas.
 
 mod api;
+mod backups;
 mod config;
 mod dev;
 mod node;
@@ -21,7 +22,6 @@ mod node_replacement;
 mod oidc;
 mod program;
 mod push;
-mod recover;
 mod restore;
 mod serve;
 mod service;
@@ -34,3 +34,4 @@ pub use oidc::IssuerConfig;
 pub use program::{run_dev, run_server};
 #[cfg(feature = "simulation")]
 pub use serve::run_simulated;
+pub use service::cluster::stored_queue::read_stored_queue;

@@ -7,7 +7,7 @@ use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use tercet_admin::backup::RESTORATION_FILE;
+use tercet_backup::{BackupKeys, RESTORATION_FILE, Scheduler};
 use tercet_machine::ShardId;
 use tercet_net::Shutdown;
 use tercet_queue_core::QueueMachine;
@@ -36,6 +36,9 @@ pub(crate) struct Node {
     pub(crate) data_keys: Arc<DataKeys>,
     /// The content of [`RESTORATION_FILE`]. Empty if this node was not restored.
     pub(crate) restored_from: String,
+    pub(crate) backup_keys: BackupKeys,
+    /// It is set if the node has a target for backups.
+    pub(crate) backup_scheduler: OnceLock<Scheduler>,
     pub(crate) notifier: Arc<Notifier>,
     cluster_id: OnceLock<u64>,
     pub(crate) quotas: Arc<Quotas>,
@@ -58,6 +61,7 @@ impl Node {
         replica: Arc<RaftNode>,
         tls_listeners: Arc<TlsListeners>,
         cluster_keys: ClusterKeys,
+        backup_keys: BackupKeys,
     ) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let pool = Arc::new(FairPool::new(cores));
@@ -65,6 +69,8 @@ impl Node {
         Self {
             name: config.name(),
             restored_from: restoration.ok().flatten().unwrap_or_default(),
+            backup_keys,
+            backup_scheduler: OnceLock::new(),
             replica,
             ignored_protections: config.ignore.clone(),
             notifier: Arc::new(Notifier::new(

@@ -4,12 +4,8 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use tercet_telemetry::LogFormat;
-
 use crate::config::Config;
 use crate::dev::{self, DevInit, DevOptions};
-use crate::recover::{Recover, recover};
 use crate::serve;
 
 /// The exit code with which `tercet` reports a failure.
@@ -18,10 +14,6 @@ const DEV_FAILURE_EXIT_CODE: i32 = 3;
 /// Runs `tercet server` with the arguments after these two words.
 #[tokio::main]
 pub async fn run_server(arguments: Vec<OsString>) -> ExitCode {
-    if arguments.first().is_some_and(|word| word == "recover") {
-        tercet_telemetry::start_log(LogFormat::Text);
-        return recover(&Recover::parse_from(arguments)).await.into();
-    }
     let config = tercet_config::parse::<Config>("tercet server", arguments);
     let config = config.unwrap_or_else(|error| error.exit());
     if let Err(error) = config.telemetry.start("tercet", config.node) {

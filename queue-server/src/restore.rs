@@ -2,11 +2,9 @@
 //!
 //! Invariant: a node that has data is not changed.
 
-use std::path::Path;
-use std::sync::Arc;
-
-use tercet_admin::backup::{
-    Backup, BackupError, NodeKind, RESTORATION_FILE, Restoration, from_hex,
+use tercet_admin::NodeKind;
+use tercet_backup::{
+    Backup, BackupError, BackupKeys, BackupName, BackupShard, RESTORATION_FILE, Restoration,
 };
 use tercet_machine::ShardId;
 use tercet_queue_core::QueueMachine;
@@ -15,13 +13,14 @@ use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, replace_fi
 
 use crate::config::Config;
 
-/// Restores shards from the backup in `folder`. These are the directory shard, and each queue
-/// shard of which this node is an initial member. Does nothing on a node that has data.
+/// Restores the directory, and each other shard of which this node is an initial member. Does nothing on a
+/// node that has data.
 ///
 /// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(
     replica: &RaftNode,
-    folder: &Path,
+    name: &BackupName,
+    keys: &BackupKeys,
     config: &Config,
 ) -> Result<(), StartError> {
     if !replica.is_blank() {
@@ -29,25 +28,29 @@ pub(crate) async fn restore(
         return Ok(());
     }
     let invalid = |error: BackupError| StartError::Backup(error.to_string());
-    let backup = Arc::new(Backup::open(folder).map_err(invalid)?);
-    let shards = backup.shards(NodeKind::Queue).map_err(invalid)?.iter().map(|shard| {
-        let (id, backup, shard_files) = (ShardId(shard.shard), Arc::clone(&backup), shard.clone());
-        ShardBackup {
-            shard: id,
-            hash: from_hex(&shard.hash).unwrap_or_default(),
-            machine: match id {
-                ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
-                _ => RestoreHooks::of::<QueueMachine>(),
-            },
-            put: Box::new(move |append| {
-                backup.read_files(&shard_files, append).map_err(std::io::Error::other)
-            }),
-        }
-    });
-    replica.restore(&shards.collect::<Vec<_>>(), config.replicas).await?;
+    let backup = Backup::open(name, keys).await.map_err(invalid)?;
+    let shards = backup.shards_of(NodeKind::Queue).map_err(invalid)?;
+    let shards: Vec<ShardBackup> =
+        shards.into_iter().map(|shard| shard_backup(&backup, shard)).collect();
+    replica.restore(&backup.id(), &shards, config.replicas).await?;
+    tracing::info!(%backup, "restored; the cluster is held until: tercet cluster release");
     let restoration = Restoration::new(&backup, replica.clock().real_time_ms());
     replace_file(&config.data.join(RESTORATION_FILE), &restoration.to_string())
         .map_err(StartError::DataDir)
+}
+
+/// A shard of a backup, as a replica reads it.
+pub(crate) fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup {
+    let machine = match ShardId(shard.shard) {
+        ShardId::DIRECTORY => RestoreHooks::of::<DirectoryMachine>(),
+        _ => RestoreHooks::of::<QueueMachine>(),
+    };
+    ShardBackup {
+        shard: ShardId(shard.shard),
+        is_behind: shard.is_behind,
+        machine,
+        files: Box::new(backup.files(shard)),
+    }
 }
 
 #[cfg(test)]
@@ -58,10 +61,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn only_a_node_without_data_reads_the_backup() {
         let (test_node, config) = TestNode::starting();
-        let (node, missing) = (test_node.service.node(), Path::new("no-such-backup"));
-        let blank = restore(node.replica(), missing, &config).await;
+        let (node, missing) =
+            (test_node.service.node(), &"no-such-backup".parse().expect("a name"));
+        let keys = &BackupKeys::default();
+        let blank = restore(node.replica(), missing, keys, &config).await;
         assert!(matches!(blank, Err(StartError::Backup(_))), "{blank:?}");
         node.open_shards(&config).await.expect("the shards open");
-        restore(node.replica(), missing, &config).await.expect("the backup is ignored");
+        restore(node.replica(), missing, keys, &config).await.expect("the backup is ignored");
     }
 }

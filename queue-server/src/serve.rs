@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
-use tercet_admin::backup::check_before_restore;
+use tercet_backup::{BackupKeys, check_before_restore};
 use tercet_net::{ConnectionLimiter, TcpListener};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -21,6 +21,7 @@ use crate::api::{
     CallAuthentication, Chaos, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs,
     http_router, serve_grpc, serve_tcp,
 };
+use crate::backups::start_scheduler;
 use crate::config::Config;
 use crate::node::Node;
 use crate::node_replacement;
@@ -154,6 +155,7 @@ pub(crate) async fn serve(
 ) -> Result<(), RunError> {
     let operator_key_pair = config.operator_key.as_deref().map(read_operator_key).transpose()?;
     let cluster_keys = ClusterKeys::read(&config)?;
+    let backup_keys = config.backup_keys().map_err(|error| RunError::Config(error.to_string()))?;
     let tls_listeners =
         Arc::new(TlsListeners::new(&config).map_err(|error| RunError::Config(error.to_string()))?);
     let push_tls = push::TlsClient::new(&config.push_ca)
@@ -161,7 +163,7 @@ pub(crate) async fn serve(
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
     let Listeners { grpc, http, tcp } = listeners;
-    let replica = open_replica(&config, &tls_listeners).await?;
+    let replica = open_replica(&config, &tls_listeners, &backup_keys).await?;
     let reserved = tercet_replica::limits::reserved_descriptors(replica_count(&replica, &config)?);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     if tercet_telemetry::is_tracing() {
@@ -172,6 +174,7 @@ pub(crate) async fn serve(
         Arc::clone(&replica),
         Arc::clone(&tls_listeners),
         cluster_keys,
+        backup_keys,
     ));
     let data_key_keeper = DataKeyKeeper::new(Arc::clone(&node), &config.data);
     tercet_runtime::spawn(tls_listeners.identity.clone().watch());
@@ -216,6 +219,7 @@ pub(crate) async fn serve(
 
     let serve = async {
         node.open_shards(&config).await?;
+        start_scheduler(&node, &config).map_err(io("starting the backups"))?;
         tercet_runtime::spawn(service.clone().prune());
         tercet_runtime::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
         tercet_runtime::spawn(run_schedules(service.clone()));
@@ -266,9 +270,11 @@ async fn watch_issuers(
 async fn open_replica(
     config: &Config,
     tls_listeners: &TlsListeners,
+    backup_keys: &BackupKeys,
 ) -> Result<Arc<RaftNode>, RunError> {
     if let Some(backup) = &config.restore {
-        check_before_restore(backup, &config.data)
+        check_before_restore(backup, backup_keys, &config.data)
+            .await
             .map_err(|error| StartError::Backup(error.to_string()))?;
     }
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
@@ -278,7 +284,7 @@ async fn open_replica(
         replica.clock().follow_all_steps();
     }
     if let Some(backup) = &config.restore {
-        restore(&replica, backup, config).await?;
+        restore(&replica, backup, backup_keys, config).await?;
     }
     Ok(replica)
 }

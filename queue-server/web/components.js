@@ -1,7 +1,7 @@
 // Components that several pages use.
 
 import { html } from "./vendor/preact.js";
-import { formatBody, route } from "./format.js";
+import { formatBody, formatDuration, route } from "./format.js";
 
 /** A page's heading, with the link to its parent page and its buttons. */
 export function PageHeader({ title, parent, summary, children }) {
@@ -69,7 +69,10 @@ export function Properties({ pairs, class: className = "properties" }) {
   </dl>`;
 }
 
-/** The reasons why the cluster is not healthy. */
+const describeBackup = ({ number, age_ms }) =>
+  number ? `The last backup is ${formatDuration(age_ms)} old.` : "There is no backup yet.";
+
+/** The reasons why the cluster is not healthy, and the age of its last backup. */
 export function HealthCard({ cluster }) {
   const kind = { healthy: "good", degraded: "" }[cluster.health] ?? "bad";
   const lines = cluster.reasons.length
@@ -79,6 +82,7 @@ export function HealthCard({ cluster }) {
     <ul class="reasons">
       ${lines.map((line) => html`<li class=${kind}>${line}</li>`)}
       ${cluster.warnings.map((line) => html`<li>warning: ${line}</li>`)}
+      ${cluster.backup && html`<li>${describeBackup(cluster.backup)}</li>`}
     </ul>
   <//>`;
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use redpacket_ledger::{AccountId, OrderId};
 use redpacket_packets::{ResultCache, SetId, UserId};
 use tercet_client::{Client, Error};
-use tercet_machine::{ShardId, TimestampMs};
+use tercet_machine::TimestampMs;
 use tercet_net::SharedBudget;
 use tercet_replica::{RaftNode, WallClock};
 use tokio::sync::Semaphore;
@@ -22,7 +22,7 @@ use crate::access::rate_limits::GuessLimiter;
 use crate::access::session::SessionTokens;
 use crate::access::subscribers::Subscribers;
 use crate::audit::Report;
-use crate::audit::cluster::ClusterAudits;
+use crate::audit::cluster::OperatorJobs;
 use crate::config::Config;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
@@ -31,7 +31,7 @@ use crate::limits::{
 use crate::packet::change_counters::ChangeCounters;
 use crate::pay::{RiskCheck, RiskClient};
 use crate::queues;
-use crate::sets::hosting::is_packet_shard;
+use crate::recovery::Unlocking;
 use crate::sets::{SHARDS_PER_SET, Sets};
 use crate::tls_setup::TlsSetup;
 
@@ -58,7 +58,8 @@ pub(crate) struct App {
     /// Results of opens that can no longer change.
     pub(crate) results: Arc<Mutex<ResultCache>>,
     pub(crate) risk: Arc<RiskCheck>,
-    pub(crate) audits: ClusterAudits,
+    pub(crate) audits: OperatorJobs<Report>,
+    pub(crate) unlocks: OperatorJobs<Unlocking>,
     /// Number of webhooks that were dropped because the queue refused them.
     pub(crate) dropped_webhooks: Arc<AtomicU64>,
     /// Permits for streams of statements and journals.
@@ -118,7 +119,8 @@ impl App {
             changes: Arc::new(ChangeCounters::new()),
             results: Arc::default(),
             risk: Arc::new(RiskCheck::new(risk_client)),
-            audits: ClusterAudits::default(),
+            audits: OperatorJobs::default(),
+            unlocks: OperatorJobs::default(),
             dropped_webhooks: Arc::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             reconciliation_files: SharedBudget::new(
@@ -149,25 +151,6 @@ impl App {
     pub(crate) fn order_id(&self, merchant: AccountId, number: &str) -> OrderId {
         let bits = self.keys.orders.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]);
         OrderId(SetId::of(merchant.0).id(bits))
-    }
-
-    /// If an audit of this node has passed, makes the shards writable that have been read-only since
-    /// `redpacket-app recover`. Returns the unlocked shards. Errors: `NotApplied`.
-    pub(crate) fn unlock_recovered(&self, report: &Report) -> Result<Vec<ShardId>, Failure> {
-        if !report.is_ok() {
-            return Ok(Vec::new());
-        }
-        let shards = self.replica.status().into_iter().filter(|status| status.is_read_only);
-        let mut shards: Vec<ShardId> = shards.map(|status| status.shard).collect();
-        // Unlock the packet shards first. If unlocking is interrupted,
-        // these shards can already queue their unpaid claims, so the next audit does not report
-        // those claims as late.
-        shards.sort_unstable_by_key(|shard| (!is_packet_shard(*shard), *shard));
-        for shard in &shards {
-            self.replica.clear_read_only(*shard)?;
-            tracing::info!(shard = shard.0, "audit passed: the recovered shard is writable again");
-        }
-        Ok(shards)
     }
 
     /// The time by which sessions end.

@@ -167,11 +167,15 @@ pub struct Config {
     /// gRPC address of a risk system, HOST:PORT. It approves each payment of an order or a packet.
     #[arg(long)]
     pub risk: Option<String>,
-    /// Directory of a backup to restore into an empty node. Give all nodes of the new cluster,
+    /// Backup to restore into an empty node, as TARGET@NUMBER. Give all nodes of the new cluster,
     /// queue nodes included, the same backup. A node with data ignores it. Remove this flag once
     /// all nodes have started: a node that loses its disk later must not start from the backup.
-    #[arg(long)]
-    pub restore: Option<PathBuf>,
+    #[arg(long, value_name = "BACKUP")]
+    pub restore: Option<tercet_backup::BackupName>,
+    /// File with the key that encrypts backups: the same as on the queue nodes. It decrypts the backup
+    /// of --restore, and lets the queue nodes include this node in their backups.
+    #[arg(long, value_name = "FILE")]
+    pub backup_key: Option<PathBuf>,
     /// Highest feature level to use, as an older release would: keeps a downgrade possible, or
     /// tests an upgrade.
     #[arg(long, hide = true)]

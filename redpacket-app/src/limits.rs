@@ -199,6 +199,14 @@ pub(crate) const AUDIT_SLOW_FOR: Duration = Duration::from_secs(300);
 pub(crate) const AUDIT_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of violations that a report describes for each invariant.
 pub(crate) const MAX_AUDIT_DETAILS: usize = 5;
+/// Maximum number of packets that a report names because the ledger disagrees about them.
+pub(crate) const MAX_DIFFERING_PACKETS: usize = 1000;
+/// Maximum number of audits of one set in one unlock. Each finds further packets to void.
+pub(crate) const MAX_UNLOCK_AUDITS: u32 = 100;
+/// Maximum number of differences in the reply to an unlock. The log has all that are booked.
+pub(crate) const MAX_LISTED_DIFFERENCES: usize = 10_000;
+/// Attempts to read the clearing accounts and the outbox without a payment in between.
+pub(crate) const CLEARING_READ_ATTEMPTS: u32 = 100;
 
 // Sessions, passwords and risk.
 

@@ -3,10 +3,8 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use redpacket_app::{Config, Recover};
+use redpacket_app::Config;
 use rustix::fs::Mode;
-use tercet_telemetry::LogFormat;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[cfg(feature = "jemalloc")]
@@ -27,10 +25,6 @@ fn main() -> ExitCode {
 async fn run_server(arguments: Vec<OsString>) -> ExitCode {
     // New files contain secrets and accounts: only their owner may read them.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    if arguments.first().is_some_and(|word| word == "recover") {
-        tercet_telemetry::start_log(LogFormat::Text);
-        return redpacket_app::recover(&Recover::parse_from(arguments)).await.into();
-    }
     let config = tercet_config::parse::<Config>("redpacket-app server", arguments);
     let config = config.unwrap_or_else(|error| error.exit());
     if let Err(error) = config.telemetry.start("redpacket-app", config.node) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use redpacket_packets::directory::DirectoryMachine;
-use tercet_admin::backup::check_before_restore;
+use tercet_backup::{BackupKeys, check_before_restore};
 use tercet_net::{ConnectionLimiter, Shutdown, TcpListener};
 use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
@@ -109,10 +109,9 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     let reserved = tercet_replica::limits::reserved_descriptors(shards);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
     let shutdown = Shutdown::default();
-    let replica = Arc::new(open_replica(&config, &tls)?);
-    if let Some(backup) = &config.restore {
-        restore(&replica, backup, &config).await?;
-    }
+    let backup_keys = BackupKeys::read(config.backup_key.as_deref())
+        .map_err(|error| NodeError::Config(error.to_string()))?;
+    let replica = Arc::new(open_replica(&config, &tls, &backup_keys).await?);
     if tercet_telemetry::is_tracing() {
         replica.watch_fsyncs();
     }
@@ -127,6 +126,8 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
         replica.service(),
         Arc::clone(&app_cell),
         Arc::clone(&opened_cell),
+        // The published key of local clusters proves nothing.
+        config.backup_key.as_ref().map(|_| backup_keys).unwrap_or_default(),
     ));
     // A listener on loopback refuses requests for other host names, which a foreign web page could
     // send. With `--plain` it may be behind a proxy, and then such requests are valid.
@@ -188,10 +189,15 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     result
 }
 
-/// Opens the data directory.
-fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> {
+/// Opens the data directory, and loads the backup of `--restore` into it.
+async fn open_replica(
+    config: &Config,
+    tls: &TlsSetup,
+    backup_keys: &BackupKeys,
+) -> Result<RaftNode, NodeError> {
     if let Some(backup) = &config.restore {
-        check_before_restore(backup, &config.data)
+        check_before_restore(backup, backup_keys, &config.data)
+            .await
             .map_err(|error| StartError::Backup(error.to_string()))?;
     }
     let volume = Volume::of(&config.data).with_min_free_bytes(config.min_disk_free_bytes);
@@ -208,7 +214,12 @@ fn open_replica(config: &Config, tls: &TlsSetup) -> Result<RaftNode, NodeError> 
         zone: config.zone.clone(),
         shards_per_unit: SHARDS_PER_SET,
     };
-    Ok(RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib))
+    let replica =
+        RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib);
+    if let Some(backup) = &config.restore {
+        restore(&replica, backup, backup_keys, config).await?;
+    }
+    Ok(replica)
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {

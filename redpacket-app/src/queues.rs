@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use redpacket_packets::Credit;
 use redpacket_packets::SetId;
-use tercet_admin::backup::Restoration;
+use tercet_backup::Restoration;
 use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Error, FilterKind,
     GetQueueReply, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,

@@ -200,7 +200,9 @@ impl<M: AppMachine> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            if time_left <= COMMAND_RETRY_DELAY || self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
+            if time_left <= COMMAND_RETRY_DELAY
+                || self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
+                || (self.raft.is_read_only() && !M::is_repair(command))
             {
                 return Err(if may_have_happened { after_commit(failure) } else { failure });
             }

@@ -5,17 +5,20 @@
 //! | each node of the set | consumers of "credits" and "packet-paid"; audit |
 //! | leader of the ledger shard | outbox relay, journal publisher, search for orphaned payments |
 //! | leader of the packet shard | sweep of claims and refunds, dropping of old packets |
+//!
+//! While a restored set is held, only the audit runs, and the watch of the queue.
 
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::ORDER_EVENTS;
-use tercet_admin::backup::{RESTORATION_FILE, Restoration};
+use tercet_backup::{RESTORATION_FILE, Restoration};
 use tercet_client::Delivery;
 use tercet_machine::OutboxStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::limits::WORKER_CONCURRENCY;
@@ -23,7 +26,7 @@ use crate::packet::retention;
 use crate::packet::sweep::ClaimSweep;
 use crate::pay::orphaned_payments::OrphanSearch;
 use crate::queues::{CREDITS, DEAD_WEBHOOKS, PACKET_PAID, Queues};
-use crate::sets::Set;
+use crate::sets::{Set, SetShards};
 use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
 use crate::tenpay::outbox_relay;
@@ -33,6 +36,9 @@ use crate::tenpay::pending_credits::PendingCredits;
 /// Pause after a consumer has failed.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Pause between two checks whether a held set is released.
+const RELEASE_POLL: Duration = Duration::from_millis(250);
+
 /// Starts the tasks of a set.
 pub(crate) fn start(
     config: &Config,
@@ -40,7 +46,7 @@ pub(crate) fn start(
     encode: JournalEncoder,
     stop: &watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let mut workers = JoinSet::new();
+    let mut workers = Workers { tasks: JoinSet::new(), shards: &set.shards, stop };
     let Set { queues, credit_status, .. } = set;
     let (ledger, packets) = (|| Arc::clone(&set.shards.ledger), || Arc::clone(&set.shards.packets));
     // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
@@ -61,7 +67,7 @@ pub(crate) fn start(
     };
     workers.spawn(search.run(stop.clone()));
 
-    workers.spawn(Arc::clone(&set.auditor).run(stop.clone()));
+    workers.tasks.spawn(Arc::clone(&set.auditor).run(stop.clone()));
     let checkpoints = set.auditor.checkpoints();
     workers.spawn(retention::run(packets(), config.packet_retention_ms, checkpoints, stop.clone()));
 
@@ -92,11 +98,33 @@ pub(crate) fn start(
     let restored_from =
         tercet_replica::read_file(&config.data.join(RESTORATION_FILE)).ok().flatten();
     let restoration = restored_from.as_deref().and_then(Restoration::parse);
-    workers.spawn(queues.clone().watch(restoration, stop.clone()));
+    workers.tasks.spawn(queues.clone().watch(restoration, stop.clone()));
     let (queues, mut stopped) = (queues.clone(), stop.clone());
     workers
         .spawn(async move { queues.create_queue(&queues.name(DEAD_WEBHOOKS), &mut stopped).await });
-    workers
+    workers.tasks
+}
+
+struct Workers<'a> {
+    tasks: JoinSet<()>,
+    shards: &'a Arc<SetShards>,
+    stop: &'a watch::Receiver<bool>,
+}
+
+impl Workers<'_> {
+    /// Begins a task as soon as the set is not held. A set that was released is never held again.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let (shards, mut stop) = (Arc::clone(self.shards), self.stop.clone());
+        let task = Box::pin(task);
+        self.tasks.spawn(async move {
+            while shards.is_held() {
+                if timeout(RELEASE_POLL, stop.wait_for(|stopped| *stopped)).await.is_ok() {
+                    return;
+                }
+            }
+            task.await;
+        });
+    }
 }
 
 /// Creates a queue if necessary, and consumes it until `stop`. After a failure it starts again.

@@ -124,7 +124,7 @@ class Servers:
         node = self.nodes[kind][0]
         command = [self.programs / program, "server", "--node", "1", "--data", kind, *flags.split()]
         command += ["--grpc", node["grpc"], "--http", node["http"]]
-        command += ["--restore", self.restore] if self.restore else []
+        command += ["--restore", self.restore, "--backup-key", "cluster.key"] if self.restore else []
         with open(self.folder / f"{kind}.log", "a") as log:
             process = subprocess.Popen(command, cwd=self.folder, env=self.environment, stderr=log)
         self.processes.append(process)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use crate::backup::{self, BackupCommand};
+use crate::backup::{self, BackupArgs};
 use crate::cert::{self, CertCommand};
 use crate::check::{self, CheckCommand};
 use crate::context::{self, ContextCommand};
@@ -17,7 +17,7 @@ use crate::message::{self, MessageCommand};
 use crate::node::{self, NodeCommand, ShardCommand};
 use crate::queue::{self, QueueCommand};
 use crate::quota::{self, QuotaCommand};
-use crate::recover::{self, RecoverCommand};
+use crate::release;
 use crate::role::{self, RoleCommand};
 use crate::run::{self, RunOptions};
 use crate::schedule::{self, ScheduleCommand};
@@ -112,11 +112,13 @@ pub(crate) enum TercetCommand {
     #[command(subcommand)]
     Cert(CertCommand),
     /// Backups of the whole cluster.
-    #[command(subcommand)]
-    Backup(BackupCommand),
-    /// Recovery after the loss of a majority.
-    #[command(subcommand)]
-    Recover(RecoverCommand),
+    Backup(BackupArgs),
+    /// Give up lost nodes, and recover the shards that have lost their majority with them. The other
+    /// shards serve meanwhile.
+    #[command(after_help = "Examples:
+  tercet recover --lost 2,3 --dry-run
+  tercet recover --lost a1,a2")]
+    Recover(node::RecoverOptions),
     /// Consistency checks.
     #[command(subcommand)]
     Check(CheckCommand),
@@ -175,6 +177,16 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// End the hold of a cluster that was restored from a backup. It first shows what will expire, and what will be
+    /// sent.
+    #[command(after_help = "Example: tercet cluster release --dry-run")]
+    Release {
+        /// Only show that.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        confirmation: crate::output::Confirmation,
+    },
     /// Watch nodes and queues.
     #[command(after_help = "Examples:
   tercet cluster top --sort in --filter orders
@@ -184,7 +196,11 @@ pub(crate) enum ClusterCommand {
 
 /// Runs a command. Returns `false` if it ran but had a negative result, such as "not healthy". That
 /// becomes exit code 1.
-pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Result<bool, Error> {
+pub(crate) async fn run(
+    options: CommonOptions,
+    command: TercetCommand,
+    read_queue: tercet_backup::QueueReader,
+) -> Result<bool, Error> {
     let options = &options;
     match command {
         TercetCommand::Queue(command) => Box::pin(queue::run(options, command)).await,
@@ -204,6 +220,9 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Cluster(ClusterCommand::AcceptTime { app, force }) => {
             time::accept_time(options, app, force).await
         }
+        TercetCommand::Cluster(ClusterCommand::Release { dry_run, confirmation }) => {
+            release::release(options, dry_run, confirmation).await
+        }
         TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
@@ -211,8 +230,8 @@ pub(crate) async fn run(options: CommonOptions, command: TercetCommand) -> Resul
         TercetCommand::Role(command) => role::run(options, command).await,
         TercetCommand::Quota(command) => quota::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
-        TercetCommand::Backup(command) => Box::pin(backup::run(options, command)).await,
-        TercetCommand::Recover(command) => recover::run(options, command).await,
+        TercetCommand::Backup(command) => Box::pin(backup::run(options, command, read_queue)).await,
+        TercetCommand::Recover(command) => Box::pin(node::recover(options, command)).await,
         TercetCommand::Check(command) => check::run(options, command).await,
         TercetCommand::Context(command) => context::run(options, command),
         TercetCommand::Dev(command) => dev::run(options, command).await,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use tercet_admin::backup::to_hex;
+use tercet_admin::hex::to_hex;
 use tercet_admin::replica_check::{self, ShardHashes};
 
 use crate::admin;

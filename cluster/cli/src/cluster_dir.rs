@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-pub use tercet_admin::backup::NodeKind;
+pub use tercet_admin::NodeKind;
 
 use crate::connection::{self, CredentialFiles};
 use crate::error::Error;

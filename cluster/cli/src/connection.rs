@@ -111,6 +111,11 @@ pub fn is_encrypted() -> bool {
     identity().certificates.is_some()
 }
 
+/// The chosen key pair, if there is one.
+pub(crate) fn credentials() -> Option<Credentials> {
+    identity().credentials.clone()
+}
+
 /// Opens connections with the chosen certificate, if there is one.
 pub fn connector() -> Connector {
     Connector::new(identity().certificates.clone())

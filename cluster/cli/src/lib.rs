@@ -7,7 +7,7 @@
 //!      ├──> run                              Lambda handlers as consumers
 //!      ├──> definitions                      apply, export
 //!      ├──> status, top, node                health, nodes, shards
-//!      ├──> backup, recover, check           operation
+//!      ├──> backup, release, check           operation
 //!      ├──> key, cert, quota                 access
 //!      └──> dev                              test server, local clusters (local, cluster_dir)
 //!  target       selects the cluster ──> connection
@@ -36,7 +36,7 @@ pub mod node;
 pub mod output;
 mod queue;
 mod quota;
-mod recover;
+mod release;
 mod role;
 mod run;
 mod schedule;
@@ -65,11 +65,14 @@ const USAGE_EXIT_CODE: u8 = 2;
 /// The exit code for an error. Code 1 is a negative result.
 const ERROR_EXIT_CODE: u8 = 3;
 
-/// Runs a command of [`command_line`].
-pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
+/// Runs a command of [`command_line`]. `read_queue` comes from the server, which has the state machine.
+pub fn run(
+    matches: &clap::ArgMatches,
+    read_queue: tercet_backup::QueueReader,
+) -> Result<ExitCode, clap::Error> {
     let args = Args::from_arg_matches(matches)?;
     let credentials = args.options.cluster.credentials.clone();
-    Ok(run_command(credentials, args::run(args.options, args.command)))
+    Ok(run_command(credentials, args::run(args.options, args.command, read_queue)))
 }
 
 /// Makes new files readable by their owner only. They hold keys, messages and accounts.

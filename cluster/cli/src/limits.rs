@@ -56,13 +56,6 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const TAIL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to hash all replicas.
 pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Maximum write pause in the first attempt of a backup. It doubles with each attempt.
-pub(crate) const FIRST_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Attempts to begin a backup.
-pub(crate) const PAUSE_ATTEMPTS: u32 = 4;
-/// Maximum number of chunks that an incremental backup reports to a node as already stored. Their
-/// checksums must fit into one gRPC message.
-pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 /// Items per page of a list.
 pub(crate) const LIST_PAGE_SIZE: u32 = 50;
 /// How many queues or topics are read at once.
@@ -95,5 +88,3 @@ pub(crate) const HANDLER_START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const HANDLER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(MIN_PORT < MAX_PORT);
-// A SHA-256 takes less than 40 bytes on the wire.
-const _: () = assert!(MAX_KNOWN_CHUNKS * 40 < tercet_proto::limits::MAX_WIRE_BYTES);

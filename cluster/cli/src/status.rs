@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
+use tercet_admin::BackupHealth;
 use tercet_admin::health::{HealthReport, disk_problem};
 use tercet_admin::placement::ShardMembers;
 use tercet_proto::admin::v1::{
@@ -21,7 +22,7 @@ use crate::limits::{STATUS_TIMEOUT, WATCH_INTERVAL};
 use crate::output::{BAD, GOOD, Output, Record, WARNING, out, page};
 use crate::target::{CommonOptions, PolledCluster};
 use crate::time::{own_clock_warning, own_time_ms};
-use crate::units::SECONDS_PER_DAY;
+use crate::units::{SECONDS_PER_DAY, format_duration_ms};
 use crate::warnings::warnings;
 
 const BYTES_PER_GB: u64 = 1_000_000_000;
@@ -91,7 +92,8 @@ impl ClusterView {
         let reasons = self.health.reasons.iter().map(|reason| format!("  {reason}"));
         let warnings = self.health.warnings.iter().map(|warning| format!("  warning: {warning}"));
         let word = format!("{colour}{}{colour:#}", self.health.summary());
-        std::iter::once(word).chain(reasons).chain(warnings).collect()
+        let backup = self.health.backup.iter().flat_map(backup_lines);
+        std::iter::once(word).chain(reasons).chain(warnings).chain(backup).collect()
     }
 
     /// One record for each node. If an earlier view is given, the records include the rates since
@@ -162,6 +164,8 @@ impl ClusterView {
                 .with("halted", shard.halted.as_str())
                 .with("repairing", shard.repairing.as_str())
                 .with("read_only", shard.read_only)
+                .with("restored", shard.restored)
+                .with("lost_records", shard.lost_records)
         };
         shards.iter().map(record).collect()
     }
@@ -239,6 +243,7 @@ impl ClusterView {
             "health": self.health.summary(),
             "reasons": self.health.reasons,
             "warnings": self.health.warnings,
+            "backup": self.health.backup.as_ref().map(backup_json),
             "nodes": nodes.collect::<Vec<_>>(),
             "placement": shards.iter().map(placement).collect::<Vec<_>>(),
             "queues": self.queue_records(None).iter().map(Record::json).collect::<Vec<_>>(),
@@ -276,6 +281,33 @@ impl ClusterView {
     }
 }
 
+/// The age of the last backup, and why the next one fails.
+fn backup_lines(BackupHealth { status, age_ms }: &BackupHealth) -> Vec<String> {
+    let last = match status.last_number {
+        0 => "  last backup: none is known".to_owned(),
+        number => format!(
+            "  last backup: {}@{number}, {} ago",
+            status.target,
+            format_duration_ms(age_ms / 1000 * 1000)
+        ),
+    };
+    let errors =
+        [&status.error, &status.expiry_error].into_iter().filter(|error| !error.is_empty());
+    std::iter::once(last).chain(errors.map(|error| format!("  backup error: {error}"))).collect()
+}
+
+fn backup_json(BackupHealth { status, age_ms }: &BackupHealth) -> Value {
+    json!({
+        "target": status.target,
+        "number": status.last_number,
+        "time_ms": status.last_ms,
+        "age_ms": age_ms,
+        "lacks": status.lacks,
+        "error": status.error,
+        "expiry_error": status.expiry_error,
+    })
+}
+
 /// What a node reports of itself besides its shards. Only scripts and wide tables show it.
 fn with_details(record: Record, status: &StatusReply) -> Record {
     let scrub = status.scrub.unwrap_or_default();
@@ -288,7 +320,6 @@ fn with_details(record: Record, status: &StatusReply) -> Record {
         .wide()
         .with("max_feature_level", status.max_feature_level)
         .wide()
-        .with("cluster_epoch", status.cluster_epoch.as_str())
         .wide()
         .with("drained", status.drained)
         .wide()
@@ -460,7 +491,8 @@ pub(crate) async fn health(options: &CommonOptions, wait: Duration) -> Result<bo
     let record = Record::default()
         .with("health", view.health.summary())
         .with("reasons", view.health.reasons.clone())
-        .with("warnings", view.health.warnings.clone());
+        .with("warnings", view.health.warnings.clone())
+        .with("backup", view.health.backup.as_ref().map(backup_json));
     options.output.result(&view.summary().join("\n"), &record);
     Ok(view.is_healthy())
 }

@@ -16,11 +16,14 @@ use tercet_proto::admin::v1::{
 };
 use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 
-use crate::placement::Placement;
+use crate::backup_health::BackupHealth;
+use crate::placement::{Placement, REPLICAS};
 use crate::problem::Problem;
 
 /// Nodes whose cluster times differ by more than this disagree.
 const MAX_TIME_DIFFERENCE_MS: u64 = 120_000;
+/// How long lost records are reported: a day.
+const GAP_WARNING_MS: u64 = 86_400_000;
 
 /// Why a node has no status of another.
 pub const UNREACHABLE: &str = "cannot be reached";
@@ -40,6 +43,8 @@ pub struct HealthReport {
     pub warnings: Vec<String>,
     /// Whether a shard cannot commit, or refuses sends.
     pub is_unavailable: bool,
+    /// The scheduled backups, if there are any.
+    pub backup: Option<BackupHealth>,
 }
 
 impl HealthReport {
@@ -112,6 +117,23 @@ impl HealthReport {
             self.add(&format!("the {kind}"), Problem::TimesDiffer);
         }
         let statuses = || responding.iter().map(|(_, status)| *status);
+        let mut leaders =
+            statuses().flat_map(|it| &it.shards).filter(|it| it.role() == Role::Leader);
+        if leaders.any(|leader| leader.restored) {
+            self.add(&format!("the {kind}"), Problem::Restored);
+        }
+        if let Some(backup) = BackupHealth::of(statuses()) {
+            self.warnings.extend(backup.warnings());
+            self.backup = Some(backup);
+        }
+        if is_app(statuses())
+            && self.backup.as_ref().is_some_and(|backup| !backup.status.covers_app)
+        {
+            self.warnings.push(
+                "the backups do not include the payment server; name its nodes with --backup-with"
+                    .to_owned(),
+            );
+        }
         if statuses().any(|status| status.has_other_backup) {
             self.warnings.push(
                 "the queue and the payment server were not restored from the same backup, so webhooks may \
@@ -197,6 +219,10 @@ impl HealthReport {
             let is_app = is_app(responding.iter().map(|(_, status)| *status));
             self.add(&subject, if is_app { Problem::TimeSlowed } else { Problem::TimeAhead });
         }
+        let now_ms =
+            responding.iter().map(|(_, status)| cluster_time_ms(status)).max().unwrap_or(0);
+        self.warnings
+            .extend(leader.into_iter().flat_map(|it| recovery_warnings(shard, it, now_ms)));
         // These two are among the problems of the leader's replica.
         self.is_unavailable |=
             leader.is_some_and(|leader| !leader.halted.is_empty() || leader.read_only);
@@ -213,6 +239,26 @@ impl HealthReport {
             }
         }
     }
+}
+
+/// What a recovery has left to do or to know.
+fn recovery_warnings(shard: &str, leader: &ShardStatus, now_ms: u64) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let voters = leader.members.iter().filter(|member| member.is_voter).count();
+    if leader.recovered && voters < REPLICAS {
+        warnings.push(format!(
+            "{shard}: has only {voters} of {REPLICAS} voters after its recovery, so the next loss may \
+             be final; add nodes with: tercet node add"
+        ));
+    }
+    if leader.lost_records > 0 && now_ms < leader.last_gap_ms + GAP_WARNING_MS {
+        warnings.push(format!(
+            "{shard}: {} records of other shards were lost in its recovery; see \"What may be lost\" \
+             in docs/operate/recover.md",
+            leader.lost_records
+        ));
+    }
+    warnings
 }
 
 /// A node's [`FORMAT_VERSION`], if it is not that of this build.
@@ -242,7 +288,6 @@ fn is_app<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> bool {
     replicas.any(|replica| matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets))
 }
 
-/// Of equally common ones, the highest has had the most recoveries.
 fn most_common_cluster_id(nodes: &[NodeState]) -> u64 {
     let statuses = nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let ids = statuses.map(|status| status.cluster_id).filter(|id| *id != 0);
@@ -425,7 +470,7 @@ mod tests {
     #[test]
     fn healthy_means_that_each_shard_commits_and_accepts_sends() {
         type Change = fn(&mut [StatusReply; 3]);
-        let table: [(Change, &str, &str); 24] = [
+        let table: [(Change, &str, &str); 25] = [
             (|[node, ..]| node.lacks_queue = true, "degraded", "no answer from the queue cluster"),
             (
                 |[first, second, stranger]| {
@@ -457,6 +502,7 @@ mod tests {
             (|[_, node, _]| node.shards[0].cut_off = true, "degraded", "does not follow"),
             (|[_, node, _]| node.shards[0].stalled = true, "degraded", "applies no entries"),
             (|[node, ..]| node.shards[0].members[2].is_behind = true, "degraded", "3 has fallen"),
+            (|[node, ..]| node.shards[0].restored = true, "degraded", "restored from a backup"),
             (|[node, ..]| node.shards[0].held = true, "degraded", "do not expire"),
             (|[node, ..]| node.shards[0].time_ahead = true, "degraded", "time is far ahead"),
             (|[node, ..]| node.clock_offset_ms = -70_000, "degraded", "is far behind"),

@@ -1,10 +1,15 @@
-//! What the servers and the operator's command must agree on to manage a cluster: its health, the
-//! placement and the comparison of replicas, and the files of a backup.
+//! What the servers and the operator's command must agree on to manage a cluster: its health, and the
+//! placement and the comparison of replicas.
 
-pub mod backup;
+mod backup_health;
 pub mod health;
+pub mod hex;
+mod node_kind;
 pub mod placement;
 mod problem;
+pub mod recovery;
 pub mod replica_check;
 
+pub use backup_health::BackupHealth;
+pub use node_kind::NodeKind;
 pub use tercet_machine::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};

@@ -356,6 +356,21 @@ impl Placement {
         )
     }
 
+    /// The moves that give each shard with fewer than [`REPLICAS`] voters more of them, among `nodes`.
+    #[must_use]
+    pub fn regrow(&self, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
+        self.plan_units(
+            |members| members.voters.len() < REPLICAS,
+            |first, plan| {
+                for (shard, members) in first.shards.clone() {
+                    if members.voters.len() < REPLICAS {
+                        first.resize(shard, nodes, Some(REPLICAS), plan);
+                    }
+                }
+            },
+        )
+    }
+
     /// As [`Self::rebalance`] for the directory. Its voters change only for the sake of the zones,
     /// and a voter that a move removes must stay a learner.
     #[must_use]

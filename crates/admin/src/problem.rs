@@ -18,6 +18,11 @@ pub(crate) enum Problem<'a> {
          accept-time"
     )]
     TimesDiffer,
+    #[error(
+        "cluster was restored from a backup and is held, so nothing expires, and no push or schedule \
+         is sent; see what waits, and end the hold with: tercet cluster release"
+    )]
+    Restored,
 
     // Of a node.
     #[error("is down: {reason}; start it again, check its network, or replace it")]
@@ -25,7 +30,7 @@ pub(crate) enum Problem<'a> {
     #[error("has format version {0}, not {FORMAT_VERSION}; run the same build on all nodes")]
     OtherFormat(u32),
     #[error(
-        "belongs to another cluster, or to this one before a recovery; stop that process, or \
+        "belongs to another cluster, or to this one before a restore; stop that process, or \
          correct the address"
     )]
     OtherCluster,
@@ -62,7 +67,8 @@ pub(crate) enum Problem<'a> {
 
     // Of a shard.
     #[error(
-        "no leader; unless one is elected within seconds, start or undrain a majority of its voters"
+        "no leader; unless one is elected within seconds, start or undrain a majority of its voters, \
+         or if their disks are lost, run: tercet recover"
     )]
     NoLeader,
     #[error("two leaders in term {term}: nodes {nodes}; stop one of them")]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::ids::{FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::key::{DenseKeyRange, Key};
 use crate::layout::{DecodeError, Layout};
+use crate::recovery::Resumption;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
 /// Input of `apply` besides the command and the rows. It is equal on all replicas.
@@ -126,6 +127,19 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// until it is right.
     const CAN_SET_TIME_BACK: bool = false;
 
+    /// Whether a recovered shard is read-only until [`crate::SystemCommand::Unlock`].
+    const IS_CHECKED_AFTER_RECOVERY: bool = false;
+
+    /// Whether the timers of a restored shard run before it is released. The machine must then hold
+    /// back by itself what cannot be undone.
+    const RUNS_TIMERS_WHILE_HELD: bool = false;
+
+    /// Whether a read-only shard accepts `command`, because it repairs what a recovery has lost.
+    fn is_repair(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
     /// The feature level that introduced `command`. A shard with a lower level rejects the command.
     /// A replica that runs a build with a lower level halts the shard.
     fn required_level(command: &Self::Command) -> FeatureLevel {
@@ -205,12 +219,25 @@ pub trait Machine: Sized + Send + Sync + 'static {
         false
     }
 
-    /// Prepares rows that were restored from a backup, or recovered after the loss of a majority.
+    /// Continues from a copy, before the first new command. It may write rows, but can read none.
     ///
-    /// Clients may still hold ids from entries that were lost. This advances the id sequences, so
-    /// that nothing new gets one of those ids.
-    fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
-        let _ = (rows, changes);
-        Ok(())
+    /// Clients may still hold ids from entries that the copy lacks. Nothing new may get one of them.
+    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+        let _ = (context, resumption, rows);
+    }
+
+    /// Ends the hold of a restored shard. It may write rows, but can read none.
+    fn release(&mut self, context: &Context, rows: &mut Rows) {
+        let _ = (context, rows);
+    }
+
+    /// What a restored shard would do by itself if it were released at `now`, in lines for an operator.
+    fn describe_release(
+        &self,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Vec<String>, StoreFailure> {
+        let _ = (rows, now);
+        Ok(Vec::new())
     }
 }

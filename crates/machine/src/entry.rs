@@ -100,9 +100,9 @@ pub enum SystemCommand {
         source: ShardId,
         /// The stream to which the records belong.
         stream: OutboxStream,
-        /// The outbox incarnation of the source, which rises each time that the source is restored from a
-        /// backup. If it is lower than in an earlier delivery, the records are rejected. If it is
-        /// higher, the sequence numbers restart at 1.
+        /// The outbox incarnation of the source, which rises each time that the source is
+        /// recovered. If it is lower than in an earlier delivery, the records are rejected. If it is
+        /// higher, they are new, whatever their numbers.
         incarnation: u64,
         /// Sequence number of the first record.
         first: u64,
@@ -159,6 +159,18 @@ pub enum SystemCommand {
         /// The true time, if that of the shard is far ahead of it.
         set_back_to: Option<TimestampMs>,
     },
+    /// The shard has lost its majority, and continues with the log of one member.
+    #[bilrost(tag(9), message)]
+    Recovered {
+        /// See [`crate::Resumption::shard_count`].
+        shard_count: u32,
+    },
+    /// Makes a recovered shard accept commands again.
+    #[bilrost(tag(10), message)]
+    Unlock {},
+    /// Ends the hold of a restored shard.
+    #[bilrost(tag(11), message)]
+    Release {},
 }
 
 crate::tagged_enum!(SystemCommand::SetFeatureLevel { level });

@@ -17,7 +17,8 @@ use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
-use crate::planted_bug::planted_in_machine;
+use crate::planted_bug::{ServerBug, planted_in_machine};
+use crate::recovery::{RecoveryState, Resumption};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
 use crate::split_mix::mix_bits;
@@ -114,6 +115,7 @@ pub struct Host<M> {
     topology: Arc<Topology>,
     now: TimestampMs,
     time_epoch: u64,
+    recovery: RecoveryState,
     feature_level: FeatureLevel,
     /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
@@ -141,6 +143,7 @@ impl<M: Machine> Host<M> {
             topology: Arc::new(Topology::load(rows)?),
             now: HostKey::Time.load(rows)?.unwrap_or_default(),
             time_epoch: HostKey::TimeEpoch.load(rows)?.unwrap_or_default(),
+            recovery: RecoveryState::load(rows)?,
             feature_level,
             supported_level: supported,
         })
@@ -171,9 +174,14 @@ impl<M: Machine> Host<M> {
         self.feature_level
     }
 
-    /// The incarnation of this shard's outbox. It rises each time that the shard is restored from a copy.
-    pub const fn outbox_incarnation(&self) -> u64 {
-        self.outbox.incarnation()
+    /// What a restore or a recovery has left.
+    pub const fn recovery(&self) -> RecoveryState {
+        self.recovery
+    }
+
+    /// The incarnation of the first pending records for `target`. It rises with each recovery.
+    pub fn outbox_incarnation(&self, target: impl Into<Destination>) -> u64 {
+        self.outbox.incarnation(target.into())
     }
 
     /// Whether `request` is new, so that the state machine will apply it.
@@ -226,18 +234,16 @@ impl<M: Machine> Host<M> {
         let mut rows = self.read_declared_rows(&entries, source)?;
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
+            let time_before = self.now;
             self.now = self.now.max(entry.timestamp);
+            if entry.timestamp.0 > 0 && self.recovery.pending.is_some() {
+                self.resume(&self.context(entry.index, entry.seed), time_before, &mut rows);
+            }
             let mut seed = entry.seed;
             let mut entry_answers = Vec::with_capacity(entry.commands.len());
             for (request, command) in entry.commands {
                 seed = seed.wrapping_add(SEED_INCREMENT);
-                let context = Context {
-                    shard: self.shard,
-                    index: entry.index,
-                    now: self.now,
-                    seed: mix_bits(seed),
-                    feature_level: self.feature_level,
-                };
+                let context = self.context(entry.index, seed);
                 entry_answers.push(self.apply_command(&context, request, command, &mut rows));
             }
             self.sessions.end_entry(entry.index, &mut rows);
@@ -246,6 +252,28 @@ impl<M: Machine> Host<M> {
         self.machine.save(&mut rows);
         HostKey::Time.put(&self.now, &mut rows);
         Ok(AppliedBatch { rows, answers, halted })
+    }
+
+    fn context(&self, index: LogIndex, seed: u64) -> Context {
+        let Self { shard, now, feature_level, .. } = *self;
+        Context { shard, index, now, seed: mix_bits(seed), feature_level }
+    }
+
+    /// Continues from a copy whose last entry has the time `copy_time`.
+    fn resume(&mut self, context: &Context, copy_time: TimestampMs, rows: &mut Rows) {
+        let Some(resumption) = self.recovery.pending.take() else { return };
+        self.recovery.put(rows);
+        if resumption.is_behind && !ServerBug::KeepsIncarnation.is_planted() {
+            self.outbox.restart(context.now, rows);
+        }
+        self.machine.resume(context, Resumption { copy_time, ..resumption }, rows);
+        self.post_records(rows);
+    }
+
+    fn post_records(&mut self, rows: &mut Rows) {
+        for (target, record) in rows.take_posts() {
+            self.outbox.post(target, record, rows);
+        }
     }
 
     /// Decodes entries up to the first one that cannot be applied.
@@ -354,9 +382,7 @@ impl<M: Machine> Host<M> {
                 Answer::Reply(reply.to_bytes())
             }
         };
-        for (target, record) in rows.take_posts() {
-            self.outbox.post(target, record, rows);
-        }
+        self.post_records(rows);
         if let Answer::Reply(reply) = &answer
             && request.session != 0
         {
@@ -380,8 +406,8 @@ impl<M: Machine> Host<M> {
             }
             SystemCommand::Deliver { source, stream, incarnation, first, records } => {
                 let source = Destination { shard: source, stream };
-                let records = (first..=u64::MAX).zip(&records);
-                Answer::Reply(self.deliver(context, source, incarnation, records, rows).to_bytes())
+                let reply = self.deliver(context, source, incarnation, first, &records, rows);
+                Answer::Reply(reply.to_bytes())
             }
             SystemCommand::Acknowledge { target, upto } => {
                 self.outbox.acknowledge(target, upto, rows);
@@ -412,6 +438,26 @@ impl<M: Machine> Host<M> {
                 }
                 Answer::Reply(Bytes::new())
             }
+            SystemCommand::Recovered { shard_count } => {
+                let resumption =
+                    Resumption { is_behind: true, shard_count, ..Resumption::default() };
+                self.recovery.begin(resumption, M::IS_CHECKED_AFTER_RECOVERY);
+                self.recovery.put(rows);
+                Answer::Reply(Bytes::new())
+            }
+            SystemCommand::Unlock {} => {
+                if std::mem::take(&mut self.recovery.is_read_only) {
+                    self.recovery.put(rows);
+                }
+                Answer::Reply(Bytes::new())
+            }
+            SystemCommand::Release {} => {
+                if std::mem::take(&mut self.recovery.is_held) {
+                    self.recovery.put(rows);
+                    self.machine.release(context, rows);
+                }
+                Answer::Reply(Bytes::new())
+            }
         }
     }
 
@@ -432,20 +478,32 @@ impl<M: Machine> Host<M> {
     }
 
     /// Applies the records that are new, up to the first one that the state machine rejects.
-    fn deliver<'a>(
+    fn deliver(
         &mut self,
         context: &Context,
         source: Destination,
         incarnation: u64,
-        records: impl Iterator<Item = (u64, &'a Bytes)>,
+        first: u64,
+        records: &[Bytes],
         rows: &mut Rows,
     ) -> DeliveryReply {
-        let Some(mut applied) = self.inbox.last_applied(source, incarnation) else {
-            let refused = Some("the incarnation of the source is outdated".to_owned());
-            return DeliveryReply { applied: 0, refused };
+        let Some(mut applied) = self.inbox.last_applied(source, incarnation, first) else {
+            // A newer incarnation begins only after these records. The source has forgotten that in
+            // a second recovery, and must get past them.
+            let applied = first.saturating_add(records.len() as u64).saturating_sub(1);
+            return DeliveryReply { applied, refused: None };
         };
+        // A source begins with the first record that was not acknowledged. So this shard has applied
+        // those before it in entries that are lost.
+        let lost = first.saturating_sub(1).saturating_sub(applied);
+        if lost > 0 && self.recovery.is_recovered && !ServerBug::WaitsForLostRecords.is_planted() {
+            applied = applied.saturating_add(lost);
+            self.recovery.lost_records = self.recovery.lost_records.saturating_add(lost);
+            self.recovery.last_gap = context.now;
+            self.recovery.put(rows);
+        }
         let mut refused = None;
-        for (sequence, record) in records {
+        for (sequence, record) in (first..=u64::MAX).zip(records) {
             let expected = applied.saturating_add(1);
             if sequence < expected {
                 continue;

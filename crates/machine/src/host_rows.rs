@@ -40,6 +40,8 @@ pub(crate) enum HostKey {
     Topology,
     /// Value: the `u64` epoch of the last accepted time. Without this row it is 0.
     TimeEpoch,
+    /// Value: `RecoveryState`. Only a shard that was restored or recovered has this row.
+    Recovery,
 }
 
 crate::layout!(enum HostKey {
@@ -53,6 +55,7 @@ crate::layout!(enum HostKey {
     0x08 => FeatureLevel,
     0x09 => Topology,
     0x0a => TimeEpoch,
+    0x0b => Recovery,
 });
 
 impl HostKey {

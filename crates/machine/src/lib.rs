@@ -37,6 +37,7 @@ mod memory;
 mod outbox;
 pub mod placement;
 mod planted_bug;
+mod recovery;
 mod refusals;
 mod row_kinds;
 mod rows;
@@ -57,10 +58,11 @@ pub use ids::{
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;
-pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord, restart_outbox};
+pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord};
 #[cfg(feature = "simulation")]
 pub use planted_bug::plant_in_machine;
 pub use planted_bug::{MachineBug, ServerBug};
+pub use recovery::{RecoveryState, Resumption};
 pub use row_kinds::{key_with_name, read_name, scan_kind};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 pub use session::SessionRefusal;

@@ -7,10 +7,11 @@
 //! record that it has already applied. A record that the target rejects stays in the outbox, and
 //! delays only its own stream.
 //!
-//! Each source shard has an incarnation, which is incremented when the shard is restored from a copy,
-//! such as a backup. Sequence numbers then restart at 1, and the target rejects records of older
-//! incarnations.
+//! A shard that is recovered may lack its last entries, and would give new records the numbers of
+//! lost ones. So its outbox begins a new *incarnation*, whose records are new to the target whatever
+//! their numbers. Records that waited before keep the former incarnation, and are still applied once.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use crate::Layout;
 use crate::Tagged;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
-use crate::ids::{Destination, ShardId};
+use crate::ids::{Destination, TimestampMs};
 use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
@@ -56,12 +57,16 @@ pub struct OutboxStatus {
 }
 
 /// The sender's position in a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
 struct SendPosition {
     /// The sequence number for the next posted record.
     next: u64,
     /// The sequence number of the last record that the target has acknowledged.
     acknowledged: u64,
+    /// Records with lower numbers were posted before the last recovery.
+    resumed_at: u64,
+    /// The incarnation of those records.
+    former_incarnation: u64,
 }
 
 impl Tagged for SendPosition {}
@@ -69,6 +74,10 @@ impl Tagged for SendPosition {}
 impl SendPosition {
     const fn first_waiting(self) -> u64 {
         self.acknowledged.saturating_add(1)
+    }
+
+    const fn has_former_records(self) -> bool {
+        self.first_waiting() < self.resumed_at
     }
 
     const fn waiting(self) -> u64 {
@@ -109,14 +118,32 @@ impl Outbox {
         Ok(Self { incarnation, streams, pending })
     }
 
-    pub(crate) const fn incarnation(&self) -> u64 {
-        self.incarnation
+    /// The incarnation of the first pending records for `target`.
+    pub(crate) fn incarnation(&self, target: Destination) -> u64 {
+        let former = self.streams.get(&target).filter(|position| position.has_former_records());
+        former.map_or(self.incarnation, |position| position.former_incarnation)
+    }
+
+    /// Begins a new incarnation. It follows from the time, because the lost entries may have begun
+    /// one too.
+    pub(crate) fn restart(&mut self, now: TimestampMs, rows: &mut Rows) {
+        for (&target, position) in &mut self.streams {
+            if position.waiting() > 0 && !position.has_former_records() {
+                position.resumed_at = position.next;
+                position.former_incarnation = self.incarnation;
+                HostKey::OutboxStream { target }.put(position, rows);
+            }
+        }
+        self.incarnation = self.incarnation.saturating_add(1).max(now.0);
+        HostKey::OutboxIncarnation.put(&self.incarnation, rows);
     }
 
     /// Adds a record for `target`.
     pub(crate) fn post(&mut self, target: Destination, record: Bytes, rows: &mut Rows) {
-        let position =
-            self.streams.entry(target).or_insert(SendPosition { next: 1, acknowledged: 0 });
+        let position = self
+            .streams
+            .entry(target)
+            .or_insert(SendPosition { next: 1, ..SendPosition::default() });
         rows.put(HostKey::OutboxRecord { target, sequence: position.next }.to_bytes(), record);
         position.next = position.next.saturating_add(1);
         self.pending.insert(target);
@@ -156,7 +183,7 @@ impl Outbox {
     }
 
     /// The first pending records for `target`: at most [`MAX_OUTBOX_BATCH_RECORDS`] and `max_bytes`
-    /// bytes, but at least one.
+    /// bytes, but at least one. All have the same incarnation.
     pub(crate) fn records(
         &self,
         target: Destination,
@@ -167,7 +194,8 @@ impl Outbox {
         let Some(position) = self.streams.get(&target) else { return Ok(records) };
         let mut sequence = position.first_waiting();
         let from = HostKey::OutboxRecord { target, sequence }.to_bytes();
-        let to = HostKey::OutboxRecord { target, sequence: position.next }.to_bytes();
+        let end = if position.has_former_records() { position.resumed_at } else { position.next };
+        let to = HostKey::OutboxRecord { target, sequence: end }.to_bytes();
         rows.scan(&from, &to, &mut |_, value| {
             total_bytes = total_bytes.saturating_add(value.len());
             let is_full = total_bytes > max_bytes && !records.is_empty();
@@ -186,8 +214,6 @@ impl Outbox {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Inbox {
     streams: BTreeMap<Destination, ReceivePosition>,
-    /// The newest incarnation of each source shard.
-    incarnations: BTreeMap<ShardId, u64>,
 }
 
 impl Inbox {
@@ -196,22 +222,25 @@ impl Inbox {
         load_all(rows, INBOX_STREAM, |key, position: ReceivePosition, _| {
             if let HostKey::InboxStream { source } = key {
                 inbox.streams.insert(source, position);
-                let newest = inbox.incarnations.entry(source.shard).or_default();
-                *newest = position.incarnation.max(*newest);
             }
         })?;
         Ok(inbox)
     }
 
-    /// The last sequence number of a stream that was applied in `incarnation`, or 0 if no record was
-    /// applied yet. Returns `None` if the source shard has already used a newer incarnation.
-    pub(crate) fn last_applied(&self, source: Destination, incarnation: u64) -> Option<u64> {
-        if self.incarnations.get(&source.shard).is_some_and(|newest| incarnation < *newest) {
-            return None;
+    /// The last sequence number of a stream that counts as applied, for a delivery that begins at
+    /// `first`. Returns `None` if the stream has already had a newer incarnation.
+    pub(crate) fn last_applied(
+        &self,
+        source: Destination,
+        incarnation: u64,
+        first: u64,
+    ) -> Option<u64> {
+        let Some(position) = self.streams.get(&source) else { return Some(0) };
+        match incarnation.cmp(&position.incarnation) {
+            Ordering::Less => None,
+            Ordering::Equal => Some(position.last),
+            Ordering::Greater => Some(position.last.min(first.saturating_sub(1))),
         }
-        let position =
-            self.streams.get(&source).filter(|position| position.incarnation == incarnation);
-        Some(position.map_or(0, |position| position.last))
     }
 
     /// Stores that the records of a stream are applied up to and including `last`.
@@ -224,34 +253,6 @@ impl Inbox {
     ) {
         let position = ReceivePosition { incarnation, last };
         self.streams.insert(source, position);
-        self.incarnations.insert(source.shard, incarnation);
         HostKey::InboxStream { source }.put(&position, rows);
     }
-}
-
-/// The row changes that begin a new incarnation, for a shard that was restored from a copy. Pending
-/// records are renumbered from 1. A target cannot recognize them under their new numbers, so it
-/// applies a pending record again if it has already applied it in the old incarnation.
-pub fn restart_outbox(rows: &dyn RowSource) -> Result<Rows, LoadError> {
-    let outbox = Outbox::load(rows)?;
-    let mut changes = Rows::default();
-    HostKey::OutboxIncarnation.put(&outbox.incarnation.saturating_add(1), &mut changes);
-    for (target, position) in outbox.streams {
-        let from = HostKey::OutboxRecord { target, sequence: position.first_waiting() }.to_bytes();
-        let to = HostKey::OutboxRecord { target, sequence: position.next }.to_bytes();
-        let mut waiting = Vec::new();
-        rows.scan(&from, &to, &mut |key, value| {
-            waiting.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            true
-        })?;
-        // Old and new keys overlap, so all deletions come first.
-        waiting.iter().for_each(|(key, _)| changes.delete(key.clone()));
-        let mut next = 1_u64;
-        for (_, record) in waiting {
-            changes.put(HostKey::OutboxRecord { target, sequence: next }.to_bytes(), record);
-            next = next.saturating_add(1);
-        }
-        HostKey::OutboxStream { target }.put(&SendPosition { next, acknowledged: 0 }, &mut changes);
-    }
-    Ok(changes)
 }

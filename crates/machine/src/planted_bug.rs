@@ -44,6 +44,12 @@ pub enum ServerBug {
     ExpiresSuspendedCopies,
     /// A merged call gets the reply to another one.
     MixesUpMergedCalls,
+    /// A recovered shard numbers new records as those that it has lost.
+    KeepsIncarnation,
+    /// A recovered shard waits for records that it has acknowledged and lost.
+    WaitsForLostRecords,
+    /// A node that was given up can return with its old data.
+    AdmitsLostNodes,
 }
 
 #[cfg(feature = "simulation")]
@@ -56,7 +62,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -73,6 +79,9 @@ impl ServerBug {
         Self::RefusesAtOnce,
         Self::ExpiresSuspendedCopies,
         Self::MixesUpMergedCalls,
+        Self::KeepsIncarnation,
+        Self::WaitsForLostRecords,
+        Self::AdmitsLostNodes,
     ];
 
     /// Gives this bug to all nodes on this thread.

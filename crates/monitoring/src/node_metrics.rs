@@ -52,6 +52,14 @@ pub fn add_health_metrics(page: &mut MetricsPage, report: &HealthReport) {
         (vec![("health", health.to_owned()), ("reason", reason.clone())], 1_u64)
     });
     page.gauges("cluster_problem", "1 for each reason and warning of the health", series);
+    if let Some(backup) = &report.backup {
+        let help = "Age of the last backup, or the uptime if there is none";
+        page.gauge("backup_age_seconds", help, tercet_telemetry::seconds(backup.age_ms));
+        let help = "The age from which the last backup is overdue";
+        page.gauge("backup_max_age_seconds", help, tercet_telemetry::seconds(backup.max_age_ms()));
+        let help = "Shards that the last backup lacks";
+        page.gauge("backup_lacking_shards", help, backup.status.lacks.len() as u64);
+    }
 }
 
 fn add_shards(page: &mut MetricsPage, shards: &[ShardStatus]) {

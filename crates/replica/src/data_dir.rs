@@ -2,15 +2,12 @@
 //! existence. Every other file has checksums.
 //!
 //! ```text
-//!  IDENTITY          format version, feature level, node id and cluster epoch (see `identity`)
+//!  IDENTITY          format version, feature level, node id and cluster id (see `identity`)
 //!  STORE_IDS         the store ids of this node and of its peers (see `store_id`)
 //!  LOCK              locked while the process runs, and written to probe the disk
 //!  DRAINED           marker: an operator has drained this node, so it must lead no shard
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted
 //!  RESTORED          marker: a backup was restored
-//!  RECOVERING        marker: a disaster recovery is under way, or was interrupted
-//!  RECOVERING.epoch  marker: that recovery has already stored its new cluster epoch
-//!  READONLY-1 …      marker: shard 1 was recovered, and accepts no writes until it is checked
 //!  log/              the Raft log of all shards
 //!  log.synced        where the log begins, and how far it was synced
 //!  shard-0/ …        the rows (key-value pairs) of each shard's state machine
@@ -29,10 +26,8 @@ use crate::errors::StartError;
 pub(crate) const IDENTITY: &str = tercet_machine::IDENTITY_FILE;
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
-pub(crate) const RECOVERING: &str = "RECOVERING";
 pub(crate) const RESTORING: &str = "RESTORING";
 pub(crate) const DRAINED: &str = "DRAINED";
-const READ_ONLY_PREFIX: &str = "READONLY-";
 const SHARD_DIR_PREFIX: &str = "shard-";
 const REMOVED_PREFIX: &str = "removed-";
 
@@ -81,11 +76,6 @@ pub(crate) fn lock_data_dir(lock: File) -> Result<File, StartError> {
         Err(TryLockError::WouldBlock) => Err(StartError::InUse),
         Err(TryLockError::Error(error)) => Err(error.into()),
     }
-}
-
-/// The marker of a shard that accepts no writes.
-pub(crate) fn read_only_marker(id: ShardId) -> String {
-    format!("{READ_ONLY_PREFIX}{}", id.0)
 }
 
 /// Fails if a directory that has shards lacks a file that is created before the first shard. Such

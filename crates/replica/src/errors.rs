@@ -88,30 +88,16 @@ pub enum StartError {
         /// How this directory differs, for the message: "an older copy of" or "different from".
         found: &'static str,
     },
-    /// The cluster lost its majority, and another node was recovered without this one.
+    /// An operator has declared this node lost, to recover shards without it.
     #[error(
-        "this node is superseded: the node at {address} was recovered without it after the loss \
-         of a majority; keep the data directory if lost writes must be looked up, and add a blank \
-         node with a new id"
+        "this node was given up as lost, as node {by} reports, and shards were recovered without \
+         it; keep the data directory if lost writes must be looked up, and add a blank node with a \
+         new id"
     )]
-    Superseded {
-        /// The peer's address.
-        address: String,
+    GivenUp {
+        /// The id of the peer that has said so.
+        by: u64,
     },
-    /// A recovery of the data directory did not finish.
-    #[error("a recovery was interrupted: run `tercet recover run` again")]
-    RecoveryInterrupted,
-    /// A shard could not be recovered. The recovery remains unfinished.
-    #[error("the recovery of shard {} failed, and is unfinished: {reason}", .shard.0)]
-    RecoveryFailed {
-        /// The shard.
-        shard: ShardId,
-        /// The cause.
-        reason: String,
-    },
-    /// A recovery is not needed or not possible.
-    #[error("nothing was recovered: {0}")]
-    Recover(String),
     /// A restore from a backup did not finish.
     #[error("a restore was interrupted: empty the data directory, and restore the backup again")]
     RestoreInterrupted,

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, FeatureLevel, Layout as _, RequestId, ShardId};
 
-use crate::cluster_epoch::ClusterEpoch;
+use crate::cluster_id::ClusterId;
 use crate::codec;
 use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::net::{Hello, MembershipInfo, ProposeResponse, Request};
@@ -76,7 +76,7 @@ fn valid_messages() -> Vec<Bytes> {
         acknowledged: Some(7),
         max_feature_level: FeatureLevel::LATEST,
         applied: 7,
-        cluster_epoch: ClusterEpoch::from_number(9),
+        cluster_id: ClusterId::from_number(9),
     };
     messages.push(hello.to_bytes());
     messages.push(ProposeResponse::NotLeader.to_bytes());

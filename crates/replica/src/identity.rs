@@ -1,11 +1,11 @@
 //! The identity file of a data directory. It records the format version, the feature level, the
-//! node's id, and the cluster epoch (see [`crate::cluster_epoch`]).
+//! node's id, and the cluster id (see [`crate::cluster_id`]).
 //!
 //! ```text
 //!  format-version 4           see `FORMAT_VERSION`; version 1 has no such line
 //!  feature-level 1
 //!  node 3
-//!  epoch 1-00000000beef       once the node has joined a cluster
+//!  cluster 000000000000beef       once the node has joined a cluster
 //!  sum 1a2b3c4d               the checksum of the lines above
 //! ```
 //! The file has the highest feature level of anything in the directory. It is written before the
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tercet_machine::{FORMAT_VERSION, FeatureLevel, format_version_of};
 use tokio::time::Instant;
 
-use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::cluster_id::{ClusterGuard, ClusterId};
 use crate::data_dir::{IDENTITY, read_file, replace_file};
 use crate::errors::StartError;
 use crate::store_id::StoreIds;
@@ -34,8 +34,8 @@ pub(crate) struct NodeMetadata {
     /// The feature level of this build.
     pub feature_level: FeatureLevel,
     pub record_level: LevelRecorder,
-    /// The cluster epoch of the data directory, which identifies its cluster.
-    pub epoch_guard: Arc<EpochGuard>,
+    /// The cluster id of the data directory, which identifies its cluster.
+    pub cluster_guard: Arc<ClusterGuard>,
     /// The identities of this and other data directories.
     pub store_ids: Arc<StoreIds>,
     /// When the node started.
@@ -52,7 +52,7 @@ impl NodeMetadata {
         Self {
             feature_level: FeatureLevel::LATEST,
             record_level: Arc::new(|_| Ok(())),
-            epoch_guard: Arc::default(),
+            cluster_guard: Arc::default(),
             store_ids: Arc::default(),
             started: Instant::now(),
             volume: Volume::unlimited(),
@@ -72,7 +72,7 @@ pub fn check_format_version(data_dir: &Path) -> Result<(), StartError> {
 pub(crate) struct DataDirIdentity {
     pub node: u64,
     pub feature_level: FeatureLevel,
-    pub cluster_epoch: ClusterEpoch,
+    pub cluster_id: ClusterId,
 }
 
 impl DataDirIdentity {
@@ -95,21 +95,21 @@ impl DataDirIdentity {
         let mut lines = text.lines().skip(1);
         let level = lines.next()?.strip_prefix("feature-level ")?.parse().ok()?;
         let node = lines.next()?.strip_prefix("node ")?.parse().ok()?;
-        let cluster_epoch = match lines.next() {
-            Some(line) => line.strip_prefix("epoch ")?.parse().ok()?,
-            None => ClusterEpoch::NONE,
+        let cluster_id = match lines.next() {
+            Some(line) => line.strip_prefix("cluster ")?.parse().ok()?,
+            None => ClusterId::NONE,
         };
-        Some(Self { node, feature_level: FeatureLevel(level), cluster_epoch })
+        Some(Self { node, feature_level: FeatureLevel(level), cluster_id })
     }
 
     fn write(self, path: &Path) -> io::Result<()> {
-        let Self { node, feature_level, cluster_epoch } = self;
+        let Self { node, feature_level, cluster_id } = self;
         let mut text = format!(
             "format-version {FORMAT_VERSION}\nfeature-level {}\nnode {node}",
             feature_level.0
         );
-        if cluster_epoch != ClusterEpoch::NONE {
-            text.push_str(&format!("\nepoch {cluster_epoch}"));
+        if cluster_id != ClusterId::NONE {
+            text.push_str(&format!("\ncluster {cluster_id}"));
         }
         replace_file(path, &text)
     }
@@ -145,8 +145,7 @@ impl IdentityFile {
             Some(existing) => existing,
             None => {
                 let feature_level = FeatureLevel::FIRST;
-                let new =
-                    DataDirIdentity { node, feature_level, cluster_epoch: ClusterEpoch::NONE };
+                let new = DataDirIdentity { node, feature_level, cluster_id: ClusterId::NONE };
                 new.write(&path)?;
                 new
             }
@@ -165,17 +164,17 @@ impl IdentityFile {
         })
     }
 
-    /// Makes the guard for this directory's cluster epoch. A directory without data (`is_blank`)
-    /// and without a stored epoch adopts the epoch of the cluster that it joins.
-    pub(crate) fn epoch_guard(self: &Arc<Self>, is_blank: bool) -> EpochGuard {
-        let (identity, cluster_epoch) = (Arc::clone(self), self.content.lock().cluster_epoch);
-        let own = (!is_blank || cluster_epoch != ClusterEpoch::NONE).then_some(cluster_epoch);
-        EpochGuard::new(own, move |cluster_epoch| identity.set_cluster_epoch(cluster_epoch))
+    /// Makes the guard for this directory's cluster id. A directory without data (`is_blank`)
+    /// and without a stored id adopts the id of the cluster that it joins.
+    pub(crate) fn cluster_guard(self: &Arc<Self>, is_blank: bool) -> ClusterGuard {
+        let (identity, cluster_id) = (Arc::clone(self), self.content.lock().cluster_id);
+        let own = (!is_blank || cluster_id != ClusterId::NONE).then_some(cluster_id);
+        ClusterGuard::new(own, move |cluster_id| identity.set_cluster_id(cluster_id))
     }
 
-    /// Stores a cluster epoch durably.
-    pub(crate) fn set_cluster_epoch(&self, cluster_epoch: ClusterEpoch) -> io::Result<()> {
-        self.update(|content| content.cluster_epoch = cluster_epoch)
+    /// Stores a cluster id durably.
+    fn set_cluster_id(&self, cluster_id: ClusterId) -> io::Result<()> {
+        self.update(|content| content.cluster_id = cluster_id)
     }
 
     fn update(&self, change: impl FnOnce(&mut DataDirIdentity)) -> io::Result<()> {
@@ -210,7 +209,7 @@ mod tests {
         assert!(open("feature-level 1\nnode 3\n", 1).is_ok());
         assert!(open("feature-level 1\nnode 3\n", 2).is_ok());
         assert!(open("feature-level 2\nnode 3\n", 2).is_ok());
-        assert!(open("feature-level 1\nnode 3\nepoch 2-00000000beef\n", 1).is_ok());
+        assert!(open("feature-level 1\nnode 3\ncluster 000000000000beef\n", 1).is_ok());
         assert!(matches!(
             open("feature-level 2\nnode 3\n", 1),
             Err(StartError::NewerFeatureLevel { found: 2, supported: 1 })
@@ -219,7 +218,7 @@ mod tests {
             open("feature-level 1\nnode 4\n", 1),
             Err(StartError::WrongNode { found: 4, expected: 3 })
         ));
-        let invalid = ["", "feature-level x\nnode 3\n", "feature-level 1\nnode 3\nepoch beef\n"];
+        let invalid = ["", "feature-level x\nnode 3\n", "feature-level 1\nnode 3\ncluster x\n"];
         for text in invalid {
             assert!(matches!(open(text, 1), Err(StartError::WrongFormat(_))), "{text:?}");
         }
@@ -243,21 +242,21 @@ mod tests {
     fn identity_file_has_a_golden_text() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let identity = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("a new directory");
-        let cluster_epoch = ClusterEpoch::NONE.next(0xbeef);
-        identity.set_cluster_epoch(cluster_epoch).expect("written");
+        let cluster_id = ClusterId::first(0xbeef);
+        identity.set_cluster_id(cluster_id).expect("written");
         identity.level_recorder()(FeatureLevel(2)).expect("written");
         let text = std::fs::read_to_string(dir.path().join(IDENTITY)).expect("the file");
         let lines = format!(
-            "format-version {FORMAT_VERSION}\nfeature-level 2\nnode 3\nepoch 1-00000000beef"
+            "format-version {FORMAT_VERSION}\nfeature-level 2\nnode 3\ncluster 000000000000beef"
         );
         assert_eq!(text, format!("{lines}\nsum {:08x}\n", crc32fast::hash(lines.as_bytes())));
         let content = DataDirIdentity::read(dir.path()).expect("read").expect("it exists");
-        let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_epoch };
+        let expected = DataDirIdentity { node: 3, feature_level: FeatureLevel(2), cluster_id };
         assert_eq!(content, expected);
         let reopened = IdentityFile::open(dir.path(), 3, FeatureLevel(5)).expect("it opens");
         assert_eq!(
-            reopened.epoch_guard(true).own(),
-            cluster_epoch,
+            reopened.cluster_guard(true).own(),
+            cluster_id,
             "a blank node stays in its cluster"
         );
     }

@@ -15,7 +15,7 @@
 mod clock;
 mod cluster;
 mod cluster_clock;
-mod cluster_epoch;
+mod cluster_id;
 mod codec;
 mod data_dir;
 mod disk_health;
@@ -31,8 +31,6 @@ mod net;
 mod node;
 mod raft_runtime;
 mod raft_types;
-mod recover;
-mod recover_command;
 mod restore;
 mod rng;
 mod scrub;
@@ -45,7 +43,7 @@ mod ticker;
 mod timers;
 mod volume;
 
-pub use cluster::{AcceptedTime, ClocksDisagree, Replicas, parse_zone};
+pub use cluster::{AcceptedTime, ClocksDisagree, EmptyShard, Replicas, parse_zone};
 pub use cluster_clock::{ClusterClock, WallClock, system_wall_clock, system_wall_nanos};
 pub use data_dir::{read_file, replace_file};
 pub use disk_health::DiskHealth;
@@ -57,9 +55,7 @@ pub use net::{
     ReplicationService, Transport, TransportError, VectoredMessage, wire,
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
-pub use recover::{Inspection, Recovered, Recovery, ShardInspection};
-pub use recover_command::{RecoverCommand, RecoverShard};
-pub use restore::{AppendToFile, PutFiles, RestoreHooks, ShardBackup};
+pub use restore::{FilePieces, RestoreHooks, ShardBackup, open_backup_rows};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
     Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,

@@ -4,8 +4,7 @@
 //! and hosts its shards (see `cluster`), and then calls [`RaftNode::start_serving`]. Most other methods are operator commands, which are
 //! passed on to one shard.
 //!
-//! A data directory is not opened while another process uses it, or after an interrupted restore or
-//! recovery.
+//! A data directory is not opened while another process uses it, or after an interrupted restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::Shards;
 use crate::cluster_clock::{ClusterClock, WallClock};
 use crate::data_dir::{
-    DRAINED, LOCK, LOG, RECOVERING, RESTORING, check_complete, create_marker, lock_data_dir,
-    read_only_marker, remove_marker, shard_dir,
+    DRAINED, LOCK, LOG, RESTORING, check_complete, create_marker, lock_data_dir, remove_marker,
+    shard_dir,
 };
 use crate::disk_health::DiskHealth;
 use crate::disk_monitor::{DiskMonitor, data_dir_probe};
@@ -148,9 +147,6 @@ impl RaftNode {
             .write(true)
             .open(config.data_dir.join(LOCK))?;
         let lock = lock_data_dir(lock)?;
-        if config.data_dir.join(RECOVERING).exists() {
-            return Err(StartError::RecoveryInterrupted);
-        }
         if config.data_dir.join(RESTORING).exists() {
             return Err(StartError::RestoreInterrupted);
         }
@@ -159,13 +155,13 @@ impl RaftNode {
         let store_ids = Arc::new(StoreIds::open(&config.data_dir, config.node)?);
         let fsync_histogram = Arc::new(FsyncHistogram::default());
         let log = open_log(&volume, &config.data_dir, &fsync_histogram)?;
-        let epoch_guard = Arc::new(identity.epoch_guard(log.is_blank()));
+        let cluster_guard = Arc::new(identity.cluster_guard(log.is_blank()));
         let clock = Arc::new(ClusterClock::new(Arc::clone(&config.wall)));
         if let Some(tls) = &config.tls {
             let clock = Arc::clone(&clock);
             tls.certificates.use_clock(move || clock.now_ms());
         }
-        let links = Links::new(config.tls.clone(), config.timers, Arc::clone(&epoch_guard));
+        let links = Links::new(config.tls.clone(), config.timers, Arc::clone(&cluster_guard));
         let transport = GrpcTransport::over(Arc::clone(&links), Arc::clone(&store_ids));
         config.members.iter().for_each(|(node, address)| transport.register_peer(*node, address));
         let peer_traffic = Arc::clone(&transport.traffic);
@@ -198,13 +194,13 @@ impl RaftNode {
         Ok(Self {
             disk_monitor,
             router: Arc::new(ShardRouter::new(
-                Arc::clone(&epoch_guard),
+                Arc::clone(&cluster_guard),
                 config.members.keys().copied().collect(),
             )),
             metadata: NodeMetadata {
                 feature_level: config.max_feature_level,
                 record_level: identity.level_recorder(),
-                epoch_guard,
+                cluster_guard,
                 store_ids,
                 started,
                 volume,
@@ -272,14 +268,14 @@ impl RaftNode {
     /// the background. Peers remember the counter, and from then on refuse older copies of the
     /// directory.
     pub fn start_serving(&self) {
-        let NodeMetadata { epoch_guard, store_ids, started, .. } = self.metadata.clone();
+        let NodeMetadata { cluster_guard, store_ids, started, .. } = self.metadata.clone();
         store_ids.report_to(self.failed.clone());
         let (node, mut peers) = (self.config.node, self.config.members.clone());
         let (shards, transport) = (Arc::downgrade(&self.shards), Arc::clone(&self.transport));
         let ticker = Ticker::new(started, self.config.timers);
         let count_start = async move {
             // A directory without data may be replaced, so its counter stays 0.
-            while epoch_guard.is_blank() {
+            while cluster_guard.is_blank() {
                 ticker.tick().await;
             }
             if let Err(error) = store_ids.count_start().await {
@@ -334,7 +330,6 @@ impl RaftNode {
             outbox_sink: Arc::clone(&self.shards) as Arc<dyn OutboxSink>,
             clock: Arc::clone(&self.clock),
             metadata: self.metadata.clone(),
-            is_read_only: self.config.data_dir.join(read_only_marker(id)).exists(),
             expects_timer_source: id != ShardId::DIRECTORY
                 && self.expects_timer_sources.load(Ordering::Relaxed),
             failed: self.failed.clone(),
@@ -490,26 +485,10 @@ impl RaftNode {
         shard.change_member(change).await
     }
 
-    /// The cluster epoch as a number, which is 0 until this node has joined a cluster.
+    /// The cluster id, which is 0 until this node has joined a cluster.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
-        self.metadata.epoch_guard.own().number()
-    }
-
-    /// The cluster epoch as text, which identifies the last disaster recovery. Returns `None` if
-    /// the cluster was never recovered.
-    #[must_use]
-    pub fn cluster_epoch(&self) -> Option<String> {
-        let cluster_epoch = self.metadata.epoch_guard.own();
-        (cluster_epoch.recoveries() > 0).then(|| cluster_epoch.to_string())
-    }
-
-    /// Makes a recovered shard writable again, durably.
-    pub fn clear_read_only(&self, id: ShardId) -> Result<(), ShardError> {
-        let shard = self.shards.find(id)?;
-        remove_marker(&self.config.data_dir, &read_only_marker(id))?;
-        shard.clear_read_only();
-        Ok(())
+        self.metadata.cluster_guard.own().number()
     }
 
     /// Whether an operator has drained this node, so that it leads no shard.
@@ -542,7 +521,7 @@ impl RaftNode {
     }
 
     /// Exports a shard for a backup. If `at` is given, the shard must be at that index, and the
-    /// first part of the export confirms this. `known_chunks` lists the SHA-256 hashes of the
+    /// first part of the export confirms this. `known_chunks` lists the ids of the
     /// chunks that the receiver already has. Their bytes are not sent.
     pub fn export(
         &self,

@@ -1,16 +1,16 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
 //! All shards are first written to a staging directory and checked, as received snapshots are.
-//! Then each shard is installed, its
-//! hash is compared with the backup's, and it gets the members of the new cluster. A node does not
+//! Then each shard is installed, all its
+//! rows are read once, and it gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
 //! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
 //! backup records for their ids, and all get the same plan.
 //!
 //! All shards of a backup were exported at one instant, so the records that they send to each other
-//! through their outboxes are neither lost nor duplicated. The id sequences of each state machine
-//! are advanced, because clients may still hold ids that were issued after the backup.
+//! through their outboxes are neither lost nor duplicated. A shard that the backup has only from an
+//! earlier instant continues as a recovered one. All are held; see [`tercet_machine::RecoveryState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,40 +18,42 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use openraft::impls::{BasicNode, leader_id_adv::LeaderId};
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LogId as RaftLogId, Membership};
 use sha2::{Digest as _, Sha256};
 use tercet_machine::placement::{Candidate, directory_voters};
-use tercet_machine::{DenseKeyRange, LoadError, Machine, RowSource, Rows, ShardId, Topology};
+use tercet_machine::{
+    DenseKeyRange, Machine, RecoveryState, Resumption, RowSource, Rows, ShardId, Topology,
+};
 
 use crate::cluster::place_units;
-use crate::cluster_epoch::ClusterEpoch;
-use crate::data_dir::{RESTORING, create_marker, remove_marker, shard_dir, shards_in};
+use crate::cluster_id::ClusterId;
+use crate::data_dir::{LOG, RESTORING, create_marker, remove_marker, shard_dir, shards_in};
 use crate::errors::StartError;
-use crate::log::{LogEngine, ShardLog};
+use crate::log::{LogEngine, SegmentLog, ShardLog};
 use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
-use crate::shard::hash_rows;
 use crate::state::{
     Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, read_checkpoint_topology,
     snapshot_writer, visit_all,
 };
+use crate::volume::Volume;
 
 /// The name of the marker file that exists after a successful restore.
 const RESTORED: &str = "RESTORED";
 const STAGING_DIR: &str = "restoring";
 
-/// Appends bytes to the file with this name.
-pub type AppendToFile<'a> = &'a mut dyn FnMut(&str, &[u8]) -> io::Result<()>;
-
-/// Passes on the files of a shard in the order of the export, and checks them.
-pub type PutFiles = Box<dyn Fn(AppendToFile<'_>) -> io::Result<()> + Send + Sync>;
+/// The files of a shard in the order of the export: a name, and the next bytes of that file.
+pub type FilePieces = BoxStream<'static, io::Result<(String, Bytes)>>;
 
 /// The parts of a state machine that a restore needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreHooks {
-    fence_old_ids: fn(&dyn RowSource, &mut Rows) -> Result<(), LoadError>,
+    is_checked_after_recovery: bool,
     dense_keys: Option<DenseKeyRange>,
 }
 
@@ -59,7 +61,7 @@ impl RestoreHooks {
     /// The hooks of the state machine `M`.
     #[must_use]
     pub const fn of<M: Machine>() -> Self {
-        Self { fence_old_ids: M::fence_old_ids, dense_keys: M::DENSE_KEYS }
+        Self { is_checked_after_recovery: M::IS_CHECKED_AFTER_RECOVERY, dense_keys: M::DENSE_KEYS }
     }
 }
 
@@ -67,12 +69,12 @@ impl RestoreHooks {
 pub struct ShardBackup {
     /// The shard.
     pub shard: ShardId,
-    /// The hash of its rows.
-    pub hash: Vec<u8>,
+    /// Whether this copy is older than those of the other shards.
+    pub is_behind: bool,
     /// The hooks of its state machine.
     pub machine: RestoreHooks,
-    /// Writes its files.
-    pub put: PutFiles,
+    /// Begins to read its files.
+    pub files: Box<dyn Fn() -> FilePieces + Send + Sync>,
 }
 
 type StagedShard<'a> = (&'a ShardBackup, SnapshotData);
@@ -84,6 +86,7 @@ struct RestoreTarget<'a> {
     voters: BTreeSet<u64>,
     /// The new topology, if the shard is the directory.
     topology: Option<&'a Topology>,
+    shard_count: u32,
     log: Arc<dyn LogEngine>,
     budget: RocksBudget,
 }
@@ -102,15 +105,21 @@ impl RaftNode {
     }
 
     /// Installs this node's part of a backup, of which `shards` has the directory and all other
-    /// shards. Each gets `replicas` replicas. Call it before any shard is added. Blocks.
+    /// shards. Each gets `replicas` replicas. `backup_id` is the same on all nodes. Call it
+    /// before any shard is added. Blocks.
     ///
-    /// If a file is damaged, the node stays blank. If the rows of a shard have the wrong hash, the
-    /// node does not start again until its data directory is emptied.
-    pub async fn restore(&self, shards: &[ShardBackup], replicas: usize) -> Result<(), StartError> {
+    /// If a file cannot be read, the node stays blank. If the rows of a shard are damaged, the node
+    /// does not start again until its data directory is emptied.
+    pub async fn restore(
+        &self,
+        backup_id: &str,
+        shards: &[ShardBackup],
+        replicas: usize,
+    ) -> Result<(), StartError> {
         let dir = &self.config.data_dir;
         let staging_dir = dir.join(STAGING_DIR);
         remove_dir_if_exists(&staging_dir)?;
-        let (topology, staged) = match self.stage_own(shards, replicas, &staging_dir) {
+        let (topology, staged) = match self.stage_own(shards, replicas, &staging_dir).await {
             Ok(staged) => staged,
             Err(error) => {
                 remove_dir_if_exists(&staging_dir)?;
@@ -118,7 +127,7 @@ impl RaftNode {
             }
         };
         create_marker(dir, RESTORING)?;
-        let adopted = self.metadata.epoch_guard.adopt_initial_epoch(self.restored_epoch(shards));
+        let adopted = self.metadata.cluster_guard.adopt_first_id(self.restored_id(backup_id));
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
         for (shard, snapshot) in &staged {
             let mut members = self.config.members.clone();
@@ -130,6 +139,7 @@ impl RaftNode {
                 dir: shard_dir(dir, shard.shard),
                 members,
                 voters: voters.into_iter().collect(),
+                shard_count: topology.shard_count(),
                 topology: unit.is_none().then_some(&topology),
                 log: Arc::clone(&self.log),
                 budget: self.budget.clone(),
@@ -143,16 +153,15 @@ impl RaftNode {
     }
 
     /// The id of the restored cluster. All its nodes must find the same without asking each other.
-    fn restored_epoch(&self, shards: &[ShardBackup]) -> ClusterEpoch {
-        let mut hash = Sha256::new();
-        shards.iter().for_each(|shard| hash.update(&shard.hash));
+    fn restored_id(&self, backup_id: &str) -> ClusterId {
+        let mut hash = Sha256::new_with_prefix(backup_id);
         self.config.members.values().for_each(|address| hash.update(address));
         let bytes = hash.finalize().first_chunk().copied().unwrap_or_default();
-        ClusterEpoch::first(u64::from_be_bytes(bytes))
+        ClusterId::first(u64::from_be_bytes(bytes))
     }
 
     /// Stages the directory, places the shards that it lists, and stages those of this node.
-    fn stage_own<'a>(
+    async fn stage_own<'a>(
         &self,
         shards: &'a [ShardBackup],
         replicas: usize,
@@ -164,22 +173,25 @@ impl RaftNode {
         };
         let failed =
             |shard, error: io::Error| StartError::Restore { shard, reason: error.to_string() };
-        let stage = |shard: &'a ShardBackup| match stage(shard, staging_dir, self.budget.clone()) {
-            Ok(snapshot) => Ok((shard, snapshot)),
-            Err(error) => Err(failed(shard.shard, error)),
-        };
-        let directory = stage(find(ShardId::DIRECTORY.0)?)?;
+        let directory = find(ShardId::DIRECTORY.0)?;
+        let directory = (directory, stage(directory, staging_dir, self.budget.clone()).await?);
         let topology = directory.1.dir().map(read_checkpoint_topology).transpose();
         let mut topology =
             topology.map_err(|error| failed(ShardId::DIRECTORY, error))?.unwrap_or_default();
         topology.zones.retain(|node, _| self.config.members.contains_key(node));
         let count = u32::try_from(topology.units.len()).unwrap_or(u32::MAX);
         topology.units = place_units(&mut self.candidates(&topology), count, replicas);
+        if let Some(shard) = shards.iter().find(|it| it.shard.0 > topology.shard_count()) {
+            return Err(StartError::Backup(format!(
+                "the backup's copy of the directory is older than shard {}; restore another backup",
+                shard.shard.0
+            )));
+        }
         let mut staged = vec![directory];
         for id in 1..=topology.shard_count() {
             let (shard, unit) = (find(id)?, topology.unit_of(ShardId(id)));
             if unit.is_some_and(|(_, unit)| unit.first_members.contains(&self.config.node)) {
-                staged.push(stage(shard)?);
+                staged.push((shard, stage(shard, staging_dir, self.budget.clone()).await?));
             }
         }
         Ok((topology, staged))
@@ -193,11 +205,39 @@ impl RaftNode {
 }
 
 /// Writes the database of a shard into a new directory in `staging_dir`.
-fn stage(shard: &ShardBackup, staging_dir: &Path, budget: RocksBudget) -> io::Result<SnapshotData> {
-    let dir = staging_dir.join(shard.shard.0.to_string());
-    let mut writer = snapshot_writer(dir, budget, shard.machine.dense_keys)?;
-    (shard.put)(&mut |name, bytes| writer.append(name, bytes))?;
-    writer.finish()
+async fn stage(
+    shard: &ShardBackup,
+    staging_dir: &Path,
+    budget: RocksBudget,
+) -> Result<SnapshotData, StartError> {
+    let staged = async {
+        let dir = staging_dir.join(shard.shard.0.to_string());
+        let mut writer = snapshot_writer(dir, budget, shard.machine.dense_keys)?;
+        let mut pieces = (shard.files)();
+        while let Some((name, bytes)) = pieces.next().await.transpose()? {
+            writer.append(&name, &bytes)?;
+        }
+        writer.finish()
+    };
+    staged
+        .await
+        .map_err(|error| StartError::Restore { shard: shard.shard, reason: error.to_string() })
+}
+
+/// The rows and bodies of one shard of a backup, without a node. They are kept in the empty directory
+/// `scratch`, which the caller deletes afterwards. Blocks.
+pub async fn open_backup_rows(
+    shard: &ShardBackup,
+    scratch: &Path,
+) -> Result<Box<dyn RowSource + Send + Sync>, StartError> {
+    let budget = RocksBudget::default();
+    let snapshot = stage(shard, &scratch.join(STAGING_DIR), budget.clone()).await?;
+    let log = SegmentLog::open_on(Volume::of(scratch), &scratch.join(LOG), Arc::default());
+    let log = ShardLog::open(shard.shard, Arc::new(log.map_err(StartError::log)?))?;
+    let dir = shard_dir(scratch, shard.shard);
+    let rows = RocksRows::open(&dir, budget, log, shard.machine.dense_keys)?;
+    rows.install(&snapshot).map_err(io::Error::other)?;
+    Ok(Box::new(rows))
 }
 
 fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
@@ -207,7 +247,7 @@ fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Installs the staged `snapshot` of one shard, checks its hash, and sets the new members.
+/// Installs the staged `snapshot` of one shard, checks its rows, and sets the new members.
 async fn install(
     target: RestoreTarget<'_>,
     shard: &ShardBackup,
@@ -226,13 +266,20 @@ async fn install(
         return Err(failed(&"the node already has data of this shard"));
     }
     rows.install(snapshot).map_err(|error| failed(&error))?;
-    if hash_rows(|visit| visit_all(&rows, visit)).map_err(|error| failed(&error))? != shard.hash {
-        return Err(failed(&"the hash of its rows differs from the backup's"));
-    }
+    // A backup copies the files as they are. Reading the rows verifies their checksums.
+    visit_all(&rows, &mut |_, _| {}).map_err(|error| failed(&error))?;
     let index = rows.position().map_err(|error| failed(&error))?.applied.map_or(0, |id| id.index);
     let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
     let mut changes = Rows::default();
-    (shard.machine.fence_old_ids)(&rows, &mut changes).map_err(|error| failed(&error))?;
+    let mut recovery = RecoveryState::load(&rows).map_err(|error| failed(&error))?;
+    let resumption = Resumption {
+        is_restore: true,
+        is_behind: shard.is_behind,
+        shard_count: target.shard_count,
+        ..Resumption::default()
+    };
+    recovery.begin(resumption, shard.machine.is_checked_after_recovery);
+    recovery.put(&mut changes);
     if let Some(topology) = target.topology {
         topology.put(&mut changes);
     }

@@ -20,12 +20,15 @@
 //! remembers the current value. So a refused directory, or a copy that runs beside its original,
 //! never reaches the counter that its peers expect.
 //!
+//! A recovery *gives up* the nodes that are lost: their peers remember the highest counter for them.
+//! So such a node is refused when it returns, and stops when it first reaches one of its peers.
+//!
 //! A caller may belong to another cluster, because addresses are reused and all clusters have
 //! similar node ids. So an unknown caller must not be able to stop a node. A node stops only if a
 //! peer remembers its store id with a higher counter, or if its directory is new and a peer that it
 //! called remembers another store id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -54,6 +57,11 @@ pub(crate) struct StoreIdentity {
 }
 
 impl StoreIdentity {
+    /// What is remembered of a node that was given up. No directory can have this identity.
+    const fn given_up(node: u64) -> Self {
+        Self { node, store_id: 0, starts: u64::MAX }
+    }
+
     /// Whether `later` can be a later state of this directory. A directory without data may be
     /// replaced by any other.
     const fn can_become(self, later: Self) -> bool {
@@ -111,12 +119,20 @@ pub(crate) struct StoreIds {
     path: Mutex<Option<PathBuf>>,
 }
 
+/// How a directory differs from what a peer remembers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mismatch {
+    OlderCopy,
+    OtherDirectory,
+    GivenUp,
+}
+
 #[derive(Default)]
 struct StoreIdState {
     own: Option<StoreIdentity>,
     peers: PeerStores,
-    /// The peer that showed that this directory was replaced, and how it differs.
-    replaced: Option<(u64, &'static str)>,
+    /// The peer that showed that this directory must not be used, and why.
+    replaced: Option<(u64, Mismatch)>,
     warned_at: Option<Instant>,
     /// Receives the reason that stops the process. It is `None` while the shards are being opened,
     /// because they call [`StoreIds::check`] themselves.
@@ -186,6 +202,21 @@ impl StoreIds {
         matches
     }
 
+    /// Refuses these nodes from now on, also after a restart.
+    pub(crate) fn give_up(&self, nodes: &BTreeSet<u64>) -> io::Result<()> {
+        let identities = nodes.iter().map(|node| (*node, StoreIdentity::given_up(*node)));
+        self.state.lock().peers.extend(identities);
+        run_in_place(|| self.write(0))
+    }
+
+    /// The nodes that were given up.
+    pub(crate) fn given_up(&self) -> BTreeSet<u64> {
+        let state = self.state.lock();
+        let peers =
+            state.peers.values().filter(|peer| **peer == StoreIdentity::given_up(peer.node));
+        peers.map(|peer| peer.node).collect()
+    }
+
     /// Fails if a peer has shown that this directory was replaced.
     pub(crate) fn check(&self) -> Result<(), StartError> {
         self.state.lock().error().map_or(Ok(()), Err)
@@ -244,6 +275,11 @@ impl StoreIdState {
         // Another node may have had this address before.
         let to = to.filter(|to| to.node == own.node);
         let own_id_matches = to.is_some_and(|to| to.store_id == own.store_id);
+        let is_given_up = to == Some(StoreIdentity::given_up(own.node));
+        if is_given_up && (is_response || peer_id_matches) {
+            self.set_replaced(from.node, Mismatch::GivenUp);
+            return false;
+        }
         if stored.is_some_and(|stored| !stored.can_become(from)) {
             // The peer's directory was replaced. If it is an older copy, no warning is needed: the
             // peer sees the higher counter in this node's next message, and stops by itself.
@@ -254,9 +290,9 @@ impl StoreIdState {
         }
         if to.is_some_and(|to| !to.can_become(own)) {
             if own_id_matches {
-                self.set_replaced(from.node, "an older copy of");
+                self.set_replaced(from.node, Mismatch::OlderCopy);
             } else if is_response && own.starts == 0 {
-                self.set_replaced(from.node, "different from");
+                self.set_replaced(from.node, Mismatch::OtherDirectory);
             } else {
                 self.warn(from.node);
             }
@@ -270,7 +306,7 @@ impl StoreIdState {
         self.replaced.is_none()
     }
 
-    fn set_replaced(&mut self, by: u64, found: &'static str) {
+    fn set_replaced(&mut self, by: u64, found: Mismatch) {
         if self.replaced.is_none() {
             self.replaced = Some((by, found));
             self.report();
@@ -287,7 +323,11 @@ impl StoreIdState {
     }
 
     fn error(&self) -> Option<StartError> {
-        self.replaced.map(|(by, found)| StartError::DataDirReplaced { by, found })
+        self.replaced.map(|(by, found)| match found {
+            Mismatch::OlderCopy => StartError::DataDirReplaced { by, found: "an older copy of" },
+            Mismatch::OtherDirectory => StartError::DataDirReplaced { by, found: "different from" },
+            Mismatch::GivenUp => StartError::GivenUp { by },
+        })
     }
 
     fn report(&self) {

@@ -28,17 +28,26 @@ pub fn run_in_background(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// As [`run_blocking`], for `work` that waits for async tasks.
-///
-/// A simulated process has no second thread, so there the work never begins.
+/// Whether this process is simulated. It then has no second thread, so blocking work cannot wait for
+/// async tasks.
+#[cfg(feature = "simulation")]
+#[must_use]
+pub fn is_simulated() -> bool {
+    crate::simulation::Process::current().is_some()
+}
+
+/// Whether this process is simulated.
+#[cfg(not(feature = "simulation"))]
+#[must_use]
+pub const fn is_simulated() -> bool {
+    false
+}
+
+/// As [`run_blocking`], for `work` that waits for async tasks unless [`is_simulated`].
 pub async fn run_on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    #[cfg(feature = "simulation")]
-    if crate::simulation::Process::current().is_some() {
-        return std::future::pending().await;
-    }
-    spawn_blocking(work).await
+    if is_simulated() { Ok(work()) } else { spawn_blocking(work).await }
 }
 
 /// Runs blocking `work` on the current thread, after tokio has moved the other tasks of this thread

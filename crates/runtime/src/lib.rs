@@ -11,7 +11,7 @@ mod tcp;
 
 use tokio::task::JoinHandle;
 
-pub use blocking::{run_blocking, run_in_background, run_in_place, run_on_thread};
+pub use blocking::{is_simulated, run_blocking, run_in_background, run_in_place, run_on_thread};
 pub use fair_pool::FairPool;
 pub use tcp::{TcpListener, TcpStream};
 

@@ -31,6 +31,8 @@ queue:
   # For the files that settings name, such as those of push-ca and restore.
   extraVolumes: []
   extraVolumeMounts: []
+  # Further variables, such as the AWS_ ones of a bucket for backups: [{secretRef: {name: bucket}}].
+  envFrom: []
 
 # The payment app. The keys that it shares with `queue` mean the same.
 app:
@@ -46,6 +48,7 @@ app:
   tolerations: []
   extraVolumes: []
   extraVolumeMounts: []
+  envFrom: []
 
 # The label that holds a host's zone.
 zoneLabel: topology.kubernetes.io/zone

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, DenseKeyRange, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId,
+    Context, DenseKeyRange, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId,
     StoreFailure, TimeEvent, TimestampMs,
 };
 
@@ -28,7 +28,6 @@ use crate::model::reply::Reply;
 use crate::parts::dedup::DedupKey;
 use crate::queue::receive::ReceiveOptions;
 use crate::queue::state::Queue;
-use crate::shard::advance_ids::advance_ids;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 use crate::timers::turns::TeamTurns;
@@ -180,6 +179,7 @@ impl Machine for QueueMachine {
 
     const DENSE_KEYS: Option<DenseKeyRange> = Some(keys::MESSAGES);
     const CAN_SET_TIME_BACK: bool = true;
+    const RUNS_TIMERS_WHILE_HELD: bool = true;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         crate::load::load(rows)
@@ -285,7 +285,8 @@ impl Machine for QueueMachine {
             OutboxRecord::Rejected { source, reason, body } => {
                 self.undo_transfer(context, source, reason, body, rows);
             }
-            OutboxRecord::Directory(record) => self.handle_directory_record(record, rows),
+            OutboxRecord::Directory(record) => self.handle_directory_record(context, record, rows),
+            OutboxRecord::PeerRecovered {} => self.on_peer_recovered(context, source, rows),
             OutboxRecord::Migration(message) => {
                 return self.handle_migration_message(context, source, message, rows);
             }
@@ -309,7 +310,19 @@ impl Machine for QueueMachine {
         self.has_held_work()
     }
 
-    fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
-        advance_ids(rows, changes)
+    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+        self.resume_from_copy(context, resumption, rows);
+    }
+
+    fn release(&mut self, context: &Context, rows: &mut Rows) {
+        self.end_hold(context.now, rows);
+    }
+
+    fn describe_release(
+        &self,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Vec<String>, StoreFailure> {
+        self.list_held_work(rows, now)
     }
 }

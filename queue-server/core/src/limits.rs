@@ -49,6 +49,8 @@ pub const DELIVERY_BITS: u32 = 44;
 /// ids divided by this number: about four billion for the message ids of a queue. Repeated restores
 /// therefore never exhaust the ids.
 pub const ID_SKIP_DIVISOR: u64 = 16;
+/// After the recovery of a shard, a message in transit waits this long for an answer that may be lost.
+pub const DOUBTFUL_TRANSIT_MS: u32 = 60_000;
 /// Bits of the lane in a position.
 pub const LANE_BITS: u32 = 25;
 /// Bits of the number within the lane in a position.

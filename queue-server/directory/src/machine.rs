@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tercet_machine::{
-    Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, Tagged,
-    TimeEvent, TimestampMs, key_with_name, read_name, scan_kind,
+    Context, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId, StoreFailure,
+    Tagged, TimeEvent, TimestampMs, key_with_name, read_name, scan_kind,
 };
 use tercet_queue_core::{
     FromDirectory, NameKind, QueueLocation, ToDirectory, is_queue_name, is_topic_name,
@@ -162,6 +162,14 @@ impl DirectoryMachine {
         self.name(kind, name).map_or(0, |row| row.needs_tls)
     }
 
+    /// The names in `shard` that are expected to have a queue or topic, in order.
+    pub fn names_in(&self, kind: NameKind, shard: ShardId) -> impl Iterator<Item = &str> {
+        let names = self.locations.of(kind).iter();
+        names
+            .filter(move |(_, row)| row.location.shard == shard && row.unused_until.0 == 0)
+            .map(|(name, _)| name.as_str())
+    }
+
     /// The number of names in use, at most [`MAX_NAMES`].
     #[must_use]
     pub fn name_count(&self) -> usize {
@@ -290,6 +298,7 @@ impl DirectoryMachine {
         let load = |shard: &&ShardId| (self.counts.get(*shard).copied().unwrap_or(0), shard.0);
         let emptiest_shard = || command.shards.iter().min_by_key(load).copied();
         let colocate_with = self.location(&command.colocate_with).map(|location| location.shard);
+        let colocate_with = colocate_with.filter(|shard| command.shards.contains(shard));
         let shard = colocate_with.or_else(emptiest_shard).ok_or(DirectoryRefusal::NoShard)?;
         if self.is_full() {
             return Err(DirectoryRefusal::DirectoryFull);
@@ -399,6 +408,41 @@ impl DirectoryMachine {
         }
     }
 
+    /// Learns again of a queue or topic whose assignment or migration may have been lost. A name that
+    /// was assigned since the question (`asked`) keeps its new shard.
+    fn record_existing(
+        &mut self,
+        (kind, name): (NameKind, &str),
+        location: QueueLocation,
+        asked: u64,
+        rows: &mut Rows,
+    ) {
+        self.observe(location.shard, location.revision, rows);
+        let row = match self.name(kind, name) {
+            None => NameRow {
+                location,
+                first_token: location.revision,
+                token: location.revision,
+                check_at: None,
+                unused_until: TimestampMs(0),
+                needs_tls: 0,
+            },
+            Some(row) if row.location.shard != location.shard && row.location.revision < asked => {
+                NameRow { location, ..row }
+            }
+            Some(_) => return,
+        };
+        self.put_name(kind, name, row, rows);
+    }
+
+    /// Asks a recovered shard about each of its names.
+    fn check_shard(&mut self, now: TimestampMs, shard: ShardId, rows: &mut Rows) {
+        let names = self.locations.iter().filter(|(_, row)| row.location.shard == shard);
+        for (kind, name) in names.map(|((kind, it), _)| (kind, it.to_owned())).collect::<Vec<_>>() {
+            self.check_later(now, kind, &name, rows);
+        }
+    }
+
     fn free(&mut self, kind: NameKind, name: &str, row: NameRow, rows: &mut Rows) {
         rows.delete(name_key(kind, name));
         self.remove(kind, name);
@@ -420,6 +464,7 @@ impl Machine for DirectoryMachine {
     type Reply = DirectoryReply;
 
     const CAN_SET_TIME_BACK: bool = true;
+    const RUNS_TIMERS_WHILE_HELD: bool = true;
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let keys = KeyPairs::load(rows)?;
@@ -490,6 +535,17 @@ impl Machine for DirectoryMachine {
         }
     }
 
+    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+        if !resumption.is_behind {
+            return;
+        }
+        let token = self.row.last_revision.saturating_add(1).max(context.now.0);
+        for shard in (1..=resumption.shard_count).map(ShardId) {
+            self.observe(shard, token, rows);
+            FromDirectory::Recovered { token }.post(shard, rows);
+        }
+    }
+
     fn deliver(
         &mut self,
         context: &Context,
@@ -508,6 +564,11 @@ impl Machine for DirectoryMachine {
                 if let Some(row) = self.name(kind, &name).filter(is_latest) {
                     self.free(kind, &name, row, rows);
                 }
+            }
+            ToDirectory::Recovered {} => self.check_shard(context.now, source, rows),
+            ToDirectory::Exists { kind, name, revision, asked } => {
+                let location = QueueLocation { shard: source, revision };
+                self.record_existing((kind, &name), location, asked, rows);
             }
             ToDirectory::Locate { name } => {
                 let shard = self.location(&name).map(|location| location.shard);

@@ -40,8 +40,13 @@ impl TestNode {
         let listeners = Arc::new(TlsListeners::new(&config).expect("there are no certificates"));
         let replica =
             RaftNode::open(replica_config(&config, &listeners)).expect("the folder is new");
-        let node =
-            Arc::new(Node::new(&config, Arc::new(replica), listeners, LOCAL_CLUSTER_KEY.clone()));
+        let node = Arc::new(Node::new(
+            &config,
+            Arc::new(replica),
+            listeners,
+            LOCAL_CLUSTER_KEY.clone(),
+            tercet_backup::BackupKeys::default(),
+        ));
         (Self { service: QueueService::new(node), config: config.clone(), _data: data }, config)
     }
 

@@ -6,7 +6,7 @@ use redpacket_proto::ledger::v1::{
     CloseAccountRequest, FindAccountRequest, GetAccountReply, GetAccountRequest,
     RestrictAccountRequest, StatementLine, StatementRequest,
 };
-use tercet_admin::backup::to_hex;
+use tercet_admin::hex::to_hex;
 
 use crate::ledger::{LedgerCalls, LedgerError, account_number, id_bytes};
 use tercet_cli::error::Error;

@@ -167,12 +167,6 @@ fn evaluate_replicas(hashes: &BTreeMap<u32, ShardHashes>) -> (bool, String) {
     (true, text)
 }
 
-/// Prints the audit of one node, which includes no comparison of replicas.
-pub(crate) fn print(output: Output, reply: &AuditReply) {
-    let is_complete = true;
-    out(&render(output, reply, is_complete));
-}
-
 /// An audit as text or JSON. `is_complete` is false if some replicas were not compared.
 fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
     let items: Vec<Record> =

@@ -22,6 +22,7 @@ use crate::audit::AuditArgs;
 use crate::degrade::DegradeCommand;
 use crate::ledger::LedgerCommand;
 use crate::set::SetCommand;
+use crate::unlock::UnlockArgs;
 
 /// The payment system for red packets: its server, and the commands that operate it.
 #[derive(Debug, Parser)]
@@ -50,10 +51,9 @@ enum AppCommand {
     /// Turn features of the app off under overload.
     #[command(subcommand)]
     Degrade(DegradeCommand),
-    /// Audit the payment server of a recovered cluster, and make it writable if the audit passes.
-    /// Exits with 1 if the audit fails.
-    #[command(after_help = "Example: redpacket-app unlock")]
-    Unlock,
+    /// Make recovered sets writable, or list what they have lost. Exits with 1 if one stays read-only.
+    #[command(after_help = "Example: redpacket-app unlock --book")]
+    Unlock(UnlockArgs),
 }
 
 /// The operator's commands.
@@ -72,7 +72,7 @@ pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
             AppCommand::Audit(args) => audit::run(&options, args).await,
             AppCommand::Degrade(command) => degrade::run(&options, command).await,
             AppCommand::Set(command) => set::run(&options, command).await,
-            AppCommand::Unlock => unlock::run(&options).await,
+            AppCommand::Unlock(args) => unlock::run(&options, args).await,
         }
     }))
 }

@@ -5,6 +5,7 @@ use super::command_line;
 /// Command lines that scripts use.
 const SCRIPT_COMMAND_LINES: &str = "
     unlock
+    unlock --book
     account describe 0000000000000000000000000000000a
     account statement 0000000000000000000000000000000a -n 5 --since -1h --until -1m --oldest-first
     account freeze 0000000000000000000000000000000a

@@ -1,49 +1,69 @@
-//! `redpacket-app unlock`: makes a recovered cluster writable, if its audit passes.
+//! `redpacket-app unlock`: makes recovered sets writable, if their books agree with the others.
 
-use redpacket_proto::admin::v1::UnlockRequest;
+use clap::Args;
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
+use redpacket_proto::admin::v1::{UnlockReply, UnlockRequest};
 use tercet_cli::cluster_dir::NodeKind;
-use tercet_cli::connection;
 use tercet_cli::error::Error;
-use tercet_cli::output::{Record, note};
+use tercet_cli::output::Record;
 use tercet_cli::target::CommonOptions;
+use tercet_cli::{admin, connection};
 
 use crate::audit;
 
-/// Makes each node of the payment server run an audit, and accept writes again if it passes.
-/// Returns `true` if the audits of all nodes that answered have passed. Fails only if no node
-/// answered.
-pub(crate) async fn run(options: &CommonOptions) -> Result<bool, Error> {
+/// Options of `redpacket-app unlock`.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct UnlockArgs {
+    /// Book each difference in the way that is listed without this option.
+    #[arg(long)]
+    book: bool,
+}
+
+/// Returns `true` if no set stays read-only. Only one node is asked, so that the list has all that was booked.
+pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    let (mut last_error, mut all_passed) = (Error::NoApp, None);
-    for node in cluster.of(NodeKind::App) {
-        let client = AuditsClient::new(connection::authorized(&node.grpc)?);
-        let call = |job| {
-            let mut client = client.clone();
-            async move { client.unlock(UnlockRequest { job }).await }
-        };
-        let reply = match audit::follow(call, |reply| reply.audit.as_ref()).await {
-            Ok(reply) => reply,
-            Err(status) => {
-                let error = Error::call(&format!("node {}", node.node))(status.message());
-                note(&format!("not unlocked: {error}"));
-                last_error = error;
-                continue;
-            }
-        };
-        let audit = reply.audit.unwrap_or_default();
-        audit::print(options.output, &audit);
-        let has_passed = audit::audit_passed(&audit);
-        let shards: Vec<String> = reply.unlocked.iter().map(u32::to_string).collect();
-        let text = match (has_passed, shards.is_empty()) {
-            (true, true) => "no shard is read-only".to_owned(),
-            (true, false) => format!("shards {} accept commands again", shards.join(", ")),
-            (false, _) => "the shards stay read-only".to_owned(),
-        };
-        let record = Record::default().with("node", node.node.as_str());
-        let record = record.with("unlocked_shards", reply.unlocked).with("ok", has_passed);
-        options.output.result(&format!("node {}: {text}", node.node), &record);
-        all_passed = Some(all_passed.unwrap_or(true) && has_passed);
+    let nodes = cluster.of(NodeKind::App);
+    let statuses = nodes.iter().zip(admin::fetch_statuses(nodes).await);
+    let (node, _) = statuses.min_by_key(|(_, view)| view.reply.is_err()).ok_or(Error::NoApp)?;
+    let client = AuditsClient::new(connection::authorized(&node.grpc)?);
+    let call = |job| {
+        let mut client = client.clone();
+        async move { client.unlock(UnlockRequest { job, book: args.book }).await }
+    };
+    let reply = audit::follow(call, |reply| reply.audit.as_ref()).await;
+    let reply = reply.map_err(|status| Error::call("unlock")(status.message()))?;
+    let is_writable = reply.read_only_sets.is_empty();
+    let differences = reply.differences.iter().map(|it| format!("set {}: {}", it.set, it.text));
+    let differences: Vec<String> = differences.collect();
+    let failed = reply.audit.iter().flat_map(|audit| &audit.items).filter(|item| !item.ok);
+    let failed = failed.map(|item| format!("invariant {} is broken: {}", item.number, item.detail));
+    let failed: Vec<String> = failed.collect();
+    let lines = [differences.as_slice(), &failed, &summary(&reply, args)].concat();
+    let record = Record::default()
+        .with("ok", is_writable)
+        .with("unlocked_sets", reply.unlocked_sets)
+        .with("read_only_sets", reply.read_only_sets)
+        .with("difference_count", reply.difference_count)
+        .with("differences", differences)
+        .with("violations", failed);
+    options.output.result(&lines.join("\n"), &record);
+    Ok(is_writable)
+}
+
+fn summary(reply: &UnlockReply, args: UnlockArgs) -> Vec<String> {
+    let mut lines = Vec::new();
+    match reply.difference_count {
+        0 => {}
+        count if args.book => lines.push(format!("differences booked: {count}")),
+        count => {
+            lines
+                .push(format!("differences: {count}; book them with: redpacket-app unlock --book"));
+        }
     }
-    all_passed.ok_or(last_error)
+    lines.extend(reply.unlocked_sets.iter().map(|set| format!("set {set} is writable again")));
+    lines.extend(reply.read_only_sets.iter().map(|set| format!("set {set} stays read-only")));
+    if lines.is_empty() {
+        lines.push("no set is read-only".to_owned());
+    }
+    lines
 }

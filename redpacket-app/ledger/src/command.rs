@@ -11,12 +11,13 @@ use crate::idempotency::IdempotencyKey;
 use crate::ids::{AccountId, JournalNumber, PendingCreditKey, TransferId};
 use crate::limits::{
     MAX_BATCH_ITEMS, MAX_DETAILS_BYTES, MAX_EXPIRED_ORDERS, MAX_MERCHANT_NAME_BYTES,
-    MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES, MAX_PASSWORD_HASH_BYTES, MAX_RETURN_URL_BYTES,
-    MAX_TICK_HOLDS, MAX_WEBHOOK_URL_BYTES,
+    MAX_ORDER_NUMBER_BYTES, MAX_ORDER_SUBJECT_BYTES, MAX_PASSWORD_HASH_BYTES, MAX_REPAIRS,
+    MAX_RETURN_URL_BYTES, MAX_TICK_HOLDS, MAX_WEBHOOK_URL_BYTES,
 };
 use crate::operation::{BatchItem, CreditShare, Operation, PasswordCheck};
 use crate::order_expiry::DueOrders;
 use crate::refusal::Refusal;
+use crate::repair::Repair;
 use crate::row_key::{KeyList, RowKey};
 use crate::rows;
 
@@ -42,6 +43,10 @@ pub enum Command {
     /// command. A list that is too long is refused with `BatchTooLarge`.
     #[bilrost(68)]
     ExpireOrders(DueOrders),
+    /// Books what a recovery has lost. A read-only shard accepts only this command. A list that is
+    /// too long is refused with `BatchTooLarge`.
+    #[bilrost(69)]
+    Repair(Vec<Repair>),
 }
 
 tercet_machine::tagged_enum!(Command::Published(number));
@@ -73,7 +78,8 @@ impl Command {
             Self::ExpireOrders(due) if due.orders.len() > MAX_EXPIRED_ORDERS => {
                 Err(Refusal::BatchTooLarge)
             }
-            Self::Tick(_) | Self::Published(_) | Self::ExpireOrders(_) => Ok(()),
+            Self::Repair(repairs) if repairs.len() > MAX_REPAIRS => Err(Refusal::BatchTooLarge),
+            Self::Tick(_) | Self::Published(_) | Self::ExpireOrders(_) | Self::Repair(_) => Ok(()),
         }
     }
 
@@ -87,6 +93,7 @@ impl Command {
         match self {
             Self::Single(operation) => operation.keys(&mut list),
             Self::Published(_) => {}
+            Self::Repair(repairs) => repairs.iter().for_each(|repair| repair.keys(keys)),
             Self::ExpireOrders(due) => {
                 due.orders.iter().for_each(|order| list.push(&rows::order(*order)));
             }

@@ -283,7 +283,8 @@ impl Transaction<'_> {
     }
 
     /// Applies a payment from another shard once. Fails if the record does not decode (a newer
-    /// release may have written it), is not a payment from `source`, or cannot be booked. The
+    /// release may have written it), is not a payment from `source`, follows a lost payment, or
+    /// cannot be booked. The
     /// record then stays in the outbox of its source.
     pub(crate) fn receive(&mut self, source: ShardId, record: &Bytes) -> Result<(), String> {
         let payment = LedgerRecord::from_bytes(record).map_err(|error| error.to_string())?;
@@ -307,13 +308,18 @@ impl Transaction<'_> {
         let key = payment_id.incoming_key(source);
         let slot = self.result_slot(key);
         if self.stored_result(&slot).is_some() {
-            // A source that was moved or restored resends its unacknowledged records.
+            // A source that was moved or recovered resends its unacknowledged records.
             return Ok(());
         }
         let clearing_key = AccountKey::Clearing(source, money.currency);
         let mut clearing = self.account(clearing_key).ok_or("there is no clearing account")?;
         if let AccountBody::Clearing { received, .. } = &mut clearing.body {
             *received = received.saturating_add(1);
+            if serial > *received {
+                return Err(format!(
+                    "payment {received} was lost in a recovery, and is not booked"
+                ));
+            }
         }
         let posting = Posting::new(key, clearing_key, AccountKey::Customer(account), money);
         let posting = Posting { code, memo, serial, ..posting };

@@ -155,7 +155,7 @@ impl Transaction<'_> {
     /// The escrow account of a packet that `payer` paid for in `currency`.
     ///
     /// Refuses: `PacketUnknown`, `CurrencyMismatch`, `PayerDiffers`.
-    fn escrow(
+    pub(crate) fn escrow(
         &self,
         packet: PacketId,
         payer: AccountId,
@@ -171,7 +171,7 @@ impl Transaction<'_> {
         }
     }
 
-    fn delete_paid_packet(&mut self, packet: PacketId, payer: AccountId) {
+    pub(crate) fn delete_paid_packet(&mut self, packet: PacketId, payer: AccountId) {
         self.delete(rows::paid_packet(packet));
         self.update_customer(payer, |customer| {
             customer.packets.decrease(1);

@@ -149,7 +149,7 @@ pub struct StoredResult {
     /// What the operation did. Every repeat gets this effect as its result.
     pub effect: Effect,
     /// The fingerprint of the operation or the received record. It is all zeros for a cancelled
-    /// order and for a sent reversal, where it is never compared.
+    /// order, a sent reversal and a repair.
     pub fingerprint: Fingerprint,
 }
 

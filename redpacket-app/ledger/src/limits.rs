@@ -47,6 +47,8 @@ pub const MAX_PENDING_CREDITS_PER_ACCOUNT: u32 = 16_384;
 pub const MAX_CURRENCIES: usize = 16;
 /// Maximum number of expired holds that one `Tick` command releases.
 pub const MAX_TICK_HOLDS: usize = 1024;
+/// Maximum number of items in one `Repair` command.
+pub const MAX_REPAIRS: usize = 256;
 /// Maximum number of items that one read returns: statement lines, journal entries, orders or
 /// suspense items.
 pub const MAX_PAGE_ITEMS: usize = 1000;

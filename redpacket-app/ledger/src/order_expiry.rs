@@ -16,6 +16,7 @@ use crate::order::{Order, OrderState};
 use crate::rows;
 use crate::state::State;
 use crate::transaction::Transaction;
+use crate::view::LedgerView;
 
 /// The state of the index of deadlines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
@@ -56,6 +57,29 @@ impl DueOrders {
         })?;
         let due = Self { orders, order_count: state.counts.orders, last_placed };
         Ok(Some(due).filter(|due| !due.orders.is_empty()))
+    }
+
+    /// The number of all orders that are open, although their deadline has come at `now`.
+    pub(crate) fn count_open(
+        state: &State,
+        source: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<u64, StoreFailure> {
+        let [from, to] = [state.order_expiry.scan_from.min(now), now.plus(1)]
+            .map(|time| rows::order_deadline(time, OrderId(0)));
+        let mut count = Ok(0_u64);
+        source.scan(from.as_slice(), to.as_slice(), &mut |key, _| {
+            let id = OrderId(key.last_chunk().map_or(0, |id| u128::from_be_bytes(*id)));
+            match (LedgerView::over(source).order(id), &mut count) {
+                (Ok(Some(order)), Ok(count)) if order.state == OrderState::Open => {
+                    *count = count.saturating_add(1);
+                }
+                (Err(error), _) => count = Err(StoreFailure(error.to_string())),
+                _ => {}
+            }
+            count.is_ok()
+        })?;
+        count
     }
 }
 

@@ -129,6 +129,9 @@ pub enum ReplyBody {
     /// For [`crate::Command::Published`]: the last published journal entry.
     #[bilrost(4)]
     Published(JournalNumber),
+    /// For [`crate::Command::Repair`]: how many of its items are booked.
+    #[bilrost(5)]
+    Repaired(u32),
 }
 
 tercet_machine::tagged_enum!(ReplyBody::Ticked(number));

@@ -88,6 +88,12 @@ impl Machine for LedgerMachine {
 
     const DENSE_KEYS: Option<DenseKeyRange> = Some(rows::JOURNAL_PAGES);
 
+    const IS_CHECKED_AFTER_RECOVERY: bool = true;
+
+    fn is_repair(command: &Command) -> bool {
+        matches!(command, Command::Repair(_))
+    }
+
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         State::load(rows).map(|state| Self { state, cache: BatchCache::default() })
     }
@@ -112,6 +118,7 @@ impl Machine for LedgerMachine {
                 Command::Batch(items) => ReplyBody::Batch(transaction.apply_batch(&items)),
                 Command::Tick(due) => ReplyBody::Ticked(transaction.tick(&due)),
                 Command::ExpireOrders(due) => ReplyBody::Ticked(transaction.expire_orders(&due)),
+                Command::Repair(repairs) => ReplyBody::Repaired(transaction.repair(&repairs)),
                 Command::Published(number) => {
                     self.state.published = self.state.published.max(number.min(self.state.last));
                     ReplyBody::Published(self.state.published)
@@ -146,5 +153,28 @@ impl Machine for LedgerMachine {
             return Ok(DueOrders::find(&self.state, rows, now)?.map(Command::ExpireOrders));
         }
         Ok(Some(Command::Tick(due)))
+    }
+
+    fn describe_release(
+        &self,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Vec<String>, StoreFailure> {
+        let [from, to] =
+            [TimestampMs(0), now.plus(1)].map(|time| rows::deadline(time, TransferId(0)));
+        let mut holds = 0_u64;
+        rows.scan(from.as_slice(), to.as_slice(), &mut |_, _| {
+            holds = holds.saturating_add(1);
+            true
+        })?;
+        let orders = DueOrders::count_open(&self.state, rows, now)?;
+        let unpublished = self.state.last.0.saturating_sub(self.state.published.0);
+        let lines = [
+            (holds, "holds would expire"),
+            (orders, "open orders would expire, each with a webhook to its merchant"),
+            (unpublished, "journal entries would be published, if there is a journal topic"),
+        ];
+        let lines = lines.into_iter().filter(|(count, _)| *count > 0);
+        Ok(lines.map(|(count, what)| format!("{count} {what}")).collect())
     }
 }

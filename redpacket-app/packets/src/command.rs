@@ -191,6 +191,15 @@ pub enum Command {
         /// The caller.
         owner: UserId,
     },
+    /// Ends and drops a packet about which the ledger disagrees after a recovery, unless it has more
+    /// claims by now. A read-only shard accepts only this command.
+    #[bilrost(tag(16), message)]
+    VoidPacket {
+        /// The packet, or `None` if this shard has none.
+        packet: Option<SettledPacket>,
+        /// Replaces [`crate::retention::DroppedPackets::audited`], even if it is lower.
+        audited: u64,
+    },
 }
 
 tercet_machine::tagged_enum!(Command::MarkRefunded { packet });
@@ -240,6 +249,12 @@ impl Command {
             Self::DropPackets { packets, .. } => {
                 keys.push(rows::dropped());
                 for packet in packets {
+                    packet.add_keys(keys);
+                }
+            }
+            Self::VoidPacket { packet, .. } => {
+                keys.push(rows::dropped());
+                if let Some(packet) = packet {
                     packet.add_keys(keys);
                 }
             }

@@ -93,7 +93,7 @@ pub(crate) fn close(
     refund_of(id, packet, progress)
 }
 
-fn read_packet(
+pub(crate) fn read_packet(
     context: &CommandContext<'_>,
     id: PacketId,
 ) -> Result<(Packet, PacketProgress), Refusal> {

@@ -13,6 +13,7 @@ use crate::limits::{MAX_SHARE_FEN, MAX_SHARES, MAX_YEARS, MIN_SHARE_FEN};
 use crate::notice::Receipt;
 use crate::packet::{LargestShare, Packet, PacketPhase};
 use crate::read::{PacketView, count_luckiest, from_slice};
+use crate::recovery::has_all_notices;
 use crate::rows::{self, ScanDirection};
 use crate::user::{User, YearTotals, year_of};
 
@@ -163,7 +164,8 @@ pub(crate) fn check_receipt(
 ) -> Result<(), LoadError> {
     let Receipt { claim, .. } = rows::read_existing(source, &rows::receipt(id, user))?;
     let keys = [rows::copy(id), rows::listed(rows::RECEIVED, user.0, claim.claimed, id)];
-    let is_satisfied = source.get_many(&keys)?.iter().all(Option::is_some);
+    let is_satisfied =
+        source.get_many(&keys)?.iter().all(Option::is_some) || !has_all_notices(source)?;
     report.check(
         Some(id),
         is_satisfied,
@@ -217,7 +219,7 @@ pub(crate) fn check_users(
     let what = "the users' lists of chats differ from the members";
     report.check(
         None,
-        row_count(source, rows::CHAT_OF)? == members_at_home(source)?,
+        row_count(source, rows::CHAT_OF)? == members_at_home(source)? || !has_all_notices(source)?,
         (Invariant::Lists, what),
     );
     Ok(())

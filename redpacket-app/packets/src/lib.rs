@@ -44,6 +44,7 @@ mod notice;
 mod open;
 mod packet;
 pub mod read;
+mod recovery;
 mod refusal;
 mod result_cache;
 pub mod retention;

@@ -4,14 +4,15 @@
 use bytes::Bytes;
 use redpacket_types::UserId;
 use tercet_machine::{
-    Context, Key, Layout, LoadError, Machine, RowSource, Rows, ShardId, StoreFailure, TimestampMs,
+    Context, Key, Layout, LoadError, Machine, Resumption, RowSource, Rows, ShardId, StoreFailure,
+    TimestampMs,
 };
 
 use crate::command::{Command, Reply};
 use crate::counts::PacketCounts;
 use crate::notice::Notice;
 use crate::refusal::Refusal;
-use crate::{chat, claim, create, expiry, login, open, retention, rows, user};
+use crate::{chat, claim, create, expiry, login, open, recovery, retention, rows, user};
 
 /// One shard of red packets. Only the counts are in memory; packets, users and claims are rows.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,6 +33,12 @@ impl PacketsMachine {
 impl Machine for PacketsMachine {
     type Command = Command;
     type Reply = Reply;
+
+    const IS_CHECKED_AFTER_RECOVERY: bool = true;
+
+    fn is_repair(command: &Command) -> bool {
+        matches!(command, Command::VoidPacket { .. })
+    }
 
     fn load(rows: &dyn RowSource) -> Result<Self, LoadError> {
         let counts = rows::read::<PacketCounts>(rows, &rows::counts())?.unwrap_or_default();
@@ -80,6 +87,19 @@ impl Machine for PacketsMachine {
     fn due(&self, rows: &dyn RowSource, now: TimestampMs) -> Result<Option<Command>, StoreFailure> {
         if self.counts.live == 0 { Ok(None) } else { expiry::due(rows, now) }
     }
+
+    fn resume(&mut self, context: &Context, resumption: Resumption, rows: &mut Rows) {
+        let context = &mut CommandContext { entry: context, counts: &mut self.counts, rows };
+        recovery::resume(context, resumption);
+    }
+
+    fn describe_release(
+        &self,
+        rows: &dyn RowSource,
+        now: TimestampMs,
+    ) -> Result<Vec<String>, StoreFailure> {
+        recovery::describe_release(&self.counts, rows, now)
+    }
 }
 
 fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Refusal> {
@@ -107,6 +127,7 @@ fn apply(context: &mut CommandContext<'_>, command: Command) -> Result<Reply, Re
         Command::DropPackets { packets, audited } => {
             Ok(retention::drop_packets(context, &packets, audited))
         }
+        Command::VoidPacket { packet, audited } => recovery::void_packet(context, packet, audited),
         Command::Tick { packets } => Ok(expiry::tick(context, &packets)),
         Command::PutLogin { user, login } => login::put(context, user, &login),
         Command::RefundOrphanedPayment(payment) => {

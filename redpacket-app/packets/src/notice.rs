@@ -9,7 +9,8 @@
 //! So a user's home answers all lists from its own rows. A copy has a packet's terms, but not its
 //! progress: that would double the notices of each packet. No money depends on a notice.
 //!
-//! The notices from one set to another arrive in order. After a restore one may arrive twice.
+//! The notices from one set to another arrive in order. After a recovery one may arrive twice, or
+//! be lost.
 
 use bytes::Bytes;
 use redpacket_types::{ChatId, PacketId, SetId, UserId};
@@ -20,6 +21,7 @@ use crate::claim::Claim;
 use crate::limits::{MAX_SHARE_FEN, MIN_SHARE_FEN};
 use crate::machine::CommandContext;
 use crate::packet::Packet;
+use crate::recovery::note_lost_notices;
 use crate::rows;
 use crate::user::User;
 
@@ -74,6 +76,9 @@ pub enum Notice {
         /// That user's membership, or `None` if it has ended.
         membership: Option<u64>,
     },
+    /// The source was recovered, and may have forgotten notices.
+    #[bilrost(tag(6), message)]
+    Recovered,
 }
 tercet_machine::tagged_enum!(Notice::Dropped { packet, claims });
 impl Tagged for Notice {}
@@ -110,7 +115,7 @@ impl Notice {
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         match *self {
             Self::Sent { id, .. } => keys.push(rows::dropped_copies(id.set())),
-            Self::Chat { .. } => {}
+            Self::Chat { .. } | Self::Recovered => {}
             Self::Claimed { packet, user, .. } => {
                 keys.extend([rows::copy(packet), rows::receipt(packet, user), rows::user(user)]);
             }
@@ -129,6 +134,7 @@ impl Notice {
             Self::Claimed { packet, user, claim } => add_receipt(context, packet, user, claim),
             Self::Luckiest { packet, user, year } => mark_luckiest(context, packet, user, year),
             Self::Dropped { packet, claims } => drop_copy(context, packet, &claims),
+            Self::Recovered => note_lost_notices(context),
             Self::Chat { id, chat, user, membership } => {
                 match chat {
                     Some(chat) => context.rows.put(rows::chat_copy(id), chat.to_bytes()),

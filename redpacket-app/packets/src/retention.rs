@@ -56,7 +56,9 @@ pub struct SettledPacket {
 }
 
 impl SettledPacket {
-    fn of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Self {
+    /// Names a packet as it is now.
+    #[must_use]
+    pub fn of(id: PacketId, packet: &Packet, progress: &PacketProgress) -> Self {
         let luckiest = progress.luckiest(packet).filter(|user| user.set() == id.set());
         let luckiest = luckiest.map(|user| (user, year_of(progress.ended)));
         Self { packet: id, taken: progress.taken, luckiest }
@@ -131,24 +133,35 @@ pub(crate) fn drop_packets(
     let before = rows::get::<DroppedPackets>(context.rows, &rows::dropped()).unwrap_or_default();
     let mut dropped = before.clone();
     for listed in packets {
-        let Some((view, settled)) = read_settled(context, listed) else { continue };
-        delete_rows(context, &view, settled);
-        if let Some((user, year)) = listed.luckiest {
-            context.count_luckiest(user, year);
-            context.rows.delete(rows::luckiest(user, year, view.id));
-            dropped.luckiest = dropped.luckiest.saturating_add(1);
+        if let Some(settled) = drop_packet(context, listed, &mut dropped) {
+            dropped.last_settled = dropped.last_settled.max(settled.number);
         }
-        context.counts.drop_packet();
-        dropped.counts.add_packet(&view);
-        dropped.counts.drop_packet();
-        dropped.last_number = dropped.last_number.max(view.packet.number);
-        dropped.last_settled = dropped.last_settled.max(settled.number);
     }
     if dropped != before {
         dropped.audited = dropped.audited.max(audited);
         context.rows.put(rows::dropped(), dropped.to_bytes());
     }
     Reply::Done
+}
+
+/// Drops a packet if it is settled, and adds it to `dropped`.
+pub(crate) fn drop_packet(
+    context: &mut CommandContext<'_>,
+    listed: &SettledPacket,
+    dropped: &mut DroppedPackets,
+) -> Option<Settled> {
+    let (view, settled) = read_settled(context, listed)?;
+    delete_rows(context, &view, settled);
+    if let Some((user, year)) = listed.luckiest {
+        context.count_luckiest(user, year);
+        context.rows.delete(rows::luckiest(user, year, view.id));
+        dropped.luckiest = dropped.luckiest.saturating_add(1);
+    }
+    context.counts.drop_packet();
+    dropped.counts.add_packet(&view);
+    dropped.counts.drop_packet();
+    dropped.last_number = dropped.last_number.max(view.packet.number);
+    Some(settled)
 }
 
 /// A settled packet. Returns `None` if it is missing, is not settled,

@@ -19,6 +19,7 @@
 //!  24 packet        copy of a Packet 51                           DroppedPackets
 //!  25 packet user   Receipt          52                           u64: the counter of chats
 //!                                    53 set                       time of its newest dropped copy
+//!                                    54                           notices may have been lost
 //! ```
 //!
 //! Keys are big-endian, so the rows of a list are in the order in which they are shown. Index rows
@@ -58,6 +59,7 @@ pub(crate) const COUNTS: u8 = 0x50;
 const DROPPED: u8 = 0x51;
 const CHAT_COUNTER: u8 = 0x52;
 const DROPPED_COPIES: u8 = 0x53;
+const LOST_NOTICES: u8 = 0x54;
 
 /// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
 /// indexes by time and counts.
@@ -205,6 +207,11 @@ pub(crate) const fn dropped() -> Key {
 /// The last number that a membership or an invitation got.
 pub(crate) const fn chat_counter() -> Key {
     Bytes::from_static(&[CHAT_COUNTER])
+}
+
+/// Exists if notices may have been lost in a recovery.
+pub(crate) const fn lost_notices() -> Key {
+    Bytes::from_static(&[LOST_NOTICES])
 }
 
 /// When the newest packet of `source` was created whose copy is dropped.

@@ -35,6 +35,7 @@ impl Command {
             | Self::MarkQueued { .. }
             | Self::MarkCredited { .. }
             | Self::MarkRefunded { .. }
+            | Self::VoidPacket { .. }
             | Self::RefundOrphanedPayment(_) => Ok(()),
         }
     }

@@ -11,7 +11,9 @@ use std::net::IpAddr;
 use axum::http::{HeaderMap, Uri, header};
 use redpacket_ledger::AccountId;
 use redpacket_packets::UserId;
+use tercet_backup::BackupKeys;
 use tercet_net::{Budget, CertName, PeerInfo, SharedBudget, is_loopback};
+use tercet_proto::credentials::Credentials;
 use tercet_proto::limits::MAX_WIRE_BYTES;
 use tercet_telemetry::AuditKind;
 
@@ -97,6 +99,8 @@ pub(super) struct Authentication {
     app_cell: AppCell,
     /// Whether the port has no TLS.
     is_plain: bool,
+    /// Whoever proves one of them may take backups.
+    backup_keys: BackupKeys,
     /// Memory for the calls of programs and operators.
     trusted: SharedBudget,
     /// Memory for the calls of users and merchants.
@@ -110,10 +114,22 @@ impl Authentication {
         Self {
             app_cell,
             is_plain,
+            backup_keys: BackupKeys::default(),
             trusted: SharedBudget::new(MAX_TRUSTED_BYTES, MAX_TRUSTED_SHARE_BYTES),
             customers: SharedBudget::new(MAX_CUSTOMER_BYTES, MAX_CUSTOMER_SHARE_BYTES),
             anonymous: SharedBudget::new(MAX_ANONYMOUS_BYTES, MAX_ANONYMOUS_SHARE_BYTES),
         }
+    }
+
+    pub(super) fn with_backup_keys(self, backup_keys: BackupKeys) -> Self {
+        Self { backup_keys, ..self }
+    }
+
+    fn is_backup(&self, path: &str, headers: &HeaderMap) -> bool {
+        let header = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        header
+            .and_then(Credentials::from_header)
+            .is_some_and(|given| self.backup_keys.admits(path, &given))
     }
 
     /// Checks the credentials for a call of `path`. Valid ones protect the connection from
@@ -127,7 +143,10 @@ impl Authentication {
         headers: &HeaderMap,
         peer: &PeerInfo,
     ) -> Result<Caller<'_>, Failure> {
-        let caller = self.identify(access, token_in(headers), peer);
+        let caller = match access {
+            Access::Operator if self.is_backup(path, headers) => Ok(Caller::Operator),
+            _ => self.identify(access, token_in(headers), peer),
+        };
         match &caller {
             Ok(caller) => caller.protect(peer),
             Err(failure @ Failure::Refused(_)) => {

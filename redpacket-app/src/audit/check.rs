@@ -91,6 +91,7 @@ pub(super) fn check(
     // compared. A recovery can lose them.
     if reached.last.0 < audited {
         let what = format!("ends at entry {}, dropped packets need {audited}", reached.last.0);
+        report.is_journal_short = true;
         report.add_violation(4, format!("the journal of shard {} {what}", ledger.0));
     }
     let issued: i128 = reached.sums.values().map(|sums| -sums.issue).sum();
@@ -183,7 +184,11 @@ impl<G: AuditedShards> Checker<'_, G> {
             let (number, fen): (u16, _) = (number, share.fen);
             if share.is_credited() && *booked != Some(fen.0) {
                 let what = format!("is marked as credited with {fen}, booked {booked:?}");
-                self.report.add_violation(4, format!("share {number} of {id:032x} {what}"));
+                self.report.add_difference(
+                    4,
+                    view.id,
+                    format!("share {number} of {id:032x} {what}"),
+                );
             }
             let late_before = now.minus(self.scope.late_after_ms);
             if share.state == CreditState::Waiting && share.since < late_before {
@@ -195,12 +200,16 @@ impl<G: AuditedShards> Checker<'_, G> {
         let has_ended = matches!(progress.phase, PacketPhase::SoldOut | PacketPhase::Refunded);
         if has_ended && refunded != progress.refund.0 {
             let what = format!("has ended with {} unclaimed, refunded {refunded}", progress.refund);
-            self.report.add_violation(6, format!("{id:032x} {what}"));
+            self.report.add_difference(6, view.id, format!("{id:032x} {what}"));
         }
         let credited: i64 = credits.iter().flatten().sum();
         if escrow + credited + refunded != terms.total.0 {
             let what = format!("{escrow} in escrow, {credited} credited, {refunded} refunded");
-            self.report.add_violation(8, format!("{id:032x} holds {}: {what}", terms.total));
+            self.report.add_difference(
+                8,
+                view.id,
+                format!("{id:032x} holds {}: {what}", terms.total),
+            );
         }
         Ok(())
     }
@@ -270,13 +279,17 @@ impl<G: AuditedShards> Checker<'_, G> {
             (Some(_), _) => return Ok(()),
             (None, _) => {
                 let dropped = self.read_later(packet_shard, retention::dropped)?;
-                if number.0 <= dropped.audited {
+                if number.0 <= dropped.audited && self.is_dropped(packet)? {
                     return Ok(());
                 }
                 format!("is booked with {fen}, and is not claimed")
             }
         };
-        self.report.add_violation(4, format!("share {share} of {:032x} {what}", packet.bits()));
+        self.report.add_difference(
+            4,
+            packet,
+            format!("share {share} of {:032x} {what}", packet.bits()),
+        );
         Ok(())
     }
 
@@ -286,14 +299,32 @@ impl<G: AuditedShards> Checker<'_, G> {
         let packet_shard = self.scope.set.packet_shard();
         let view = self.read_later(packet_shard, |rows| read::packet(rows, packet))?;
         let fen = entry.money.amount.0;
+        let is_missing = view.is_none();
         // Only a closed packet has a refund other than zero.
         if let Some(PacketView { progress, .. }) = view.filter(|view| view.progress.refund.0 != fen)
         {
             let what =
                 format!("{:032x} was refunded {fen}, it is {:?}", packet.bits(), progress.phase);
-            self.report.add_violation(7, what);
+            self.report.add_difference(7, packet, what);
+        }
+        if is_missing && entry.debit_balance.0 > 0 && !self.is_dropped(packet)? {
+            let what = format!("{:032x} was refunded in part, and is missing", packet.bits());
+            self.report.add_difference(7, packet, what);
         }
         Ok(())
+    }
+
+    /// Whether a packet is missing, and its escrow is empty.
+    fn is_dropped(&mut self, packet: PacketId) -> Result<bool, LoadError> {
+        let set = self.scope.set;
+        if self.read_later(set.packet_shard(), |rows| read::packet_in(rows, set, packet))?.is_some()
+        {
+            return Ok(false);
+        }
+        let escrow = self.shards.read(set.ledger_shard(), |rows| {
+            LedgerView::over(rows).account(AccountKey::Escrow(packet))
+        })?;
+        Ok(escrow.is_none_or(|escrow| escrow.balance.0 == 0))
     }
 }
 

@@ -13,14 +13,14 @@ use tercet_machine::{LoadError, ShardId};
 
 use super::Report;
 use crate::failure::Failure;
-use crate::limits::MAX_SETS_IN_FLIGHT;
-use crate::sets::{Set, SetCall, SetShards};
+use crate::limits::{CLEARING_READ_ATTEMPTS, MAX_SETS_IN_FLIGHT};
+use crate::sets::{LedgerShard, Set, SetCall, SetShards};
 
 /// A clearing account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
-struct ClearingAccount {
-    sent: u64,
-    received: u64,
+pub(crate) struct ClearingAccount {
+    pub(crate) sent: u64,
+    pub(crate) received: u64,
     /// What the set owes to the other one.
     balance_fen: i64,
 }
@@ -28,15 +28,29 @@ struct ClearingAccount {
 /// What one set has booked with another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Clearing {
-    accounts: BTreeMap<Currency, ClearingAccount>,
-    /// The payments in the outbox, read after the accounts.
+    pub(crate) accounts: BTreeMap<Currency, ClearingAccount>,
+    /// The payments in the outbox.
     in_outbox: u64,
+}
+
+impl Clearing {
+    /// The account of a currency. It is empty if there was no payment.
+    pub(crate) fn account(&self, currency: Currency) -> ClearingAccount {
+        self.accounts.get(&currency).copied().unwrap_or_default()
+    }
+
+    /// How many payments have left the outbox of this set, and are not booked in `other`.
+    pub(crate) fn lost_in(&self, other: &Self) -> u64 {
+        let sent: u64 = self.accounts.values().map(|account| account.sent).sum();
+        let received: u64 = other.accounts.values().map(|account| account.received).sum();
+        sent.saturating_sub(self.in_outbox).saturating_sub(received)
+    }
 }
 
 /// Reads the clearing accounts for the shard `peer`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetClearing {
-    peer: ShardId,
+    pub(crate) peer: ShardId,
 }
 
 impl SetCall for GetClearing {
@@ -47,27 +61,46 @@ impl SetCall for GetClearing {
     }
 }
 
+/// Reads the accounts and the outbox as they were at one moment.
 async fn read(shards: &SetShards, peer: ShardId) -> Result<Clearing, Failure> {
-    let read = shards.ledger.read_linearizable(|state| {
+    let ledger = &shards.ledger;
+    ledger.catch_up().await?;
+    for _ in 0..CLEARING_READ_ATTEMPTS {
+        let before = outbox_of(ledger, peer);
+        let accounts = read_accounts(ledger, peer)?;
+        let after = outbox_of(ledger, peer);
+        // An empty outbox has no position, which would show a payment that came and went.
+        if before == after && (after.is_some() || accounts == read_accounts(ledger, peer)?) {
+            return Ok(Clearing { accounts, in_outbox: after.map_or(0, |(_, waiting)| waiting) });
+        }
+        tokio::task::yield_now().await;
+    }
+    Err(Failure::NotApplied("the clearing accounts change too fast to be read".to_owned()))
+}
+
+/// The number of the first record for `peer`, and how many wait.
+fn outbox_of(ledger: &LedgerShard, peer: ShardId) -> Option<(u64, u64)> {
+    let mut streams = ledger.raft.outbox_status().into_iter();
+    streams.find(|stream| stream.target.shard == peer).map(|stream| (stream.first, stream.waiting))
+}
+
+fn read_accounts(
+    ledger: &LedgerShard,
+    peer: ShardId,
+) -> Result<BTreeMap<Currency, ClearingAccount>, Failure> {
+    ledger.read_local(|state| {
         let mut accounts = BTreeMap::new();
         for (currency, _) in state.machine.sums() {
             if let Some(row) =
                 LedgerView::over(state.rows).account(AccountKey::Clearing(peer, currency))?
                 && let AccountBody::Clearing { sent, received } = row.body
             {
-                accounts.insert(
-                    currency,
-                    ClearingAccount { sent, received, balance_fen: row.balance.0 },
-                );
+                let balance_fen = row.balance.0;
+                accounts.insert(currency, ClearingAccount { sent, received, balance_fen });
             }
         }
         Ok::<_, LoadError>(accounts)
-    });
-    let accounts = read.await?;
-    let streams = shards.ledger.raft.outbox_status().into_iter();
-    let in_outbox =
-        streams.filter(|stream| stream.target.shard == peer).map(|stream| stream.waiting).sum();
-    Ok(Clearing { accounts, in_outbox })
+    })
 }
 
 /// Compares this set with each other one. A set that does not answer is noted, and is no violation.
@@ -98,7 +131,10 @@ pub(super) async fn compare(shards: &SetShards, report: &mut Report) {
                     report.add_violation(1, format!("set {peer} {what}"));
                 }
             }
-            Err(failure) => report.add_note(1, format!("not compared with set {peer}: {failure}")),
+            Err(failure) => {
+                report.uncompared.insert(peer);
+                report.add_note(1, format!("not compared with set {peer}: {failure}"));
+            }
         }
     }
 }
@@ -106,16 +142,14 @@ pub(super) async fn compare(shards: &SetShards, report: &mut Report) {
 /// How `other` differs from this set, which was read `before` and `after` it.
 fn differences(before: &Clearing, other: &Clearing, after: &Clearing) -> Vec<String> {
     let mut differences = Vec::new();
-    let sent: u64 = before.accounts.values().map(|account| account.sent).sum();
-    let received: u64 = other.accounts.values().map(|account| account.received).sum();
-    let lost = sent.saturating_sub(before.in_outbox).saturating_sub(received);
+    let lost = before.lost_in(other);
     if lost > 0 {
         differences.push(format!("lacks {lost} payments that have left the outbox"));
     }
     let currencies: BTreeSet<_> = after.accounts.keys().chain(other.accounts.keys()).collect();
     for currency in currencies {
-        let [before, other, after] = [before, other, after]
-            .map(|clearing| clearing.accounts.get(currency).copied().unwrap_or_default());
+        let [before, other, after] =
+            [before, other, after].map(|clearing| clearing.account(*currency));
         if other.received > after.sent {
             differences
                 .push(format!("has received {} payments, of {} sent", other.received, after.sent));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use lru::LruCache;
 use parking_lot::Mutex;
 use redpacket_packets::SetId;
@@ -29,77 +29,103 @@ impl SetCall for AuditSet {
     }
 }
 
-type AuditState = Result<JobState, Failure>;
-
-/// The audits that this node runs for operators, by job.
-pub(crate) struct ClusterAudits {
-    jobs: Mutex<LruCache<u64, watch::Receiver<AuditState>>>,
+/// The state of an operator's job.
+#[derive(Clone, Debug)]
+pub(crate) enum OperatorJob<T> {
+    /// The caller repeats the request with the number `job`.
+    Running {
+        job: u64,
+        progress: String,
+    },
+    Ended(Result<T, Failure>),
 }
 
-impl Default for ClusterAudits {
+/// Where a job shows how far it is.
+pub(crate) type JobProgress = watch::Sender<String>;
+
+#[derive(Clone)]
+struct StartedJob<T> {
+    progress: watch::Receiver<String>,
+    result: watch::Receiver<Option<Result<T, Failure>>>,
+}
+
+/// The audits or unlocks that this node runs for operators, by job.
+pub(crate) struct OperatorJobs<T> {
+    jobs: Mutex<LruCache<u64, StartedJob<T>>>,
+}
+
+impl<T> Default for OperatorJobs<T> {
     fn default() -> Self {
         Self { jobs: Mutex::new(LruCache::new(MAX_CLUSTER_AUDITS)) }
     }
 }
 
-impl ClusterAudits {
-    /// Continues to wait for `job`, or begins an audit of the sets `ids` if there is no such job.
-    /// Returns after at most `AUDIT_POLL`. Errors: `NotApplied` if a set cannot be audited.
-    pub(crate) async fn request(
+impl<T: Clone + Send + Sync + 'static> OperatorJobs<T> {
+    /// Continues to wait for `job`, or begins `work` if there is no such job. Returns after at most
+    /// `AUDIT_POLL`.
+    pub(crate) async fn request<W>(
         &self,
-        sets: &Arc<Sets>,
-        ids: Vec<SetId>,
-        job: u64,
-        is_full: bool,
-    ) -> AuditState {
+        mut job: u64,
+        work: impl FnOnce(JobProgress) -> W,
+    ) -> OperatorJob<T>
+    where
+        W: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
         let known = self.jobs.lock().get(&job).cloned();
-        let mut state = known.unwrap_or_else(|| {
-            let job = rand::random_range(1..=u64::MAX);
-            let (sender, state) =
-                watch::channel(Ok(JobState::Running { job, progress: "beginning".to_owned() }));
-            tercet_runtime::spawn(run(Arc::clone(sets), ids, is_full, sender));
-            self.jobs.lock().put(job, state.clone());
-            state
+        let StartedJob { progress, mut result } = known.unwrap_or_else(|| {
+            job = rand::random_range(1..=u64::MAX);
+            let (progress_sender, progress) = watch::channel("beginning".to_owned());
+            let (result_sender, result) = watch::channel(None);
+            let work = work(progress_sender);
+            tercet_runtime::spawn(async move {
+                tokio::select! {
+                    ended = work => drop(result_sender.send_replace(Some(ended))),
+                    () = result_sender.closed() => {}
+                }
+            });
+            let started = StartedJob { progress, result };
+            self.jobs.lock().put(job, started.clone());
+            started
         });
-        let has_ended = |state: &AuditState| !matches!(state, Ok(JobState::Running { .. }));
-        // After the timeout the state has the progress.
-        let _ = timeout(AUDIT_POLL, state.wait_for(has_ended)).await;
-        state.borrow().clone()
+        // After the timeout the caller gets the progress.
+        let _ = timeout(AUDIT_POLL, result.wait_for(Option::is_some)).await;
+        let ended = result.borrow().clone();
+        let progress = progress.borrow().clone();
+        ended.map_or(OperatorJob::Running { job, progress }, OperatorJob::Ended)
     }
 }
 
-async fn run(sets: Arc<Sets>, ids: Vec<SetId>, is_full: bool, state: watch::Sender<AuditState>) {
-    let reports = futures::stream::iter(ids).map(|set| audit_set(&sets, set, is_full, &state));
-    let sum = reports.buffered(MAX_SETS_IN_FLIGHT).try_fold(
-        Report::new(),
-        async |mut sum, (set, report)| {
-            sum.add_set(set, report);
-            Ok(sum)
-        },
-    );
-    tokio::select! {
-        sum = sum => drop(state.send_replace(sum.map(JobState::Done))),
-        () = state.closed() => {}
+/// Audits the sets `ids`. Errors: `NotApplied` if a set cannot be audited.
+pub(crate) async fn audit_sets(
+    sets: Arc<Sets>,
+    ids: Vec<SetId>,
+    is_full: bool,
+    progress: JobProgress,
+) -> Result<Report, Failure> {
+    let reports = futures::stream::iter(ids)
+        .map(|set| audit_set(&sets, set, is_full, &progress).map_ok(move |report| (set, report)));
+    let mut reports = reports.buffered(MAX_SETS_IN_FLIGHT);
+    let mut sum = Report::new();
+    while let Some((set, report)) = reports.try_next().await? {
+        sum.add_set(set, report);
     }
+    Ok(sum)
 }
 
-async fn audit_set(
+/// Audits one set. Errors: as [`audit_sets`].
+pub(crate) async fn audit_set(
     sets: &Sets,
     set: SetId,
     is_full: bool,
-    state: &watch::Sender<AuditState>,
-) -> Result<(SetId, Report), Failure> {
+    progress: &JobProgress,
+) -> Result<Report, Failure> {
     let mut call = AuditSet { job: 0, is_full };
     loop {
         match sets.call(set, call).await {
-            Ok(JobState::Done(report)) => return Ok((set, report)),
+            Ok(JobState::Done(report)) => return Ok(report),
             Ok(JobState::Running { job, progress: of_set }) => {
                 call = AuditSet { job, is_full };
-                state.send_modify(|state| {
-                    if let Ok(JobState::Running { progress, .. }) = state {
-                        *progress = format!("set {set}: {of_set}");
-                    }
-                });
+                progress.send_replace(format!("set {set}: {of_set}"));
             }
             Err(failure @ Failure::Refused(_)) => return Err(failure),
             Err(failure) => {

@@ -8,6 +8,7 @@ use futures::future::try_join;
 use tercet_machine::{
     BodyRef, LoadError, RowSource, RowVisitor, ScanRange, ShardId, StoreFailure, TimestampMs,
 };
+use tercet_runtime::is_simulated;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -51,8 +52,8 @@ impl<'a> LocalShards<'a> {
     /// The scope of an audit that begins now.
     pub(super) fn scope(&self) -> AuditScope {
         let shards = &self.auditor.shards;
-        // A read-only packet shard cannot mark its credits, so none is reported as late.
-        let can_mark = !shards.packets.raft.is_read_only();
+        // A read-only or held set does not queue its credits, so none is reported as late.
+        let can_mark = !shards.packets.raft.is_read_only() && !shards.is_held();
         AuditScope {
             set: shards.id,
             late_after_ms: if can_mark { self.auditor.late_after_ms } else { u64::MAX },
@@ -96,6 +97,7 @@ impl AuditedShards for LocalShards<'_> {
         let scanned = if is_packet_shard(shard_id) {
             // The check for late claims needs the current time.
             if packets.raft.with_machine(|machine| machine.counts().uncredited > 0).unwrap_or(false)
+                && !is_simulated()
             {
                 Handle::current().block_on(packets.refresh_time());
             }
@@ -123,6 +125,9 @@ impl AuditedShards for LocalShards<'_> {
     }
 
     fn catch_up(&self) -> Result<(), LoadError> {
+        if is_simulated() {
+            return Ok(());
+        }
         let shards = &self.auditor.shards;
         let (ledger, packets) = (shards.ledger.catch_up(), shards.packets.catch_up());
         Handle::current().block_on(try_join(ledger, packets)).map(drop).map_err(to_load_error)

@@ -19,10 +19,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_machine::LoadError;
-use tercet_runtime::run_on_thread;
-use tokio::runtime::Handle;
+use tercet_runtime::{is_simulated, run_on_thread};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::checkpoint::Checkpoint;
 use self::local_shards::{AuditProgress, LocalShards};
@@ -172,14 +171,14 @@ impl Auditor {
         let mut jobs = self.jobs.subscribe();
         loop {
             tokio::select! {
-                _ = timeout(self.pause, jobs.wait_for(Jobs::is_awaited)) => {}
+                _ = jobs.wait_for(Jobs::is_awaited) => {}
+                // A simulated audit cannot catch up while it reads, so it needs a set at rest.
+                () = sleep(self.pause), if !is_simulated() => {}
                 _ = stop.wait_for(|stopped| *stopped) => return,
             }
             let mut is_full = false;
             self.jobs.send_modify(|jobs| is_full = jobs.begin());
-            let (auditor, stop) = (Arc::clone(&self), stop.clone());
-            let result = run_on_thread(move || auditor.run_job(is_full, &stop)).await;
-            let result = result.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
+            let result = self.run_job(is_full, stop.clone()).await.map_err(|reason| {
                 tracing::warn!(reason, "the audit was interrupted");
                 Failure::NotApplied(format!("the audit was interrupted: {reason}"))
             });
@@ -187,25 +186,23 @@ impl Auditor {
         }
     }
 
-    /// Blocks the thread. An error is a text for the operator.
-    fn run_job(&self, is_full: bool, stop: &watch::Receiver<bool>) -> Result<Report, String> {
+    /// An error is a text for the operator.
+    async fn run_job(
+        self: &Arc<Self>,
+        is_full: bool,
+        stop: watch::Receiver<bool>,
+    ) -> Result<Report, String> {
         *self.progress.lock() = AuditProgress::default();
         let began = Instant::now();
-        let mut from = Checkpoint::load(&self.file);
-        if is_full {
-            // The file changes first, so that the audit stays full if it is interrupted.
-            self.checkpoint.send_replace(Checkpoint::default());
-            from = Checkpoint::default();
-            from.save(&self.file)
-                .map_err(|error| format!("cannot reset the checkpoint: {error}"))?;
+        let SetShards { ledger, packets, .. } = &*self.shards;
+        if is_simulated() {
+            futures::try_join!(ledger.catch_up(), packets.catch_up())
+                .map_err(|it| it.to_string())?;
         }
-        let shards = LocalShards::new(self, stop);
-        let checked = check::check(&shards, &shards.scope(), from.clone());
-        let (mut report, checkpoint) = checked.map_err(|error| match error {
-            LoadError::Store(failure) => failure.0,
-            other => other.to_string(),
-        })?;
-        Handle::current().block_on(clearing::compare(&self.shards, &mut report));
+        let auditor = Arc::clone(self);
+        let checked = run_on_thread(move || auditor.check_rows(is_full, &stop)).await;
+        let (mut report, rows_read) = checked.map_err(|error| error.to_string())??;
+        clearing::compare(&self.shards, &mut report).await;
         for item in report.items.iter().filter(|item| item.violations > 0) {
             let (invariant, violations, details) =
                 (item.number, item.violations, item.details.join("; "));
@@ -218,16 +215,39 @@ impl Auditor {
                 item.name()
             );
         }
+        let duration = began.elapsed();
+        *self.completed.lock() =
+            Some(CompletedAudit { began, duration, rows_read, report: report.clone() });
+        Ok(report)
+    }
+
+    /// Blocks the thread. Also returns the number of rows that were read.
+    fn check_rows(
+        &self,
+        is_full: bool,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(Report, u64), String> {
+        let mut from = Checkpoint::load(&self.file);
+        if is_full {
+            // The file changes first, so that the audit stays full if it is interrupted.
+            self.checkpoint.send_replace(Checkpoint::default());
+            from = Checkpoint::default();
+            from.save(&self.file)
+                .map_err(|error| format!("cannot reset the checkpoint: {error}"))?;
+        }
+        let shards = LocalShards::new(self, stop);
+        let checked = check::check(&shards, &shards.scope(), from.clone());
+        let (report, checkpoint) = checked.map_err(|error| match error {
+            LoadError::Store(failure) => failure.0,
+            other => other.to_string(),
+        })?;
         if checkpoint != from
             && let Err(error) = checkpoint.save(&self.file)
         {
             tracing::warn!(%error, "cannot save the checkpoint; the next audit repeats this one");
         }
         self.checkpoint.send_replace(checkpoint);
-        let (duration, rows_read) = (began.elapsed(), shards.rows_read());
-        *self.completed.lock() =
-            Some(CompletedAudit { began, duration, rows_read, report: report.clone() });
-        Ok(report)
+        Ok((report, shards.rows_read()))
     }
 }
 

@@ -1,10 +1,12 @@
 //! The result of an audit, by the number of each invariant. Reports and metrics use these numbers.
 
+use std::collections::BTreeSet;
+
 use redpacket_ledger::Discrepancy;
 use redpacket_packets::SetId;
-use redpacket_packets::{Invariant, PacketCounts};
+use redpacket_packets::{Invariant, PacketCounts, PacketId};
 
-use crate::limits::MAX_AUDIT_DETAILS;
+use crate::limits::{MAX_AUDIT_DETAILS, MAX_DIFFERING_PACKETS};
 
 /// The number and the text of each invariant.
 const INVARIANTS: [(u32, &str); 12] = [
@@ -43,21 +45,27 @@ impl InvariantResult {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct Report {
     pub(crate) items: Vec<InvariantResult>,
     /// The counts of each packet shard.
     pub(crate) counts: Vec<PacketCounts>,
+    /// The first packets about which the two shards of a set disagree.
+    pub(crate) differing_packets: BTreeSet<PacketId>,
+    /// Whether the journal ends before entries that dropped packets were compared with.
+    pub(crate) is_journal_short: bool,
+    /// The sets that did not answer for the comparison of the clearing accounts.
+    pub(crate) uncompared: BTreeSet<SetId>,
 }
 
 impl Report {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let item = |(number, _)| InvariantResult { number, ..InvariantResult::default() };
-        Self { items: INVARIANTS.map(item).into(), counts: Vec::new() }
+        Self { items: INVARIANTS.map(item).into(), ..Self::default() }
     }
 
     /// Adds the report of a set. The details of violations come before all notes.
-    pub(super) fn add_set(&mut self, set: SetId, report: Self) {
+    pub(crate) fn add_set(&mut self, set: SetId, report: Self) {
         self.counts.extend(report.counts);
         for (sum, item) in self.items.iter_mut().zip(report.items) {
             let at = if item.violations > 0 { 0 } else { sum.details.len() };
@@ -84,6 +92,14 @@ impl Report {
             if item.details.len() < MAX_AUDIT_DETAILS {
                 item.details.push(detail);
             }
+        }
+    }
+
+    /// Adds a violation that shows that the ledger and the packet shard disagree about a packet.
+    pub(super) fn add_difference(&mut self, number: u32, packet: PacketId, detail: String) {
+        self.add_violation(number, detail);
+        if self.differing_packets.len() < MAX_DIFFERING_PACKETS {
+            self.differing_packets.insert(packet);
         }
     }
 

@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, ready};
 use super::Set;
 use super::call::run_encoded;
 use crate::failure::Failure;
-use crate::{audit, packet, pay, tenpay};
+use crate::{audit, packet, pay, recovery, tenpay};
 
 /// The number of a call in messages between nodes.
 pub(crate) trait Numbered {
@@ -48,4 +48,8 @@ set_calls! {
     15 => pay::merchant_orders::GetOrder,
     16 => audit::cluster::AuditSet,
     17 => audit::clearing::GetClearing,
+    18 => recovery::GetReadOnly,
+    19 => recovery::payments::ListPayments,
+    20 => recovery::payments::RepairPayments,
+    21 => recovery::packets::VoidPacket,
 }

@@ -7,6 +7,7 @@ use redpacket_packets::{SetId, UserId};
 use super::Sets;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
+use crate::recovery::GetReadOnly;
 
 /// Sets count as being of one size if their usernames differ by at most this.
 const MAX_EVEN_DIFFERENCE: u64 = 50;
@@ -29,7 +30,7 @@ impl Sets {
     }
 
     /// Gives a free username to a new user. That user's home is a set that is
-    /// up; see [`order_for_new_user`]. Returns the owner, who may be another user.
+    /// up, and writable if there is one; see [`order_for_new_user`]. Returns the owner, who may be another user.
     pub(crate) async fn claim_username(&self, username: &str) -> Result<UserId, Failure> {
         if let Some(owner) = self.find_username(username).await? {
             return Ok(owner);
@@ -50,15 +51,19 @@ impl Sets {
         let sizes = self.directory.raft.with_machine(|directory| {
             sets.iter().map(|set| (directory.usernames(*set), *set)).collect()
         })?;
+        let mut read_only = None;
         for (_, set) in order_for_new_user(sizes, rand::random_range(0..=sets.len())) {
             let shards = [set.ledger_shard(), set.packet_shard()];
             if shards.iter().all(|shard| self.replica.may_have_leader(*shard))
                 && try_join_all(shards.map(|shard| self.replica.find_leader(shard))).await.is_ok()
             {
-                return Ok(set);
+                if self.call(set, GetReadOnly {}).await.is_ok_and(|it| it.shards.is_empty()) {
+                    return Ok(set);
+                }
+                read_only = read_only.or(Some(set));
             }
         }
-        Err(Failure::NotApplied("no set has a leader".to_owned()))
+        read_only.ok_or_else(|| Failure::NotApplied("no set has a leader".to_owned()))
     }
 }
 

@@ -51,6 +51,11 @@ impl SetShards {
         Ok(if self.sets.exists(set).await? { set } else { self.id }.ledger_shard())
     }
 
+    /// Whether the set was restored from a backup, and is not released yet.
+    pub(crate) fn is_held(&self) -> bool {
+        self.ledger.raft.is_restored() || self.packets.raft.is_restored()
+    }
+
     /// Completes when one of the replicas is closed, as after the set has moved to other nodes.
     pub(crate) async fn closed(&self) {
         tokio::select! {

@@ -60,13 +60,22 @@ fn sign_in(node: &Node, username: &str, password: &str) -> HttpResponse {
 
 #[test]
 fn a_failed_sign_up_leaves_its_username_free() {
-    let mut node = Node::start(&[]);
-    node.restart_read_only(&[2, 4], &[]);
+    let node = Node::start(&[]);
+    node.make_read_only(&[2, 4]);
     let mut form = sign_up_form("ann");
     assert_eq!(node.post("/api/sign-up", &form, None).status, 503);
-    node.restart_read_only(&[], &[]);
+    node.unlock();
     (form["recovery_code"], form["name"]) = (json!(NEW_RECOVERY_CODE), json!("Anna"));
     assert_eq!(Device::new(&node, &node.post("/api/sign-up", &form, None)).account().status, 200);
+}
+
+#[test]
+fn new_users_get_a_set_that_is_writable() {
+    let node = Node::start(&[]);
+    node.make_read_only(&[1, 2]);
+    for username in ["ann", "ben"] {
+        assert_eq!(node.post("/api/sign-up", &sign_up_form(username), None).status, 200);
+    }
 }
 
 #[test]

@@ -152,7 +152,7 @@ fn a_removed_member_loses_the_chat_and_keeps_the_own_packets() {
 
 #[test]
 fn the_removal_of_a_member_of_another_set_succeeds_only_once_that_set_knows_it() {
-    let (mut node, member) = (start(), OTHER_SET + 4);
+    let (node, member) = (start(), OTHER_SET + 4);
     node.register(member, 0);
     create_chat(&node, &[member]);
     assert_eq!([send(&node, 1, 1), send(&node, 1, 2)], [OK; 2]);
@@ -160,9 +160,9 @@ fn the_removal_of_a_member_of_another_set_succeeds_only_once_that_set_knows_it()
     let remove = |node: &Node| {
         post(node, "/api/members/remove", 1, json!({ "member": hex_id(member) })).status
     };
-    node.restart_read_only(&[4], &["--open-registration"]);
+    node.make_read_only(&[4]);
     assert_eq!(remove(&node), 504);
-    node.restart_read_only(&[], &["--open-registration"]);
+    node.unlock();
     node.wait_until("the removal succeeds", || remove(&node) == 200);
     assert_eq!(take(&node, member, 2), [NOT_RECIPIENT; 3]);
 }

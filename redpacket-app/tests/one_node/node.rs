@@ -6,7 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use redpacket_proto::admin::v1::audits_client::AuditsClient;
+use redpacket_proto::admin::v1::{AuditRequest, UnlockRequest};
 use tempfile::TempDir;
+use tercet_proto::admin::v1::RecoverShardRequest;
+use tercet_proto::admin::v1::members_client::MembersClient;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::phone::acting_for;
@@ -61,19 +65,49 @@ impl Node {
         1024 * kib.and_then(|kib| kib.trim().parse::<usize>().ok()).expect("Linux reports it")
     }
 
-    /// Restarts the node, and waits until it is ready. Only these shards then accept no commands, as
-    /// after a recovery.
-    pub(crate) fn restart_read_only(&mut self, shards: &[u32], flags: &[&str]) {
-        for shard in 1..=4 {
-            let marker = self.data.path().join(format!("READONLY-{shard}"));
-            if shards.contains(&shard) {
-                std::fs::write(marker, "").expect("the file is written");
-            } else if marker.exists() {
-                std::fs::remove_file(marker).expect("the file is removed");
-            }
+    /// Recovers these shards from this node, which makes them read-only.
+    pub(crate) fn make_read_only(&self, shards: &[u32]) {
+        for &shard in shards {
+            self.operate(async |channel| {
+                let request =
+                    RecoverShardRequest { shard, lost: vec!["a2".to_owned()], abandon: false };
+                let reply = MembersClient::new(channel).recover_shard(request).await;
+                reply.expect("the only voter can recover its shard");
+            });
         }
-        self.restart(flags);
-        self.wait_until_ready();
+        // An audit needs a leader in each shard.
+        self.wait_until("the shards have a leader again", || {
+            self.operate(async |channel| {
+                let reply = AuditsClient::new(channel).audit(AuditRequest::default()).await;
+                reply.is_ok_and(|reply| reply.get_ref().ok)
+            })
+        });
+    }
+
+    /// Makes all shards writable.
+    pub(crate) fn unlock(&self) {
+        let reply = self.operate(async |channel| {
+            let (mut client, mut job) = (AuditsClient::new(channel), 0);
+            loop {
+                let reply = client.unlock(UnlockRequest { job, book: false }).await;
+                let reply = reply.expect("the unlock runs").into_inner();
+                job = reply.audit.as_ref().map_or(0, |audit| audit.job);
+                if job == 0 {
+                    return reply;
+                }
+            }
+        });
+        assert!(reply.read_only_sets.is_empty(), "{reply:?}");
+    }
+
+    /// Makes gRPC calls and blocks until they end, in a test with or without a runtime.
+    fn operate<T: Send>(&self, calls: impl AsyncFnOnce(Channel) -> T + Send) -> T {
+        let endpoint = Endpoint::try_from(format!("http://{}", self.grpc)).expect("an address");
+        let run = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.expect("a runtime").block_on(async { calls(endpoint.connect_lazy()).await })
+        };
+        std::thread::scope(|scope| scope.spawn(run).join().expect("the calls succeed"))
     }
 
     /// Kills the node and starts it again with its data.

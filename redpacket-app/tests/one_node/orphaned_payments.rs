@@ -20,11 +20,11 @@ fn balance(node: &Node) -> Option<i64> {
 
 #[tokio::test]
 async fn payment_without_a_packet_is_refunded_once() {
-    let mut node = Node::start(&FLAGS);
+    let node = Node::start(&FLAGS);
     node.register(1, 1_000);
     node.register(2, 0);
     // The creation of the packet fails, and there is no queue that could deliver the record later.
-    node.restart_read_only(&PACKET_SHARDS, &FLAGS);
+    node.make_read_only(&PACKET_SHARDS);
     let packet = json!({
         "user": hex_id(1), "order": hex_id(ORDER), "kind": "direct", "recipients": [hex_id(2)],
         "total_fen": 300, "shares": 1,
@@ -39,7 +39,7 @@ async fn payment_without_a_packet_is_refunded_once() {
         })
     });
 
-    node.restart_read_only(&[], &FLAGS);
+    node.unlock();
     node.wait_until("the money is back", || balance(&node) == Some(1_000));
     let order = node.get(&format!("/api/order?user={}&order={}", hex_id(1), hex_id(ORDER)), None);
     assert_eq!(

@@ -8,8 +8,8 @@
 #![expect(dead_code, unused_imports, reason = "only the decoding functions are called")]
 
 mod api;
-#[path = "../../../crates/replica/src/cluster_epoch.rs"]
-mod cluster_epoch;
+#[path = "../../../crates/replica/src/cluster_id.rs"]
+mod cluster_id;
 #[path = "../../../crates/replica/src/codec.rs"]
 mod codec;
 #[path = "../../../crates/replica/src/disk_health.rs"]

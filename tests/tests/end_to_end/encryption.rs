@@ -81,7 +81,10 @@ fn no_file_has_a_body_and_all_stays_readable_when_both_keys_are_rotated() {
     write_keys(&key_file, &[OLD_KEY]);
     run(&cluster, &format!("dev up --queue-flag=--cluster-key={}", key_file.display()));
     store_marks(&cluster);
-    run(&cluster, &format!("backup create {}", backup.display()));
+    run(
+        &cluster,
+        &format!("backup create {} --backup-key {}", backup.display(), key_file.display()),
+    );
 
     write_keys(&key_file, &[OLD_KEY, NEW_KEY]);
     assert!(run(&cluster, "key rotate-data").contains("The cluster key is unchanged"));
@@ -109,8 +112,9 @@ fn no_file_has_a_body_and_all_stays_readable_when_both_keys_are_rotated() {
     assert!(copies.contains("classified-report") && !copies.contains(r#""kg":2"#), "{copies}");
 
     run(&cluster, "dev down");
+    assert!(!files_with(cluster.path(), "dead-in-clear").is_empty(), "the search finds names");
+    assert_eq!(files_with(&backup, "dead-in-clear"), [""; 0], "a backup hides the names, too");
     for folder in [cluster.path(), &backup] {
-        assert!(!files_with(folder, "dead-in-clear").is_empty(), "the search finds names");
         for secret in [MARK, OLD_KEY, NEW_KEY] {
             assert_eq!(files_with(folder, secret), [""; 0], "{secret}");
         }
@@ -126,7 +130,7 @@ fn restore_with_the_former_key(backup: &Path, key_file: &Path) {
     let flags = [flags[0].as_str(), &flags[1]];
     let mut refusing = SingleNode::keyless(&flags);
     assert!(
-        !refusing.wait_for_exit() && refusing.log().contains("put the former key into that file")
+        !refusing.wait_for_exit() && refusing.log().contains("it is the cluster key of that time")
     );
 
     // As `tercet backup restore` says.

@@ -77,14 +77,9 @@ async fn assert_refused(folder: &Path, line: &str, data: &str) {
 #[tokio::test]
 async fn data_directories_of_an_earlier_build_are_refused_and_stay_unchanged() {
     let folder = data_of_an_earlier_build().await;
-    for (command, data) in [
-        (QUEUE_SERVER, "queue"),
-        ("tercet server recover", "queue"),
-        ("tercet server recover --yes", "queue"),
-        ("tercet dev --port 0", "queue"),
-        (APP_SERVER, "app"),
-        ("redpacket-app server recover --yes", "app"),
-    ] {
+    for (command, data) in
+        [(QUEUE_SERVER, "queue"), ("tercet dev --port 0", "queue"), (APP_SERVER, "app")]
+    {
         assert_refused(folder.path(), &format!("{command} --data {data}"), data).await;
     }
 }

@@ -1,5 +1,6 @@
 //! End-to-end tests with real server processes.
 
+mod backups;
 mod batching_client;
 mod chaos_scripts;
 mod checked_load;
@@ -42,6 +43,7 @@ mod phone;
 mod placement;
 mod polling_clients;
 mod queue_migrations;
+mod recovered_set;
 mod restart;
 mod sick_nodes;
 mod signed_calls;

@@ -134,6 +134,9 @@ fn admin_methods() -> Vec<MethodCase> {
         "RemoveMember" "" RemoveMemberRequest { shard: 99, ..RemoveMemberRequest::default() };
         "Drain" "" DrainRequest { drained: false };
         "AcceptTime" "" AcceptTimeRequest {};
+        "GiveUpNodes" "" GiveUpNodesRequest::default();
+        "RecoverShard" "" RecoverShardRequest { shard: 99, ..RecoverShardRequest::default() };
+        "ReleaseShard" "" ReleaseShardRequest { shard: 1, dry_run: false };
         ["admin.v1.Backups"]
         "Backup" "" BackupRequest { shard: 99, ..BackupRequest::default() };
         "PauseWrites" "" PauseWritesRequest { shard: 99, timeout_ms: 1 };

@@ -33,7 +33,7 @@ const IDLE_QUEUES: [&str; 2] = ["quiet-0", "quiet-1"];
 const TRANSACTIONAL_QUEUE: &str = "halves";
 
 /// The voters of each queue shard.
-fn voters_by_shard(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
+pub(crate) fn voters_by_shard(cluster: &LocalCluster) -> BTreeMap<u64, BTreeSet<String>> {
     let status = cluster.run_json(&["cluster", "status"]);
     let shards = status["placement"].as_array().expect("placement in the status");
     let names = |shard: &Value| {
@@ -162,18 +162,6 @@ async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
     assert!(lost.is_empty(), "lost: {lost:?} of {}", sent.len());
     run_blocking(&cluster, &["check", "replicas"]).await;
     check_console(&first_http).await;
-
-    // A cluster cannot be recovered from a node that does not host all shards. The error names the
-    // alternative.
-    let mut shards = replicas.values();
-    let (first_voters, second_voters) =
-        (shards.next().expect("a shard"), shards.next().expect("another shard"));
-    let node =
-        first_voters.difference(second_voters).next().expect("the shards have different nodes");
-    cluster.run_ok(&["dev", "kill", node]);
-    let refused = cluster.run(&["recover", "run", node]);
-    let text = String::from_utf8_lossy(&refused.stdout);
-    assert!(!refused.status.success() && text.contains("restore a backup"), "{text}");
 }
 
 /// Gets a resource of the console's API.

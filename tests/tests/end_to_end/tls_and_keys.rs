@@ -397,9 +397,9 @@ async fn each_command_needs_a_key_pair_and_works_with_one() {
         let (is_ok, text) = run(args, Some(&key));
         assert!(is_ok, "{args:?} with a key: {text}");
     }
-    for (command, out) in
-        [(&["backup", "create"][..], "copy"), (&["support-bundle"][..], "bundle.json")]
-    {
+    let cluster_key = cluster.path().join("cluster.key");
+    let backup = ["backup", "create", "--backup-key", cluster_key.to_str().expect("UTF-8")];
+    for (command, out) in [(&backup[..], "copy"), (&["support-bundle"][..], "bundle.json")] {
         let out = cluster.path().join(out);
         let args = [command, &[out.to_str().expect("UTF-8")]].concat();
         assert!(!run(&args, None).0, "{args:?} without a key");

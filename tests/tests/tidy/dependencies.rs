@@ -20,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("tercet-config", &[]),
     ("tercet-machine", &[]),
     ("tercet-admin", &["tercet-machine", "tercet-proto"]),
+    ("tercet-backup", &["tercet-admin", "tercet-proto", "tercet-tls"]),
     ("tercet-replica", &["tercet-machine", "tercet-net", "tercet-runtime"]),
     ("tercet-telemetry", &["tercet-proto"]),
     (
@@ -39,6 +40,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "tercet-queue-server",
         &[
             "tercet-admin",
+            "tercet-backup",
             "tercet-config",
             "tercet-machine",
             "tercet-monitoring",
@@ -53,7 +55,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("tercet-client", &["tercet-proto", "tercet-tls"]),
-    ("tercet-cli", &["tercet-admin", "tercet-client", "tercet-net", "tercet-proto", "tercet-tls"]),
+    (
+        "tercet-cli",
+        &[
+            "tercet-admin",
+            "tercet-backup",
+            "tercet-client",
+            "tercet-net",
+            "tercet-proto",
+            "tercet-tls",
+        ],
+    ),
     ("tercet", &["tercet-cli", "tercet-config", "tercet-queue-server"]),
     ("redpacket-types", &["tercet-machine"]),
     ("redpacket-ledger", &["redpacket-types", "tercet-machine"]),
@@ -72,6 +84,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "redpacket-packets",
             "redpacket-proto",
             "tercet-admin",
+            "tercet-backup",
             "tercet-client",
             "tercet-config",
             "tercet-machine",

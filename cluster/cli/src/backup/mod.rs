@@ -1,226 +1,297 @@
-//! `tercet backup`: copies all shards of the queue server and the payment server (the "app")
-//! as they were at one instant.
-//!
-//! ```text
-//!  snapshot  pause the writes of all shards ─> begin a copy of each ─> resume
-//!  store     write files named by their checksums; link those that an older backup has
-//! ```
-//! The manifest is written last: a directory without it is not a backup.
+//! `tercet backup`: takes, lists and verifies the backups of a target, and restores from them. The crate
+//! `tercet-backup` does the work, as it does for the backups that a cluster takes by itself.
 
-mod snapshot;
-mod store;
+mod restore_queue;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
-use tercet_admin::backup::{Backup, BackupError, Manifest, NodeKind};
+use futures::StreamExt as _;
+use tercet_backup::limits::CONCURRENT_CHUNKS;
+use tercet_backup::{
+    Backup, BackupError, BackupKeys, BackupName, BackupShard, Chunk, Cluster, CreateOptions,
+    Header, Location, NodeAddress, QueueReader, Target,
+};
 
-use self::store::{OlderBackup, ShardCopy, Store};
+use self::restore_queue::RestoreQueue;
+use crate::connection;
 use crate::error::Error;
 use crate::interrupt::interruption;
 use crate::output::{Output, Progress, Record, note};
 use crate::target::CommonOptions;
+use crate::units::{self, format_bytes, format_time_ms};
 
-/// Commands of `tercet backup`.
+/// `tercet backup` and its options.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+    /// File with the key of the backups. Unless the nodes have --backup-key, that is the cluster key.
+    /// A local cluster has its own.
+    #[arg(long, env = "TERCET_BACKUP_KEY", value_name = "FILE", global = true)]
+    backup_key: Option<PathBuf>,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum BackupCommand {
-    /// Copy all shards into a new directory.
+enum BackupCommand {
+    /// Take a backup now. It stores only what the previous one in the target does not have.
     #[command(after_help = "Examples:
-  tercet backup create /backup/monday --server 10.0.0.1:7101 --server 10.0.0.1:8101
-  tercet backup create /backup/tuesday --since /backup/monday")]
+  tercet backup create s3://backups/tercet --backup-key cluster.key
+  tercet backup create /backup --server 10.0.0.1:7101 --server 10.0.0.1:8101")]
     Create {
-        /// The new directory.
-        directory: PathBuf,
-        /// Older backup. Unchanged files are linked instead of copied; it can be deleted
-        /// afterwards.
-        #[arg(long, value_name = "DIR")]
-        since: Option<PathBuf>,
+        /// s3://BUCKET/PREFIX, which the AWS_ variables configure, or a directory.
+        target: Location,
+        /// Store everything anew, for example after `verify` has found damage.
+        #[arg(long)]
+        full: bool,
+        /// Continue the backups of another cluster, which can then write no more to this target.
+        #[arg(long)]
+        take_over: bool,
+        /// Afterwards, delete the backups that are not needed to go back this far.
+        #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+        keep: Option<Duration>,
     },
-    /// Compare a backup with its checksums. Exits with 1 if it is damaged.
-    #[command(after_help = "Example: tercet backup verify /backup/monday")]
+    /// List the backups of a target, the newest last. This needs no key.
+    #[command(after_help = "Example: tercet backup list s3://backups/tercet")]
+    List {
+        /// s3://BUCKET/PREFIX, or a directory.
+        target: Location,
+        /// List only this many of the newest.
+        #[arg(long, value_name = "COUNT")]
+        last: Option<usize>,
+    },
+    /// Read all of a backup, and check it. Exits with 1 if it is damaged.
+    #[command(after_help = "Example: tercet backup verify s3://backups/tercet@42")]
     Verify {
-        /// Directory of the backup.
-        directory: PathBuf,
+        /// TARGET@NUMBER, or a target for its latest backup.
+        backup: BackupName,
     },
     /// Print how to restore a backup. New, empty nodes load it when they start.
-    #[command(after_help = "Example: tercet backup restore /backup/monday")]
+    #[command(after_help = "Example: tercet backup restore s3://backups/tercet@latest")]
     Restore {
-        /// Directory of the backup.
-        directory: PathBuf,
+        /// TARGET@NUMBER, or TARGET@latest.
+        backup: BackupName,
     },
+    /// Copy one queue from a backup into a new queue of a running cluster.
+    #[command(
+        after_help = "Example: tercet backup restore-queue s3://backups/tercet@42 orders --as orders-restored"
+    )]
+    RestoreQueue(RestoreQueue),
 }
 
 /// Runs a command.
-pub(crate) async fn run(options: &CommonOptions, command: BackupCommand) -> Result<bool, Error> {
-    match command {
-        BackupCommand::Create { directory, since } => {
-            create(options, &directory, since.as_deref()).await?;
-            Ok(true)
+pub(crate) async fn run(
+    options: &CommonOptions,
+    args: BackupArgs,
+    read_queue: QueueReader,
+) -> Result<bool, Error> {
+    let local_key = options
+        .cluster
+        .local()
+        .ok()
+        .map(|directory| directory.cluster_key())
+        .filter(|file| file.exists());
+    let key_file = args.backup_key.or_else(|| local_key.clone());
+    let keys = BackupKeys::read(key_file.as_deref())?;
+    match args.command {
+        BackupCommand::Create { target, full, take_over, keep } => {
+            // App nodes do not tell their key, so the published one of local clusters would be taken.
+            if key_file.is_none() && options.cluster.nodes().await?.queue.is_empty() {
+                let advice = "name the file of the key for this backup with --backup-key";
+                return Err(Error::InvalidArgument(advice.to_owned()));
+            }
+            let choices = CreateOptions { is_full: full, takes_over: take_over };
+            tokio::select! {
+                created = create(options, &target, &keys, choices, keep) => created?,
+                interrupted = interruption() => return Err(interrupted),
+            }
         }
-        BackupCommand::Verify { directory } => verify(options.output, &directory),
-        BackupCommand::Restore { directory } => {
-            print_restore_steps(options.output, &directory, &Backup::open(&directory)?.manifest);
-            Ok(true)
+        BackupCommand::List { target, last } => list(options.output, &target, last).await?,
+        BackupCommand::Verify { backup } => {
+            return verify(options.output, &backup.or_latest(), &keys).await;
+        }
+        BackupCommand::Restore { backup } => {
+            print_restore_steps(options.output, &Backup::open(&backup, &keys).await?)?;
+        }
+        BackupCommand::RestoreQueue(restore) => {
+            tokio::select! {
+                restored = restore.run(options, &keys, local_key.or(key_file), read_queue) => restored?,
+                interrupted = interruption() => return Err(interrupted),
+            }
         }
     }
-}
-
-/// A URL is a valid relative path, and would become a local folder such as `s3:`.
-fn check_new_directory(directory: &Path) -> Result<(), Error> {
-    let name = directory.display().to_string();
-    if name.contains("://") {
-        return Err(Error::InvalidArgument(format!(
-            "{name} is a URL; write the backup to a directory, and copy that to the bucket"
-        )));
-    }
-    if directory.exists() {
-        return Err(Error::Other(format!("{name} exists; choose a new directory")));
-    }
-    Ok(())
+    Ok(true)
 }
 
 async fn create(
     options: &CommonOptions,
-    directory: &Path,
-    since: Option<&Path>,
+    location: &Location,
+    keys: &BackupKeys,
+    choices: CreateOptions,
+    keep: Option<Duration>,
 ) -> Result<(), Error> {
-    let name = directory.display().to_string();
-    check_new_directory(directory)?;
-    let cluster = options.cluster.nodes().await?;
-    let mut progress = Progress::default();
-    let older = since.map(|since| OlderBackup::read(since, &mut progress)).transpose()?;
-    let (copies, pause) = snapshot::begin_copies(&cluster, older.as_ref(), &progress).await?;
-    let store = Store::create(directory, older)?;
-    let (store, ShardCounts { queue, app }) = tokio::select! {
-        written = write_backup(store, copies, progress) => written?,
-        interrupted = interruption() => return Err(interrupted),
+    let file = options.cluster.nodes().await?;
+    let nodes = file.nodes().map(|(kind, entry)| NodeAddress {
+        kind,
+        node: entry.number().parse().ok(),
+        grpc: entry.grpc.clone(),
+    });
+    let cluster = Cluster {
+        nodes: nodes.collect(),
+        connector: connection::connector(),
+        credentials: connection::credentials(),
     };
-    let record = Record::default()
-        .with("directory", name.as_str())
-        .with_text("queue_shards", queue_shards(queue), queue_shards_text(queue))
-        .with("app_shards", app)
-        .with_duration("pause_ms", crate::units::millis(pause))
-        .with("received_bytes", store.received_bytes)
-        .with("linked_bytes", store.linked_bytes);
-    options.output.details(&record);
-    if app == 0 {
+    let target = Target::create(location)?;
+    let created = tercet_backup::create(&cluster, &target, keys, choices).await?;
+    let header = &created.header;
+    options.output.details(
+        &record(&target.name_of(header.number), header)
+            .with_duration("pause_ms", units::millis(created.pause)),
+    );
+    for reason in &created.reasons {
+        note(&format!("warning: the backup lacks {reason}"));
+    }
+    if header.app_shards == 0 {
         note("this backup has queue nodes only; to include app nodes, name one with --server");
+    }
+    match keep {
+        Some(keep) if created.allows_expiry => {
+            while target.expire(header, keep).await? > 0 {}
+            target.sweep(keys).await?;
+        }
+        Some(_) => {
+            note("no backup was deleted, because the cluster is held, or a shard has no copy");
+        }
+        None => {}
     }
     Ok(())
 }
 
-/// The number of shards that hold queues, as the server's `--shards` counts them. `copies` is the
-/// number of shards copied from queue nodes, which includes the directory shard.
-const fn queue_shards(copies: usize) -> usize {
-    copies.saturating_sub(1)
+fn record(name: &str, header: &Header) -> Record {
+    Record::default()
+        .with("backup", name)
+        .with("number", header.number)
+        .wide()
+        .with_time("time_ms", header.time_ms)
+        .with("queue_shards", header.queue_shards)
+        .with("app_shards", header.app_shards)
+        .with_text("bytes", header.bytes, format_bytes(header.bytes))
+        .with_text("new_bytes", header.new_bytes, format_bytes(header.new_bytes))
+        .with_text("lacks", header.lacks.clone(), header.lacks.join(", "))
+        .with("key", header.key.as_str())
+        .wide()
+        .with("cluster", header.cluster.as_str())
+        .wide()
 }
 
-fn queue_shards_text(copies: usize) -> String {
-    if copies == 0 {
-        return "0".to_owned();
+async fn list(output: Output, location: &Location, last: Option<usize>) -> Result<(), Error> {
+    let target = &Target::open(location)?;
+    let numbers = target.numbers().await?;
+    let skipped = last.map_or(0, |last| numbers.len().saturating_sub(last));
+    let headers = futures::stream::iter(numbers.into_iter().skip(skipped))
+        .map(|number| target.header(number));
+    let mut headers = headers.buffered(CONCURRENT_CHUNKS);
+    let mut records = Vec::new();
+    while let Some(header) = headers.next().await {
+        match header {
+            Ok(header) => records.push(record(&target.name_of(header.number), &header)),
+            Err(error @ BackupError::Target { .. }) => return Err(error.into()),
+            Err(error) => note(&format!("warning: {error}")),
+        }
     }
-    format!("{} and the directory shard", queue_shards(copies))
+    output.list(&records);
+    Ok(())
 }
 
-/// How many shards were copied from each kind of server.
-struct ShardCounts {
-    queue: usize,
-    app: usize,
-}
-
-/// Writes all copies, then the manifest.
-async fn write_backup(
-    mut store: Store,
-    copies: Vec<ShardCopy>,
-    mut progress: Progress,
-) -> Result<(Store, ShardCounts), Error> {
-    let mut manifest = Manifest::default();
-    for copy in copies {
-        let is_queue = copy.kind == NodeKind::Queue;
-        let shards = if is_queue { &mut manifest.queue } else { &mut manifest.app };
-        shards.push(store.receive(copy, &mut progress).await?);
-    }
-    let counts = ShardCounts { queue: manifest.queue.len(), app: manifest.app.len() };
-    store.finish(manifest)?;
-    Ok((store, counts))
-}
-
-fn verify(output: Output, directory: &Path) -> Result<bool, Error> {
-    let backup = match Backup::open(directory) {
-        Ok(backup) => backup,
-        Err(error) => {
+async fn verify(output: Output, name: &BackupName, keys: &BackupKeys) -> Result<bool, Error> {
+    let backup = match Backup::open(name, keys).await {
+        Err(error @ (BackupError::Damaged { .. } | BackupError::OtherFormatVersion { .. })) => {
             let text = error.to_string();
             output
                 .result(&text, &Record::default().with("ok", false).with("problem", text.as_str()));
             return Ok(false);
         }
+        result => result?,
     };
-    let (chunks, mut progress) = (backup.chunks(), Progress::default());
-    let (mut bytes, mut damaged) = (0, 0);
-    for chunk in chunks.values() {
-        if let Err(error) = backup.check(chunk) {
-            progress.note(&error.to_string());
-            damaged += 1;
+    let chunks: BTreeSet<&Chunk> = backup.shards.iter().flat_map(BackupShard::chunks).collect();
+    let mut reads = futures::stream::iter(&chunks)
+        .map(|chunk| backup.read_chunk(chunk))
+        .buffered(CONCURRENT_CHUNKS);
+    let mut progress = Progress::default();
+    let mut checked_bytes = 0;
+    let mut damaged = 0_u64;
+    while let Some(read) = reads.next().await {
+        match read {
+            Ok(bytes) => checked_bytes += bytes.len() as u64,
+            Err(error @ BackupError::Damaged { .. }) => {
+                progress.note(&error.to_string());
+                damaged += 1;
+            }
+            Err(error) => return Err(error.into()),
         }
-        bytes += chunk.bytes;
-        progress.show(&format!("{bytes} bytes checked"));
+        progress.show(&format!("{} checked", format_bytes(checked_bytes)));
     }
     drop(progress);
-    let queue = backup.manifest.queue.len();
-    let record = Record::default()
-        .with("ok", damaged == 0)
-        .with_text("queue_shards", queue_shards(queue), queue_shards_text(queue))
-        .with("app_shards", backup.manifest.app.len())
-        .with("files", chunks.len())
-        .with("damaged_files", damaged)
-        .with_text("stored_bytes", bytes, format!("{bytes} (identical files are stored once)"));
-    output.details(&record);
-    Ok(damaged == 0)
+    let missing = backup.missing_shards();
+    let is_intact = damaged == 0 && missing.is_empty();
+    let record = record(&backup.to_string(), &backup.header);
+    output.details(
+        &record.with("chunks", chunks.len()).with("damaged_chunks", damaged).with("ok", is_intact),
+    );
+    if damaged > 0 {
+        note(
+            "later backups share these chunks; store them anew with: tercet backup create TARGET --full",
+        );
+    }
+    if !missing.is_empty() {
+        note(&no_copy(&backup, &missing));
+    }
+    Ok(is_intact)
 }
 
-fn print_restore_steps(output: Output, directory: &Path, manifest: &Manifest) {
-    let directory = directory.display();
-    let (queue, app) = (queue_shards(manifest.queue.len()), manifest.app.len());
-    let app_flag = if app > 0 { " --app" } else { "" };
+fn no_copy(backup: &Backup, shards: &[String]) -> String {
+    format!(
+        "the backup {backup} has no copy of {}, so only single queues can be restored from it",
+        shards.join(", ")
+    )
+}
+
+fn print_restore_steps(output: Output, backup: &Backup) -> Result<(), Error> {
+    let missing = backup.missing_shards();
+    if !missing.is_empty() {
+        return Err(Error::Other(no_copy(backup, &missing)));
+    }
+    let Header { queue_shards, app_shards, time_ms, .. } = backup.header;
+    let time = format_time_ms(time_ms);
+    let app_flag = if app_shards > 0 { " --app" } else { "" };
     let text = format!(
-        "Restore this backup ({queue} queue shards, {app} app shards) into a new cluster:
-  1. Check it:             tercet backup verify {directory}
-  2. Copy it to every node of the new cluster.
-  3. Start every node with empty data, the cluster key of the backup's time, and
-     TERCET_RESTORE={directory} in its environment.
+        "Restore the backup of {time} ({queue_shards} queue shards, {app_shards} app shards) into a new cluster:
+  1. Start every node with empty data, the keys of the backup's time, and
+     TERCET_RESTORE={backup} in its environment.
+  2. The cluster starts held: nothing expires, and it sends nothing by itself. See what
+     would happen with `tercet cluster release --dry-run`, and then run: tercet cluster release
 To rehearse it on this machine:
   mkdir NEW && cp -p cluster.key NEW/
-  TERCET_RESTORE={directory} tercet dev up{app_flag} --keys --tls --dir NEW
+  TERCET_RESTORE={backup} tercet dev up{app_flag} --keys --tls --dir NEW
 A local cluster that was started without --keys has no such file; then leave out both flags."
     );
-    let record = Record::default()
-        .with("directory", directory.to_string())
-        .with("queue_shards", queue)
-        .with("app_shards", app)
-        .with("environment", format!("TERCET_RESTORE={directory}"));
+    let record = record(&backup.to_string(), &backup.header)
+        .with("environment", format!("TERCET_RESTORE={backup}"));
     output.result(&text, &record);
+    for shard in backup.shards.iter().filter(|shard| shard.is_behind) {
+        let time = format_time_ms(shard.time_ms);
+        note(&format!(
+            "warning: {} shard {} is restored as it was at {time}",
+            shard.kind, shard.shard
+        ));
+    }
+    Ok(())
 }
 
 impl From<BackupError> for Error {
     fn from(error: BackupError) -> Self {
         Self::Other(error.to_string())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_needs_a_new_directory_and_not_a_url() {
-        for (path, is_valid) in [("no-such/backup", true), ("s3://bucket/x", false), (".", false)] {
-            assert_eq!(check_new_directory(Path::new(path)).is_ok(), is_valid, "{path}");
-        }
-    }
-
-    #[test]
-    fn the_directory_shard_is_not_counted_as_a_queue_shard() {
-        assert_eq!(queue_shards_text(3), "2 and the directory shard");
-        assert_eq!(queue_shards_text(0), "0");
     }
 }

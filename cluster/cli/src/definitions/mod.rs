@@ -11,12 +11,14 @@
 mod file;
 mod plan;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use serde_json::json;
 use tercet_client::{Client, FilterKind, SubscriptionChange};
+use tercet_proto::admin::v1::Role;
 use toml::Table;
 
 use self::file::{
@@ -25,6 +27,8 @@ use self::file::{
 };
 pub(crate) use self::file::{Format, Scope, Signature};
 use self::plan::{Change, Transition, plan, settings};
+use crate::admin;
+use crate::cluster_dir::NodeKind;
 use crate::connection;
 use crate::error::Error;
 use crate::limits::{CONCURRENT_READS, LIST_PAGE_SIZE};
@@ -95,10 +99,18 @@ pub async fn init_dev_server(file: &Path, address: String) -> Result<(), Error> 
 }
 
 /// Runs `tercet export`. It omits the defaults, and subscriptions that are not confirmed.
+/// Returns `false` if it lacks a shard.
 pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let client = options.cluster.queue_client().await?;
-    let Definitions { queues, topics } =
-        read_server(&client, None).await.map_err(Error::call("export"))?;
+    let nodes = options.cluster.nodes().await?;
+    let views = admin::fetch_statuses(nodes.of(NodeKind::Queue)).await;
+    let mut dead = admin::known_shards(&views);
+    let replicas = admin::responding(&views).flat_map(|(_, status)| &status.shards);
+    for leader in replicas.filter(|it| it.role() == Role::Leader && !it.cut_off) {
+        dead.remove(&leader.shard);
+    }
+    let (Definitions { queues, topics }, left_out) =
+        read_server(&client, None, &dead).await.map_err(Error::call("export"))?;
     let is_redacted = |topic: &TopicDefinition| {
         topic.subscriptions.values().any(SubscriptionDefinition::is_redacted)
     };
@@ -134,7 +146,10 @@ pub(crate) async fn export(options: &CommonOptions) -> Result<bool, Error> {
     let text =
         if options.output == Output::Json { json!(file).to_string() } else { file.to_string() };
     out(text.trim_end());
-    Ok(true)
+    for name in &left_out {
+        note(&format!("{name} is left out, because its shard has no leader"));
+    }
+    Ok(left_out.is_empty())
 }
 
 fn section(name: &str, table: Table) -> Option<(String, toml::Value)> {
@@ -168,15 +183,23 @@ async fn find_changes(
     path: &Path,
     prunes: bool,
 ) -> Result<Vec<Change>, Error> {
-    let current = read_server(client, Some(&wanted))
+    let (current, _) = read_server(client, Some(&wanted), &BTreeSet::new())
         .await
         .map_err(Error::call("reading the present definitions"))?;
     plan(current, wanted, prunes).map_err(|reason| invalid(path, reason))
 }
 
-/// Reads all definitions. With `wanted`, a queue that it lacks is only listed.
-async fn read_server(client: &Client, wanted: Option<&Definitions>) -> ClientResult<Definitions> {
-    let queues = stream::iter(all_queues(client, "").await?).map(|listed| async move {
+/// Reads all definitions. With `wanted`, a queue that it lacks is only listed. Also returns what
+/// is left out, because it is in one of the `dead` shards.
+async fn read_server(
+    client: &Client,
+    wanted: Option<&Definitions>,
+    dead: &BTreeSet<u32>,
+) -> ClientResult<(Definitions, Vec<String>)> {
+    let mut queues = all_queues(client, "").await?;
+    let lacking = queues.extract_if(.., |listed| dead.contains(&listed.shard));
+    let mut left_out: Vec<String> = lacking.map(|it| format!("queue {}", it.queue)).collect();
+    let queues = stream::iter(queues).map(|listed| async move {
         if wanted.is_some_and(|wanted| !wanted.queues.contains_key(&listed.queue)) {
             return Ok((listed.queue, QueueDefinition::default()));
         }
@@ -185,13 +208,17 @@ async fn read_server(client: &Client, wanted: Option<&Definitions>) -> ClientRes
     let topics = all_pages(|after| async move {
         client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
     });
-    let topics = stream::iter(topics.await?).map(|listed| async move {
+    let mut topics = topics.await?;
+    let lacking = topics.extract_if(.., |listed| dead.contains(&listed.shard));
+    left_out.extend(lacking.map(|listed| format!("topic {}", listed.topic)));
+    let topics = stream::iter(topics).map(|listed| async move {
         read_topic(client, &listed.topic).await.map(|topic| (listed.topic, topic))
     });
-    Ok(Definitions {
+    let definitions = Definitions {
         queues: queues.buffered(CONCURRENT_READS).try_collect().await?,
         topics: topics.buffered(CONCURRENT_READS).try_collect().await?,
-    })
+    };
+    Ok((definitions, left_out))
 }
 
 async fn read_queue(client: &Client, name: &str) -> ClientResult<QueueDefinition> {

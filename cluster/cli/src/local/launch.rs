@@ -16,8 +16,12 @@ use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_na
 use crate::error::Error;
 use crate::limits::{LOG_TAIL_BYTES, LOG_TAIL_LINES, SHARDS};
 
-/// Environment variable with the directory of a backup, which a new node loads.
-const RESTORE_VARIABLE: &str = "TERCET_RESTORE";
+/// Environment variable with the target of scheduled backups.
+const BACKUP_TARGET_VARIABLE: &str = "TERCET_BACKUP_TARGET";
+/// Environment variable with the file of the backup key.
+const BACKUP_KEY_VARIABLE: &str = "TERCET_BACKUP_KEY";
+/// Environment variables that the nodes read, and that may be paths.
+const PATH_VARIABLES: [&str; 3] = ["TERCET_RESTORE", BACKUP_TARGET_VARIABLE, BACKUP_KEY_VARIABLE];
 /// Environment variable with the time for which a node keeps serving after SIGTERM.
 const SHUTDOWN_DELAY_VARIABLE: &str = "TERCET_SHUTDOWN_DELAY_MS";
 /// The first file descriptor after standard input, output and error.
@@ -41,13 +45,18 @@ pub(super) fn launch(
     let mut command = Command::new(&binary);
     // The settings of a local cluster are in its directory.
     command.env_remove("TERCET_CONFIG");
-    // The path is made absolute, because the node has another working directory than this command.
-    if let Some(backup) = std::env::var_os(RESTORE_VARIABLE).filter(|backup| !backup.is_empty()) {
-        command.env(
-            RESTORE_VARIABLE,
-            std::path::absolute(&backup).map_err(Error::on(Path::new(&backup)))?,
-        );
+    // Paths are made absolute, because the node has another working directory than this command.
+    for variable in PATH_VARIABLES {
+        let value = std::env::var_os(variable).unwrap_or_default();
+        if !value.is_empty()
+            && !value.to_string_lossy().starts_with("s3:")
+            && !value.to_string_lossy().contains("://")
+        {
+            command
+                .env(variable, std::path::absolute(&value).map_err(Error::on(Path::new(&value)))?);
+        }
     }
+    add_backup_settings(&mut command, cluster, &security);
     // A local cluster has no load balancer to wait for, unless the user sets the variable.
     if std::env::var_os(SHUTDOWN_DELAY_VARIABLE).is_none() {
         command.env(SHUTDOWN_DELAY_VARIABLE, "0");
@@ -59,6 +68,19 @@ pub(super) fn launch(
         what: "ended at once".to_owned(),
         tail: tail(&log),
     })
+}
+
+/// One backup covers both servers, under the cluster key unless the user names another.
+fn add_backup_settings(command: &mut Command, cluster: &ClusterFile, security: &Security) {
+    let is_set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
+    if is_set(BACKUP_TARGET_VARIABLE)
+        || cluster.queue_flags.iter().any(|flag| flag.starts_with("--backup-target"))
+    {
+        command.env("TERCET_BACKUP_WITH", cluster.addresses(NodeKind::App).join(","));
+    }
+    if let Some(key) = security.cluster_key.as_ref().filter(|_| !is_set(BACKUP_KEY_VARIABLE)) {
+        command.env(BACKUP_KEY_VARIABLE, key);
+    }
 }
 
 /// Fails if all data of the cluster has another format version. Each node would refuse its own data

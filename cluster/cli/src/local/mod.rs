@@ -20,7 +20,7 @@ use futures::future::join_all;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::launch::{binary, check_format_version, tail as log_tail};
+pub(crate) use self::launch::{check_format_version, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
 pub use self::shop::start_shop;
@@ -318,15 +318,6 @@ async fn stop_nodes(directory: &ClusterDir, cluster: &ClusterFile, signal: Signa
         count += processes.len();
     }
     count
-}
-
-/// The names of the running nodes of a kind.
-pub(crate) fn running_nodes(
-    directory: &ClusterDir,
-    cluster: &ClusterFile,
-    kind: NodeKind,
-) -> Vec<String> {
-    running_processes(directory, cluster, Some(kind)).map(|(_, entry)| entry.node.clone()).collect()
 }
 
 /// Whether no node of a local cluster runs.

@@ -98,14 +98,15 @@ pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool,
 }
 
 pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, Error> {
-    leave_all_shards(&options.cluster.nodes().await?, node, None).await?;
+    let cluster = options.cluster.nodes().await?;
+    leave_all_shards(&Members::of_node(&cluster, node)?, node, None).await?;
     stop_local(options, node).await?;
     print_result(options.output, node, &format!("node {node} removed"));
     Ok(true)
 }
 
 /// Stops a removed node of a local cluster.
-async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
+pub(super) async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
     match options.cluster.local() {
         Ok(directory) => local::remove_node(&directory, node).await,
         Err(_) => Ok(()),
@@ -114,20 +115,19 @@ async fn stop_local(options: &CommonOptions, node: &str) -> Result<(), Error> {
 
 /// Removes a node from every shard. Its replicas go to `successor`, or else to the
 /// nodes with the fewest replicas.
-async fn leave_all_shards(
-    cluster: &ClusterFile,
+pub(super) async fn leave_all_shards(
+    members: &Members<'_>,
     node: &str,
     successor: Option<&str>,
 ) -> Result<(), Error> {
-    let members = Members::of_node(cluster, node)?;
-    let (views, placement) = wait_for_placement(&members).await?;
+    let (views, placement) = wait_for_placement(members).await?;
     let moves = match successor {
         Some(successor) => replacement_moves(&placement, node, successor),
         None => placement.evacuate(node, &responding_nodes(&views)),
     };
-    apply_moves(&members, &moves, &mut Progress::default()).await?;
-    leave_directory(&members, node, successor).await?;
-    warn_of_zones(&members).await;
+    apply_moves(members, &moves, &mut Progress::default()).await?;
+    leave_directory(members, node, successor).await?;
+    warn_of_zones(members).await;
     Ok(())
 }
 
@@ -140,8 +140,9 @@ pub(super) async fn replace(
     Members::of_node(&options.cluster.nodes().await?, node)?;
     let kind = NodeEntry::kind_of(node);
     let (cluster, entry) = new_node.start(options, kind).await?;
-    join_directory(&Members::of_node(&cluster, node)?, &entry, &mut Progress::default()).await?;
-    leave_all_shards(&cluster, node, Some(&entry.node)).await?;
+    let members = Members::of_node(&cluster, node)?;
+    join_directory(&members, &entry, &mut Progress::default()).await?;
+    leave_all_shards(&members, node, Some(&entry.node)).await?;
     stop_local(options, node).await?;
     let text = format!("node {} ({}) replaced node {node}", entry.node, entry.grpc);
     print_result(options.output, &entry.node, &text);

@@ -14,6 +14,7 @@ mod members;
 mod new_node;
 mod placement;
 mod plan;
+mod recover;
 mod units;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use clap::Subcommand;
 
 use self::new_node::NewNode;
+pub(crate) use self::recover::{RecoverOptions, recover};
 pub use self::units::{NewUnit, add_unit, list_units, move_unit};
 use crate::cluster_dir::NodeKind;
 use crate::error::Error;

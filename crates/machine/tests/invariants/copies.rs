@@ -38,7 +38,7 @@ impl ShardPair {
         let deliver = SystemCommand::Deliver {
             source: SOURCE,
             stream: OutboxStream(0),
-            incarnation: host.outbox_incarnation(),
+            incarnation: host.outbox_incarnation(TARGET),
             first,
             records: records.into_iter().map(|record| record.bytes).collect(),
         };

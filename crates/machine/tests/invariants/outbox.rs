@@ -1,5 +1,5 @@
 //! Tests of the outbox and the inbox. Records between shards arrive once and in order. The incarnation of
-//! a source rises when it is restored from a backup, and the target then rejects records of older
+//! a source rises when it is recovered, and the target then skips records of older
 //! incarnations.
 
 use bytes::Bytes;
@@ -55,10 +55,6 @@ fn deliver_on(
     }
 }
 
-fn outdated() -> Option<String> {
-    Some("the incarnation of the source is outdated".to_owned())
-}
-
 #[test]
 fn target_applies_each_record_once_and_in_order() {
     // Input: the incarnation, the first sequence number and the records of a delivery.
@@ -73,7 +69,7 @@ fn target_applies_each_record_once_and_in_order() {
         (1, 4, &[], 3, None, 60),
         (1, 4, &[1, 13, 2], 4, Some("record 13 is rejected".to_owned()), 61),
         (2, 1, &[100], 1, None, 161),
-        (1, 5, &[7], 0, outdated(), 161),
+        (1, 5, &[7], 5, None, 161),
         (2, 2, &[1000], 2, None, 1161),
     ];
     let mut host = TestHost::new();
@@ -150,13 +146,13 @@ fn rejected_record_delays_only_its_own_stream() {
     );
     assert_eq!(
         deliver_on(&mut host, second, (1, 3), &[7]),
-        (0, outdated()),
-        "the old incarnation is rejected on all streams"
+        (3, None),
+        "another stream may still have records from before the recovery"
     );
     host.reload();
-    assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (0, outdated()), "after a restart");
+    assert_eq!(deliver_on(&mut host, second, (1, 3), &[7]), (3, None), "after a restart");
     assert_eq!(deliver_on(&mut host, second, (2, 1), &[9]), (1, None));
-    assert_eq!(host.received(), 21);
+    assert_eq!(host.received(), 28);
 }
 
 #[test]
@@ -179,20 +175,32 @@ fn streams_to_one_shard_have_separate_records() {
 }
 
 #[test]
-fn restored_source_sends_waiting_records_again_under_the_next_incarnation() {
-    let mut host = TestHost::new();
+fn recovered_source_repeats_no_waiting_record_and_no_new_one_is_taken_for_a_lost_one() {
+    let (mut host, to) = (TestHost::new(), Destination::from(TARGET));
     for record in [4, 5, 6] {
-        post(&mut host, TARGET.into(), record);
+        post(&mut host, to, record);
     }
-    acknowledge(&mut host, TARGET.into(), 1);
-    let changes = tercet_machine::restart_outbox(&host.store).expect("the rows decode");
-    host.store.commit(&changes);
-    host.reload();
-    assert_eq!(waiting(&host, TARGET.into()), [(1, number(5)), (2, number(6))]);
-    assert_eq!(host.host.outbox_incarnation(), 2);
-    // A target that applied some of them under the old incarnation applies them again.
+    acknowledge(&mut host, to, 1);
+    // The source has lost that it posted 70, which the target has applied.
     let mut target = TestHost::new();
-    assert_eq!(deliver(&mut target, 1, 1, &[4, 5]), (2, None));
-    assert_eq!(deliver(&mut target, 2, 1, &[5, 6]), (2, None));
-    assert_eq!(target.received(), 4 + 5 + 5 + 6);
+    assert_eq!(deliver(&mut target, 1, 1, &[4, 5, 6, 70]), (4, None));
+    host.apply_system(1, SystemCommand::Recovered { shard_count: 2 });
+    post(&mut host, to, 800);
+    host.reload();
+    assert_eq!(waiting(&host, to), [(2, number(5)), (3, number(6))]);
+    assert_eq!(deliver(&mut target, host.host.outbox_incarnation(to), 2, &[5, 6]).1, None);
+    acknowledge(&mut host, to, 3);
+    assert_eq!(waiting(&host, to), [(4, number(800))]);
+    assert_eq!(deliver(&mut target, host.host.outbox_incarnation(to), 4, &[800]), (4, None));
+    assert_eq!(target.received(), 4 + 5 + 6 + 70 + 800);
+}
+
+#[test]
+fn recovered_target_counts_a_gap_and_goes_on() {
+    let mut host = TestHost::new();
+    assert_eq!(deliver(&mut host, 1, 1, &[1]), (1, None));
+    host.apply_system(1, SystemCommand::Recovered { shard_count: 2 });
+    assert_eq!(deliver(&mut host, 1, 4, &[20]), (4, None));
+    host.reload();
+    assert_eq!((host.received(), host.host.recovery().lost_records), (21, 2));
 }

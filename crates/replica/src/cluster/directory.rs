@@ -92,9 +92,6 @@ impl RaftNode {
         let directory = self.shards.find(ShardId::DIRECTORY).map_err(unknown)?;
         // After this read the local directory has every node that was added before the call.
         directory.current_topology(TIMEOUT).await.map_err(|error| unknown(error.into()))?;
-        if directory.status().is_read_only {
-            return Err(MemberError::ReadOnly);
-        }
         check_members(members, &self.shards.nodes())?;
         let (shards_per_unit, unit) =
             (self.config.shards_per_unit, Unit { first_members: members.to_vec() });

@@ -348,6 +348,21 @@ impl RaftNode {
         self.shards.find_leader(id, since).await.ok_or(ShardError::NoLeader)
     }
 
+    /// Whether a shard has had a working leader a moment ago. Only the first call after the loss of
+    /// a leader may wait for a lookup.
+    pub async fn has_working_leader(&self, id: ShardId) -> bool {
+        if !self.may_have_leader(id) {
+            return false;
+        }
+        match self.shards.find(id).ok().filter(|replica| replica.known_leader().is_some()) {
+            Some(replica) => !replica.status().health.is_cut_off,
+            None => {
+                let is_found = self.find_current_leader(id).await.is_ok();
+                is_found && !self.shards.remote(id).state.lock().is_failing
+            }
+        }
+    }
+
     /// False while a shard is known to have no leader. It is then looked up in the background.
     #[must_use]
     pub fn may_have_leader(&self, id: ShardId) -> bool {

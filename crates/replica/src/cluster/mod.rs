@@ -5,6 +5,7 @@
 //!  hosting     opens the replicas of which this node is a member, and deletes the others
 //!  leaders     finds the leader of any shard, on demand
 //!  readiness   whether this node can serve some shard
+//!  recovery    an operator recovers a shard that has lost its majority, or releases a restored one
 //!  time        an operator accepts the system clocks
 //! ```
 //! For a shard of which it is not a member, a node has no Raft, no files and no task.
@@ -13,6 +14,7 @@ mod directory;
 mod hosting;
 mod leaders;
 mod readiness;
+mod recovery;
 mod time;
 
 use std::collections::BTreeMap;
@@ -26,6 +28,7 @@ pub use self::directory::parse_zone;
 pub(crate) use self::directory::place_units;
 pub use self::hosting::Replicas;
 use self::leaders::RemoteShard;
+pub use self::recovery::EmptyShard;
 pub use self::time::{AcceptedTime, ClocksDisagree};
 use crate::Urgency;
 use crate::net::Transport;

@@ -20,7 +20,7 @@ use super::cache::TailCache;
 use super::engine::{BodyLocation, LogEngine, LogJob, LogOp, ShardLogState, reset_id};
 use super::read_buffer::ReadBuffer;
 use crate::codec;
-use crate::limits::{MAX_APPEND_BYTES, MAX_APPLY_AHEAD_BYTES};
+use crate::limits::MAX_APPLY_AHEAD_BYTES;
 use crate::raft_types::{Config, Entry, LogId, Vote};
 
 struct SharedState {
@@ -261,12 +261,6 @@ impl ShardLog {
         before_tail
             .max(last.checked_sub(tail_entries))
             .filter(|before_tail| purged < Some(*before_tail))
-    }
-
-    /// Reads about [`MAX_APPEND_BYTES`] of entries, beginning at index `from`. The result is empty
-    /// if the log ends before `from`.
-    pub(crate) fn entries(&self, from: u64) -> io::Result<Vec<Entry>> {
-        self.read(from, u64::MAX, MAX_APPEND_BYTES)
     }
 
     /// Entry `index`, if this node has it undamaged.

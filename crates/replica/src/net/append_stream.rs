@@ -132,7 +132,7 @@ mod tests {
     fn frames_equal_those_of_the_generated_code() {
         let store =
             |node| StoreIdentity { node, store_id: u64::MAX, starts: 300, format_version: 2 };
-        for (payload, cluster_epoch) in
+        for (payload, cluster_id) in
             [(0, 0), (1, 1), (100, 0), (5_000, 0), (5_000, u64::MAX), (300_000, 300)]
         {
             let (from, to) = ((payload > 1).then(|| store(1)), (payload > 100).then(|| store(2)));
@@ -143,10 +143,10 @@ mod tests {
             writer.out.raw(b"tail");
             let vectored = writer.finish();
             let message =
-                Frame { data: vectored.clone().join(), cluster_epoch, from, to }.encode_to_vec();
+                Frame { data: vectored.clone().join(), cluster_id, from, to }.encode_to_vec();
             let length = u32::try_from(message.len()).expect("it is short").to_be_bytes();
             let expected = [&[0][..], &length, &message].concat();
-            let sender = Frame { cluster_epoch, from, to, ..Frame::default() };
+            let sender = Frame { cluster_id, from, to, ..Frame::default() };
             assert_eq!(
                 encode_frame(vectored, &sender).into_iter().flatten().collect::<Vec<u8>>(),
                 expected

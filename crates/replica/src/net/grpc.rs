@@ -1,7 +1,7 @@
 //! The replication protocol over gRPC: the client with its lazily opened channels, and the server.
 //!
-//! Each frame carries the sender's cluster epoch, and the frames of Raft also carry store ids. The
-//! receiver uses them to detect a node of another cluster ([`crate::cluster_epoch`]), and one with
+//! Each frame carries the sender's cluster id, and the frames of Raft also carry store ids. The
+//! receiver uses them to detect a node of another cluster ([`crate::cluster_id`]), and one with
 //! a replaced data directory ([`crate::store_id`]).
 
 use std::error::Error as _;
@@ -30,7 +30,7 @@ use super::vectored::VectoredMessage;
 use super::wire::replication_client::ReplicationClient;
 use super::wire::replication_server::Replication;
 use super::wire::{self, CallFrame, Frame, TunnelFrame};
-use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::cluster_id::{ClusterGuard, ClusterId};
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::store_id::{StoreIdentity, StoreIds};
 use crate::timers::RaftTimers;
@@ -129,7 +129,7 @@ impl Transport for GrpcTransport {
         address: &str,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let cluster_epoch = self.links.epoch_guard.own().number();
+        let cluster_id = self.links.cluster_guard.own().number();
         let link = self.links.to(address);
         let traffic = Arc::clone(&self.traffic);
         link.count_request(class);
@@ -137,7 +137,7 @@ impl Transport for GrpcTransport {
         if matches!(class, ConnectionClass::Forward | ConnectionClass::ForwardedCall) {
             let calls = self.forwarded_calls(class, &link);
             return Box::pin(async move {
-                let response = calls?.call(request, cluster_epoch).await?;
+                let response = calls?.call(request, cluster_id).await?;
                 link.count_response(class);
                 traffic.count_response(&response);
                 Ok(response)
@@ -145,14 +145,14 @@ impl Transport for GrpcTransport {
         }
         let channel = self.channel(class, &link);
         let store_ids = Arc::clone(&self.store_ids);
-        let epoch_guard = Arc::clone(&self.links.epoch_guard);
+        let cluster_guard = Arc::clone(&self.links.cluster_guard);
         let (node, address) = (link.node, address.to_owned());
         Box::pin(async move {
             let response = client(channel?)
                 .call(with_store_ids(
                     &store_ids,
                     node,
-                    Frame { data: request, cluster_epoch, ..Frame::default() },
+                    Frame { data: request, cluster_id, ..Frame::default() },
                 ))
                 .await;
             let response =
@@ -160,12 +160,12 @@ impl Transport for GrpcTransport {
             // The response is returned even if the store ids do not match. If the peer's data
             // directory was replaced, the peer has already seen that in the request, and has
             // refused it.
-            let peer_epoch = ClusterEpoch::from_number(response.cluster_epoch);
+            let peer_cluster = ClusterId::from_number(response.cluster_id);
             let from = response.from.and_then(read_store_identity);
             let from = from.filter(|from| Some(from.node) == node);
-            if !epoch_guard.is_stranger(peer_epoch) {
+            if !cluster_guard.is_stranger(peer_cluster) {
                 store_ids
-                    .on_response(from, remembered_store(response.to, &epoch_guard, peer_epoch));
+                    .on_response(from, remembered_store(response.to, &cluster_guard, peer_cluster));
             }
             link.count_response(class);
             traffic.count_response(&response.data);
@@ -180,8 +180,8 @@ impl Transport for GrpcTransport {
         requests: BoxStream<'static, VectoredMessage>,
     ) -> BoxFuture<'static, Result<ResponseStream, TransportError>> {
         let link = self.links.to(address);
-        let cluster_epoch = self.links.epoch_guard.own().number();
-        let sender = Frame { cluster_epoch, ..Frame::default() };
+        let cluster_id = self.links.cluster_guard.own().number();
+        let sender = Frame { cluster_id, ..Frame::default() };
         let sender = with_store_ids(&self.store_ids, link.node, sender);
         let channel = self.channel(class, &link);
         let traffic = Arc::clone(&self.traffic);
@@ -310,14 +310,14 @@ fn with_store_ids(store_ids: &StoreIds, node: Option<u64>, message: Frame) -> Fr
     }
 }
 
-/// This node's identity as a peer remembers it. It is ignored across cluster epochs, because a node
+/// This node's identity as a peer remembers it. It is ignored across cluster ids, because a node
 /// may have been recovered from an older copy.
 fn remembered_store(
     to: Option<wire::StoreIdentity>,
-    epoch_guard: &EpochGuard,
-    peer_epoch: ClusterEpoch,
+    cluster_guard: &ClusterGuard,
+    peer_cluster: ClusterId,
 ) -> Option<StoreIdentity> {
-    to.and_then(read_store_identity).filter(|_| epoch_guard.is_compatible(peer_epoch))
+    to.and_then(read_store_identity).filter(|_| cluster_guard.is_compatible(peer_cluster))
 }
 
 /// Passes messages to the shards of this process.
@@ -339,9 +339,11 @@ impl GrpcHandler {
     }
 
     /// Refuses a node of another cluster. A blank one, which has joined none, is let in.
-    fn check_cluster(&self, cluster_epoch: u64) -> Result<(), Status> {
-        let peer_epoch = ClusterEpoch::from_number(cluster_epoch);
-        if peer_epoch == ClusterEpoch::NONE || self.router.epoch_guard().is_compatible(peer_epoch) {
+    fn check_cluster(&self, cluster_id: u64) -> Result<(), Status> {
+        let peer_cluster = ClusterId::from_number(cluster_id);
+        if peer_cluster == ClusterId::NONE
+            || self.router.cluster_guard().is_compatible(peer_cluster)
+        {
             return Ok(());
         }
         Err(Status::permission_denied("the caller belongs to another cluster"))
@@ -351,19 +353,19 @@ impl GrpcHandler {
     fn check_sender(
         &self,
         peer: PeerIdentity,
-        cluster_epoch: u64,
+        cluster_id: u64,
         (from, to): (Option<wire::StoreIdentity>, Option<wire::StoreIdentity>),
     ) -> (Sender, Option<u64>) {
-        let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
+        let cluster_id = ClusterId::from_number(cluster_id);
         let from = from.and_then(read_store_identity).filter(|from| peer.may_be(from.node));
-        let epoch_guard = self.router.epoch_guard();
+        let cluster_guard = self.router.cluster_guard();
         // A blank node would join any cluster that writes to it, also one that means another node.
-        let is_misdirected = epoch_guard.is_blank() && to.is_some_and(|to| to.node != self.node);
-        let to = remembered_store(to, epoch_guard, cluster_epoch);
-        // The check of the epoch refuses a stranger, and says why.
-        let stores_match = epoch_guard.is_stranger(cluster_epoch)
+        let is_misdirected = cluster_guard.is_blank() && to.is_some_and(|to| to.node != self.node);
+        let to = remembered_store(to, cluster_guard, cluster_id);
+        // The check of the cluster id refuses a stranger, and says why.
+        let stores_match = cluster_guard.is_stranger(cluster_id)
             || (!is_misdirected && self.store_ids.on_request(from, to));
-        (Sender { peer, cluster_epoch, stores_match }, from.map(|from| from.node))
+        (Sender { peer, cluster_id, stores_match }, from.map(|from| from.node))
     }
 }
 
@@ -377,14 +379,14 @@ fn authenticated_peer<T>(request: &Request<T>) -> Result<PeerIdentity, Status> {
 impl Replication for GrpcHandler {
     async fn call(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let peer = authenticated_peer(&request)?;
-        let Frame { data, cluster_epoch, from, to } = request.into_inner();
-        let (sender, node) = self.check_sender(peer, cluster_epoch, (from, to));
+        let Frame { data, cluster_id, from, to } = request.into_inner();
+        let (sender, node) = self.check_sender(peer, cluster_id, (from, to));
         let data = self.router.call_from(sender, data).await;
-        let cluster_epoch = self.router.epoch_guard().own().number();
+        let cluster_id = self.router.cluster_guard().own().number();
         Ok(Response::new(with_store_ids(
             &self.store_ids,
             node,
-            Frame { data, cluster_epoch, ..Frame::default() },
+            Frame { data, cluster_id, ..Frame::default() },
         )))
     }
 
@@ -395,10 +397,10 @@ impl Replication for GrpcHandler {
         request: Request<Streaming<CallFrame>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let (peer, router) = (authenticated_peer(&request)?, Arc::clone(&self.router));
-        let run = move |CallFrame { data, cluster_epoch, .. }| {
-            let cluster_epoch = ClusterEpoch::from_number(cluster_epoch);
+        let run = move |CallFrame { data, cluster_id, .. }| {
+            let cluster_id = ClusterId::from_number(cluster_id);
             // A call for a client is valid even if its node's data directory was replaced.
-            let sender = Sender { peer, cluster_epoch, stores_match: true };
+            let sender = Sender { peer, cluster_id, stores_match: true };
             let router = Arc::clone(&router);
             async move { router.call_from(sender, data).await }
         };
@@ -414,8 +416,8 @@ impl Replication for GrpcHandler {
 
     async fn probe(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         authenticated_peer(&request)?;
-        let Frame { data, cluster_epoch, .. } = request.into_inner();
-        self.check_cluster(cluster_epoch)?;
+        let Frame { data, cluster_id, .. } = request.into_inner();
+        self.check_cluster(cluster_id)?;
         Ok(Response::new(Frame { data, ..Frame::default() }))
     }
 
@@ -430,7 +432,7 @@ impl Replication for GrpcHandler {
         let mut requests = request.into_inner();
         let opening = self.router.while_open(requests.message()).await.transpose()?.flatten();
         let opening = opening.ok_or_else(|| Status::unavailable("the tunnel was not opened"))?;
-        self.check_cluster(opening.cluster_epoch)?;
+        self.check_cluster(opening.cluster_id)?;
         let further_relay =
             if opening.may_relay { FurtherRelay::Allowed } else { FurtherRelay::Forbidden };
         let target = self.links.connect_for_tunnel(opening.node, further_relay).await;
@@ -454,7 +456,7 @@ impl Replication for GrpcHandler {
             return Ok(Response::new(futures::stream::empty().boxed()));
         };
         // Only the first frame has the sender's identity. It cannot change within a stream.
-        let (sender, _) = self.check_sender(peer, first.cluster_epoch, (first.from, first.to));
+        let (sender, _) = self.check_sender(peer, first.cluster_id, (first.from, first.to));
         let messages = futures::stream::iter([first.data]).chain(frames.map(|frame| frame.data));
         let responses = self.router.stream_from(sender, messages.boxed()).await;
         Ok(Response::new(responses.map(|data| Ok(Frame { data, ..Frame::default() })).boxed()))

@@ -29,7 +29,7 @@ use super::multiplexer::Multiplexer;
 use super::transport::ConnectionClass;
 use super::tunnel;
 use super::wire::TunnelFrame;
-use crate::cluster_epoch::EpochGuard;
+use crate::cluster_id::ClusterGuard;
 use crate::timers::RaftTimers;
 
 /// The interval of HTTP/2 pings, and their timeout. A connection without calls sends none.
@@ -138,7 +138,7 @@ impl Link {
 pub(crate) struct Links {
     tls: Option<NodeTls>,
     pub(super) timers: RaftTimers,
-    pub(super) epoch_guard: Arc<EpochGuard>,
+    pub(super) cluster_guard: Arc<ClusterGuard>,
     by_address: RwLock<BTreeMap<String, Arc<Link>>>,
     list_peers: OnceLock<ListNodes>,
 }
@@ -147,10 +147,10 @@ impl Links {
     pub(crate) fn new(
         tls: Option<NodeTls>,
         timers: RaftTimers,
-        epoch_guard: Arc<EpochGuard>,
+        cluster_guard: Arc<ClusterGuard>,
     ) -> Arc<Self> {
         let by_address = RwLock::default();
-        Arc::new(Self { tls, timers, epoch_guard, by_address, list_peers: OnceLock::new() })
+        Arc::new(Self { tls, timers, cluster_guard, by_address, list_peers: OnceLock::new() })
     }
 
     /// Sets the source of the other nodes of the cluster. Only they are used as relays, and only
@@ -291,7 +291,7 @@ impl Links {
         let connect = move || connect_directly(relay_address.clone(), time_limit).boxed();
         let opening = TunnelFrame {
             node: link.node.unwrap_or_default(),
-            cluster_epoch: self.epoch_guard.own().number(),
+            cluster_id: self.cluster_guard.own().number(),
             may_relay: further_relay == FurtherRelay::Allowed,
             ..TunnelFrame::default()
         };

@@ -345,8 +345,8 @@ impl Prober {
         channel: Option<Channel>,
         timeout_factor: u32,
     ) -> BoxFuture<'static, bool> {
-        let cluster_epoch = self.links.epoch_guard.own().number();
-        let frame = Frame { data: Bytes::from_static(&PROBE), cluster_epoch, ..Frame::default() };
+        let cluster_id = self.links.cluster_guard.own().number();
+        let frame = Frame { data: Bytes::from_static(&PROBE), cluster_id, ..Frame::default() };
         let time_limit = self.links.timers.response_timeout() * timeout_factor;
         Box::pin(async move {
             let Some(channel) = channel else { return false };

@@ -20,7 +20,7 @@ use tercet_machine::{
 use super::vectored::{VectoredMessage, VectoredWriter};
 use crate::Urgency;
 use crate::cluster_clock::ClockReport;
-use crate::cluster_epoch::ClusterEpoch;
+use crate::cluster_id::ClusterId;
 use crate::codec;
 use crate::disk_health::DiskHealth;
 use crate::raft_types::{Config, LogId, SnapshotMeta, Vote};
@@ -141,8 +141,8 @@ pub(crate) struct Hello {
     pub max_feature_level: FeatureLevel,
     /// The last applied index.
     pub applied: u64,
-    /// The responding node's cluster epoch.
-    pub cluster_epoch: ClusterEpoch,
+    /// The responding node's cluster id.
+    pub cluster_id: ClusterId,
     /// The responding node's zone.
     pub zone: String,
 }
@@ -704,13 +704,13 @@ mod tests {
             acknowledged: None,
             max_feature_level: FeatureLevel(2),
             applied: 9,
-            cluster_epoch: ClusterEpoch::NONE,
+            cluster_id: ClusterId::NONE,
             zone: String::new(),
         };
         let recovered = Hello {
             is_voter: true,
             acknowledged: Some(9),
-            cluster_epoch: ClusterEpoch::NONE.next(0xbeef),
+            cluster_id: ClusterId::from_number(0x1_0000_0000_beef),
             ..hello.clone()
         };
         let health = PeerHealth {

@@ -105,11 +105,7 @@ impl Drop for Multiplexer {
 
 impl Calls {
     /// Sends a request and waits for its response.
-    pub(super) async fn call(
-        &self,
-        data: Bytes,
-        cluster_epoch: u64,
-    ) -> Result<Bytes, TransportError> {
+    pub(super) async fn call(&self, data: Bytes, cluster_id: u64) -> Result<Bytes, TransportError> {
         let (responder, response) = oneshot::channel();
         let pending = {
             let mut state = self.state.lock();
@@ -118,7 +114,7 @@ impl Calls {
             }
             state.last_id += 1;
             let id = state.last_id;
-            let frame = CallFrame { id, data, cluster_epoch, is_cancelled: false };
+            let frame = CallFrame { id, data, cluster_id, is_cancelled: false };
             state.unsent.insert(id, (frame, responder));
             state.wake_writer();
             PendingCall { calls: self, id }

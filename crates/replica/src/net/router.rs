@@ -2,8 +2,8 @@
 //!
 //! A message is refused if it has another format version, if its peer is not a member of the
 //! cluster, if it names another sender than the peer's certificate, if a data directory was
-//! replaced ([`crate::store_id`]), or if the peer has another cluster epoch
-//! ([`crate::cluster_epoch`]).
+//! replaced ([`crate::store_id`]), or if the peer has another cluster id
+//! ([`crate::cluster_id`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::message::{AppendResult, ProposeResponse, Request, write_append_result, write_response};
 use super::peer_identity::PeerIdentity;
-use crate::cluster_epoch::{ClusterEpoch, EpochGuard};
+use crate::cluster_id::{ClusterGuard, ClusterId};
 use crate::raft_types::Config;
 use crate::shard::ShardError;
 
@@ -59,18 +59,15 @@ pub trait ForwardedCallHandler: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     pub peer: PeerIdentity,
-    pub cluster_epoch: ClusterEpoch,
+    pub cluster_id: ClusterId,
     /// Neither node's data directory was replaced: each has the store id that its peer remembers.
     pub stores_match: bool,
 }
 
 impl Sender {
     /// A sender without authentication or identity, as in simulations.
-    const ANONYMOUS: Self = Self {
-        peer: PeerIdentity::Anonymous,
-        cluster_epoch: ClusterEpoch::NONE,
-        stores_match: true,
-    };
+    const ANONYMOUS: Self =
+        Self { peer: PeerIdentity::Anonymous, cluster_id: ClusterId::NONE, stores_match: true };
 }
 
 /// Routes messages to the shards of this process.
@@ -82,7 +79,7 @@ pub(crate) struct ShardRouter {
     forwarded_calls: RwLock<Option<Arc<dyn ForwardedCallHandler>>>,
     missing: MissingShards,
     closed: watch::Sender<bool>,
-    epoch_guard: Arc<EpochGuard>,
+    cluster_guard: Arc<ClusterGuard>,
     /// A peer with another format version repeats its messages, so only the first is logged.
     has_logged_other_format: AtomicBool,
 }
@@ -98,9 +95,9 @@ impl Default for MissingShards {
 }
 
 impl ShardRouter {
-    /// A router that checks cluster epochs.
-    pub(crate) fn new(epoch_guard: Arc<EpochGuard>, seed_nodes: Vec<u64>) -> Self {
-        Self { epoch_guard, seed_nodes, ..Self::default() }
+    /// A router that checks cluster ids.
+    pub(crate) fn new(cluster_guard: Arc<ClusterGuard>, seed_nodes: Vec<u64>) -> Self {
+        Self { cluster_guard, seed_nodes, ..Self::default() }
     }
 
     /// Whether `node` is a member of any shard. While `shard` has no membership, and the directory
@@ -136,6 +133,11 @@ impl ShardRouter {
         self.missing.0.subscribe()
     }
 
+    /// Asks for a shard to be opened. The request may be lost.
+    pub(crate) fn announce_missing(&self, shard: ShardId) {
+        let _ = self.missing.0.send(shard);
+    }
+
     /// Answers a request for a shard that is not open.
     async fn handle_missing(
         &self,
@@ -150,7 +152,7 @@ impl ShardRouter {
                 if self.missing.0.receiver_count() > 0 =>
             {
                 self.authorize(sender, shard, request).await?;
-                let _ = self.missing.0.send(shard);
+                self.announce_missing(shard);
             }
             _ => {}
         }
@@ -196,8 +198,8 @@ impl ShardRouter {
         }
     }
 
-    pub(crate) fn epoch_guard(&self) -> &EpochGuard {
-        &self.epoch_guard
+    pub(crate) fn cluster_guard(&self) -> &ClusterGuard {
+        &self.cluster_guard
     }
 
     fn find(&self, shard: ShardId) -> Result<Arc<dyn ShardRpc>, ShardError> {
@@ -237,8 +239,8 @@ impl ShardRouter {
         let (shard, request) = self.decode(sender, message).await?;
         if let Request::ForwardedCall { payload } = request {
             self.check_member(sender.peer, ShardId::DIRECTORY)?;
-            // A blank node does not adopt the epoch of a forwarded call.
-            self.epoch_guard.admit(sender.cluster_epoch, false)?;
+            // A blank node does not adopt the cluster id of a forwarded call.
+            self.cluster_guard.admit(sender.cluster_id, false)?;
             let forwarded_calls = self
                 .forwarded_calls
                 .read()
@@ -253,7 +255,7 @@ impl ShardRouter {
         handler.handle(sender.peer, request).await
     }
 
-    /// Checks the sender's certificate, membership, store id and cluster epoch. For `Hello` only the
+    /// Checks the sender's certificate, membership, store id and cluster id. For `Hello` only the
     /// certificate is checked.
     async fn authorize(
         &self,
@@ -265,19 +267,19 @@ impl ShardRouter {
         if matches!(request, Request::Hello { .. }) {
             return Ok(());
         }
-        // A node without data adopts the sender's cluster epoch only from a request that writes to
+        // A node without data adopts the sender's cluster id only from a request that writes to
         // it.
         let is_vote = matches!(request, Request::Vote(_) | Request::PreVote(_));
         let is_snapshot_offer = matches!(request, Request::SnapshotOffer { .. });
         let writes = is_vote || is_snapshot_offer || matches!(request, Request::Append(_));
         // A node asks for the membership before it is added, and after it was removed.
         let is_public = matches!(request, Request::MembershipInfo);
-        if is_public && sender.cluster_epoch == ClusterEpoch::NONE && sender.stores_match {
+        if is_public && sender.cluster_id == ClusterId::NONE && sender.stores_match {
             return Ok(());
         }
         let member = if is_public { Ok(()) } else { self.check_member(sender.peer, shard) };
         let admitted = member.and_then(|()| match sender.stores_match {
-            true => self.epoch_guard.admit(sender.cluster_epoch, writes).map_err(ShardError::from),
+            true => self.cluster_guard.admit(sender.cluster_id, writes).map_err(ShardError::from),
             false => Err(ShardError::StoreMismatch),
         });
         if admitted.is_err() {

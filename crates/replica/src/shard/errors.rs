@@ -6,9 +6,8 @@ use openraft::errors::{Fatal, RaftError};
 use tercet_machine::{DecodeError, FORMAT_VERSION, SessionRefusal, ShardId, StoreFailure};
 use tokio::task::JoinError;
 
-use super::handle::READ_ONLY;
 use super::membership::MemberError;
-use crate::cluster_epoch::EpochError;
+use crate::cluster_id::ClusterIdError;
 use crate::net::TransportError;
 use crate::raft_types::Config;
 
@@ -95,9 +94,6 @@ pub enum ShardError {
     /// This node has no such shard.
     #[error("shard {} is not open on this node", .0.0)]
     NotOpen(ShardId),
-    /// The shard was recovered, and is not unlocked yet.
-    #[error("{READ_ONLY}")]
-    ReadOnly,
     /// The replica cannot apply an entry, for this reason.
     #[error("{0}")]
     Halted(String),
@@ -159,9 +155,9 @@ pub enum ShardError {
     /// Raft has stopped, or refused a call.
     #[error("{0}")]
     Raft(String),
-    /// The peer is of another cluster epoch.
+    /// The peer is of another cluster id.
     #[error(transparent)]
-    Epoch(#[from] EpochError),
+    Epoch(#[from] ClusterIdError),
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -3,16 +3,15 @@
 //!
 //! ```text
 //!  apply is blocked:   check the index ─> send the first part ─> checkpoint (hard links)
-//!  apply continues:    hash the rows ─> send the files ─> stream the bodies from the log
+//!  apply continues:    send the files ─> stream the bodies from the log
 //! ```
-//! Files are sent in chunks that are identified by their SHA-256. Successive exports share most
-//! chunks: RocksDB's table files never change, and the file with the message bodies is split by
-//! body ids, not at fixed offsets. The bytes of chunks that the receiver already has are left out.
+//! Files are sent in chunks. Successive exports share most of them: RocksDB's table files never
+//! change, and the file with the message bodies is split by body ids, not at fixed offsets. A chunk
+//! that the receiver already has is neither read nor sent.
 //!
 //! To compare replicas only the hash is sent. It is computed from a snapshot of the row store.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,10 +22,8 @@ use tokio::time::timeout;
 
 use super::errors::ShardError;
 use super::handle::RaftGroup;
-use crate::limits::{
-    EXPORT_PART_BYTES, MAX_BACKUP_CHUNK_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE,
-};
-use crate::state::{BODIES_FILE, SnapshotFile, SnapshotReader, visit_all, visit_checkpoint_rows};
+use crate::limits::{EXPORT_PART_BYTES, MAX_EXPORT_PARTS_WAITING, MAX_WRITE_PAUSE};
+use crate::state::{BackupChunk, SnapshotReader, visit_all};
 
 /// How long an export waits until this replica has applied all acknowledged entries.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,8 +33,8 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ExportPart {
     /// The last entry in the export.
     pub index: u64,
-    /// The [`crate::RaftNode::state_hash`] at that index. Empty in a first part that only confirms
-    /// the index.
+    /// The [`crate::RaftNode::state_hash`] at that index. Only the last part of
+    /// [`crate::RaftNode::export_hash`] has it.
     pub hash: Bytes,
     /// The file's name. Empty in the first and the last part.
     pub file: String,
@@ -45,7 +42,7 @@ pub struct ExportPart {
     pub offset: u64,
     /// The file's bytes from that offset. Empty if the receiver has the chunk already.
     pub data: Bytes,
-    /// The length and the SHA-256 of the chunk. Set only in the first part of each chunk.
+    /// The length and the id of the chunk. Set only in the first part of each chunk.
     pub chunk: Option<(u64, Bytes)>,
 }
 
@@ -144,13 +141,17 @@ impl<M: Machine> RaftGroup<M> {
             }
             (index, data)
         };
-        let dir = data.dir().ok_or(ShardError::NotOnDisk)?;
-        let hash = hash_rows(|visit| visit_checkpoint_rows(dir, visit))?;
-        let export = Checkpoint { index, hash, reader: data.open()? };
+        data.dir().ok_or(ShardError::NotOnDisk)?;
+        let reader = data.open()?;
         // RocksDB's own log files contain no data.
-        let mut files = export.reader.files.iter().filter(|file| !file.name.starts_with("LOG"));
-        files.try_for_each(|file| export.send_file(file, known_chunks, parts))?;
-        send(parts, ExportPart { index, hash: export.hash, ..ExportPart::default() })
+        for file in reader.files.iter().filter(|file| !file.name.starts_with("LOG")) {
+            let template = ExportPart { index, file: file.name.clone(), ..ExportPart::default() };
+            for chunk in reader.chunks(file)? {
+                let is_known = known_chunks.contains(&chunk.id);
+                send_chunk(&reader, &template, chunk, is_known, parts)?;
+            }
+        }
+        send(parts, ExportPart { index, ..ExportPart::default() })
     }
 
     /// Hashes the current rows. `on_index` is called while the apply loop is blocked; the rows are
@@ -180,83 +181,24 @@ fn confirm_index(index: u64, at: Option<u64>, parts: &PartSender) -> Result<(), 
     }
 }
 
-/// A checkpoint that is being sent.
-struct Checkpoint {
-    index: u64,
-    hash: Bytes,
-    reader: SnapshotReader,
-}
-
-/// Reads the piece of a chunk that begins at an offset of the file.
-type ReadPiece<'a> = &'a dyn Fn(u64) -> Result<Bytes, ShardError>;
-
-impl Checkpoint {
-    /// Sends a file. The bodies have many chunks. RocksDB's files never change, and are one chunk
-    /// each.
-    fn send_file(
-        &self,
-        file: &SnapshotFile,
-        known_chunks: &BTreeSet<Bytes>,
-        parts: &PartSender,
-    ) -> Result<(), ShardError> {
-        let read =
-            |offset, count| self.reader.read(&file.name, offset, count).map_err(ShardError::from);
-        if file.name != BODIES_FILE {
-            let read_piece = |offset| read(offset, EXPORT_PART_BYTES);
-            return self.send_chunk(file, 0..file.bytes, &read_piece, known_chunks, parts);
-        }
-        let mut start = 0;
-        while start < file.bytes {
-            let chunk = read(start, MAX_BACKUP_CHUNK_BYTES)?;
-            let read_piece = |offset: u64| {
-                let from = usize::try_from(offset - start).map_err(std::io::Error::other)?;
-                Ok(chunk.slice(from..chunk.len().min(from + EXPORT_PART_BYTES)))
-            };
-            let end = start + chunk.len() as u64;
-            self.send_chunk(file, start..end, &read_piece, known_chunks, parts)?;
-            start = end;
-        }
-        Ok(())
-    }
-
-    /// Sends a range of a file as one chunk. It is read twice: its hash comes first.
-    fn send_chunk(
-        &self,
-        file: &SnapshotFile,
-        range: Range<u64>,
-        read_piece: ReadPiece<'_>,
-        known_chunks: &BTreeSet<Bytes>,
-        parts: &PartSender,
-    ) -> Result<(), ShardError> {
-        let mut hash = Sha256::new();
-        for_each_piece(range.clone(), read_piece, &mut |_, data| {
-            hash.update(&data);
-            Ok(())
-        })?;
-        let checksum = Bytes::copy_from_slice(&hash.finalize());
-        let mut chunk = Some((range.end - range.start, checksum.clone()));
-        let mut send_part = |offset, data| {
-            let (index, hash, file) = (self.index, self.hash.clone(), file.name.clone());
-            send(parts, ExportPart { index, hash, file, offset, data, chunk: chunk.take() })
-        };
-        if range.is_empty() || known_chunks.contains(&checksum) {
-            send_part(range.start, Bytes::new())
-        } else {
-            for_each_piece(range, read_piece, &mut send_part)
-        }
-    }
-}
-
-/// Passes the offset and the bytes of each piece of a range to `on_piece`.
-fn for_each_piece(
-    mut range: Range<u64>,
-    read_piece: ReadPiece<'_>,
-    on_piece: &mut dyn FnMut(u64, Bytes) -> Result<(), ShardError>,
+/// Sends a chunk of the file of `template`. A known one has a single part, without data.
+fn send_chunk(
+    reader: &SnapshotReader,
+    template: &ExportPart,
+    BackupChunk { mut range, id }: BackupChunk,
+    is_known: bool,
+    parts: &PartSender,
 ) -> Result<(), ShardError> {
+    let mut chunk = Some((range.end - range.start, id));
+    if is_known || range.is_empty() {
+        return send(parts, ExportPart { offset: range.start, chunk, ..template.clone() });
+    }
     while !range.is_empty() {
-        let (offset, data) = (range.start, read_piece(range.start)?);
+        let offset = range.start;
+        let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
+        let data = reader.read(&template.file, offset, left.min(EXPORT_PART_BYTES))?;
         range.start += data.len() as u64;
-        on_piece(offset, data)?;
+        send(parts, ExportPart { offset, data, chunk: chunk.take(), ..template.clone() })?;
     }
     Ok(())
 }
@@ -267,7 +209,7 @@ fn send(parts: &PartSender, part: ExportPart) -> Result<(), ShardError> {
 
 /// Hashes a sequence of rows. `visit` must call the function that it receives with the key and the
 /// value of each row.
-pub(crate) fn hash_rows(
+fn hash_rows(
     visit: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), StoreFailure>,
 ) -> Result<Bytes, StoreFailure> {
     let mut hash = Sha256::new();

@@ -41,7 +41,7 @@ use crate::ticker::Ticker;
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The error for writes to a recovered shard that has not been checked yet.
-pub(super) const READ_ONLY: &str =
+const READ_ONLY: &str =
     "the shard is read-only after a recovery: run `redpacket-app unlock`, which audits it first";
 
 /// The reply to a command that is durable.
@@ -226,10 +226,7 @@ impl<M: Machine> RaftGroup<M> {
         if let Some(reason) = self.halted() {
             return refused(reason);
         }
-        // A feature level upgrade changes no data, so it is allowed while the shard is read-only.
-        if self.is_read_only()
-            && !matches!(command, Command::System(SystemCommand::SetFeatureLevel { .. }))
-        {
+        if self.is_read_only() && !is_allowed_while_read_only::<M>(command) {
             return refused(READ_ONLY.to_owned());
         }
         Ok(())
@@ -489,7 +486,13 @@ impl<M: Machine> RaftGroup<M> {
     /// Whether the shard refuses writes, because it was recovered and not checked yet.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.0.leadership.is_read_only()
+        self.0.state.recovery().is_read_only
+    }
+
+    /// Whether the shard was restored from a backup, and is not released yet.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.0.state.recovery().is_held
     }
 
     /// While `declines`, no leader chooses this replica as its successor. The replica still
@@ -531,6 +534,19 @@ impl<M: Machine> RaftGroup<M> {
             () = task => {}
             () = self.wait_closed() => {}
         }
+    }
+}
+
+/// Whether a command changes no data, or only repairs it.
+fn is_allowed_while_read_only<M: Machine>(command: &Command) -> bool {
+    match command {
+        Command::System(command) => matches!(
+            command,
+            SystemCommand::SetFeatureLevel { .. }
+                | SystemCommand::Unlock {}
+                | SystemCommand::Release {}
+        ),
+        Command::Machine(bytes) => M::Command::from_bytes(bytes).is_ok_and(|it| M::is_repair(&it)),
     }
 }
 

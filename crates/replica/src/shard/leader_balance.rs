@@ -96,9 +96,6 @@ pub(super) async fn reclaim<M: Machine>(shard: &RaftGroup<M>, cluster: &dyn Outb
 
 /// Transfers the leadership to `node`, provided that it has caught up.
 pub(super) async fn grant<M: Machine>(shard: &RaftGroup<M>, node: u64) -> Result<(), ShardError> {
-    if shard.is_read_only() {
-        return Err(ShardError::ReadOnly);
-    }
     check_caught_up(shard, node)?;
     tracing::info!(shard = shard.0.id.0, node, "transferring leadership to the preferred leader");
     shard.transfer_leader(Some(node)).await

@@ -60,8 +60,6 @@ pub(super) struct Leadership {
     has_stepped_aside: AtomicBool,
     /// The leader that peers report while this replica's Raft cannot store the new term.
     reported_leader: watch::Sender<Option<Leader>>,
-    /// The shard was recovered, and has not been checked yet.
-    is_read_only: AtomicBool,
     /// The first failure of any shard of the process.
     failed: watch::Sender<Option<String>>,
 }
@@ -92,7 +90,6 @@ impl Leadership {
             is_unusable: AtomicBool::new(false),
             has_stepped_aside: AtomicBool::new(false),
             reported_leader: watch::Sender::new(None),
-            is_read_only: AtomicBool::new(false),
             failed,
         }
     }
@@ -194,15 +191,6 @@ impl Leadership {
     /// Lets Raft campaign only if this node is a member that may lead.
     pub(super) fn update_elections(&self, raft: &Raft<Config, ApplyLoop>) {
         raft.runtime_config().elect(self.may_lead() && !self.is_non_member());
-    }
-
-    /// Whether the shard refuses writes.
-    pub(super) fn is_read_only(&self) -> bool {
-        self.is_read_only.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_read_only(&self, is_read_only: bool) {
-        self.is_read_only.store(is_read_only, Ordering::Relaxed);
     }
 
     /// Whether this node is a leader without a majority.

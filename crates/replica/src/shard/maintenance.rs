@@ -81,7 +81,8 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
         shard.0.clock.set_running(true);
         record_time(&shard).await;
         let is_unchanged = !applied.borrow_and_update().has_changed();
-        is_idle = !shard.is_active_leader() || (is_unchanged && !expires_soon(&shard));
+        let is_held = shard.is_restored() && !M::RUNS_TIMERS_WHILE_HELD;
+        is_idle = is_held || !shard.is_active_leader() || (is_unchanged && !expires_soon(&shard));
         if !is_idle {
             propose_due(&shard).await;
         }
@@ -152,12 +153,13 @@ fn needs_comparison<M: Machine>(shard: &RaftGroup<M>) -> bool {
     clock.is_running() && announcement.is_none() && (has_new_epoch || clock.needs_readings())
 }
 
-/// Writes an entry if the time has jumped, or if the last entry is old.
+/// Writes an entry if the time has jumped, if the last entry is old, or if the shard continues from a copy.
 async fn record_time<M: Machine>(shard: &RaftGroup<M>) {
     let (now, announcement) = shard.0.clock.stamp();
     let last_entry = shard.0.state.read_host().now();
     let is_old = last_entry.0 > 0 && now.since(last_entry) > KEEP_ALIVE_INTERVAL_MS;
-    if !(is_old || announcement.is_some()) || !shard.is_active_leader() {
+    let must_resume = shard.0.state.recovery().must_resume();
+    if !(is_old || must_resume || announcement.is_some()) || !shard.is_active_leader() {
         return;
     }
     let keep_alive = shard.submit(RequestId::NONE, Command::System(SystemCommand::KeepAlive {}));

@@ -21,7 +21,7 @@ use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use tercet_machine::{Machine, ServerBug};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::handle::{READ_ONLY, RaftGroup};
+use super::handle::RaftGroup;
 use super::peer_queries::{hello_at, membership_at};
 use crate::limits::{MAX_MEMBERS, MAX_NODE_ADDRESS_BYTES, MIN_REPLICAS};
 use crate::raft_types::Config;
@@ -72,10 +72,6 @@ impl MemberChange {
 /// Why a membership change failed. Except after `Unknown`, nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// The shard is read-only after a recovery. Only this node stores the read-only flag, so a new
-    /// member would accept writes if it became the leader.
-    #[error("{READ_ONLY}")]
-    ReadOnly,
     /// Another node leads.
     #[error("this node does not lead the shard")]
     NotLeader,
@@ -320,9 +316,6 @@ pub(super) async fn change<M: Machine>(
     shard: &RaftGroup<M>,
     change: MemberChange,
 ) -> Result<(), MemberError> {
-    if shard.is_read_only() {
-        return Err(MemberError::ReadOnly);
-    }
     if let Some(voters) = member_progress(shard)?.joint_voters {
         tracing::info!(shard = shard.0.id.0, ?voters, "finishing an interrupted membership change");
         // The interrupted change may have been a demotion or a removal. The node is kept as a

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::clock::MachineClock;
 use crate::cluster_clock::ClusterClock;
-use crate::cluster_epoch::ClusterEpoch;
+use crate::cluster_id::ClusterId;
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
@@ -66,8 +66,6 @@ pub(crate) struct ShardSetup {
     pub outbox_sink: Arc<dyn OutboxSink>,
     pub clock: Arc<ClusterClock>,
     pub metadata: NodeMetadata,
-    /// The shard was recovered, and refuses writes until it has been checked.
-    pub is_read_only: bool,
     /// No timer runs before [`RaftGroup::set_timer_source`].
     pub expects_timer_source: bool,
     /// Receives the reason if the replica fails.
@@ -105,7 +103,6 @@ impl ShardSetup {
         }));
         let leadership =
             Arc::new(Leadership::new(self.id, self.node, self.timers, self.failed.clone()));
-        leadership.set_read_only(self.is_read_only);
         let raft =
             self.start_raft(Arc::clone(&state) as Arc<dyn Applier>, &log, &leadership).await?;
         let clock = Arc::new(MachineClock::new(Arc::clone(&self.clock)));
@@ -280,11 +277,11 @@ impl ShardSetup {
             let members: BTreeMap<u64, BasicNode> =
                 nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr })).collect();
             // Without a directory several nodes initialize shards at once, and could not agree on an id.
-            let epoch = match self.id {
-                ShardId::DIRECTORY => ClusterEpoch::first(rng::random_u64()),
-                _ => ClusterEpoch::NONE,
+            let cluster_id = match self.id {
+                ShardId::DIRECTORY => ClusterId::first(rng::random_u64()),
+                _ => ClusterId::NONE,
             };
-            if let Err(reason) = self.metadata.epoch_guard.adopt_initial_epoch(epoch) {
+            if let Err(reason) = self.metadata.cluster_guard.adopt_first_id(cluster_id) {
                 tracing::warn!(shard = self.id.0, %reason, "cannot initialize the shard");
                 return;
             }

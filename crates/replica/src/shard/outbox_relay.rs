@@ -193,9 +193,10 @@ async fn deliver_stream<M: Machine>(
     let max_bytes = if is_retry { 0 } else { MAX_OUTBOX_DELIVERY_BYTES };
     let (records, incarnation) = shard.with_host(|host, rows| {
         host.outbox_records(target, max_bytes, rows)
-            .map(|records| (records, host.outbox_incarnation()))
+            .map(|records| (records, host.outbox_incarnation(target)))
     })?;
     let Some(first) = records.first().map(|record| record.sequence) else { return Ok(()) };
+    let last = records.last().map_or(first, |record| record.sequence);
     let records: Vec<_> = records.into_iter().map(|record| record.bytes).collect();
     let can_defer = !is_retry && records.iter().all(M::can_defer);
     let deliver = SystemCommand::Deliver {
@@ -209,7 +210,8 @@ async fn deliver_stream<M: Machine>(
     let delivery = sink.deliver(target.shard, deliver, urgency).await?;
     if delivery.applied >= first {
         let urgency = if can_defer { Urgency::Deferred } else { Urgency::Background };
-        shard.acknowledge(target, delivery.applied, urgency).await?;
+        // After a recovery the target may have applied later records of the former incarnation.
+        shard.acknowledge(target, delivery.applied.min(last), urgency).await?;
     }
     delivery.refused.map_or(Ok(()), |text| Err(ShardError::Refused(text)))
 }

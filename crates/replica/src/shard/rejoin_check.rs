@@ -49,10 +49,8 @@ pub(super) struct HelloResult {
 
 impl ShardSetup {
     /// Fails if this node's log ends before an index that it has acknowledged, if it is a voter but
-    /// blank, if its data directory was replaced, or if the cluster was recovered without it.
-    /// Answers of superseded nodes, which a disaster recovery has left behind (see
-    /// `cluster_epoch`), are ignored. "Blank" means that the node has neither log entries nor a
-    /// vote.
+    /// blank, if its data directory was replaced, or if a recovery has given it up. Answers from
+    /// other clusters are ignored. "Blank" means that the node has neither log entries nor a vote.
     pub(super) async fn check_rejoin(
         &self,
         last_index: Option<u64>,
@@ -83,7 +81,7 @@ impl ShardSetup {
 
     /// Takes the time of a running node, before this one can vote with a system clock that is wrong.
     async fn learn_time(&self) {
-        if self.clock.report().is_confirmed || self.metadata.epoch_guard.is_blank() {
+        if self.clock.report().is_confirmed || self.metadata.cluster_guard.is_blank() {
             return;
         }
         let mut peers = self.known_nodes();
@@ -103,33 +101,26 @@ impl ShardSetup {
         is_blank: bool,
     ) -> Result<(), StartError> {
         let Some(hello) = &peer.hello else { return Ok(()) };
-        if self.metadata.epoch_guard.is_superseded_by(hello.cluster_epoch) {
-            return Err(StartError::Superseded { address: peer.address.clone() });
-        }
         let acknowledged = hello.acknowledged.unwrap_or(0);
         // A node without entries and without a vote cannot be a voter, unless it has lost its data.
-        if !self.is_peer_superseded(hello) && (last < acknowledged || (is_blank && hello.is_voter))
-        {
+        if !self.is_stranger(hello) && (last < acknowledged || (is_blank && hello.is_voter)) {
             return Err(StartError::LostEntries { shard: self.id, last, acknowledged });
         }
         Ok(())
     }
 
-    /// Whether the peer that sent `hello` was left behind by a disaster recovery, or belongs to
-    /// another cluster.
-    fn is_peer_superseded(&self, hello: &Hello) -> bool {
-        let epoch_guard = &self.metadata.epoch_guard;
-        hello.cluster_epoch.is_before(epoch_guard.own())
-            || epoch_guard.is_stranger(hello.cluster_epoch)
+    /// Whether the peer that sent `hello` belongs to another cluster.
+    fn is_stranger(&self, hello: &Hello) -> bool {
+        self.metadata.cluster_guard.is_stranger(hello.cluster_id)
     }
 
-    /// The answers of peers that are not superseded.
+    /// The answers of peers of this cluster.
     fn answers<'a>(
         &self,
         results: &'a [HelloResult],
     ) -> impl Iterator<Item = (&'a HelloResult, &'a Hello)> {
         let answers = results.iter().filter_map(|peer| Some((peer, peer.hello.as_ref()?)));
-        answers.filter(|(_, hello)| !self.is_peer_superseded(hello))
+        answers.filter(|(_, hello)| !self.is_stranger(hello))
     }
 
     /// Whether the leader may be one of the peers that did not answer. That is possible if no peer

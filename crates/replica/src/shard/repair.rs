@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use tercet_machine::{BodyRef, Machine, Reader, ShardId};
+use tercet_runtime::run_in_place;
 use tokio::time::Instant;
 
 use super::handle::RaftGroup;
@@ -50,6 +51,13 @@ enum FetchResult {
     Unknown,
 }
 
+/// Whether no other member has any data: each is a learner that still waits for its snapshot.
+fn is_only_copy<M: Machine>(shard: &RaftGroup<M>) -> bool {
+    let status = shard.status();
+    let mut others = status.members.iter().filter(|(node, ..)| *node != shard.0.node);
+    status.voters == [shard.0.node] && others.all(|(.., matched)| matched.unwrap_or(0) == 0)
+}
+
 /// Runs on every replica, and repairs the bodies in quarantine.
 pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
     let (mut missing_since, mut transferred_at): (Option<Instant>, Option<Instant>) = (None, None);
@@ -74,6 +82,20 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             missing_since = None;
             continue;
         };
+        if shard.0.state.recovery().is_recovered && is_only_copy(&shard) {
+            match run_in_place(|| shard.0.state.drop_damaged_bodies()) {
+                Ok(count) => tracing::error!(
+                    shard = shard.0.id.0,
+                    count,
+                    reason,
+                    "bodies are damaged, and no other replica is left; they are lost"
+                ),
+                Err(error) => {
+                    tracing::warn!(shard = shard.0.id.0, %error, "cannot drop damaged bodies");
+                }
+            }
+            continue;
+        }
         // Round robin, so that unavailable bodies do not block the others.
         let from = cursor % damaged.len();
         let count = MAX_REPAIRS_AT_ONCE.min(damaged.len());

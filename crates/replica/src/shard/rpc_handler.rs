@@ -269,7 +269,7 @@ impl<M: Machine> RpcHandler<M> {
             declines_leadership: self.shard.0.leadership.declines_leadership(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.feature_level,
-            cluster_epoch: self.shard.0.state.metadata.epoch_guard.own(),
+            cluster_id: self.shard.0.state.metadata.cluster_guard.own(),
             applied: *self.shard.0.state.applied_index.borrow(),
             zone: self.shard.0.state.metadata.zone.to_string(),
         }

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{DeliveryReply, Machine, ShardId, SystemCommand, Topology};
+use tercet_machine::{
+    DeliveryReply, Machine, RecoveryState, ShardId, SystemCommand, TimestampMs, Topology,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -23,6 +25,7 @@ use super::leader_request::LeaderSource;
 use super::membership::{self, MemberChange, MemberError};
 use super::outbox_relay::{OutboxSink, deliver_to};
 use super::proposer::ProposalResult;
+use super::recovery::{self, RecoveryPlan};
 use crate::Urgency;
 use crate::state::StoreScrubStep;
 
@@ -70,6 +73,8 @@ pub struct ShardStatus {
     pub term: u64,
     /// Last index in the log.
     pub last: u64,
+    /// The term of that entry.
+    pub last_term: u64,
     /// Last index known to be committed.
     pub committed: u64,
     /// Last index applied.
@@ -95,8 +100,10 @@ pub struct ShardStatus {
     pub voters: Vec<u64>,
     /// The feature level (the version of the formats) that all members support.
     pub feature_level: u32,
-    /// The shard was recovered, and refuses writes until it has been checked.
-    pub is_read_only: bool,
+    /// What a restore or a recovery has left.
+    pub recovery: RecoveryState,
+    /// The time of the last applied entry.
+    pub time: TimestampMs,
     /// Why this replica cannot apply its next entry, or why it has stopped. It is `None` in normal
     /// operation.
     pub halted: Option<String>,
@@ -135,7 +142,8 @@ pub(crate) trait ShardControl: OutboxSink {
         proposal: &'a EncodedProposal,
         time_limit: Duration,
     ) -> BoxFuture<'a, Option<ProposalResult>>;
-    fn clear_read_only(&self);
+    fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>>;
+    fn describe_release(&self) -> Result<Vec<String>, ShardError>;
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), ShardError>;
@@ -223,6 +231,7 @@ impl<M: Machine> RaftGroup<M> {
             },
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
+            last_term: self.0.log.state().last.map_or(0, |id| id.leader_id.term),
             committed: index(&metrics.local_committed),
             // Not taken from Raft's metrics, which count the entries after a halt as applied.
             applied: *self.0.state.applied_index.borrow(),
@@ -240,7 +249,8 @@ impl<M: Machine> RaftGroup<M> {
                 .filter(|_| !is_non_member)
                 .collect(),
             feature_level: self.feature_level().0,
-            is_read_only: self.is_read_only(),
+            recovery: self.0.state.recovery(),
+            time: self.0.state.time(),
             halted,
             repairing,
             health: ReplicaHealth::default(),
@@ -350,8 +360,13 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         tasks.push(tercet_runtime::spawn(task));
     }
 
-    fn clear_read_only(&self) {
-        self.0.leadership.set_read_only(false);
+    fn recover(&self, plan: RecoveryPlan) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(recovery::recover(self, plan))
+    }
+
+    fn describe_release(&self) -> Result<Vec<String>, ShardError> {
+        let now = self.current_time()?;
+        Ok(self.read_stale(|view| view.machine.describe_release(view.rows, now))??)
     }
 
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>> {

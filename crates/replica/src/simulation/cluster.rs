@@ -279,7 +279,6 @@ impl<M: Machine> SimulatedCluster<M> {
             outbox_sink: Arc::clone(&self.outbox_network) as Arc<dyn OutboxSink>,
             clock: Arc::new(ClusterClock::new(wall)),
             metadata: NodeMetadata::latest(),
-            is_read_only: false,
             expects_timer_source: false,
             failed: state.failed.clone(),
         };

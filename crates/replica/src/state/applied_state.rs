@@ -20,13 +20,14 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tercet_machine::{
-    AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine, Rows,
-    ShardId, TimestampMs,
+    AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine,
+    RecoveryState, Rows, ShardId, TimestampMs,
 };
 use tercet_runtime::run_in_place;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::body_relocation::drop_damaged_bodies;
 use super::change_listener::ChangeListener;
 use super::engine::{Position, RowEngine};
 use super::snapshot::SnapshotData;
@@ -69,6 +70,10 @@ pub(crate) struct ApplyProgress {
     /// The shard's feature level.
     pub feature_level: AtomicU32,
     time_epoch: AtomicU64,
+    /// The time of the last applied entry, in milliseconds since the Unix epoch.
+    time_ms: AtomicU64,
+    /// A copy of [`Host::recovery`], for readers that must not wait for a batch.
+    recovery: Mutex<RecoveryState>,
     /// The last reading of [`Machine::is_held`].
     was_held: AtomicBool,
     /// Log bytes that were applied since the last flush of rows.
@@ -102,6 +107,24 @@ impl ApplyProgress {
     pub(crate) fn notify_reset(&self) {
         if let Some(listener) = self.change_listener.get() {
             listener.on_reset();
+        }
+    }
+
+    /// What a restore or a recovery has left.
+    pub(crate) fn recovery(&self) -> RecoveryState {
+        *self.recovery.lock()
+    }
+
+    fn record_recovery(&self, recovery: RecoveryState) {
+        let before = std::mem::replace(&mut *self.recovery.lock(), recovery);
+        let lost_records = recovery.lost_records.saturating_sub(before.lost_records);
+        if lost_records > 0 {
+            let shard = self.shard.0;
+            tracing::warn!(
+                shard,
+                lost_records,
+                "records of another shard were lost with the majority"
+            );
         }
     }
 
@@ -145,6 +168,8 @@ impl<M: Machine> AppliedState<M> {
             shard,
             feature_level: AtomicU32::new(host.feature_level().0),
             time_epoch: AtomicU64::new(host.time_epoch()),
+            time_ms: AtomicU64::new(host.now().0),
+            recovery: Mutex::new(host.recovery()),
             was_held: AtomicBool::new(false),
             metadata,
             rows,
@@ -230,6 +255,13 @@ impl<M: Machine> AppliedState<M> {
         Ok(answers)
     }
 
+    /// Deletes the damaged bodies of a replica that has no peer to repair them. If they were kept,
+    /// each attempt to send a snapshot would fail on them. Returns their number.
+    pub(crate) fn drop_damaged_bodies(&self) -> io::Result<usize> {
+        let _host = self.write_host();
+        drop_damaged_bodies(&*self.rows).map_err(io::Error::other)
+    }
+
     /// Stops applying entries. Raft's task may still run for a while.
     pub(crate) fn stop_applying(&self) {
         let _host = self.write_host();
@@ -269,6 +301,8 @@ impl<M: Machine> Applier for AppliedState<M> {
         };
         self.record_feature_level(host.feature_level())?;
         self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
+        self.time_ms.store(host.now().0, Ordering::Relaxed);
+        self.record_recovery(host.recovery());
         if batch.is_some() {
             *self.time_updated.lock() = Instant::now();
         }
@@ -318,6 +352,8 @@ impl<M: Machine> Applier for AppliedState<M> {
         *self.time_updated.lock() = Instant::now();
         self.record_feature_level(host.feature_level())?;
         self.time_epoch.store(host.time_epoch(), Ordering::Relaxed);
+        self.time_ms.store(host.now().0, Ordering::Relaxed);
+        self.record_recovery(host.recovery());
         let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
         *self.position.lock() =
             Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
@@ -342,6 +378,11 @@ impl ApplyProgress {
     /// The shard's feature level.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Relaxed))
+    }
+
+    /// The time of the last applied entry. This does not wait while a batch is applied.
+    pub(crate) fn time(&self) -> tercet_machine::TimestampMs {
+        tercet_machine::TimestampMs(self.time_ms.load(Ordering::Relaxed))
     }
 
     /// See [`Host::time_epoch`].

@@ -18,7 +18,6 @@ use openraft::storage::{
     EntryResponder, RaftLogReader as _, RaftSnapshotBuilder, RaftStateMachine,
 };
 use parking_lot::Mutex;
-use tercet_machine::Halted;
 use tercet_runtime::{run_blocking, run_in_place};
 
 use super::applied_state::Applier;
@@ -46,14 +45,6 @@ pub(crate) struct ApplyLoop {
 impl ApplyLoop {
     pub(crate) fn new(state: Arc<dyn Applier>, log: ShardLog) -> Self {
         Self { state, log, current: Arc::default(), next_index: 0 }
-    }
-
-    /// Applies all entries of the log, for a recovery. Returns the entry at which the shard halts,
-    /// if it does.
-    pub(crate) async fn replay(&mut self) -> io::Result<Option<Halted>> {
-        self.next_index = self.log.state().last.map_or(0, |last| last.index + 1);
-        self.catch_up().await?;
-        Ok(self.state.halted.lock().clone())
     }
 
     /// Replaces the rows of a halted shard by those of a member that has applied the entry.

@@ -88,28 +88,13 @@ pub(super) fn relocate(
     Ok(remaining)
 }
 
-/// Relocates the bodies of entries up to `upto` on a replica without peers, as in a recovery.
-/// Damaged bodies cannot be repaired: they are deleted, and returned with the reasons. If they were
-/// kept, every attempt to send a snapshot would fail on them.
-pub(crate) fn relocate_without_peers(
-    rows: &dyn RowEngine,
-    upto: u64,
-) -> Result<Vec<(BodyRef, String)>, StoreFailure> {
-    let mut lost = Vec::new();
-    loop {
-        rows.relocate_bodies(upto)?;
-        let damaged = rows.quarantine();
-        if damaged.is_empty() {
-            return Ok(lost);
-        }
-        let mut changes = Rows::default();
-        damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
-        rows.commit(Some(changes), &[], &rows.position()?)?;
-        lost.extend(damaged);
-        // As a side effect, this call removes the deleted bodies from the quarantine. The
-        // quarantine has a limited size, so the next round may find more damage.
-        rows.quarantine();
-    }
+/// Deletes the bodies in the quarantine, and returns their number. Nothing else may commit meanwhile.
+pub(super) fn drop_damaged_bodies(rows: &dyn RowEngine) -> Result<usize, StoreFailure> {
+    let damaged = rows.quarantine();
+    let mut changes = Rows::default();
+    damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
+    rows.commit(Some(changes), &[], &rows.position()?)?;
+    Ok(damaged.len())
 }
 
 /// Counts the bodies in the log.

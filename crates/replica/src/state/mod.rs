@@ -45,17 +45,15 @@ mod two_phase_read;
 
 pub(crate) use applied_state::{AppliedState, Applier};
 pub(crate) use apply_loop::ApplyLoop;
-pub(crate) use bodies::BODIES_FILE;
-pub(crate) use body_relocation::relocate_without_peers;
 pub use change_listener::ChangeListener;
 pub(crate) use engine::{Position, RowEngine, StoreScrubStep, visit_all};
 #[cfg(feature = "simulation")]
 pub(crate) use memory::MemoryRows;
-pub(crate) use offline_reader::{
-    read_checkpoint_topology, read_position_offline, read_topology_offline, visit_checkpoint_rows,
-};
+pub(crate) use offline_reader::read_checkpoint_topology;
 pub(crate) use rocks::RocksRows;
-pub(crate) use snapshot::{SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter};
+pub(crate) use snapshot::{
+    BackupChunk, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter,
+};
 pub(crate) use snapshot_bodies::snapshot_writer;
 pub(crate) use tables::RocksBudget;
 pub use tables::RowStoreMemory;

@@ -7,18 +7,18 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rocksdb::{DB, InfoLogger, LogLevel, Options};
-use tercet_machine::{Layout as _, StoreFailure, Topology};
+use tercet_machine::{Layout as _, Topology};
 
 use super::engine::Position;
 use super::packed_rows::PackedRows;
 use super::rocks::{CURRENT, read_position_of};
-use super::tables::{PACKED_ROWS, POSITION, ROWS, failed};
+use super::tables::{PACKED_ROWS, POSITION, ROWS};
 use crate::data_dir::{damaged_file, read_file};
 use crate::limits::MAX_TABLE_FILES_OPEN;
 
 /// The last applied entry and the membership of the flushed rows in `dir`. Returns `None` if `dir`
 /// has no row store.
-pub(crate) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> {
+pub(super) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> {
     let Some(current) = read_file(&dir.join(CURRENT))? else {
         return match dir.exists() && has_tables(dir)? {
             true => Err(damaged_file(&dir.join(CURRENT), "it is missing")),
@@ -27,14 +27,6 @@ pub(crate) fn read_position_offline(dir: &Path) -> io::Result<Option<Position>> 
     };
     let db = open_read_only(&dir.join(current), &[POSITION]).map_err(io::Error::other)?;
     read_position_of(&db).map(Some).map_err(io::Error::other)
-}
-
-/// The topology in the flushed rows of the shard in `dir`.
-pub(crate) fn read_topology_offline(dir: &Path) -> io::Result<Topology> {
-    match read_file(&dir.join(CURRENT))? {
-        Some(current) => read_checkpoint_topology(&dir.join(current)),
-        None => Ok(Topology::default()),
-    }
 }
 
 /// The topology in the checkpoint in `dir`.
@@ -66,17 +58,6 @@ fn has_tables(dir: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
-}
-
-/// Visits all rows of the checkpoint in `dir` in key order.
-pub(crate) fn visit_checkpoint_rows(
-    dir: &Path,
-    visit: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), StoreFailure> {
-    let db = open_read_only(dir, &[ROWS, PACKED_ROWS]).map_err(failed)?;
-    PackedRows::of_rows(&db, None)?
-        .scan_all()
-        .try_for_each(|row| row.map(|(key, value)| visit(&key, &value)))
 }
 
 /// Opens some column families of a database.

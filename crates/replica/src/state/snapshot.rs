@@ -6,13 +6,29 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use sha2::{Digest as _, Sha256};
 
 use super::bodies::BODIES_FILE;
+use crate::limits::BACKUP_CHUNK_BYTES;
+
+/// A table or blob file never changes. It begins or ends with something random within so many bytes:
+/// the id of the session that wrote a table, or the nonce of a sealed body.
+const FINGERPRINT_BYTES: usize = 16 * 1024;
+
+/// A part of a file that backups share while it is unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupChunk {
+    /// Where it lies in its file.
+    pub range: Range<u64>,
+    /// Chunks with equal ids have equal bytes. The id is found without reading them all.
+    pub id: Bytes,
+}
 
 /// A file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +70,9 @@ pub(super) trait BodiesSource: Send + Sync {
 pub(super) trait BodiesReader: Send + Sync {
     /// The size of the file.
     fn file_bytes(&self) -> u64;
+
+    /// The chunks of the file.
+    fn chunks(&self) -> Vec<BackupChunk>;
 
     /// Reads whole records from the one at `offset` on, until they have `count` bytes or a backup
     /// chunk ends.
@@ -177,6 +196,29 @@ pub(crate) struct SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// The chunks of a file, in order. An empty file has one. This blocks the thread.
+    pub(crate) fn chunks(&self, file: &SnapshotFile) -> io::Result<Vec<BackupChunk>> {
+        if let Some(bodies) = self.bodies.as_ref().filter(|_| file.name == BODIES_FILE) {
+            return Ok(bodies.chunks());
+        }
+        let mut hash = Sha256::new_with_prefix(&file.name).chain_update(file.bytes.to_be_bytes());
+        if file.name.ends_with(".sst") || file.name.ends_with(".blob") {
+            for offset in [0, file.bytes.saturating_sub(FINGERPRINT_BYTES as u64)] {
+                hash.update(self.data.read(&file.name, offset, FINGERPRINT_BYTES)?);
+            }
+        } else {
+            // RocksDB's other files are small.
+            hash.update(self.data.read(&file.name, 0, usize::MAX)?);
+        }
+        let chunk = |number: u64| {
+            let start = number * BACKUP_CHUNK_BYTES;
+            let id = hash.clone().chain_update(start.to_be_bytes()).finalize();
+            let range = start..file.bytes.min(start + BACKUP_CHUNK_BYTES);
+            BackupChunk { range, id: Bytes::copy_from_slice(&id) }
+        };
+        Ok((0..file.bytes.div_ceil(BACKUP_CHUNK_BYTES).max(1)).map(chunk).collect())
+    }
+
     /// Reads about `count` bytes of a file, and at least one. This blocks the thread.
     pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
         let bytes = match &self.bodies {

@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{DB, WriteBatch};
+use sha2::{Digest as _, Sha256};
 use tercet_machine::{BodyRef, DenseKeyRange, StoreFailure, Writer};
 
 use super::bodies::{BodyIndexEntry, decode_bodies, encode_body, ends_chunk};
@@ -24,10 +25,11 @@ use super::body_relocation::{missing, read_log_body};
 use super::flush::RowStore;
 use super::offline_reader::open_read_only;
 use super::quarantine::Quarantine;
-use super::snapshot::{BodiesReader, BodiesSink, BodiesSource, SnapshotWriter};
+use super::snapshot::{BackupChunk, BodiesReader, BodiesSink, BodiesSource, SnapshotWriter};
 use super::tables::{
     BODIES, BODY_INDEX, RocksBudget, failed, family, flush_families, no_wal, open_db,
 };
+use crate::limits::MAX_BACKUP_CHUNK_BYTES;
 use crate::log::{PurgeHold, ShardLog};
 
 /// The bodies that a checkpoint has in the log.
@@ -37,8 +39,8 @@ pub(super) struct LogBodies {
     /// Has the bodies that were relocated or repaired after the checkpoint.
     store: Weak<RowStore>,
     quarantine: Arc<Quarantine>,
-    /// The size of the file. It is counted when the checkpoint is first sent.
-    file_bytes: OnceLock<u64>,
+    /// The chunks of the file. They are found when the checkpoint is first sent.
+    chunks: OnceLock<Arc<[BodiesChunk]>>,
     has_failed: AtomicBool,
 }
 
@@ -49,8 +51,15 @@ impl LogBodies {
         store: &Arc<RowStore>,
         quarantine: Arc<Quarantine>,
     ) -> Self {
-        let (store, file_bytes) = (Arc::downgrade(store), OnceLock::new());
-        Self { checkpoint_dir, log, store, quarantine, file_bytes, has_failed: false.into() }
+        let store = Arc::downgrade(store);
+        Self {
+            checkpoint_dir,
+            log,
+            store,
+            quarantine,
+            chunks: OnceLock::new(),
+            has_failed: false.into(),
+        }
     }
 
     fn fail(&self, failure: StoreFailure) -> io::Error {
@@ -58,18 +67,11 @@ impl LogBodies {
         io::Error::other(failure)
     }
 
-    /// Opens the checkpoint's body index, and returns it with the size of the file.
-    fn open_index(&self) -> Result<(DB, u64), StoreFailure> {
+    /// Opens the checkpoint's body index, and returns it with the chunks of the file.
+    fn open_index(&self) -> Result<(DB, Arc<[BodiesChunk]>), StoreFailure> {
         let index = open_read_only(&self.checkpoint_dir, &[BODY_INDEX]).map_err(failed)?;
-        if let Some(file_bytes) = self.file_bytes.get() {
-            return Ok((index, *file_bytes));
-        }
-        let mut file_bytes = 0;
-        body_index::visit(&index, &mut |_, entry| {
-            file_bytes += entry.record_bytes();
-            Ok(())
-        })?;
-        Ok((index, *self.file_bytes.get_or_init(|| file_bytes)))
+        let chunks = self.chunks.get().cloned().map_or_else(|| find_chunks(&index), Ok)?;
+        Ok((index, Arc::clone(self.chunks.get_or_init(|| chunks))))
     }
 
     /// Reads a body. A damaged one is quarantined, so that a later attempt finds it repaired.
@@ -96,9 +98,9 @@ impl LogBodies {
 impl BodiesSource for LogBodies {
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
         let _hold = self.log.hold();
-        let (index, file_bytes) = self.open_index().map_err(|failure| self.fail(failure))?;
+        let (index, chunks) = self.open_index().map_err(|failure| self.fail(failure))?;
         let cursor = Mutex::default();
-        Ok(Box::new(LogBodiesReader { source: self, index, file_bytes, cursor, _hold }))
+        Ok(Box::new(LogBodiesReader { source: self, index, chunks, cursor, _hold }))
     }
 
     fn has_failed(&self) -> bool {
@@ -109,7 +111,7 @@ impl BodiesSource for LogBodies {
 struct LogBodiesReader {
     source: Arc<LogBodies>,
     index: DB,
-    file_bytes: u64,
+    chunks: Arc<[BodiesChunk]>,
     /// Where the last read ended.
     cursor: Mutex<BodiesCursor>,
     _hold: PurgeHold,
@@ -123,11 +125,46 @@ struct BodiesCursor {
     after: Option<BodyRef>,
 }
 
+/// Consecutive records of the file; see [`ends_chunk`].
+struct BodiesChunk {
+    start: BodiesCursor,
+    /// The offset after its last record.
+    end: u64,
+    /// A hash of the ids, lengths and checksums of its bodies.
+    id: Bytes,
+}
+
+/// Divides the file into chunks. It reads only the index.
+fn find_chunks(index: &DB) -> Result<Arc<[BodiesChunk]>, StoreFailure> {
+    let mut chunks = Vec::new();
+    let mut start = BodiesCursor::default();
+    let mut end = 0;
+    let mut hash = Sha256::new();
+    body_index::visit(index, &mut |body, entry| {
+        hash.update(body.0.to_be_bytes());
+        hash.update(entry.location.bytes.to_be_bytes());
+        hash.update(entry.checksum.to_be_bytes());
+        end += entry.record_bytes();
+        let is_full = end - start.offset >= MAX_BACKUP_CHUNK_BYTES as u64;
+        if is_full || ends_chunk(body, entry.record_bytes()) {
+            let id = Bytes::copy_from_slice(&hash.finalize_reset());
+            chunks.push(BodiesChunk { start, end, id });
+            start = BodiesCursor { offset: end, after: Some(body) };
+        }
+        Ok(())
+    })?;
+    if end > start.offset {
+        chunks.push(BodiesChunk { start, end, id: Bytes::copy_from_slice(&hash.finalize()) });
+    }
+    Ok(chunks.into())
+}
+
 impl LogBodiesReader {
-    /// Moves to the first record at or after `offset`. Only a resumed transfer has to move.
+    /// Moves to the first record at or after `offset`. A resumed transfer and a backup have to move.
     fn seek(&self, cursor: &mut BodiesCursor, offset: u64) -> Result<(), StoreFailure> {
-        if cursor.offset > offset {
-            *cursor = BodiesCursor::default();
+        if cursor.offset != offset {
+            let after = self.chunks.partition_point(|chunk| chunk.start.offset <= offset);
+            *cursor = self.chunks[..after].last().map(|chunk| chunk.start).unwrap_or_default();
         }
         if cursor.offset == offset {
             return Ok(());
@@ -159,7 +196,15 @@ impl LogBodiesReader {
 
 impl BodiesReader for LogBodiesReader {
     fn file_bytes(&self) -> u64 {
-        self.file_bytes
+        self.chunks.last().map_or(0, |chunk| chunk.end)
+    }
+
+    fn chunks(&self) -> Vec<BackupChunk> {
+        let convert = |chunk: &BodiesChunk| BackupChunk {
+            range: chunk.start.offset..chunk.end,
+            id: chunk.id.clone(),
+        };
+        self.chunks.iter().map(convert).collect()
     }
 
     fn read(&self, offset: u64, count: usize) -> io::Result<Bytes> {

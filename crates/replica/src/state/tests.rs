@@ -19,9 +19,7 @@ use super::body_relocation::store_bodies;
 use super::rocks::read_position_of;
 use super::snapshot::{SnapshotData, SnapshotReader, SnapshotWriter};
 use super::tables::{BODIES, BODY_INDEX, family, no_wal};
-use super::{
-    Position, RocksBudget, RocksRows, RowEngine as _, body_index, relocate_without_peers, visit_all,
-};
+use super::{Position, RocksBudget, RocksRows, RowEngine as _, body_index, visit_all};
 use crate::codec;
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINED_BODIES};
 use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
@@ -595,14 +593,14 @@ fn dropped_body_leaves_the_quarantine() {
 }
 
 #[test]
-fn relocation_without_peers_drops_all_damaged_bodies() {
+fn damaged_bodies_can_be_dropped() {
     let store = TestStore::new();
-    store.add_many_bodies(2 * MAX_QUARANTINED_BODIES);
-    store.add(3..=4);
+    store.add(1..=3);
     store.damage_body_2();
-    let lost = relocate_without_peers(&store.rows, 4).expect("the others are relocated");
-    assert_eq!((lost.len(), store.rows.quarantine()), (2 * MAX_QUARANTINED_BODIES, Vec::new()));
-    assert_eq!((store.counts(), store.body(4)), ((0, 2), Ok(Some(body_bytes(4)))));
+    store.rows.relocate_bodies(3).expect("the others are relocated");
+    assert_eq!(super::body_relocation::drop_damaged_bodies(&store.rows), Ok(1));
+    assert_eq!((store.rows.quarantine(), store.body(2)), (Vec::new(), Ok(None)));
+    assert_eq!(store.body(3), Ok(Some(body_bytes(3))));
 }
 
 #[test]

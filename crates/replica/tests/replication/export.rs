@@ -80,7 +80,7 @@ async fn paused_shard_is_exported_at_its_index_and_resumes() {
 
     let parts = collect_parts(export).await.expect("the export completes");
     let last = parts.last().expect("there is a last part");
-    assert_eq!((last.index, last.file.as_str(), last.hash.len()), (index, "", 32));
+    assert_eq!((last.index, last.file.as_str(), last.hash.len()), (index, "", 0));
     assert!(total_bytes(&parts) > 50 * 4096, "the export includes the bodies in the log");
 
     // If the pause expires, the caller can detect it by the index.

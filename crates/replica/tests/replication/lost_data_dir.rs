@@ -12,7 +12,6 @@ use tercet_replica::StartError;
 use tokio::time::timeout;
 
 use crate::loopback::{DEADLINE, LoopbackCluster, wait_for, write};
-use crate::recovery::recover;
 
 const SHARD: ShardId = ShardId(1);
 const LOST: u64 = 1;
@@ -127,21 +126,4 @@ async fn empty_data_dir_is_rejected_when_all_nodes_start_together() {
 async fn stale_data_dir_is_rejected_when_all_nodes_start_together() {
     check_rejected_after_data_loss(ReplacementDir::Stale, &[UP_TO_DATE, LAGGING]).await;
     check_rejected_after_data_loss(ReplacementDir::Stale, &[LAGGING]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovered_stale_data_dir_starts_beside_its_former_peers() {
-    let mut cluster = LoopbackCluster::start(1).await;
-    cluster.propose(SHARD, &write(5, 0)).await.expect("the proposal is applied");
-    cluster.converge(SHARD).await;
-    let (directory, stale) = (cluster.data_dir(LOST), make_stale_copy(&mut cluster).await);
-    cluster.stop(LOST).await;
-    cluster.wait_until_unlocked(LOST).await;
-    fs::remove_dir_all(&directory).expect("the data directory is removed");
-    fs::rename(&stale, &directory).expect("the older copy is moved into place");
-    recover(&directory).await;
-    cluster.restart(LOST).await.expect("its former peers cannot reject a recovered node");
-    wait_for("the node is the leader", || cluster.shard(LOST, SHARD).is_leader().then_some(()))
-        .await;
-    cluster.stop_all().await;
 }

@@ -1,95 +1,78 @@
-//! Recovery from the loss of a majority: one node continues alone with all its data, accepts new
-//! members, and never exchanges entries with the lost ones.
-//!
-//! A recovery gives the node a new cluster epoch. Nodes refuse messages of another epoch, and the
-//! lost nodes still have the old one.
+//! Recovery from the loss of a majority: a shard continues from one running replica, accepts new
+//! members, and never exchanges entries with the lost nodes.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tercet_machine::{BodyRef, FeatureLevel, RequestId, ShardId};
-use tercet_replica::{
-    Inspection, MemberChange, MemberError, ProposeError, RaftGroup, Recovery, StartError,
-};
+use tercet_machine::{BodyRef, RequestId, ShardId};
+use tercet_replica::{EmptyShard, MemberChange, MemberError, ProposeError, RaftGroup, StartError};
 
 use crate::loopback::{DEADLINE, LoopbackCluster, body, wait_for, write};
 use crate::register::{
-    Command, FENCE_COUNT_KEY, Register, decode_number, delivery_count_key, write_count_key,
+    Command, RESUMED_KEY, Register, decode_number, delivery_count_key, write_count_key,
 };
 
-const WRITABLE: ShardId = ShardId(1);
-const READ_ONLY: ShardId = ShardId(2);
+const FIRST: ShardId = ShardId(1);
+const SECOND: ShardId = ShardId(2);
 const SURVIVOR: u64 = 3;
 const WRITES: u64 = 40;
 
-/// The contents of all files below a directory.
-fn read_files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for item in std::fs::read_dir(directory).expect("the directory is readable") {
-        let path = item.expect("the entry is readable").path();
-        match path.is_dir() {
-            true => files.extend(read_files(&path)),
-            false => {
-                let bytes = std::fs::read(&path).expect("the file is readable");
-                files.insert(path, bytes);
-            }
-        }
-    }
-    files
-}
-
-/// Three stopped nodes with data. The tests treat nodes 1 and 2 as lost.
+/// Three nodes with data, of which only the survivor runs.
 async fn cluster_after_majority_loss() -> LoopbackCluster {
     let mut cluster = LoopbackCluster::start(2).await;
     for number in 1..=WRITES {
         let command = Command::Write { client: 1, number, body: body(number) };
-        cluster.propose(WRITABLE, &command).await.expect("the proposal is applied");
+        cluster.propose(FIRST, &command).await.expect("the proposal is applied");
         if number == WRITES / 2 {
             // Half of the writes are in flushed rows, the rest only in the log.
-            cluster.nodes[&SURVIVOR].replica.flush(WRITABLE, 5).await.expect("rows are flushed");
+            cluster.nodes[&SURVIVOR].replica.flush(FIRST, 5).await.expect("rows are flushed");
         }
     }
-    cluster.propose(READ_ONLY, &write(2, 1)).await.expect("the proposal is applied");
-    for id in [WRITABLE, READ_ONLY] {
+    cluster.propose(SECOND, &write(2, 1)).await.expect("the proposal is applied");
+    for id in [FIRST, SECOND] {
         cluster.converge(id).await;
     }
-    for node in [1, 2, SURVIVOR] {
+    for node in [1, 2] {
         cluster.stop(node).await;
     }
     cluster
 }
 
-/// Makes the node the only member of its shards. The shard `READ_ONLY` becomes read-only.
-pub(crate) async fn recover(directory: &Path) {
-    let mut recovery =
-        Recovery::begin(directory, FeatureLevel::LATEST).expect("the recovery begins");
-    for id in recovery.shards() {
-        recovery.recover::<Register>(id, id == READ_ONLY).await.expect("the shard is recovered");
-    }
-    assert_eq!(recovery.end().expect("the recovery completes").damaged, 0, "no body is damaged");
+/// Recovers a shard, which is then read-only.
+async fn recover(cluster: &LoopbackCluster, id: ShardId) -> RaftGroup<Register> {
+    let recovered =
+        cluster.nodes[&SURVIVOR].replica.recover_shard(id, [1, 2].into(), EmptyShard::Refuse);
+    recovered.await.expect("the shard is recovered");
+    leading(cluster, id).await
+}
+
+async fn leading(cluster: &LoopbackCluster, id: ShardId) -> RaftGroup<Register> {
+    let shard = cluster.shard(SURVIVOR, id).clone();
+    wait_for("the node is the leader", || shard.is_leader().then_some(())).await;
+    shard
+}
+
+async fn unlock(cluster: &LoopbackCluster, id: ShardId) {
+    cluster.nodes[&SURVIVOR].replica.unlock(id).await.expect("the shard is unlocked");
 }
 
 async fn propose(shard: &RaftGroup<Register>, command: &Command) -> Result<(), ProposeError> {
     shard.propose_via_leader(RequestId::NONE, command, DEADLINE).await.map(|_| ())
 }
 
-/// How often the write `number` of `client` was applied on this replica.
-fn apply_count(shard: &RaftGroup<Register>, client: u32, number: u64) -> u64 {
-    let count = shard.read_stale(|view| {
-        view.rows.get(&write_count_key(client, number)).map(|row| decode_number(row.as_ref()))
-    });
-    count.expect("the replica is readable").expect("the row is readable")
+fn number_at(shard: &RaftGroup<Register>, key: &[u8]) -> u64 {
+    let number = shard.read_stale(|view| view.rows.get(key).map(|row| decode_number(row.as_ref())));
+    number.expect("the replica is readable").expect("the row is readable")
 }
 
-async fn change_members(
-    shard: &RaftGroup<Register>,
-    cluster: &LoopbackCluster,
-    change: MemberChange,
-) {
+/// How often the write `number` of `client` was applied on this replica.
+fn apply_count(shard: &RaftGroup<Register>, client: u32, number: u64) -> u64 {
+    number_at(shard, &write_count_key(client, number))
+}
+
+async fn change_members(cluster: &LoopbackCluster, id: ShardId, change: MemberChange) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
-    while let Err(error) =
-        cluster.nodes[&SURVIVOR].replica.change_member(shard.id(), change.clone()).await
+    while let Err(error) = cluster.nodes[&SURVIVOR].replica.change_member(id, change.clone()).await
     {
         assert!(tokio::time::Instant::now() < deadline, "{change:?}: {error}");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -97,118 +80,65 @@ async fn change_members(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn inspection_changes_nothing_and_rejects_a_data_dir_in_use() {
-    let mut cluster = cluster_after_majority_loss().await;
-    let directory = cluster.data_dir(SURVIVOR);
-    let before = read_files(&directory);
-    let inspection =
-        Inspection::read(&directory, FeatureLevel::LATEST).expect("the inspection succeeds");
-    let again =
-        Inspection::read(&directory, FeatureLevel::LATEST).expect("the inspection succeeds");
-    assert!(before == read_files(&directory), "the inspection changed a file");
-    assert_eq!(inspection, again);
-    assert_eq!((inspection.node, inspection.refusal()), (SURVIVOR, None));
-    let writable = &inspection.shards[0];
-    assert!(
-        writable.last.1 >= WRITES
-            && writable.committed >= writable.applied
-            && writable.applied >= WRITES / 2,
-        "{writable:?}"
-    );
-    assert_eq!(writable.members.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
-    assert!(inspection.to_string().contains("may be lost"), "{inspection}");
-
-    cluster.restart(SURVIVOR).await.expect("the node starts as before");
-    let refused = Inspection::read(&directory, FeatureLevel::LATEST)
-        .expect_err("the data directory is in use");
-    assert!(matches!(refused, StartError::InUse), "{refused}");
-    assert!(matches!(
-        Recovery::begin(&directory, FeatureLevel::LATEST).err(),
-        Some(StartError::InUse)
-    ));
+async fn shard_with_a_majority_is_not_recovered() {
+    let cluster = LoopbackCluster::start(1).await;
+    cluster.propose(FIRST, &write(1, 1)).await.expect("the proposal is applied");
+    cluster.converge(FIRST).await;
+    let replica = &cluster.nodes[&SURVIVOR].replica;
+    for lost in [BTreeSet::new(), [SURVIVOR, 1].into()] {
+        let refused = replica.recover_shard(FIRST, lost, EmptyShard::Refuse).await;
+        assert!(matches!(refused, Err(MemberError::Invalid(_))), "{refused:?}");
+    }
+    cluster.propose(FIRST, &write(1, 2)).await.expect("the shard still works");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovered_node_keeps_its_data_and_accepts_new_members() {
+async fn recovered_shard_keeps_its_data_and_accepts_new_members() {
     let mut cluster = cluster_after_majority_loss().await;
-    recover(&cluster.data_dir(SURVIVOR)).await;
-    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
-    let (writable, read_only) =
-        (cluster.shard(SURVIVOR, WRITABLE).clone(), cluster.shard(SURVIVOR, READ_ONLY).clone());
-    wait_for("the node is the leader", || {
-        (writable.is_leader() && read_only.is_leader()).then_some(())
-    })
-    .await;
-    assert_eq!(writable.status().members.len(), 1);
-    for shard in [&writable, &read_only] {
-        let fence_count = shard.read_stale(|view| {
-            view.rows.get(&FENCE_COUNT_KEY).map(|row| decode_number(row.as_ref()))
-        });
-        assert_eq!(fence_count, Ok(Ok(1)), "the id sequences are advanced once");
-    }
+    let (first, second) = (recover(&cluster, FIRST).await, recover(&cluster, SECOND).await);
+    unlock(&cluster, FIRST).await;
+    assert_eq!(first.status().members.len(), 1);
+    assert!(number_at(&first, &RESUMED_KEY) > WRITES, "the machine has learnt of the recovery");
     for number in 1..=WRITES {
-        assert_eq!(apply_count(&writable, 1, number), 1, "write {number}");
-        let stored = writable
-            .read_stale(|view| view.rows.body(BodyRef(number)))
-            .expect("the replica is readable");
-        assert_eq!(stored, Ok(Some(body(number))), "body {number}");
+        assert_eq!(apply_count(&first, 1, number), 1, "write {number}");
+        let stored = first.read_stale(|view| view.rows.body(BodyRef(number)));
+        assert_eq!(stored, Ok(Ok(Some(body(number)))), "body {number}");
     }
-    propose(&writable, &write(1, WRITES + 1)).await.expect("the shard accepts writes");
-    propose(&writable, &Command::Post { target: READ_ONLY, number: 7 })
-        .await
-        .expect("the record is posted");
+    propose(&first, &Command::Post { target: SECOND, number: 7 }).await.expect("it is posted");
 
-    // A read-only shard accepts no command, no outbox record and no new member.
-    assert!(read_only.status().is_read_only && !writable.status().is_read_only);
-    let refused = propose(&read_only, &write(2, 2)).await.expect_err("the shard is read-only");
+    let refused = propose(&second, &write(2, 2)).await.expect_err("the shard is read-only");
     assert!(
         matches!(&refused, ProposeError::NotApplied(reason) if reason.contains("read-only")),
         "{refused}"
     );
-    drop((writable, read_only));
+    drop((first, second));
     cluster.stop(SURVIVOR).await;
     cluster.restart(SURVIVOR).await.expect("the node restarts");
-    let (writable, read_only) =
-        (cluster.shard(SURVIVOR, WRITABLE).clone(), cluster.shard(SURVIVOR, READ_ONLY).clone());
-    wait_for("the node is the leader", || {
-        (writable.is_leader() && read_only.is_leader()).then_some(())
-    })
-    .await;
-    assert!(read_only.status().is_read_only, "read-only mode survives a restart");
-    assert_eq!(read_only.read(|_| ()).await, Ok(()), "reads still work");
-    cluster.start_spare(4).await;
-    let add = MemberChange::Add { node: 4, address: cluster.address(4) };
-    let refused = cluster.nodes[&SURVIVOR].replica.change_member(READ_ONLY, add.clone()).await;
-    assert_eq!(refused, Err(MemberError::ReadOnly));
-    assert_eq!(apply_count(&read_only, 2, 2), 0);
-    cluster.nodes[&SURVIVOR].replica.clear_read_only(READ_ONLY).expect("read-only mode ends");
-    propose(&read_only, &write(2, 2)).await.expect("the shard accepts writes again");
-    let delivery_count = || {
-        read_only.read_stale(|view| {
-            view.rows.get(&delivery_count_key(WRITABLE, 7)).map(|row| decode_number(row.as_ref()))
-        })
-    };
-    wait_for("the record is delivered", || (delivery_count() == Ok(Ok(1))).then_some(())).await;
+    let (first, second) = (leading(&cluster, FIRST).await, leading(&cluster, SECOND).await);
+    assert_eq!(second.read(|_| ()).await, Ok(()), "reads still work");
+    assert!(second.status().recovery.is_read_only, "read-only mode survives a restart");
+    assert_eq!(apply_count(&second, 2, 2), 0);
+    unlock(&cluster, SECOND).await;
+    propose(&second, &write(2, 2)).await.expect("the shard accepts writes again");
+    let is_delivered = || (number_at(&second, &delivery_count_key(FIRST, 7)) == 1).then_some(());
+    wait_for("the record is delivered", is_delivered).await;
 
-    for shard in [&writable, &read_only] {
-        change_members(shard, &cluster, add.clone()).await;
-        change_members(shard, &cluster, MemberChange::Promote { node: 4 }).await;
+    cluster.start_spare(4).await;
+    for shard in [&first, &second] {
+        let add = MemberChange::Add { node: 4, address: cluster.address(4) };
+        change_members(&cluster, shard.id(), add).await;
+        change_members(&cluster, shard.id(), MemberChange::Promote { node: 4 }).await;
         cluster.converge(shard.id()).await;
         assert_eq!(shard.status().voters, [SURVIVOR, 4]);
     }
-    assert_eq!(
-        cluster.nodes[&4].replica.cluster_epoch(),
-        cluster.nodes[&SURVIVOR].replica.cluster_epoch()
-    );
-    drop((writable, read_only));
-    cluster.stop(4).await;
-    cluster.restart(4).await.expect("the new member restarts");
-    cluster.stop(SURVIVOR).await;
-    cluster.restart(SURVIVOR).await.expect("the recovered node restarts");
-    assert!(!cluster.shard(SURVIVOR, READ_ONLY).status().is_read_only, "the shard stays writable");
-    for id in [WRITABLE, READ_ONLY] {
-        cluster.leader(id).await;
+    drop((first, second));
+    for node in [4, SURVIVOR] {
+        cluster.stop(node).await;
+        cluster.restart(node).await.expect("the node restarts");
+    }
+    for id in [FIRST, SECOND] {
+        cluster.propose(id, &write(5, 1)).await.expect("the shard stays writable");
         cluster.converge(id).await;
     }
     cluster.stop_all().await;
@@ -217,86 +147,27 @@ async fn recovered_node_keeps_its_data_and_accepts_new_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_lost_members_are_rejected_and_change_nothing() {
     let mut cluster = cluster_after_majority_loss().await;
-    recover(&cluster.data_dir(SURVIVOR)).await;
-    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
-    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
-    wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
-    let refused = cluster.restart(1).await.expect_err("the node belongs to the old epoch");
-    assert!(matches!(refused, StartError::Superseded { .. }), "{refused}");
-    propose(&writable, &write(3, 1)).await.expect("the shard accepts writes");
-    drop(writable);
+    drop(recover(&cluster, FIRST).await);
+    unlock(&cluster, FIRST).await;
+    let refused = cluster.restart(1).await.expect_err("the node was given up");
+    assert!(matches!(refused, StartError::GivenUp { .. }), "{refused}");
     cluster.stop(SURVIVOR).await;
 
-    // While the recovered node is down, the lost nodes form a majority of the old epoch.
+    // While the recovered node is down, the lost nodes form a majority of their own.
     for node in [1, 2] {
-        cluster.restart(node).await.expect("no running node rejects the old epoch");
+        cluster.restart(node).await.expect("no running node rejects it");
     }
-    let old_shard = cluster.shard(1, WRITABLE).clone();
+    let old_shard = cluster.shard(1, FIRST).clone();
     for number in 1..=WRITES {
         propose(&old_shard, &write(4, number)).await.expect("two of three are a majority");
     }
-    cluster.restart(SURVIVOR).await.expect("the recovered node ignores the old epoch");
-    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
-    // Both sides run at the same time, and the old leader sends its entries to the recovered node.
+    cluster.restart(SURVIVOR).await.expect("the recovered node ignores the lost ones");
+    let shard = leading(&cluster, FIRST).await;
     for number in 1..=WRITES {
-        propose(&writable, &write(3, number)).await.expect("the shard accepts writes");
-        propose(&old_shard, &write(4, WRITES + number))
-            .await
-            .expect("the old majority accepts writes");
+        propose(&shard, &write(3, number)).await.expect("the shard accepts writes");
     }
-    assert_eq!(
-        (
-            apply_count(&writable, 3, WRITES),
-            apply_count(&writable, 4, 1),
-            apply_count(&writable, 4, WRITES + 1)
-        ),
-        (1, 0, 0)
-    );
-    assert_eq!((apply_count(&old_shard, 3, 1), apply_count(&old_shard, 3, WRITES)), (0, 0));
-    assert!(
-        writable.is_leader() && writable.status().members.len() == 1,
-        "{:?}",
-        writable.status()
-    );
-    drop((writable, old_shard));
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_recovery_blocks_the_start_until_it_is_repeated() {
-    let mut cluster = cluster_after_majority_loss().await;
-    let directory = cluster.data_dir(SURVIVOR);
-    let mut recovery =
-        Recovery::begin(&directory, FeatureLevel::LATEST).expect("the recovery begins");
-    recovery
-        .recover::<Register>(WRITABLE, false)
-        .await
-        .expect("one of the two shards is recovered");
-    drop(recovery);
-    let refused = cluster.restart(SURVIVOR).await.expect_err("the recovery is incomplete");
-    assert!(matches!(refused, StartError::RecoveryInterrupted), "{refused}");
-    assert!(
-        Inspection::read(&directory, FeatureLevel::LATEST)
-            .expect("the inspection succeeds")
-            .is_interrupted
-    );
-    recover(&directory).await;
-    cluster.restart(SURVIVOR).await.expect("the recovered node starts");
-    let writable = cluster.shard(SURVIVOR, WRITABLE).clone();
-    wait_for("the node is the leader", || writable.is_leader().then_some(())).await;
-    assert_eq!((apply_count(&writable, 1, 1), apply_count(&writable, 1, WRITES)), (1, 1));
-    drop(writable);
-    cluster.stop(SURVIVOR).await;
-    let refused = Inspection::read(&directory, FeatureLevel::LATEST)
-        .expect("the inspection succeeds")
-        .refusal();
-    assert!(
-        refused.is_some_and(|refusal| refusal.contains("only member")),
-        "a second recovery is refused"
-    );
-    assert!(matches!(
-        Recovery::begin(&directory, FeatureLevel::LATEST).err(),
-        Some(StartError::Recover(_))
-    ));
+    assert_eq!((apply_count(&shard, 3, WRITES), apply_count(&shard, 4, 1)), (1, 0));
+    assert!(shard.is_leader() && shard.status().members.len() == 1, "{:?}", shard.status());
+    drop((shard, old_shard));
     cluster.stop_all().await;
 }

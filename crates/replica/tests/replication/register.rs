@@ -6,7 +6,7 @@
 //!  0x11 client u32             -> last number written (the client's register)
 //!  0x12                        -> commands applied
 //!  0x13 source u32 number u64  -> times delivered
-//!  0x14                        -> calls of fence_old_ids
+//!  0x14                        -> index of the entry that resumed the shard
 //! ```
 
 use std::cell::Cell;
@@ -14,7 +14,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use tercet_machine::{
     BodyRef, Context, DecodeError, FeatureLevel, Key, Layout, LoadError, Machine, Reader,
-    RowSource, Rows, ShardId, TimestampMs, Writer,
+    Resumption, RowSource, Rows, ShardId, TimestampMs, Writer,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,8 +86,8 @@ pub(crate) fn register_key(client: u32) -> Key {
     out.finish()
 }
 
-/// The row that counts the calls of `fence_old_ids`, one for each recovery or restore.
-pub(crate) const FENCE_COUNT_KEY: [u8; 1] = [0x14];
+/// The row with the index of the entry at which the shard has last resumed from a copy.
+pub(crate) const RESUMED_KEY: [u8; 1] = [0x14];
 
 /// The row that counts all applied commands.
 const TOTAL_KEY: [u8; 1] = [0x12];
@@ -117,6 +117,8 @@ fn increment(rows: &mut Rows, key: Key) {
 impl Machine for Register {
     type Command = Command;
     type Reply = RegisterReply;
+
+    const IS_CHECKED_AFTER_RECOVERY: bool = true;
 
     fn required_level(command: &Command) -> FeatureLevel {
         if *command == Command::Newer { FeatureLevel(2) } else { FeatureLevel::FIRST }
@@ -182,10 +184,8 @@ impl Machine for Register {
         Ok(())
     }
 
-    fn fence_old_ids(rows: &dyn RowSource, changes: &mut Rows) -> Result<(), LoadError> {
-        let count = decode_number(rows.get(&FENCE_COUNT_KEY)?.as_ref()) + 1;
-        changes.put(Key::copy_from_slice(&FENCE_COUNT_KEY), encode_number(count));
-        Ok(())
+    fn resume(&mut self, context: &Context, _: Resumption, rows: &mut Rows) {
+        rows.put(Key::copy_from_slice(&RESUMED_KEY), encode_number(context.index.0));
     }
 }
 

@@ -119,6 +119,9 @@ spec:
             - name: TERCET_SESSION_KEY
               valueFrom: {secretKeyRef: {name: {{ $server.name }}-session, key: key}}
             {{- end }}
+          {{- with $server.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             {{- range $listener, $port := $server.ports }}
             - {name: {{ $listener }}, containerPort: {{ $port }}}

@@ -81,6 +81,21 @@ pub enum ToDirectory {
         /// The name of the queue or topic.
         name: String,
     },
+    /// The shard has lost entries, so it may lack queues and topics that the directory expects.
+    #[bilrost(tag(5), message)]
+    Recovered {},
+    /// One answer to [`FromDirectory::Recovered`]: the shard has this queue or topic.
+    #[bilrost(tag(6), message)]
+    Exists {
+        /// What the name belongs to.
+        kind: NameKind,
+        /// The name of the queue or topic.
+        name: String,
+        /// A new revision of its location.
+        revision: u64,
+        /// The `token` of the question.
+        asked: u64,
+    },
 }
 
 tercet_machine::tagged_enum!(ToDirectory::Locate { name });
@@ -116,6 +131,12 @@ pub enum FromDirectory {
         name: String,
         /// The shard of the name.
         shard: ShardId,
+    },
+    /// The directory has lost entries, and asks for all names of the shard.
+    #[bilrost(tag(4), message)]
+    Recovered {
+        /// No later assignment has a lower token.
+        token: u64,
     },
 }
 

@@ -29,7 +29,7 @@ use crate::parts::throttle::windows::RateWindow;
 use crate::parts::waiting::parked::Parking;
 use crate::storage::keys;
 
-/// A record between the two shards. Tags 1 and 10 to 12 are used by
+/// A record between the two shards. Tags 1, 10 to 12 and 14 are used by
 /// [`crate::commands::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum MigrationMessage {
@@ -61,6 +61,9 @@ pub(crate) enum MigrationMessage {
     /// opened, and so do the windows unless there are very many.
     #[bilrost(tag(13), message)]
     Controls { target: QueueId, windows: Vec<RateWindow>, schedules: Vec<Schedule> },
+    /// After the recovery of either shard: the target still waits for the rest of this queue.
+    #[bilrost(tag(15), message)]
+    Arriving { name: String, target: QueueId, is_open: bool },
 }
 
 tercet_machine::tagged_enum!(MigrationMessage::Cancel { target });

@@ -33,6 +33,9 @@ pub(crate) enum OutboxRecord {
     /// A record from the directory.
     #[bilrost(12)]
     Directory(FromDirectory),
+    /// The sender has lost entries, see `resume`.
+    #[bilrost(tag(14), message)]
+    PeerRecovered {},
 }
 
 tercet_machine::tagged_enum!(OutboxRecord::Transfer(records));

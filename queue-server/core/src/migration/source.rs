@@ -27,7 +27,7 @@ use crate::model::work_outcome::WorkOutcome;
 use crate::parts::dedup::store::entries;
 use crate::queue::duplicates::DedupCopyTarget;
 use crate::queue::state::Queue;
-use crate::shard::migrations::{MigrationPhase, OutgoingMigration};
+use crate::shard::migrations::{IncomingMigration, MigrationPhase, OutgoingMigration};
 use crate::shard::state::QueueMachine;
 use crate::storage::keys::{self, DedupPack};
 use crate::transfer::local::outbox_stream;
@@ -58,21 +58,7 @@ impl QueueMachine {
         if let Some(policy) = &mut attributes.dead_letter {
             policy.shard.get_or_insert(context.shard);
         }
-        let migration = OutgoingMigration {
-            queue: id,
-            name: queue.definition.name.clone(),
-            to,
-            phase: MigrationPhase::Requested,
-            started: context.now,
-            changed: context.now,
-            sent_messages: 0,
-            target: QueueId::default(),
-            number: self.next_migration_number(context),
-            step: 0,
-            cursor: (TimestampMs(0), 0),
-            revision: self.row.last_revision.max(context.now.0),
-            is_name_freed: false,
-        };
+        let migration = self.new_migration(context, id, name, to);
         let request = NewQueueRequest {
             number: migration.number,
             name: migration.name.clone(),
@@ -88,6 +74,83 @@ impl QueueMachine {
         send(&migration, MigrationMessage::Create(request), rows);
         self.put_outgoing(migration, rows);
         Ok(Reply::Done)
+    }
+
+    fn new_migration(
+        &self,
+        context: &Context,
+        queue: QueueId,
+        name: &str,
+        to: ShardId,
+    ) -> OutgoingMigration {
+        OutgoingMigration {
+            queue,
+            name: name.to_owned(),
+            to,
+            phase: MigrationPhase::Requested,
+            started: context.now,
+            changed: context.now,
+            sent_messages: 0,
+            target: QueueId::default(),
+            number: self.next_migration_number(context),
+            step: 0,
+            cursor: (TimestampMs(0), 0),
+            revision: self.row.last_revision.max(context.now.0),
+            is_name_freed: false,
+        }
+    }
+
+    /// Called when this shard, or else `peer`, has lost entries. A migration that could wait for a
+    /// lost record is cancelled, and the targets say what they still wait for.
+    pub(crate) fn resume_migrations(
+        &mut self,
+        now: TimestampMs,
+        peer: Option<ShardId>,
+        rows: &mut Rows,
+    ) {
+        let is_in_doubt = |migration: &&OutgoingMigration| match migration.phase {
+            MigrationPhase::Requested => peer.is_none_or(|peer| peer == migration.to),
+            MigrationPhase::DedupIds => peer == Some(migration.to),
+            _ => false,
+        };
+        for migration in self.outgoing.values().filter(is_in_doubt).cloned().collect::<Vec<_>>() {
+            self.cancel(now, migration, rows);
+        }
+        for (&target, &IncomingMigration { from, is_open, .. }) in &self.incoming {
+            let is_affected = peer.is_none_or(|peer| peer == from);
+            let Some(queue) = self.live_queue(target).filter(|_| is_affected) else { continue };
+            let name = queue.definition.name.clone();
+            let to = Destination { shard: from, stream: outbox_stream(&name) };
+            let message = MigrationMessage::Arriving { name, target, is_open };
+            rows.post(to, OutboxRecord::Migration(message).to_bytes());
+        }
+    }
+
+    /// Ends the wait of the queue `target` in the shard `to`, unless its migration goes on anyway.
+    pub(crate) fn on_target_waiting(
+        &mut self,
+        context: &Context,
+        (to, target): (ShardId, QueueId),
+        name: &str,
+        is_open: bool,
+        rows: &mut Rows,
+    ) {
+        let known = self.outgoing.get(name).filter(|it| (it.to, it.target) == (to, target));
+        let local = self.queue_id(name).filter(|id| !self.is_migrating_away(*id));
+        let answer = match (known.map(|migration| migration.phase), local) {
+            (Some(phase), _) if phase.is_running() => return,
+            // The target owns the queue, and this shard has lost the cutover. It sends all again.
+            (_, Some(id)) if is_open => {
+                let (phase, migration) =
+                    (MigrationPhase::DedupIds, self.new_migration(context, id, name, to));
+                return self.put_outgoing(OutgoingMigration { phase, target, ..migration }, rows);
+            }
+            (Some(MigrationPhase::Done), _) => MigrationMessage::Done { target },
+            _ if is_open => MigrationMessage::Done { target },
+            _ => MigrationMessage::Cancel { target },
+        };
+        let to = Destination { shard: to, stream: outbox_stream(name) };
+        rows.post(to, OutboxRecord::Migration(answer).to_bytes());
     }
 
     /// A number that identifies a new migration: the index of the log entry, or the next free
@@ -224,7 +287,11 @@ impl QueueMachine {
             let target = migration.target;
             let remove =
                 |queue: &mut Queue| queue.remove_for_migration(context.now, &message, rows);
-            if let Some((state, row, body)) = self.change_queue(id, remove).flatten() {
+            if let Some((state, mut row, body)) = self.change_queue(id, remove).flatten() {
+                // The producer of a half message confirms it by its id.
+                if !matches!(state, MigratedState::Half { .. }) {
+                    self.renumber_if_doubtful(context, id, &mut row, rows);
+                }
                 let message = MigratedMessage { target, state, row, body, sent_at: context.now };
                 send(&migration, MigrationMessage::Message(Box::new(message)), rows);
                 migration.sent_messages = migration.sent_messages.saturating_add(1);

@@ -25,9 +25,9 @@ use crate::parts::in_flight::Lease;
 use crate::parts::unique_keys::HolderPlace;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::shard::advance_ids::advance_deliveries;
 use crate::shard::id_pool::range_of;
 use crate::shard::migrations::IncomingMigration;
+use crate::shard::resume::advance_deliveries;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 use crate::transfer::local::outbox_stream;
@@ -81,7 +81,14 @@ impl QueueMachine {
                 }
             }
             MigrationMessage::Open(request) => self.open_target(context, &request, rows),
+            MigrationMessage::Arriving { name, target, is_open } => {
+                self.on_target_waiting(context, (from, target), &name, is_open, rows);
+            }
             MigrationMessage::Done { target } => {
+                // The record that opens the queue may have been lost in a recovery.
+                if self.incoming.get(&target).is_some_and(|migration| !migration.is_open) {
+                    self.publish_target(context, target, 0, rows);
+                }
                 self.forget_incoming(target, rows);
                 self.change_queue(target, |queue| queue.lanes.end_arrival());
             }
@@ -193,6 +200,9 @@ impl QueueMachine {
             return Err("too many lanes".to_owned());
         }
         if !is_dropped {
+            if !matches!(state, MigratedState::Half { .. }) {
+                self.renumber_if_doubtful(context, target, &mut row, rows);
+            }
             rows.keep_body(row.id.body(), body);
         }
         self.change_queue(target, |queue| {
@@ -241,24 +251,37 @@ impl QueueMachine {
         is_source && self.live_queue(id).is_some_and(|queue| queue.has_lane_within_hard_limit(row))
     }
 
-    /// Makes the queue usable under its name, and reports its new location to the directory.
+    /// Continues the counters of the source, and publishes the queue.
     fn open_target(&mut self, context: &Context, request: &OpenQueueRequest, rows: &mut Rows) {
         let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids } = *request;
-        let Some(migration) = self.incoming.get(&target).copied() else { return };
-        let name = self.change_queue(target, |queue| {
+        // A source that was recovered may open the queue a second time.
+        if self.incoming.get(&target).is_none_or(|migration| migration.is_open) {
+            return;
+        }
+        self.change_queue(target, |queue| {
             let counters = &mut queue.counters;
             // Clients cannot send to a queue that is not open. If its message counter has advanced
             // anyway, this copy was restored from a state before the queue was opened, and clients
             // may hold receipts that were assigned since.
             let is_restored = counters.next_message > range_of(counters.next_message).0;
-            let next_delivery =
-                if is_restored { advance_deliveries(next_delivery) } else { next_delivery };
+            let next_delivery = if is_restored {
+                advance_deliveries(next_delivery, context.now.0)
+            } else {
+                next_delivery
+            };
             counters.next_delivery = counters.next_delivery.max(next_delivery);
             counters.totals = counters.totals.plus(&totals);
             queue.dedup.continue_numbers(dedup_ids);
-            queue.definition.name.clone()
         });
-        let Some(name) = name else { return };
+        self.publish_target(context, target, left, rows);
+    }
+
+    /// Makes the queue usable under its name, and reports its new location to the directory.
+    fn publish_target(&mut self, context: &Context, target: QueueId, left: u64, rows: &mut Rows) {
+        let Some(migration) = self.incoming.get(&target).copied() else { return };
+        let Some(name) = self.queues.get(&target).map(|it| it.definition.name.clone()) else {
+            return;
+        };
         self.names.insert(name.clone(), target);
         self.remove_redirect(&name, rows);
         self.put_incoming(target, IncomingMigration { is_open: true, left, ..migration }, rows);

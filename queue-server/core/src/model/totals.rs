@@ -55,8 +55,10 @@ totals! {
     rewound,
     /// Moved to the queue of their subscription's endpoint.
     forwarded,
-    /// Dropped by a subscription that could not deliver them.
+    /// Dropped by a subscription that could not deliver them, or lost in transit to a recovered shard.
     given_up,
     /// Moved by a redrive, or by their ids.
     redriven,
+    /// FIFO sequence numbers that no message has got, because a restore or a recovery has skipped them.
+    skipped_sequences,
 }

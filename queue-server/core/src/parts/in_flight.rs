@@ -32,7 +32,8 @@ pub(crate) struct Lease {
     pub(crate) seq: u64,
     pub(crate) deadline: TimestampMs,
     pub(crate) attempts: DeliveryAttempts,
-    /// Time from the receive to the deadline, while a consumer holds it.
+    /// Time from the receive to the deadline, while a consumer holds it. In transit it is the number
+    /// of the target's shard, or `DOUBTFUL_TRANSIT_MS` if the answer may have been lost in a recovery.
     pub(crate) length_ms: u32,
     /// The message was sent to another shard, which has not answered yet. Its body is not stored
     /// here.

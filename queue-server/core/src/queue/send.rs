@@ -157,7 +157,8 @@ impl Queue {
     /// which a migration carries over. The counter for message ids starts again in the new shard.
     pub(crate) const fn last_sequence(&self, group: &str) -> u64 {
         let totals = &self.counters.totals;
-        if group.is_empty() { 0 } else { totals.sent.saturating_add(totals.arrived) }
+        let counted = totals.sent.saturating_add(totals.arrived);
+        if group.is_empty() { 0 } else { counted.saturating_add(totals.skipped_sequences) }
     }
 
     /// Counts the plaintext of a new message, and returns the size of its stored body.

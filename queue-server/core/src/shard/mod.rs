@@ -2,7 +2,6 @@
 //! and queries that manage them.
 
 pub(crate) mod admin;
-pub(crate) mod advance_ids;
 pub(crate) mod blocked;
 pub(crate) mod busy_queues;
 mod flows;
@@ -10,6 +9,7 @@ pub(crate) mod id_pool;
 pub(crate) mod migrations;
 mod name_release;
 pub(crate) mod read;
+pub(crate) mod resume;
 pub(crate) mod schedules;
 pub(crate) mod state;
 pub(crate) mod usage;

@@ -4,7 +4,7 @@
 //! is deleted and created again in another shard, the old shard learns the new one from the
 //! directory, and passes messages on until the name is freed.
 
-use tercet_machine::{Layout, Rows, ShardId};
+use tercet_machine::{Context, Layout, Rows, ShardId};
 
 use crate::commands::directory_records::{FromDirectory, NameKind, ToDirectory};
 use crate::model::refusal::Refusal;
@@ -49,7 +49,12 @@ impl QueueMachine {
         }
     }
 
-    pub(crate) fn handle_directory_record(&mut self, record: FromDirectory, rows: &mut Rows) {
+    pub(crate) fn handle_directory_record(
+        &mut self,
+        context: &Context,
+        record: FromDirectory,
+        rows: &mut Rows,
+    ) {
         match record {
             FromDirectory::Check { kind, name, token } => self.check_name(kind, name, token, rows),
             FromDirectory::Freed { name, token, revision } => {
@@ -61,12 +66,23 @@ impl QueueMachine {
                     self.forget_outgoing(&name, rows);
                 }
             }
+            FromDirectory::Recovered { token } => self.report_names(context, token, rows),
             FromDirectory::Located { name, shard } => {
                 if self.queue_id(&name).is_none() && self.incoming_queue_id(&name).is_none() {
                     rows.put(keys::located(&name), shard.to_bytes());
                     self.located.insert(name, shard);
                 }
             }
+        }
+    }
+
+    fn report_names(&mut self, context: &Context, asked: u64, rows: &mut Rows) {
+        let revision = self.row.last_revision.max(asked).saturating_add(1).max(context.now.0);
+        self.observe_revision(revision, rows);
+        let queues = self.names.keys().map(|name| (NameKind::Queue, name));
+        let topics = self.topics.names.keys().map(|name| (NameKind::Topic, name));
+        for (kind, name) in queues.chain(topics) {
+            ToDirectory::Exists { kind, name: name.clone(), revision, asked }.post(rows);
         }
     }
 

@@ -28,7 +28,8 @@ impl QueueMachine {
         now: TimestampMs,
     ) -> impl Iterator<Item = (QueueId, &str)> {
         let is_due = move |queue: &&Queue| {
-            queue.schedules.iter().any(|schedule| schedule.is_due(now))
+            !self.row.is_restored
+                && queue.schedules.iter().any(|schedule| schedule.is_due(now))
                 && self.queue_id(&queue.definition.name) == Some(queue.id)
         };
         self.queues.values().filter(is_due).map(|queue| (queue.id, queue.definition.name.as_str()))

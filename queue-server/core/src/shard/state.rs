@@ -32,6 +32,10 @@ pub(crate) struct MachineRow {
     pub(crate) lane_limit: LaneLimit,
     /// Messages from before this time do not expire, see `time_jumps`. Normally it is 0.
     pub(crate) held_before: TimestampMs,
+    /// The shard was restored from a backup, and is not released yet. See `release`.
+    pub(crate) is_restored: bool,
+    /// When the shard last continued from a copy that was behind the other shards. See `resume`.
+    pub(crate) recovered_at: TimestampMs,
 }
 
 impl Tagged for MachineRow {}
@@ -156,7 +160,8 @@ impl QueueMachine {
     ) -> Option<R> {
         let queue = self.queues.get_mut(&id)?;
         let used_before = queue.usage();
-        queue.counters.held_before = self.row.held_before;
+        queue.counters.held_before =
+            if self.row.is_restored { TimestampMs(u64::MAX) } else { self.row.held_before };
         let result = change(queue);
         if queue.counters.set_back_to.is_some() && queue.count() == 0 {
             queue.counters.set_back_to = None;

@@ -76,7 +76,12 @@ impl Queue {
             (WorkKind::ResumeLanes, self.lanes.has_lanes_to_resume().then_some(AT_ONCE)),
             (WorkKind::CorrectDelays, delays.correction().map(|_| AT_ONCE)),
             (WorkKind::EndSubscription, self.subscription_end()),
-            (WorkKind::HalfMessages, self.half_messages.next_expiry(|sent| self.expiry(sent))),
+            (
+                WorkKind::HalfMessages,
+                self.half_messages
+                    .next_expiry(|sent| self.expiry(sent))
+                    .filter(|_| !self.is_restored()),
+            ),
             (WorkKind::Leases, self.leases.first_deadline()),
             (WorkKind::Wake, parked.next_due()),
             // A message must not overtake one whose due time is still wrong.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tercet_machine::{Context, Rows, TimestampMs};
 
 use crate::commands::due_work::DueWork;
-use crate::limits::MAX_TICK_ITEMS;
+use crate::limits::{DOUBTFUL_TRANSIT_MS, MAX_TICK_ITEMS};
 use crate::model::address::BlockedReason;
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::event::{EventKind, NewEvent};
@@ -229,6 +229,10 @@ impl Queue {
         if lease.is_in_transit {
             if has_expired {
                 self.count_dropped(seq, now, rows);
+                self.erase_leased(delivery, rows);
+            } else if lease.length_ms == DOUBTFUL_TRANSIT_MS {
+                // No answer has come after a recovery, and the body is not here.
+                self.counters.totals.given_up = self.counters.totals.given_up.saturating_add(1);
                 self.erase_leased(delivery, rows);
             } else {
                 // The retention was extended while the message was in transit.

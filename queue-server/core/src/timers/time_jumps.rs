@@ -51,8 +51,10 @@ impl QueueMachine {
         rows.put(keys::machine(), self.row.to_bytes());
     }
 
-    /// Whether a message or a schedule waits for an operator.
+    /// Whether a message or a schedule waits until an operator accepts the time.
     pub(crate) fn has_held_work(&self) -> bool {
-        self.row.held_before.0 > 0 && self.queues.values().any(Queue::has_held_work)
+        !self.row.is_restored
+            && self.row.held_before.0 > 0
+            && self.queues.values().any(Queue::has_held_work)
     }
 }

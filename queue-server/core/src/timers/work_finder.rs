@@ -426,7 +426,7 @@ fn delay_items(queue: QueueId, keys: Vec<DelayKey>) -> Vec<DueWork> {
 /// Binary search for the last position within `first..end` that matches. `first` must match, and
 /// all matching positions must precede the others. `first_from` finds the first message from a
 /// position on.
-fn last_match(
+pub(super) fn last_match(
     (first, mut end): (u64, u64),
     first_from: impl Fn(u64) -> Option<u64>,
     matches: impl Fn(u64) -> Result<bool, StoreFailure>,

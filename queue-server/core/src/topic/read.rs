@@ -210,6 +210,6 @@ impl QueueMachine {
         let to_backlog =
             |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };
         let backlogs = self.topics.subscriptions.keys().filter_map(push_queue).map(to_backlog);
-        backlogs.filter(|backlog| backlog.ready > 0).collect()
+        backlogs.filter(|backlog| backlog.ready > 0 && !self.row.is_restored).collect()
     }
 }

@@ -178,12 +178,14 @@ impl QueueMachine {
     pub(super) fn put_in_transit(
         &mut self,
         context: &Context,
-        LeavingMessage { queue, seq, lease, row, cause }: LeavingMessage,
-        RemoteRoute { id, name, body, .. }: RemoteRoute,
+        LeavingMessage { queue, seq, lease, mut row, cause }: LeavingMessage,
+        RemoteRoute { to, id, name, body }: RemoteRoute,
         rows: &mut Rows,
     ) -> Option<TransferRecord> {
-        let delivery =
-            self.change_queue(queue, |it| it.begin_transfer(seq, lease, row.enqueued, rows))??;
+        let delivery = self.change_queue(queue, |it| {
+            it.begin_transfer(seq, lease, row.enqueued, to.shard, rows)
+        })??;
+        self.renumber_if_doubtful(context, queue, &mut row, rows);
         let source = TransferSource { shard: context.shard, queue, delivery, cause };
         Some(TransferRecord { source, id, name, row, body })
     }
@@ -219,9 +221,10 @@ impl QueueMachine {
         let mut rejection = None;
         for record in records {
             let admission = rejection.map_or_else(|| self.admit(from, &record, rows), Err);
-            let TransferRecord { source, name, row, body, .. } = record;
+            let TransferRecord { source, name, mut row, body, .. } = record;
             match admission {
                 Ok(id) => {
+                    self.renumber_if_doubtful(context, id, &mut row, rows);
                     rows.keep_body(row.id.body(), body);
                     let from = (QueueId::default(), source.cause);
                     self.change_queue(id, |queue| queue.arrive(context.now, from, row, rows));

@@ -16,7 +16,7 @@
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, Layout, Rows, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::{OutboxRecord, TransferCause, TransferSource};
 use crate::limits::{MAX_ACCEPTED_PER_RECORD, max_in_transit};
@@ -131,6 +131,7 @@ impl Queue {
         seq: u64,
         delivery: Option<DeliveryNumber>,
         enqueued: TimestampMs,
+        to: ShardId,
         rows: &mut Rows,
     ) -> Option<DeliveryNumber> {
         let (delivery, attempts) = if let Some(delivery) = delivery {
@@ -145,7 +146,7 @@ impl Queue {
         let deadline = self.expiry(enqueued);
         self.start_lease(
             delivery,
-            Lease { seq, deadline, attempts, length_ms: 0, is_in_transit: true },
+            Lease { seq, deadline, attempts, length_ms: to.0, is_in_transit: true },
         );
         rows.drop_body(self.index.id(seq).body());
         Some(delivery)

@@ -287,7 +287,8 @@ fn dedup_command(test: &TestShard, kind: u8, bits: u8) -> Option<Command> {
         (0..4, _) => {
             let messages = [("x", pick(0), pick(1)), ("x", pick(2), pick(3))].map(in_group).into();
             let deduplicating = queue.filter(|_| bit(4)).into_iter().collect();
-            let key = (bit(5) && !pick(6).is_empty()).then(|| tercet_queue_core::IdempotencyKey::of(pick(6)));
+            let key = (bit(5) && !pick(6).is_empty())
+                .then(|| tercet_queue_core::IdempotencyKey::of(pick(6)));
             let options = PublishOptions { key, deduplicating, ..PublishOptions::default() };
             Command::Topic(TopicCommand::Publish { topic, messages, options })
         }

@@ -1,26 +1,17 @@
 //! Restores from a copy that lacks the latest entries. Clients may still have ids and receipts from
 //! these entries, so they must not be assigned again.
 
-use tercet_machine::{Machine as _, MemoryStore, Rows};
 use tercet_queue_core::limits::DELIVERY_BITS;
 use tercet_queue_core::limits::{ID_BLOCK_BITS, MAX_ASSIGNED_QUEUE_ID, MESSAGE_BITS};
 use tercet_queue_core::{
     Attributes, Command, DeadLetterCount, DeliveryNumber, MessageId, MigrationPhase, QueueId,
-    QueueMachine, Refusal, Reply, TopicAttributes, TopicId,
+    Refusal, Reply, TopicAttributes, TopicId,
 };
 
 use crate::migrations::{REMOTE, run_until_idle, run_until_phase, start_migration};
+use crate::recovery::restore;
 use crate::test_shard::{TestShard, with_dead_letter_queue};
 use crate::topics::{create_topic, publish, pushed, subscribe};
-
-/// Replaces the rows by an earlier copy, and advances the id counters as a restore does.
-fn restore(test: &mut TestShard, copy: MemoryStore) {
-    test.store = copy;
-    let mut changes = Rows::default();
-    QueueMachine::fence_old_ids(&test.store, &mut changes).expect("rows are valid");
-    test.store.commit(&changes);
-    test.host = test.store.host(test.shard).expect("rows are valid");
-}
 
 /// Sends and receives three messages. Returns their ids and receipts.
 fn send_and_receive(test: &mut TestShard, queue: QueueId) -> (Vec<MessageId>, Vec<DeliveryNumber>) {

@@ -33,6 +33,7 @@ mod random_histories;
 mod random_migrations;
 mod random_steps;
 mod reads;
+mod recovery;
 mod redrives;
 mod reference_model;
 mod refusals;

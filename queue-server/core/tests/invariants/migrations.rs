@@ -39,7 +39,7 @@ pub(crate) fn deliver_outbox_with(
             .expect("rows can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
         let (source, stream, incarnation) =
-            (from.shard, status.target.stream, from.host.outbox_incarnation());
+            (from.shard, status.target.stream, from.host.outbox_incarnation(status.target));
         let reply = to.run_system(SystemCommand::Deliver {
             source,
             stream,
@@ -688,8 +688,8 @@ fn format_of_migration_records_and_rows_is_stable() {
         "051305066f7264657273050904090481cf94febb30",
         "090425020402",
         "090e0d0c040405066f72646572730402",
-        "092b19290402052505050503090164051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
         "09301d2e040205020500051c0482fffefefe80fffe050480cf94febb300480cf94febb30040114040501790480cf94febb30",
+        "093419320402052e050e050c09016407a7aea98d5bdc70d0051305110481fffefefe80fffe050880cf94febb3004e0a398febb300801",
         "0937213504020480ffbefffefe0204010506040208011802051f040104e0a398febb3004010c01050900e0a398febb30040104e0a398febb30",
         "0940093e040405066f726465727305110880c1d62e081e0480ff3e04808b14083c0480cf94febb300480cf94febb30080108c7ad95dea29ea4c3b90480cf94febb30",
         "094e1d4c040205200d1e0481fffefefefe0204e0a398febb30050904010880cf94febb3004e0d302051c0481fffefefe80fffe050480cf94febb300480cf94febb30040114040501780480cf94febb30",

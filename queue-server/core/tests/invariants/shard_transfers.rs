@@ -27,7 +27,7 @@ use crate::topics::{
     address, create_topic, publish, pushed, set_subscription, subscribe, to_queue,
 };
 
-fn remote_dead_letter_policy(limit: u32) -> Attributes {
+pub(crate) fn remote_dead_letter_policy(limit: u32) -> Attributes {
     let policy = DeadLetterPolicy {
         shard: Some(REMOTE),
         queue: "dead".to_owned(),
@@ -53,7 +53,7 @@ fn deliver_records(
             .expect("rows in memory can be read");
         let records = records.into_iter().map(|record| record.bytes).collect();
         let (source, stream, incarnation) =
-            (from.shard, target.stream, from.host.outbox_incarnation());
+            (from.shard, target.stream, from.host.outbox_incarnation(target));
         let reply =
             to.run_system(SystemCommand::Deliver { source, stream, incarnation, first, records });
         let delivery = DeliveryReply::from_bytes(&reply).expect("reply is valid");
@@ -87,7 +87,7 @@ fn deliver_all_records(local: &mut TestShard, remote: &mut TestShard) {
     }
 }
 
-fn fail_one(test: &mut TestShard, queue: QueueId) {
+pub(crate) fn fail_one(test: &mut TestShard, queue: QueueId) {
     let receipt = test.receive(queue, 1, 1_000)[0].receipt;
     assert_eq!(test.release_failed(queue, receipt, 0), settled_ok());
     test.tick();

@@ -85,7 +85,7 @@ impl<M: Machine + PartialEq> AnyMember for Member<M> {
             SystemCommand::Deliver {
                 source: self.id,
                 stream: status.target.stream,
-                incarnation: self.host.outbox_incarnation(),
+                incarnation: self.host.outbox_incarnation(status.target),
                 first: status.first,
                 records: records.map(|record| record.bytes).collect(),
             }
@@ -415,4 +415,45 @@ proptest! {
     ) {
         run_steps(&steps);
     }
+}
+
+impl<M: Machine + PartialEq> Member<M> {
+    /// Continues from an earlier copy.
+    fn recover(&mut self, copy: MemoryStore) {
+        (self.host, self.store) = (copy.host(self.id).expect("rows are valid"), copy);
+        self.advance_ms(1);
+        for command in [SystemCommand::Recovered { shard_count: 3 }, SystemCommand::Unlock {}] {
+            self.apply(&tercet_machine::Command::System(command));
+        }
+    }
+}
+
+#[test]
+fn a_recovered_directory_learns_the_names_and_migrations_that_it_has_lost() {
+    let mut cluster = Cluster::new();
+    cluster.create("moved", 1);
+    let copy = cluster.directory.store.clone();
+    cluster.create("late", 2);
+    cluster.migrate("moved", 3);
+    cluster.wait_a_minute();
+    cluster.directory.recover(copy);
+    cluster.wait_a_minute();
+    let location = |name| cluster.directory.host.machine().location(name).map(|it| it.shard.0);
+    assert_eq!((location("late"), location("moved")), (Some(2), Some(3)));
+    cluster.delete("late");
+    cluster.delete("moved");
+    cluster.wait_a_minute();
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
+
+#[test]
+fn the_names_that_a_recovered_shard_has_lost_are_freed() {
+    let mut cluster = Cluster::new();
+    cluster.create("kept", 1);
+    let copy = cluster.shard(1).store.clone();
+    cluster.create("lost", 1);
+    cluster.wait_a_minute();
+    cluster.shard(1).recover(copy);
+    cluster.wait_a_minute();
+    assert_eq!((cluster.route("kept"), cluster.route("lost")), (Some(ShardId(1)), None));
 }

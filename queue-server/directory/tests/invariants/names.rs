@@ -17,7 +17,9 @@ fn names_are_assigned_once_to_the_preferred_or_the_emptiest_shard() {
         (assign("A", &[2], ""), Ok(2)),
         (assign_topic("a", &[2], ""), Ok(2)),
         (assign_topic("a", &[1], ""), Ok(2)),
-        (assign_topic("t", &[2], "a"), Ok(1)),
+        (assign_topic("t", &[1, 2], "a"), Ok(1)),
+        // The preferred shard has no leader.
+        (assign_topic("u", &[2], "a"), Ok(2)),
         (assign("e", &[], ""), Err(DirectoryRefusal::NoShard)),
         (assign("e e", &[1], ""), Err(DirectoryRefusal::NameInvalid)),
     ];

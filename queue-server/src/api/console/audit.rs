@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::{Extension, Json};
 use serde_json::{Value, json};
-use tercet_admin::backup::to_hex;
+use tercet_admin::hex::to_hex;
 use tercet_admin::replica_check::{self, ReplicaHash, ShardHashes};
 use tercet_queue_directory::Permission;
 

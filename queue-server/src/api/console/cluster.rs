@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use tercet_admin::BackupHealth;
 use tercet_admin::health::disk_problem;
 use tercet_proto::admin::v1::{OutboxBacklog, QueueOverview};
 use tercet_queue_directory::Permission;
@@ -67,6 +68,7 @@ async fn snapshot(console: &ConsoleRequest) -> Value {
         "since_ms": since_ms,
         "warnings": warnings,
         "blocked": blocked,
+        "backup": health.backup.as_ref().map(backup_json),
         "nodes": views.iter().map(node_json).collect::<Vec<_>>(),
         "shards": shards.into_iter().map(|id| shard_json(&views, id)).collect::<Vec<_>>(),
         "outbox": backlogs,
@@ -80,6 +82,10 @@ pub(super) fn now_ms(console: &ConsoleRequest) -> u64 {
     let directory = console.service.node().directory();
     let now = directory.and_then(|directory| directory.current_time().ok());
     now.map_or_else(|| console.service.node().replica().clock().now_ms(), |now| now.0)
+}
+
+fn backup_json(backup: &BackupHealth) -> Value {
+    json!({"number": backup.status.last_number, "age_ms": backup.age_ms})
 }
 
 fn node_json(view: &NodeView) -> Value {

@@ -4,7 +4,7 @@
 //! to acknowledge a message.
 
 use serde_json::{Value, json};
-use tercet_admin::backup::to_hex;
+use tercet_admin::hex::to_hex;
 use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{

@@ -8,7 +8,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
-use tercet_admin::backup::{from_hex, to_hex};
+use tercet_admin::hex::{from_hex, to_hex};
 use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::{
     AckRequest, ChangeMessagesRequest, ExplainReply, ExplainRequest, MessageChange, MessageFilter,

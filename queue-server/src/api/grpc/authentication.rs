@@ -10,6 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use tercet_backup::BackupKeys;
 use tercet_net::{
     BodyError, Budget, BudgetPermit, MessageLimits, PeerInfo, RequestMessages, Schema,
     SharedBudget, holding,
@@ -21,7 +22,7 @@ use tonic::{Request, Status};
 use tracing::Instrument as _;
 
 use super::response_buffer;
-use super::services::GrpcServices;
+use super::services::{ADMIN_SERVICES, GrpcServices};
 use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
     GRPC_BODY_TIMEOUT, GRPC_CALL_BYTES, GRPC_CALL_TIMEOUT, GRPC_STREAM_BYTES,
@@ -63,11 +64,7 @@ impl CallAuthentication {
     /// Identifies the caller. Refuses, in this order: `KeyNeeded`, `CredentialsMalformed`,
     /// `KeyWrong`. Errors: `RateLimited`.
     fn caller(&self, headers: &HeaderMap, peer: &PeerInfo) -> ServiceResult<Caller> {
-        let origin = Origin {
-            protocol: "grpc",
-            address: peer.client_address(headers),
-            has_tls: peer.client_has_tls(headers),
-        };
+        let origin = origin_of(headers, peer);
         let header = headers.get(AUTHORIZATION);
         let credentials = header.and_then(|header| Credentials::from_header(header.to_str().ok()?));
         let caller = match (header, &credentials) {
@@ -84,6 +81,27 @@ impl CallAuthentication {
         // Calls with a wrong secret do not count against the key pair.
         caller.and_then(|caller| caller.count_call().map(|()| caller))
     }
+}
+
+fn origin_of(headers: &HeaderMap, peer: &PeerInfo) -> Origin {
+    Origin {
+        protocol: "grpc",
+        address: peer.client_address(headers),
+        has_tls: peer.client_has_tls(headers),
+    }
+}
+
+/// The caller, if it has proved the backup key, and calls a method that a backup needs.
+fn backup_caller(
+    keys: &BackupKeys,
+    path: &str,
+    headers: &HeaderMap,
+    peer: &PeerInfo,
+) -> Option<Caller> {
+    // The calls of clients are frequent, so their credentials are not decoded twice.
+    let header = headers.get(AUTHORIZATION).filter(|_| path.starts_with(ADMIN_SERVICES))?;
+    let given = Credentials::from_header(header.to_str().ok()?)?;
+    keys.admits(path, &given).then(|| Caller::keyless("backup key", origin_of(headers, peer)))
 }
 
 fn hold(budget: &Budget, bytes: usize) -> Result<BudgetPermit, Status> {
@@ -148,7 +166,10 @@ async fn serve(
         let response = RequestMessages::run_charged(request, next, limits).await;
         return Ok(holding(response.map_err(message_error_status)?, permit));
     }
-    let caller = authentication.caller(request.headers(), &peer)?;
+    let caller = match backup_caller(services.backup_keys(), uri.path(), request.headers(), &peer) {
+        Some(caller) => caller,
+        None => authentication.caller(request.headers(), &peer)?,
+    };
     peer.protection.for_client(caller.name());
     let budget = authentication.budgets.requests(&caller);
     let responses = authentication.budgets.responses(&caller);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use tercet_backup::BackupKeys;
 use tercet_net::{Budget, PeerInfo, RequestMessages};
 use tercet_proto::Message as _;
 use tercet_proto::admin::v1::*;
@@ -35,7 +36,7 @@ use crate::service::{
 const BACKUP: &str = "/tercet.admin.v1.Backups/Backup";
 
 /// The beginning of the paths of the operators' methods.
-const ADMIN_SERVICES: &str = "/tercet.admin.";
+pub(super) const ADMIN_SERVICES: &str = "/tercet.admin.";
 
 /// The unary methods.
 static METHODS: &[Method] = &[
@@ -110,6 +111,9 @@ static METHODS: &[Method] = &[
     method::<AddShardRequest>(),
     method::<DrainRequest>(),
     method::<AcceptTimeRequest>(),
+    method::<GiveUpNodesRequest>(),
+    method::<RecoverShardRequest>(),
+    method::<ReleaseShardRequest>(),
     method::<PauseWritesRequest>(),
     method::<ResumeWritesRequest>(),
 ];
@@ -188,6 +192,10 @@ pub(super) struct GrpcServices {
 impl GrpcServices {
     pub(super) fn new(service: QueueService) -> Self {
         Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
+    }
+
+    pub(super) fn backup_keys(&self) -> &BackupKeys {
+        &self.service.node().backup_keys
     }
 
     /// Adds a route for each method that tonic serves.

@@ -65,7 +65,7 @@ impl ClusterKeys {
         Ok(Self::of(&lines))
     }
 
-    pub(super) fn of(texts: &[&str]) -> Self {
+    pub(in crate::service) fn of(texts: &[&str]) -> Self {
         Self(texts.iter().map(|text| ClusterKey::new(text)).collect())
     }
 

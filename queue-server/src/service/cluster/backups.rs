@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tercet_admin::backup::check_request;
+use tercet_backup::check_request;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::*;
 use tercet_replica::ExportPart;

@@ -6,3 +6,4 @@ pub(super) mod data_keys;
 pub(super) mod nodes;
 pub(crate) mod overview;
 pub(super) mod quotas;
+pub(crate) mod stored_queue;

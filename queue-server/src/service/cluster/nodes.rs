@@ -17,7 +17,9 @@ use tercet_proto::outcome::Hint;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_core::limits::MAX_QUEUE_SHARDS;
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{AcceptedTime, Leader, MemberChange, MemberError, RaftGroup, ShardError};
+use tercet_replica::{
+    AcceptedTime, EmptyShard, Leader, MemberChange, MemberError, RaftGroup, ShardError,
+};
 use tokio::time::timeout;
 
 use crate::service::Caller;
@@ -59,6 +61,8 @@ pub(in crate::service) fn status(service: &QueueService) -> ServiceResult<Status
         issuer_warnings: node.issuer_warnings.read().clone(),
         reached_limits: service.reached_limits().list(),
         directory_full: is_full == Some(Ok(true)),
+        backup: node.backup_scheduler.get().map(tercet_backup::Scheduler::status),
+        backup_keys: node.backup_keys.fingerprints(),
         cluster_keys: node.data_keys.cluster_keys().fingerprints(),
         ..tercet_monitoring::node_status(node.replica(), identity, |node| node.to_string(), kind)
     })
@@ -312,6 +316,44 @@ pub(in crate::service) async fn accept_time(
     Ok(AcceptTimeReply { former_ms, time_ms })
 }
 
+pub(in crate::service) async fn give_up_nodes(
+    service: &QueueService,
+    call: GiveUpNodesRequest,
+) -> ServiceResult<GiveUpNodesReply> {
+    let given_up = service.node().replica().give_up_nodes(&parse_node_ids(&call.nodes)?);
+    given_up.map_err(|error| member_error(service, ShardId::DIRECTORY, &error))?;
+    Ok(GiveUpNodesReply {})
+}
+
+pub(in crate::service) async fn recover_shard(
+    service: &QueueService,
+    call: RecoverShardRequest,
+) -> ServiceResult<RecoverShardReply> {
+    let (shard, lost) = (ShardId(call.shard), parse_node_ids(&call.lost)?);
+    let if_empty = if call.abandon { EmptyShard::Abandon } else { EmptyShard::Refuse };
+    let recovered = service.node().replica().recover_shard(shard, lost, if_empty).await;
+    recovered.map_err(|error| member_error(service, shard, &error))?;
+    Ok(RecoverShardReply {})
+}
+
+pub(in crate::service) async fn release(
+    service: &QueueService,
+    call: ReleaseShardRequest,
+) -> ServiceResult<ReleaseShardReply> {
+    let (shard, node) = (ShardId(call.shard), Arc::clone(service.node()));
+    let waiting = tercet_runtime::run_blocking(move || node.replica().describe_release(shard));
+    let waiting = waiting.await.map_err(ServiceError::not_applied)?;
+    let waiting = waiting.map_err(ServiceError::not_applied)?;
+    if !call.dry_run {
+        service.node().replica().release(shard).await.map_err(ServiceError::unknown)?;
+    }
+    Ok(ReleaseShardReply { waiting })
+}
+
+fn parse_node_ids(texts: &[String]) -> ServiceResult<BTreeSet<u64>> {
+    texts.iter().map(|text| parse_node_id(text)).collect()
+}
+
 fn member_error(service: &QueueService, shard: ShardId, error: &MemberError) -> ServiceError {
     let hint = Hint::default();
     match error {
@@ -359,6 +401,15 @@ pub(in crate::service) fn status_for(
     if !caller.may(Permission::Read, ALL) {
         reply.blocked.clear();
         reply.issuer_warnings.clear();
+        if let Some(backup) = &mut reply.backup {
+            backup.target.clear();
+            // The reasons name the target.
+            for error in [&mut backup.error, &mut backup.expiry_error] {
+                if !error.is_empty() {
+                    "the reason is shown to key pairs that may read *".clone_into(error);
+                }
+            }
+        }
         reply.reached_limits.iter_mut().for_each(|limit| limit.names.clear());
     }
     Ok(reply)

@@ -231,8 +231,10 @@ pub(in crate::service) async fn run_due_schedules(
 
 /// The time of a shard, and its queues with a schedule that is due then.
 fn due_queues(shard: &RaftGroup<QueueMachine>) -> Option<(TimestampMs, Vec<(QueueId, String)>)> {
+    let is_restored = shard.is_restored();
     let read = shard.read_stale(|view| {
-        let queues = view.machine.queues_with_due_schedules(view.now);
+        // The state machine learns of a restore only with the first command.
+        let queues = view.machine.queues_with_due_schedules(view.now).filter(|_| !is_restored);
         (view.now, queues.map(|(id, name)| (id, name.to_owned())).collect())
     });
     read.ok()

@@ -182,7 +182,7 @@ impl Router {
         let command = AssignLocation {
             kind,
             name: name.to_owned(),
-            shards: self.shard_ids()?,
+            shards: self.working_shards().await?,
             colocate_with: colocate_with.to_owned(),
         };
         match self.propose(DirectoryCommand::AssignLocation(command)).await? {
@@ -192,6 +192,16 @@ impl Router {
             DirectoryReply::Location(assignment) => Ok(assignment?),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    /// The shards that have a working leader, or all if none has.
+    async fn working_shards(&self) -> ServiceResult<Vec<ShardId>> {
+        let (all, replica) = (self.shard_ids()?, self.0.replica());
+        let checks =
+            all.iter().map(|id| async { replica.has_working_leader(*id).await.then_some(*id) });
+        let working: Vec<ShardId> =
+            futures::future::join_all(checks).await.into_iter().flatten().collect();
+        Ok(if working.is_empty() { all } else { working })
     }
 
     /// Names the quota that allows no queue `name`.

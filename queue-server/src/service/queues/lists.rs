@@ -4,6 +4,7 @@
 //! The cursor is the last name of the previous page, so creations and deletions between two pages
 //! skip no other name. Each shard's leader returns one page, and these are merged.
 
+use futures::future::try_join_all;
 use tercet_machine::ShardId;
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{NameKind, QueueId, matches_search};
@@ -13,7 +14,8 @@ use crate::service::Caller;
 use crate::service::access::permissions::is_in_scope;
 use crate::service::convert::topic_summary;
 use crate::service::error::{ServiceRefusal, ServiceResult};
-use crate::service::leader::forwarding::in_all_shards;
+use crate::service::leader::forwarding::{in_all_shards, in_shard};
+use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::state::QueueService;
 
@@ -66,7 +68,14 @@ pub(in crate::service) async fn list_queues(
 ) -> ServiceResult<ListQueuesReply> {
     caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
-    let pages = in_all_shards(service, &call).await?;
+    let pages = from_all_shards(service, &call, NameKind::Queue, |shard, mut names| {
+        names.retain(|name| is_listed_queue(&call, name));
+        let names = queue_names(shard, names.into_iter().map(|it| (QueueId(0), it)).collect());
+        let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let (queues, next) = page(names, |queue| &queue.queue, (&call.after, limit));
+        ListQueuesReply { total, queues, next }
+    });
+    let pages = pages.await?;
     let total = pages.iter().map(|page| page.total).sum();
     let pages = pages.into_iter().map(|page| (page.queues, page.next)).collect();
     let (queues, next) = merge(pages, |queue: &QueueName| &queue.queue, limit);
@@ -80,11 +89,7 @@ pub(in crate::service) async fn list_queues_in(
     let shard = leader.shard;
     let limit = page_limit(call.limit)?;
     let matching = shard.read(|view| {
-        let queues = view.machine.queue_names().filter(|(_, name)| {
-            name.starts_with(&call.prefix)
-                && matches_search(name, &call.search)
-                && is_in_scope(call.scope.as_ref(), name)
-        });
+        let queues = view.machine.queue_names().filter(|(_, name)| is_listed_queue(&call, name));
         queues.map(|(queue, name)| (queue, name.to_owned())).collect()
     });
     let names = queue_names(shard.id(), matching.await?);
@@ -143,7 +148,14 @@ pub(in crate::service) async fn list_topics(
 ) -> ServiceResult<ListTopicsReply> {
     caller.set_scope(&mut call.scope, &[Permission::Read])?;
     let limit = page_limit(call.limit)?;
-    let pages = in_all_shards(service, &call).await?;
+    let pages = from_all_shards(service, &call, NameKind::Topic, |shard, mut names| {
+        names.retain(|name| is_listed_topic(&call, name));
+        let total = u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let (names, next) = page(names, |name| name, (&call.after, limit));
+        let topic = |topic| TopicName { topic, shard: shard.0, ..TopicName::default() };
+        ListTopicsReply { total, topics: names.into_iter().map(topic).collect(), next }
+    });
+    let pages = pages.await?;
     let total = pages.iter().map(|page| page.total).sum();
     let pages = pages.into_iter().map(|page| (page.topics, page.next)).collect();
     let (topics, next) = merge(pages, |topic: &TopicName| &topic.topic, limit);
@@ -158,9 +170,7 @@ pub(in crate::service) async fn list_topics_in(
     let limit = page_limit(call.limit)?;
     let statuses = shard.read(|view| {
         let topics = view.machine.topic_names();
-        let matching = topics.filter(|(_, name)| {
-            matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
-        });
+        let matching = topics.filter(|(_, name)| is_listed_topic(&call, name));
         matching.filter_map(|(topic, _)| view.machine.topic_status(topic)).collect::<Vec<_>>()
     });
     let topics: Vec<TopicName> =
@@ -168,6 +178,41 @@ pub(in crate::service) async fn list_topics_in(
     let total = u32::try_from(topics.len()).unwrap_or(u32::MAX);
     let (topics, next) = page(topics, |topic| &topic.topic, (&call.after, limit));
     Ok(ListTopicsReply { total, topics, next })
+}
+
+fn is_listed_queue(call: &ListQueuesRequest, name: &str) -> bool {
+    name.starts_with(&call.prefix)
+        && matches_search(name, &call.search)
+        && is_in_scope(call.scope.as_ref(), name)
+}
+
+fn is_listed_topic(call: &ListTopicsRequest, name: &str) -> bool {
+    matches_search(name, &call.search) && is_in_scope(call.scope.as_ref(), name)
+}
+
+/// One page of each shard. That of a shard without a leader is made `from_names` in the directory,
+/// which may have a name for a minute after its deletion.
+async fn from_all_shards<C: LeaderCall>(
+    service: &QueueService,
+    call: &C,
+    kind: NameKind,
+    from_names: impl Fn(ShardId, Vec<String>) -> C::Reply,
+) -> ServiceResult<Vec<C::Reply>> {
+    let from_names = &from_names;
+    let pages = service.router().shard_ids()?.into_iter().map(|shard| async move {
+        let error = match in_shard(service, shard, call).await {
+            Ok(page) => return Ok(page),
+            Err(error) => error,
+        };
+        if service.node().replica().has_working_leader(shard).await {
+            return Err(error);
+        }
+        let directory = service.router().directory()?;
+        let names = directory
+            .read(|view| view.machine.names_in(kind, shard).map(str::to_owned).collect::<Vec<_>>());
+        Ok(from_names(shard, names.await.map_err(|_| error)?))
+    });
+    try_join_all(pages).await
 }
 
 fn queue_names(shard: ShardId, queues: Vec<(QueueId, String)>) -> Vec<QueueName> {

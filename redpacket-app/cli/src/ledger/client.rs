@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn an_account_number_has_32_digits() {
         assert_eq!(account_number("0000000000000000000000000000000a"), Ok(10));
-        assert_eq!(tercet_admin::backup::to_hex(&id_bytes(10)), "0000000000000000000000000000000a");
+        assert_eq!(tercet_admin::hex::to_hex(&id_bytes(10)), "0000000000000000000000000000000a");
         for text in ["a", "", "g0000000000000000000000000000000"] {
             assert!(account_number(text).is_err(), "{text:?}");
         }

@@ -12,7 +12,7 @@ use clap::Subcommand;
 use redpacket_proto::ledger::v1::{
     ListSuspenseItemsRequest, RetrySuspenseItemRequest, SuspenseItem,
 };
-use tercet_admin::backup::to_hex;
+use tercet_admin::hex::to_hex;
 use tercet_proto::admin::v1::ShardKind;
 
 pub(crate) use self::client::{LedgerCalls, LedgerError, account_number, id_bytes};

@@ -65,6 +65,13 @@ impl Transaction<'_> {
             Effect::Posted(_) if is_repeat() => Ok(Effect::Held),
             Effect::Refused(refusal) if is_repeat() => Err(refusal),
             effect if is_repeat() => Ok(effect),
+            // A repair has booked this share, and did not know all fields of its operation.
+            effect
+                if matches!(operation, Operation::CreditShare(_))
+                    && stored.fingerprint == Fingerprint::default() =>
+            {
+                Ok(effect)
+            }
             _ if matches!(operation, Operation::RefundPacket(_)) => Err(Refusal::AlreadyRefunded),
             _ => Err(Refusal::IdReused),
         })

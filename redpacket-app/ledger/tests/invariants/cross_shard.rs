@@ -59,7 +59,7 @@ impl ShardPair {
     }
 
     /// The records in the outbox of `source`, and the sequence number of the first one.
-    fn outbox(&mut self, source: ShardId) -> (u64, Vec<Bytes>) {
+    pub(crate) fn outbox(&mut self, source: ShardId) -> (u64, Vec<Bytes>) {
         let shard = self.at(source);
         let records =
             shard.host.outbox_records(other(source), 1 << 20, &shard.store).expect("records read");
@@ -67,11 +67,17 @@ impl ShardPair {
         (first, records.into_iter().map(|record| record.bytes).collect())
     }
 
-    fn deliver(&mut self, source: ShardId, first: u64, records: Vec<Bytes>) -> DeliveryReply {
+    pub(crate) fn deliver(
+        &mut self,
+        source: ShardId,
+        first: u64,
+        records: Vec<Bytes>,
+    ) -> DeliveryReply {
+        let incarnation = self.at(source).host.outbox_incarnation(other(source));
         let reply = self.at(other(source)).system(SystemCommand::Deliver {
             source,
             stream: OutboxStream::default(),
-            incarnation: 1,
+            incarnation,
             first,
             records,
         });

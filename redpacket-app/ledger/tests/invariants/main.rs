@@ -12,6 +12,7 @@ mod orders;
 mod passwords;
 mod properties;
 mod refusals;
+mod repairs;
 mod shard;
 mod spending_limits;
 mod statements;

@@ -98,6 +98,10 @@ fn commands_have_golden_bytes() {
         Command::LeaveChat { chat: ChatId(4), user, successor: Some(UserId(3)) },
         Command::RemoveFromChat { chat: ChatId(4), owner: user, user: UserId(3) },
         Command::ReplaceInvitation { chat: ChatId(4), owner: user },
+        Command::VoidPacket {
+            packet: Some(SettledPacket { packet, taken: 3, luckiest: None }),
+            audited: 5,
+        },
     ];
     let actual = commands.iter().map(|command| hex(&command.to_bytes()));
     assert_golden(actual, &COMMANDS);
@@ -203,7 +207,7 @@ const COPIES: [&str; 16] = [
 const USERNAMES: [&str; 4] =
     ["051605026c6905100001[13]02", "05100001[13]02", "106c69 = 05100001[13]02", "11 = 05020101"];
 
-const COMMANDS: [&str; 18] = [
+const COMMANDS: [&str; 19] = [
     "05160510[15]0205026c69",
     "092c0510[15]040510[15]020502757305026c69",
     "0d2a0510[15]040510[15]02040105026c69",
@@ -222,6 +226,7 @@ const COMMANDS: [&str; 18] = [
     "35360510[15]040510[15]020510[15]03",
     "39360510[15]040510[15]020510[15]03",
     "3d240510[15]040510[15]02",
+    "411805140510[14]0a0004030405",
 ];
 const REPLIES: [&str; 5] = [
     "0015",

@@ -12,6 +12,7 @@ mod model;
 mod open;
 mod orphaned_payments;
 mod properties;
+mod recovery;
 mod refusals;
 mod result_cache;
 mod retention;

@@ -1,18 +1,21 @@
-//! The gRPC service `Audits`, for operators. After a cluster was recovered from one node, all shards
-//! are read-only. `Unlock` runs an audit, and makes them writable again if it passes.
+//! The gRPC service `Audits`, for operators.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use redpacket_packets::SetId;
 use redpacket_proto::admin::v1::audits_server::Audits;
-use redpacket_proto::admin::v1::{AuditItem, AuditReply, AuditRequest, UnlockReply, UnlockRequest};
+use redpacket_proto::admin::v1::{
+    AuditItem, AuditReply, AuditRequest, Difference, UnlockReply, UnlockRequest,
+};
 use tonic::{Request, Response, Status};
 
 use super::audit_log::OperatorCall;
 use super::convert::app_status;
 use super::decode;
 use super::service::ApiService;
-use crate::audit::JobState;
+use crate::audit::Report;
+use crate::audit::cluster::{OperatorJob, audit_sets};
+use crate::recovery::{Unlock, Unlocking};
 
 #[tonic::async_trait]
 impl Audits for ApiService {
@@ -23,47 +26,54 @@ impl Audits for ApiService {
         } else {
             app.sets.current_ids().await.map_err(app_status)?
         };
-        let state = app.audits.request(&app.sets, sets, job, full).await.map_err(app_status)?;
-        Ok(Response::new(audit_reply(state)))
+        let work = |progress| audit_sets(Arc::clone(&app.sets), sets, full, progress);
+        Ok(Response::new(match app.audits.request(job, work).await {
+            OperatorJob::Running { job, progress } => running(job, progress),
+            OperatorJob::Ended(report) => audit_reply(report.map_err(app_status)?),
+        }))
     }
 
     async fn unlock(
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockReply>, Status> {
-        let (app, is_full) = (self.app()?, false);
-        let sets: BTreeSet<SetId> = app
-            .replica
-            .status()
-            .iter()
-            .filter_map(|status| SetId::of_shard(status.shard))
-            .collect();
-        let sets = sets.into_iter().collect();
-        let state = app.audits.request(&app.sets, sets, request.get_ref().job, is_full).await;
-        let state = state.map_err(app_status)?;
-        let unlocked = match &state {
-            JobState::Done(report) => {
-                let call = OperatorCall::begin(
-                    &request,
-                    "Unlock",
-                    format!("audit passed={}", report.is_ok()),
-                );
-                call.finish(app.unlock_recovered(report).map_err(app_status))?
+        let (app, UnlockRequest { job, book }) = (self.app()?, *request.get_ref());
+        let work = |progress| {
+            let call = OperatorCall::begin(&request, "Unlock", format!("book={book}"));
+            let (sets, replica) = (Arc::clone(&app.sets), Arc::clone(&app.replica));
+            async move {
+                let result = Box::pin(Unlock { sets, replica, books: book, progress }.run()).await;
+                drop(call.finish(result.as_ref().map_err(|failure| app_status(failure.clone()))));
+                result
             }
-            JobState::Running { .. } => Vec::new(),
         };
-        let unlocked = unlocked.into_iter().map(|shard| shard.0).collect();
-        Ok(Response::new(UnlockReply { audit: Some(audit_reply(state)), unlocked }))
+        Ok(Response::new(match app.unlocks.request(job, work).await {
+            OperatorJob::Running { job, progress } => {
+                UnlockReply { audit: Some(running(job, progress)), ..UnlockReply::default() }
+            }
+            OperatorJob::Ended(result) => unlock_reply(result.map_err(app_status)?),
+        }))
     }
 }
 
-fn audit_reply(state: JobState) -> AuditReply {
-    let report = match state {
-        JobState::Running { job, progress } => {
-            return AuditReply { job, progress, ..AuditReply::default() };
-        }
-        JobState::Done(report) => report,
-    };
+fn running(job: u64, progress: String) -> AuditReply {
+    AuditReply { job, progress, ..AuditReply::default() }
+}
+
+fn unlock_reply(result: Unlocking) -> UnlockReply {
+    let numbers = |sets: Vec<SetId>| sets.into_iter().map(|set| set.0.into()).collect();
+    let differences = result.differences.into_iter();
+    let differences = differences.map(|it| Difference { set: it.set.0.into(), text: it.text });
+    UnlockReply {
+        audit: Some(audit_reply(result.report)),
+        unlocked_sets: numbers(result.unlocked),
+        read_only_sets: numbers(result.read_only),
+        differences: differences.collect(),
+        difference_count: result.difference_count,
+    }
+}
+
+fn audit_reply(report: Report) -> AuditReply {
     let ok = report.is_ok();
     let items = report.items.into_iter().map(|item| AuditItem {
         number: item.number,

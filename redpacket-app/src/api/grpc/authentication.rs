@@ -6,6 +6,7 @@
 //! | `Admin.Status`, health | nothing |
 //! | calls of merchants | a merchant's key |
 //! | `Ledger`, registering merchants | a program credential |
+//! | `Backups` | the backup key, or as for all others |
 //! | all others, also reflection and future ones | the certificate of an operator or of an app node that is a member; without TLS an address of this machine |
 
 use std::sync::{Arc, LazyLock};

@@ -2,15 +2,18 @@
 //! Each such call changes one shard and must reach that shard's leader. The service can also
 //! add the shards of a set, and *drain* a node so that it leads no shards.
 
+use std::collections::BTreeSet;
+
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::members_server::Members;
 use tercet_proto::admin::v1::{
     AcceptTimeReply, AcceptTimeRequest, AddMemberReply, AddMemberRequest, AddShardReply,
-    AddShardRequest, DrainReply, DrainRequest, PromoteMemberReply, PromoteMemberRequest,
-    RemoveMemberReply, RemoveMemberRequest,
+    AddShardRequest, DrainReply, DrainRequest, GiveUpNodesReply, GiveUpNodesRequest,
+    PromoteMemberReply, PromoteMemberRequest, RecoverShardReply, RecoverShardRequest,
+    ReleaseShardReply, ReleaseShardRequest, RemoveMemberReply, RemoveMemberRequest,
 };
 use tercet_proto::outcome::{Hint, not_applied, refused, unknown};
-use tercet_replica::{AcceptedTime, MemberChange, MemberError, RaftNode};
+use tercet_replica::{AcceptedTime, EmptyShard, MemberChange, MemberError, RaftNode};
 use tonic::{Code, Request, Response, Status};
 
 use super::admin::node_number;
@@ -27,7 +30,7 @@ impl ApiService {
         change: impl FnOnce(u64) -> MemberChange,
     ) -> Result<(), Status> {
         let (shard, change) = (ShardId(shard), change(node_id(node)?));
-        let replica = &self.app()?.replica;
+        let replica = self.replica()?;
         let changed = replica.change_member(shard, change).await;
         changed.map_err(|error| to_status(replica, shard, &error))
     }
@@ -60,6 +63,10 @@ fn node_id(text: &str) -> Result<u64, Status> {
     node_number(text)
         .filter(|id| *id > 0)
         .ok_or_else(|| refusal("a node is named a1, a2 and so on"))
+}
+
+fn node_ids(texts: &[String]) -> Result<BTreeSet<u64>, Status> {
+    texts.iter().map(|text| node_id(text)).collect()
 }
 
 #[tonic::async_trait]
@@ -107,7 +114,7 @@ impl Members for ApiService {
         let call = OperatorCall::begin(&request, "AddShard", format!("shard {shard}"));
         let add = async {
             let members = nodes.iter().map(|node| node_id(node)).collect::<Result<Vec<_>, _>>()?;
-            let (replica, shard) = (&self.app()?.replica, ShardId(*shard));
+            let (replica, shard) = (self.replica()?, ShardId(*shard));
             let added = replica.add_shards(shard, &members).await;
             added.map_err(|error| to_status(replica, shard, &error))
         };
@@ -116,7 +123,7 @@ impl Members for ApiService {
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Reply<DrainReply> {
-        let (replica, drained) = (&self.app()?.replica, request.get_ref().drained);
+        let (replica, drained) = (self.replica()?, request.get_ref().drained);
         let call = OperatorCall::begin(&request, "Drain", format!("drained={drained}"));
         call.finish(replica.drain(drained).await.map_err(|error| {
             not_applied(&format!("cannot store the drain setting: {error}"), Hint::default())
@@ -124,8 +131,54 @@ impl Members for ApiService {
         Ok(Response::new(DrainReply {}))
     }
 
+    async fn give_up_nodes(&self, request: Request<GiveUpNodesRequest>) -> Reply<GiveUpNodesReply> {
+        let (replica, nodes) = (self.replica()?, &request.get_ref().nodes);
+        let call = OperatorCall::begin(&request, "GiveUpNodes", nodes.join(","));
+        call.finish(node_ids(nodes).and_then(|nodes| {
+            let given_up = replica.give_up_nodes(&nodes);
+            given_up.map_err(|error| to_status(replica, ShardId::DIRECTORY, &error))
+        }))?;
+        Ok(Response::new(GiveUpNodesReply {}))
+    }
+
+    async fn recover_shard(
+        &self,
+        request: Request<RecoverShardRequest>,
+    ) -> Reply<RecoverShardReply> {
+        let RecoverShardRequest { shard, lost, abandon } = request.get_ref();
+        let call = OperatorCall::begin(&request, "RecoverShard", format!("shard {shard}"));
+        let recover = async {
+            if *abandon {
+                return Err(refusal(
+                    "a set holds money, and cannot be abandoned; restore a backup",
+                ));
+            }
+            let (replica, shard) = (self.replica()?, ShardId(*shard));
+            let recovered = replica.recover_shard(shard, node_ids(lost)?, EmptyShard::Refuse).await;
+            recovered.map_err(|error| to_status(replica, shard, &error))
+        };
+        call.finish(recover.await)?;
+        Ok(Response::new(RecoverShardReply {}))
+    }
+
+    async fn release_shard(
+        &self,
+        request: Request<ReleaseShardRequest>,
+    ) -> Reply<ReleaseShardReply> {
+        let ReleaseShardRequest { shard, dry_run } = *request.get_ref();
+        let replica = self.replica()?;
+        let waiting = replica.describe_release(ShardId(shard));
+        let waiting = waiting.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
+        if !dry_run {
+            let call = OperatorCall::begin(&request, "ReleaseShard", format!("shard {shard}"));
+            let released = replica.release(ShardId(shard)).await;
+            call.finish(released.map_err(|error| unknown(&error.to_string(), Hint::default())))?;
+        }
+        Ok(Response::new(ReleaseShardReply { waiting }))
+    }
+
     async fn accept_time(&self, request: Request<AcceptTimeRequest>) -> Reply<AcceptTimeReply> {
-        let replica = &self.app()?.replica;
+        let replica = self.replica()?;
         let call = OperatorCall::begin(&request, "AcceptTime", String::new());
         let accepted = replica.accept_time().await;
         let AcceptedTime { former_ms, time_ms } = call

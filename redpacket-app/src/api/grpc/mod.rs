@@ -75,6 +75,7 @@ pub(crate) async fn serve(
     replication: ReplicationService,
     app_cell: AppCell,
     opened: OpenedCell,
+    backup_keys: tercet_backup::BackupKeys,
 ) -> Result<(), String> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -90,7 +91,8 @@ pub(crate) async fn serve(
         health.set_not_serving::<LedgerServer<ApiService>>().await;
     });
     let api = ApiService::new(Arc::clone(&app_cell)).with_status_of(opened);
-    let authentication = Arc::new(Authentication::new(Arc::clone(&app_cell), acceptor.is_plain()));
+    let authentication = Authentication::new(Arc::clone(&app_cell), acceptor.is_plain());
+    let authentication = Arc::new(authentication.with_backup_keys(backup_keys));
     let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);
     let connections = futures::stream::unfold(incoming, async |mut incoming| {
         let stream = incoming.next().await?;

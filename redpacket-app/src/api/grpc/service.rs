@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use tercet_replica::RaftNode;
 use tonic::Status;
 
 use super::convert::app_status;
@@ -28,5 +29,11 @@ impl ApiService {
     /// The node's services. Errors: "not applied" while the node is starting.
     pub(super) fn app(&self) -> Result<&Arc<App>, Status> {
         started(&self.app_cell).map_err(app_status)
+    }
+
+    /// The node's replicas. They are open before its services start, which may need a recovery of the
+    /// directory. Errors: as [`Self::app`].
+    pub(super) fn replica(&self) -> Result<&Arc<RaftNode>, Status> {
+        self.opened.get().map_or_else(|| Ok(&self.app()?.replica), |node| Ok(&node.replica))
     }
 }

@@ -178,6 +178,7 @@ async fn webhooks_survive_an_older_queue_and_health_names_the_two_backups() {
         let app_flag = format!("--app-flag=--restore={}", newer.display());
         let flags: Vec<&str> = queue_flag.iter().chain([&app_flag]).map(String::as_str).collect();
         let cluster = start("1", &flags);
+        block_in_place(|| cluster.run_ok(&["cluster", "release", "--yes"]));
         let app = AppConnections::new(&cluster);
         add_payer(&app).await;
         let shop = Shop {

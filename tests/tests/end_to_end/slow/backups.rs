@@ -9,18 +9,21 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::process::Signal;
 use serde_json::Value;
-use tercet_admin::backup::Backup;
+use tercet_backup::{Backup, BackupKeys, BackupShard};
 use tercet_client::{Client, DeadLetterCount, DeadLetterPolicy, QueueAttributes, Receive, Release};
-use tercet_tests::local::{LocalCluster, binary, temp_dir};
+use tercet_tests::local::{LocalCluster, binary, output_text, signal, temp_dir};
 use tokio::task::JoinHandle;
 
+use super::object_store::ObjectStore;
+use crate::backups::{wait_for_backup, wait_for_next_backup};
 use crate::fixtures::numbered_message;
 use crate::traffic::{AcknowledgedSend, longest_gap, max_gap};
 
@@ -110,6 +113,12 @@ impl DeadLetterLoad {
         assert!(gap < limit, "sends stalled for {gap:?}, limit {limit:?}");
     }
 
+    /// Ends the load in the middle of its calls.
+    fn abort(self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+
     async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -160,11 +169,12 @@ async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, 
     }
 }
 
-/// Runs `tercet backup verify`. Returns whether it succeeded, and its output.
-fn verify(dir: &Path) -> (bool, String) {
-    let output = Command::new(binary("tercet")).args(["backup", "verify"]).arg(dir).output();
+/// Runs `tercet backup`, without a cluster. Returns whether it succeeded, and its output.
+fn backup_command(args: &[&str], env: &[(&str, &str)]) -> (bool, String) {
+    let output =
+        Command::new(binary("tercet")).arg("backup").args(args).envs(env.iter().copied()).output();
     let output = output.expect("run tercet");
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    (output.status.success(), output_text(&output))
 }
 
 /// Waits until the audit succeeds and `condition` holds for its result. Right after a restore,
@@ -184,11 +194,16 @@ fn wait_for_audit(cluster: &LocalCluster, what: &str, condition: impl Fn(&Value)
 
 /// Restores a backup into a cluster with `nodes` nodes of each kind. Each pending credit must
 /// arrive, and each message must exist once.
-async fn restore_and_check(dir: &Path, node_count: &str, sent: &[u64]) {
+async fn restore_and_check(
+    backup: &str,
+    env: &[(&str, &str)],
+    node_count: &str,
+    sent: &[u64],
+) -> LocalCluster {
     let cluster = LocalCluster::empty();
-    let env =
-        [("TERCET_RESTORE", dir.to_str().expect("UTF-8")), ("TERCET_RESEND_AFTER_MS", "2000")];
+    let env = [&[("TERCET_RESTORE", backup), ("TERCET_RESEND_AFTER_MS", "2000")], env].concat();
     cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", node_count], &env);
+    cluster.run_ok(&["cluster", "release", "--yes"]);
     wait_for_audit(&cluster, "an audit of the restored packets", |audit| {
         audit["packets"].as_u64() > Some(0)
     });
@@ -209,6 +224,18 @@ async fn restore_and_check(dir: &Path, node_count: &str, sent: &[u64]) {
         let done = "set 0: 0 claims not credited yet; set 1: 0 claims not credited yet";
         items.iter().any(|item| item["detail"] == done)
     });
+    cluster
+}
+
+/// Starts a load of payments for so many seconds, and waits for its first results.
+fn start_payments(cluster: &LocalCluster, secs: &str) -> Child {
+    let mut payments = Command::new(binary("tercet-bench"));
+    payments.args(["check", "payments", "--secs", secs, "--dir"]).arg(cluster.path());
+    let payments = payments.stdout(Stdio::null()).spawn().expect("start the payment load");
+    wait_for_audit(cluster, "the first opened shares", |audit| {
+        audit["booked_directly"].as_u64() > Some(0)
+    });
+    payments
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,69 +244,110 @@ async fn backup_under_load_restores_into_clusters_of_any_size() {
     let client = cluster.client().await;
     let load = DeadLetterLoad::start(&client).await;
     let started = Instant::now();
-    let mut payments = Command::new(binary("tercet-bench"));
-    payments.args(["check", "payments", "--secs", "5", "--dir"]).arg(cluster.path());
-    let mut payments = payments.stdout(Stdio::null()).spawn().expect("start the payment load");
-    wait_for_audit(&cluster, "the first opened shares", |audit| {
-        audit["booked_directly"].as_u64() > Some(0)
-    });
+    let mut payments = start_payments(&cluster, "5");
 
     let backups = temp_dir();
-    let [full, incremental] = ["first", "second"].map(|name| backups.path().join(name));
-    let [full_path, incremental_path] =
-        [&full, &incremental].map(|dir| dir.to_str().expect("UTF-8"));
+    let target = backups.path().to_str().expect("UTF-8");
+    let [full, incremental] = [1, 2].map(|number| format!("{target}@{number}"));
     let sent_before_full = load.wait_for_progress().await;
     let baseline = longest_gap(&load.sent.lock(), started);
     let since = Instant::now();
-    eprint!("{}", cluster.run_ok(&["backup", "create", full_path]));
+    eprint!("{}", cluster.run_ok(&["backup", "create", target]));
     // From now on credits pass through the queue, so the next backup finds some in transit.
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
     let sent_before_incremental = load.wait_for_progress().await;
     load.assert_no_long_gap(since, baseline);
     let since = Instant::now();
-    eprint!("{}", cluster.run_ok(&["backup", "create", "--since", full_path, incremental_path]));
-    assert!(
-        !cluster.run(&["backup", "create", incremental_path]).status.success(),
-        "an existing backup was overwritten"
-    );
+    eprint!("{}", cluster.run_ok(&["backup", "create", target]));
     load.wait_for_progress().await;
     load.assert_no_long_gap(since, baseline);
     load.stop().await;
     assert!(payments.wait().expect("wait for the payment load").success());
-    let restore = cluster.run_json(&["backup", "restore", full_path]);
-    assert_eq!(restore["environment"], format!("TERCET_RESTORE={full_path}"));
+    let restore = cluster.run_json(&["backup", "restore", &full]);
+    assert_eq!(restore["environment"], format!("TERCET_RESTORE={full}"));
     drop((client, cluster));
 
-    assert!(verify(&full).0 && verify(&incremental).0, "a backup failed verification");
-    restore_and_check(&full, "1", &sent_before_full).await;
-    restore_and_check(&incremental, "3", &sent_before_incremental).await;
-    check_corruption_is_detected(&incremental);
+    for backup in [&full, &incremental] {
+        let (is_intact, text) = backup_command(&["verify", backup], &[]);
+        assert!(is_intact, "{text}");
+    }
+    restore_and_check(&full, &[], "1", &sent_before_full).await;
+    restore_and_check(&incremental, &[], "3", &sent_before_incremental).await;
+    check_corruption_is_detected(backups.path(), &incremental).await;
 }
 
 /// Flips a bit in the backup. `backup verify` must detect that, and no cluster may start from it.
-fn check_corruption_is_detected(dir: &Path) {
-    let backup = Backup::open(dir).expect("open the backup");
-    let largest = backup
-        .chunks()
-        .into_values()
-        .max_by_key(|chunk| chunk.bytes)
-        .expect("the backup has chunks")
-        .clone();
-    let path = tercet_admin::backup::chunk_path(dir, &largest.sha256);
+async fn check_corruption_is_detected(target: &Path, name: &str) {
+    let keys = BackupKeys::read(None).expect("the key of local clusters");
+    let backup =
+        Backup::open(&name.parse().expect("a name"), &keys).await.expect("open the backup");
+    let largest =
+        backup.shards.iter().flat_map(BackupShard::chunks).max_by_key(|chunk| chunk.bytes);
+    let path = target.join(largest.expect("the backup has chunks").path());
     let mut bytes = fs::read(&path).expect("read the chunk");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).expect("write the chunk");
-    let (is_intact, text) = verify(dir);
+    let (is_intact, text) = backup_command(&["verify", name], &[]);
     assert!(!is_intact && text.contains("damaged"), "{text}");
     let empty = LocalCluster::empty();
     let mut up = Command::new(binary("tercet"));
-    let up = up
-        .args(["dev", "up", "--app", "--nodes", "1", "--dir"])
-        .arg(empty.path())
-        .env("TERCET_RESTORE", dir)
-        .output();
-    let up = up.expect("run tercet");
+    up.args(["dev", "up", "--app", "--nodes", "1", "--dir"]).arg(empty.path());
+    let up = up.env("TERCET_RESTORE", name).output().expect("run tercet");
     let text = String::from_utf8_lossy(&up.stderr);
     assert!(!up.status.success() && text.contains("damaged"), "{text}");
+}
+
+/// The drill: a cluster backs itself up to a bucket, loses all its disks under load, and a new one serves.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_serves_from_the_bucket_after_all_disks_are_lost() {
+    const TARGET: &str = "s3://backups/drill";
+    let Some(store) = ObjectStore::start("backups") else { return };
+    let mut env = store.environment();
+    env.extend([
+        ("TERCET_BACKUP_TARGET", TARGET),
+        ("TERCET_BACKUP_INTERVAL", "2s"),
+        ("TERCET_BACKUP_KEEP", "3s"),
+    ]);
+    let cluster = LocalCluster::empty();
+    cluster.run_ok_with_env(&["dev", "up", "--app"], &env);
+    cluster.run_ok(&["degrade", "set", "credits=queued"]);
+    let load = DeadLetterLoad::start(&cluster.client().await).await;
+    let mut payments = Command::new(binary("tercet-bench"));
+    payments.args(["check", "payments", "--secs", "60", "--dir"]).arg(cluster.path());
+    let mut payments = payments
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("start the payment load");
+    wait_for_audit(&cluster, "the first packets", |audit| audit["packets"].as_u64() > Some(0));
+    wait_for_backup(&cluster, |backup| backup["number"].as_u64() >= Some(4));
+    let sent = load.wait_for_progress().await;
+    wait_for_next_backup(&cluster);
+
+    let file = cluster.cluster_file();
+    for node in
+        ["queue", "app"].iter().flat_map(|kind| file[kind].as_array().expect("a list of nodes"))
+    {
+        signal(
+            node["pid"].as_u64().and_then(|pid| pid.try_into().ok()).expect("a pid"),
+            Signal::KILL,
+        );
+    }
+    load.abort();
+    payments.kill().and_then(|()| payments.wait()).expect("end the payment load");
+    drop(cluster);
+
+    let (_, list) = backup_command(&["list", TARGET], &env);
+    assert!(list.contains("drill@") && !list.contains("drill@1 "), "old backups expire: {list}");
+    let (is_intact, text) = backup_command(&["verify", TARGET], &env);
+    assert!(is_intact, "{text}");
+    let restored = restore_and_check(&format!("{TARGET}@latest"), &env, "3", &sent).await;
+
+    // It might be a rehearsal, so it leaves the target alone until it is told otherwise.
+    wait_for_backup(&restored, |backup| {
+        backup["error"].as_str().is_some_and(|it| it.contains("--take-over"))
+    });
+    restored.run_ok_with_env(&["backup", "create", TARGET, "--take-over"], &env);
+    wait_for_next_backup(&restored);
 }

@@ -605,6 +605,7 @@ async fn a_backup_of_many_sets_under_load_restores_into_fewer_nodes() {
     let cluster = LocalCluster::empty();
     let env = [("TERCET_RESTORE", backup), ("TERCET_RESEND_AFTER_MS", "2000")];
     cluster.run_ok_with_env(&["dev", "up", "--app", "--nodes", "1", "--app-nodes", "4"], &env);
+    cluster.run_ok(&["cluster", "release", "--yes"]);
     let any = Phone::at(addresses(&cluster, "http", &[]));
     assert_eq!(any.begin_session("sign-in", "ann").await.user, ann.user);
     assert_eq!(any.ok("GET settings", json!({})).await["sets"], 4);

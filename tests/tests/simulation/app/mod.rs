@@ -20,6 +20,7 @@ mod packet_workload;
 mod plan;
 mod planted_bugs;
 mod probes;
+mod recoveries;
 mod redirections;
 mod run;
 mod seeds;

@@ -37,7 +37,7 @@ impl Run {
         self.world.phase() == Phase::Healed
     }
 
-    async fn set_up(self: &Rc<Self>) -> Result<(Phones, Probes), String> {
+    pub(crate) async fn set_up(self: &Rc<Self>) -> Result<(Phones, Probes), String> {
         try_join(self.app.wait_until_healthy(), self.queue.wait_until_healthy()).await?;
         let payer = Payer::new(self);
         try_join_all(self.plan.sets().map(|set| payer.open_accounts(set))).await?;

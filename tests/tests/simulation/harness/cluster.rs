@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tercet_proto::admin::v1::StateHashRequest;
+use tercet_proto::admin::v1::{StateHashRequest, StatusRequest};
 use tercet_proto::rpc::Rpc;
 use tokio::time::sleep;
 use tonic::Status;
@@ -37,6 +37,8 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     faults: RefCell<Faults>,
     pub(super) joining: Cell<Joining>,
+    /// The nodes that an operator has given up. They are no members, but may start again.
+    pub(super) lost: RefCell<BTreeSet<u64>>,
     may_have_time_jumps: Cell<bool>,
     /// The most of [`Faults::possible_time_lag`] so far.
     pub(crate) possible_time_lag: Cell<Duration>,
@@ -51,6 +53,7 @@ impl Cluster {
             plan,
             faults: RefCell::default(),
             joining: Cell::new(Joining::Outside),
+            lost: RefCell::default(),
             may_have_time_jumps: Cell::new(false),
             possible_time_lag: Cell::default(),
         });
@@ -69,7 +72,10 @@ impl Cluster {
 
     fn nodes_after(&self, stage: Joining) -> Vec<u64> {
         let outsider = self.plan.joining_node().filter(|_| self.joining.get() < stage);
-        self.plan.node_ids().filter(|node| Some(*node) != outsider).collect()
+        self.plan
+            .node_ids()
+            .filter(|node| Some(*node) != outsider && !self.lost.borrow().contains(node))
+            .collect()
     }
 
     /// The nodes that certainly belong to the cluster.
@@ -78,7 +84,8 @@ impl Cluster {
     }
 
     pub(crate) fn random_member(&self) -> u64 {
-        rand::random_range(1..=self.members().len() as u64)
+        let members = self.members();
+        members[rand::random_range(0..members.len())]
     }
 
     /// Whether a node has started while most clocks were wrong. Nothing may be lost then, but
@@ -94,6 +101,11 @@ impl Cluster {
 
     pub(crate) async fn status(&self) -> ClusterStatus {
         ClusterStatus::read(self.plan.server, &self.nodes_after(Joining::Requested)).await
+    }
+
+    /// Whether a node has opened its shards.
+    pub(crate) async fn answers_status(&self, node: u64) -> bool {
+        self.call(node, &StatusRequest {}).await.is_ok()
     }
 
     /// The error says why the node is not ready.

@@ -19,6 +19,7 @@ pub(crate) mod admin;
 pub(crate) mod allocations;
 pub(crate) mod cluster;
 pub(crate) mod connectivity;
+pub(crate) mod disaster;
 pub(crate) mod http_client;
 pub(crate) mod liveness;
 pub(crate) mod nemesis;

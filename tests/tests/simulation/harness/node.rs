@@ -123,6 +123,7 @@ impl Node {
             match result {
                 Ok(()) => world.log(format!("node {name} has stopped")),
                 Err(_) if node.may_fail.get() => world.log(format!("node {name} has failed")),
+                Err(_) if cluster.lost.borrow().contains(&id) => {}
                 Err(reason) => {
                     world.report(format!("exit: node {name} has no disk fault: {reason}"));
                 }

@@ -14,6 +14,7 @@
 mod balancer;
 mod bystander;
 mod costs;
+mod disasters;
 mod encryption;
 mod history;
 mod invariants;

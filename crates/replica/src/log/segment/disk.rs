@@ -143,7 +143,6 @@ pub(super) struct LogDir {
     path: PathBuf,
     segment_bytes: u64,
     sync_hook: Option<SyncHook>,
-    is_read_only: bool,
     volume: Volume,
 }
 
@@ -158,18 +157,12 @@ impl LogDir {
         if let Some(parent) = path.parent() {
             File::open(parent)?.sync_all()?;
         }
-        Ok(Self { segment_bytes, sync_hook, is_read_only: false, ..Self::open_read_only(path) })
+        Ok(Self { path: path.to_owned(), segment_bytes, sync_hook, volume: Volume::unlimited() })
     }
 
     /// Sets the volume that has the directory.
     pub(super) fn on(self, volume: Volume) -> Self {
         Self { volume, ..self }
-    }
-
-    /// Opens a directory without changing it.
-    pub(super) fn open_read_only(path: &Path) -> Self {
-        let (path, volume) = (path.to_owned(), Volume::unlimited());
-        Self { path, segment_bytes: 0, sync_hook: None, is_read_only: true, volume }
     }
 
     /// A segment is full at this size.
@@ -208,7 +201,7 @@ impl LogDir {
     /// Opens a segment. For `base` see [`Segment::base`].
     pub(super) fn open_segment(&self, number: u64, base: u64) -> io::Result<Segment> {
         let path = self.segment_path(number);
-        let file = File::options().read(true).write(!self.is_read_only).open(&path)?;
+        let file = File::options().read(true).write(true).open(&path)?;
         let header = SegmentHeader { number, salt: 0 };
         let mut segment = Segment { header, base, recycled_bytes: 0, path, file };
         segment.header = segment.read_header()?;

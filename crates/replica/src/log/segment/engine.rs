@@ -18,7 +18,7 @@ use super::disk::{LogDir, damaged};
 use super::footer::ShardMetadata;
 use super::index::{EntryPosition, EntryRun, SegmentIndex, ShardEntries};
 use super::record::{RECORD_HEADER_BYTES, RecordKind};
-use super::scan::{BlockReader, scan_log};
+use super::scan::BlockReader;
 use super::scrub::scrub_step;
 use super::writer::{LogWriter, log_position};
 use crate::codec;
@@ -28,13 +28,12 @@ use crate::log::engine::{
 };
 use crate::log::fsync_stats::FsyncHistogram;
 use crate::log::read_buffer::{BodyRange, ReadBuffer};
-use crate::log::sync_marker::SyncMarker;
 use crate::volume::Volume;
 
 /// The log of a process.
 pub(crate) struct SegmentLog {
     index: Arc<RwLock<SegmentIndex>>,
-    /// The writer's queue. `None` if the log is read-only, and during `drop`.
+    /// The writer's queue. `None` during `drop`.
     jobs: Option<Sender<LogJob>>,
     writer: Option<thread::JoinHandle<()>>,
     cache_budget: Arc<CacheBudget>,
@@ -88,27 +87,6 @@ impl SegmentLog {
         let thread = thread::Builder::new().name("log-writer".into());
         let writer = thread.spawn(move || writer.run(&queue, &histogram))?;
         Ok(Self { index, jobs: Some(jobs), writer: Some(writer), cache_budget: Arc::default() })
-    }
-
-    /// Opens a log without changing it, for a recovery. All submitted jobs fail. The sync marker may
-    /// be missing.
-    pub(crate) fn open_read_only(path: &Path) -> io::Result<Self> {
-        let (scanned, marker) = (scan_log(&LogDir::open_read_only(path))?, marker_path(path));
-        if marker.exists() {
-            SyncMarker::check(&marker, scanned.extent())?;
-        }
-        let index = Arc::new(RwLock::new(scanned.index));
-        Ok(Self { index, jobs: None, writer: None, cache_budget: Arc::default() })
-    }
-
-    /// If the sync marker is missing, accepts the log as it is. Only a recovery may do this, because
-    /// the log may have lost acknowledged entries.
-    pub(crate) fn replace_lost_sync_marker(path: &Path) -> io::Result<()> {
-        if !marker_path(path).exists() {
-            let scanned = scan_log(&LogDir::open_read_only(path))?;
-            SyncMarker::create(&marker_path(path), scanned.extent())?;
-        }
-        Ok(())
     }
 
     /// Opens a log with small segments.

@@ -198,6 +198,48 @@ impl ServiceOperation for AcceptTimeRequest {
     }
 }
 
+impl ServiceOperation for GiveUpNodesRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("nodes {}", self.nodes.join(","))))
+    }
+
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        nodes::give_up_nodes(context.service, self).boxed()
+    }
+}
+
+impl ServiceOperation for RecoverShardRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        Some(Audit::Change(format!("shard {} abandon {}", self.shard, self.abandon)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        nodes::recover_shard(context.service, self).boxed()
+    }
+}
+
+impl ServiceOperation for ReleaseShardRequest {
+    fn permission(&self) -> RequiredPermission<'_> {
+        RequiredPermission::one(Manage, ALL)
+    }
+
+    fn audit(&self) -> Option<Audit> {
+        (!self.dry_run).then(|| Audit::Change(format!("shard {}", self.shard)))
+    }
+
+    fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
+        nodes::release(context.service, self).boxed()
+    }
+}
+
 impl ServiceOperation for PauseWritesRequest {
     fn permission(&self) -> RequiredPermission<'_> {
         RequiredPermission::one(Manage, ALL)

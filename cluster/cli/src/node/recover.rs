@@ -1,0 +1,232 @@
+//! `tercet recover`: gives up nodes that are lost for good, and continues each shard that has lost its majority
+//! from its best survivor. The other shards serve meanwhile.
+//!
+//! ```text
+//!  plan ─> confirm ─> every node gives up the lost ones ─> recover ─> add replicas ─> remove the lost nodes
+//! ```
+//! Once all nodes refuse the lost ones, no log of a shard without a majority grows any more. So the
+//! survivors are chosen again after that step. The command can be repeated after an interruption.
+
+use std::collections::BTreeSet;
+
+use tercet_admin::placement::{DIRECTORY, REPLICAS};
+use tercet_admin::recovery::{ShardLoss, Survivor, find_losses};
+use tercet_proto::admin::v1::{GiveUpNodesRequest, RecoverShardRequest, StatusReply};
+use tercet_proto::rpc;
+
+use super::commands::{leave_all_shards, stop_local};
+use super::members::Members;
+use super::placement::{apply_moves, live_nodes, spread_directory, wait_for_placement};
+use crate::admin::{NodeView, responding};
+use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
+use crate::connection;
+use crate::error::Error;
+use crate::output::{Confirmation, Progress, Record, note};
+use crate::target::CommonOptions;
+use crate::units::format_time_ms;
+
+/// Options of `tercet recover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverOptions {
+    /// The nodes whose data is lost for good: queue nodes, or app nodes. They can never return.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', required = true)]
+    lost: Vec<String>,
+    /// Start a queue shard without any survivor again, empty. Its queues and topics are lost.
+    #[arg(long)]
+    abandon: bool,
+    /// Only show what would be done, and what may be lost.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+/// Runs the command.
+pub(crate) async fn recover(
+    options: &CommonOptions,
+    recover: RecoverOptions,
+) -> Result<bool, Error> {
+    let kind = kind_of_all(&recover.lost)?;
+    let cluster = options.cluster.nodes().await?;
+    let members = Members::of_kind(&cluster, kind);
+    let views = members.statuses().await;
+    let mut lost: BTreeSet<String> = recover.lost.into_iter().collect();
+    let losses = find_losses(&survivors(&views, &lost)?, &lost);
+    // An interrupted run may have removed some of them.
+    lost.retain(|node| views.iter().any(|view| view.node == *node) || is_member(&views, node));
+    let report: Vec<String> = losses.iter().map(|loss| describe(kind, loss)).collect();
+    let record = Record::default().with("lost_nodes", Vec::from_iter(lost.clone()));
+    let record = record.with("may_be_lost", report.clone());
+    let plan = match (report.is_empty(), lost.is_empty()) {
+        (false, _) => report.join("\n"),
+        (true, false) => "every shard has kept its majority, so nothing is lost".to_owned(),
+        (true, true) => "the cluster has none of these nodes any more".to_owned(),
+    };
+    if recover.dry_run {
+        options.output.result(&plan, &record.with("recovered", false));
+        return Ok(true);
+    }
+    note(&plan);
+    check_survivors(kind, &losses, recover.abandon)?;
+    if !lost.is_empty() {
+        let names = Vec::from_iter(lost.clone()).join(", ");
+        recover.confirmation.confirm(&format!("Give up nodes {names} for ever?"))?;
+        give_up(&members, &views, &lost).await?;
+    }
+    let views = members.statuses().await;
+    let statuses = survivors(&views, &lost)?;
+    let losses = find_losses(&statuses, &lost);
+    check_survivors(kind, &losses, recover.abandon)?;
+    for loss in &losses {
+        recover_shard(&members, &statuses, loss, &lost).await?;
+    }
+    let mut lines = vec![format!("{} shards recovered", losses.len())];
+    lines.extend(regrow(options, &cluster, kind, &lost).await?);
+    if kind == NodeKind::App && losses.iter().any(|loss| loss.shard != DIRECTORY) {
+        lines.push("the recovered sets are read-only; run: redpacket-app unlock".to_owned());
+    }
+    options.output.result(&lines.join("\n"), &record.with("recovered", true));
+    Ok(true)
+}
+
+fn kind_of_all(nodes: &[String]) -> Result<NodeKind, Error> {
+    let is_app = |node: &String| NodeEntry::kind_of(node) == NodeKind::App;
+    match (nodes.iter().any(is_app), nodes.iter().all(is_app)) {
+        (false, _) => Ok(NodeKind::Queue),
+        (true, true) => Ok(NodeKind::App),
+        (true, false) => Err(Error::InvalidArgument(
+            "recover the queue nodes first, and the app nodes with a second command".to_owned(),
+        )),
+    }
+}
+
+/// The statuses of the nodes that are not lost. Fails unless exactly these respond, because a node that is
+/// only down may have the most recent log.
+fn survivors<'a>(
+    views: &'a [NodeView],
+    lost: &BTreeSet<String>,
+) -> Result<Vec<&'a StatusReply>, Error> {
+    for NodeView { node, reply } in views {
+        match (reply, lost.contains(node)) {
+            (Ok(_), true) => {
+                let advice = "stop it if its data is really lost";
+                return Err(Error::Other(format!("node {node} is running; {advice}")));
+            }
+            (Err(reason), false) => {
+                let advice = "start it, or add it to --lost";
+                return Err(Error::Other(format!("node {node} is down: {reason}; {advice}")));
+            }
+            (Ok(_), false) | (Err(_), true) => {}
+        }
+    }
+    let statuses: Vec<&StatusReply> = responding(views).map(|(_, status)| status).collect();
+    if statuses.is_empty() {
+        return Err(Error::Other("no node has survived; restore a backup".to_owned()));
+    }
+    Ok(statuses)
+}
+
+/// Whether any replica lists `node` among the members of its shard.
+fn is_member(views: &[NodeView], node: &str) -> bool {
+    let replicas = responding(views).flat_map(|(_, status)| &status.shards);
+    replicas.flat_map(|replica| &replica.members).any(|member| member.node == node)
+}
+
+/// What may be lost of a shard, as a sentence.
+fn describe(kind: NodeKind, ShardLoss { shard, survivor }: &ShardLoss) -> String {
+    let Some(Survivor { node, last_index, time_ms }) = survivor else {
+        return format!("shard {shard} has no survivor, and all its data is lost");
+    };
+    let what = match (kind, *shard) {
+        (NodeKind::Queue, DIRECTORY) => {
+            "changes of key pairs, roles, quotas and data keys; a revoked key may work again"
+        }
+        (NodeKind::App, DIRECTORY) => "new sets and nodes",
+        (NodeKind::Queue, _) => "sent messages and changes of queues; deleted messages may return",
+        (NodeKind::App, _) => "accounts, payments and red packets",
+    };
+    format!(
+        "shard {shard} continues from node {node}, with its entries up to {last_index} ({}). What \
+         was acknowledged later may be lost: {what}",
+        format_time_ms(*time_ms)
+    )
+}
+
+/// Fails if a shard has no survivor, and may not be abandoned.
+fn check_survivors(kind: NodeKind, losses: &[ShardLoss], may_abandon: bool) -> Result<(), Error> {
+    let mut dead = losses.iter().filter(|loss| loss.survivor.is_none()).map(|loss| loss.shard);
+    let Some(shard) = dead.next() else { return Ok(()) };
+    let advice = match kind {
+        NodeKind::Queue if shard != DIRECTORY && may_abandon => return Ok(()),
+        NodeKind::Queue if shard != DIRECTORY => {
+            "add --abandon to start it empty, and restore its queues from a backup afterwards"
+        }
+        NodeKind::Queue | NodeKind::App => "restore the cluster from a backup",
+    };
+    Err(Error::Other(format!("shard {shard} has no survivor; {advice}")))
+}
+
+async fn give_up(
+    members: &Members<'_>,
+    views: &[NodeView],
+    lost: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let request = GiveUpNodesRequest { nodes: lost.iter().cloned().collect() };
+    for (node, _) in responding(views) {
+        let reply = rpc::call(&connection::authorized(members.address(node)?)?, &request).await;
+        reply.map_err(|status| Error::Other(format!("node {node}: {}", status.message())))?;
+    }
+    Ok(())
+}
+
+async fn recover_shard(
+    members: &Members<'_>,
+    statuses: &[&StatusReply],
+    ShardLoss { shard, survivor }: &ShardLoss,
+    lost: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let emptiest = statuses.iter().min_by_key(|status| status.shards.len()).map(|it| &it.node);
+    let Some(node) = survivor.as_ref().map(|it| &it.node).or(emptiest) else { return Ok(()) };
+    let lost = lost.iter().cloned().collect();
+    let request = RecoverShardRequest { shard: *shard, lost, abandon: survivor.is_none() };
+    let reply = rpc::call(&connection::authorized(members.address(node)?)?, &request).await;
+    reply.map_err(|status| {
+        Error::Other(format!("shard {shard}: {}; repeat the command", status.message()))
+    })?;
+    members.shard_members(*shard).await?;
+    note(&format!("shard {shard} has a leader again, on node {node}"));
+    Ok(())
+}
+
+/// Gives the shards their replicas back, and removes the lost nodes. Returns what is left to do.
+async fn regrow(
+    options: &CommonOptions,
+    cluster: &ClusterFile,
+    kind: NodeKind,
+    lost: &BTreeSet<String>,
+) -> Result<Vec<String>, Error> {
+    let members = Members::of_kind(cluster, kind);
+    let (_, placement) = wait_for_placement(&members).await?;
+    let nodes = live_nodes(&members).await?;
+    spread_directory(&members).await?;
+    apply_moves(&members, &placement.regrow(&nodes), &mut Progress::default()).await?;
+    let mut steps = Vec::new();
+    if nodes.len() < REPLICAS {
+        let (count, flag) = (nodes.len(), if kind == NodeKind::App { " --app" } else { "" });
+        steps.push(format!(
+            "only {count} of {REPLICAS} nodes are left, so the next loss may be final; add nodes \
+             with: tercet node add{flag}"
+        ));
+    }
+    for node in lost {
+        if nodes.len() >= REPLICAS {
+            leave_all_shards(&members, node, None).await?;
+        }
+        if is_member(&members.statuses().await, node) && nodes.len() < REPLICAS {
+            steps.push(format!("then run: tercet node remove {node}"));
+        } else if members.address(node).is_ok() {
+            stop_local(options, node).await?;
+        }
+    }
+    Ok(steps)
+}

@@ -1,0 +1,101 @@
+//! The state of a cluster's scheduled backups, from the statuses of its nodes.
+
+use tercet_proto::admin::v1::{BackupStatus, StatusReply};
+
+use crate::health::cluster_time_ms;
+
+/// A backup is overdue after this many intervals, and [`GRACE_MS`].
+const MISSED_INTERVALS: u64 = 2;
+const GRACE_MS: u64 = 60_000;
+
+/// The scheduled backups of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupHealth {
+    /// The status of the node that takes them, with the last backup that any node knows of.
+    pub status: BackupStatus,
+    /// The age of that backup. If there is none, the time for which the nodes have been running.
+    pub age_ms: u64,
+}
+
+impl BackupHealth {
+    /// Returns `None` if no node has a target.
+    pub(crate) fn of<'a>(nodes: impl Iterator<Item = &'a StatusReply> + Clone) -> Option<Self> {
+        let schedulers = nodes.filter_map(|node| Some((node, node.backup.as_ref()?)));
+        let (node, active) = schedulers.clone().max_by_key(|(_, it)| (it.active, it.last_ms))?;
+        let (_, last) = schedulers.clone().max_by_key(|(_, it)| it.last_ms)?;
+        let age_ms = match last.last_number {
+            0 => schedulers.map(|(node, _)| node.uptime_ms).max()?,
+            _ => cluster_time_ms(node).saturating_sub(last.last_ms),
+        };
+        let BackupStatus { last_number, last_ms, lacks, .. } = last.clone();
+        Some(Self {
+            status: BackupStatus { last_number, last_ms, lacks, ..active.clone() },
+            age_ms,
+        })
+    }
+
+    /// The age from which the last backup is too old.
+    #[must_use]
+    pub const fn max_age_ms(&self) -> u64 {
+        self.status.interval_ms.saturating_mul(MISSED_INTERVALS).saturating_add(GRACE_MS)
+    }
+
+    /// They have no figure that keeps changing, because they are also labels of a metric.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        const NEXT_STEP: &str = "for the reason, run: tercet cluster status";
+        let mut warnings = Vec::new();
+        if self.age_ms > self.max_age_ms() {
+            warnings.push(format!("the backup is overdue; {NEXT_STEP}"));
+        } else if !self.status.error.is_empty() {
+            warnings.push(format!("the last attempt of a backup has failed; {NEXT_STEP}"));
+        }
+        if !self.status.lacks.is_empty() {
+            let shards = self.status.lacks.join(", ");
+            warnings.push(format!(
+                "the last backup lacks {shards}; start the nodes, or recover the shards"
+            ));
+        }
+        if !self.status.expiry_error.is_empty() {
+            warnings.push(format!("old backups cannot be deleted; {NEXT_STEP}"));
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(active: bool, last_number: u64, error: &str) -> StatusReply {
+        let backup = BackupStatus {
+            interval_ms: 60_000,
+            active,
+            last_number,
+            last_ms: last_number * 60_000,
+            error: error.to_owned(),
+            ..BackupStatus::default()
+        };
+        StatusReply {
+            wall_ms: 630_000,
+            uptime_ms: 5_000,
+            backup: Some(backup),
+            ..StatusReply::default()
+        }
+    }
+
+    #[test]
+    fn the_age_is_that_of_the_last_backup_that_any_node_knows_of() {
+        for (nodes, age_ms, warning) in [
+            ([node(true, 10, ""), node(false, 3, "long ago")], 30_000, ""),
+            ([node(true, 0, "away"), node(false, 9, "")], 90_000, "the last attempt"),
+            ([node(true, 7, "away"), node(false, 0, "")], 210_000, "the backup is overdue"),
+            ([node(true, 0, ""), node(false, 0, "")], 5_000, ""),
+        ] {
+            let health = BackupHealth::of(nodes.iter()).expect("backups are scheduled");
+            let text = health.warnings().concat();
+            assert_eq!(health.age_ms, age_ms);
+            assert!(text.starts_with(warning) && text.is_empty() == warning.is_empty(), "{text}");
+        }
+        assert_eq!(BackupHealth::of([StatusReply::default()].iter()), None);
+    }
+}

@@ -1,0 +1,18 @@
+//! The two servers.
+
+/// The server that a node runs.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+pub enum NodeKind {
+    /// The queue server.
+    Queue,
+    /// The payment server.
+    App,
+}
+
+impl std::fmt::Display for NodeKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if *self == Self::Queue { "queue" } else { "app" })
+    }
+}

@@ -1,0 +1,294 @@
+//! Writes a backup: the chunks that the previous one does not have, and then the manifest.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use object_store::PutMode;
+use tercet_admin::{FORMAT_VERSION, NodeKind};
+use tercet_proto::admin::v1::{BackupPart, BackupRequest};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::error::BackupError;
+use crate::key::{BackupKey, BackupKeys};
+use crate::limits::{CONCURRENT_CHUNKS, MAX_BACKUP_TIME, MAX_CHUNK_BYTES};
+use crate::manifest::{BackupFile, BackupShard, Chunk, Header, encode, manifest_path, shard_name};
+use crate::reader::{Backup, missing_shards};
+use crate::snapshot::{self, Previous, ShardCopy, Snapshot};
+use crate::survey::{Cluster, call_error};
+use crate::target::Target;
+
+/// How a backup is taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CreateOptions {
+    /// Stores all chunks anew.
+    pub is_full: bool,
+    /// Writes to a target whose newest backup is that of another cluster.
+    pub takes_over: bool,
+}
+
+/// A new backup.
+#[derive(Clone, Debug)]
+pub struct Created {
+    /// What it is.
+    pub header: Header,
+    /// How long the writes were paused.
+    pub pause: Duration,
+    /// Why it lacks each of the shards in its header.
+    pub reasons: Vec<String>,
+    /// Whether older backups may expire for it: it has a copy of each shard, and the cluster is not held.
+    pub allows_expiry: bool,
+    /// Whether it has a copy of each shard, if only an earlier one.
+    pub is_restorable: bool,
+}
+
+/// Takes a backup of `cluster`.
+pub async fn create(
+    cluster: &Cluster,
+    target: &Target,
+    keys: &BackupKeys,
+    options: CreateOptions,
+) -> Result<Created, BackupError> {
+    let survey = cluster.survey().await?;
+    let is_held = survey.is_held();
+    let key = survey.common_key(keys)?;
+    let writer = Writer::begin(target, keys, key, survey.cluster_id(), options).await?;
+    let Snapshot { copies, lacking, time_ms, pause } =
+        snapshot::begin(cluster, survey, &writer.previous()).await?;
+    let mut shards = Vec::new();
+    let store_all = async {
+        for ShardCopy { key: (kind, shard), node, parts } in copies {
+            let files = writer.store(kind, shard, parts).await?;
+            shards.push(BackupShard { kind, shard, time_ms, is_behind: false, node, files });
+        }
+        Ok(())
+    };
+    timeout(MAX_BACKUP_TIME, store_all).await.unwrap_or_else(|_| {
+        let reason =
+            format!("the backup took more than {} hours", MAX_BACKUP_TIME.as_secs() / 3600);
+        Err(BackupError::Target { target: target.to_string(), reason })
+    })?;
+    let header = writer.finish(&mut shards, lacking.keys().copied(), time_ms).await?;
+    let is_restorable = missing_shards(&header, &shards).is_empty();
+    let allows_expiry = !is_held && is_restorable;
+    Ok(Created {
+        header,
+        pause,
+        reasons: lacking.into_values().collect(),
+        allows_expiry,
+        is_restorable,
+    })
+}
+
+/// A backup that is being written. It does not exist until it is finished.
+pub(crate) struct Writer<'a> {
+    target: &'a Target,
+    key: &'a BackupKey,
+    cluster: String,
+    number: u64,
+    /// The shards of the previous backup, if it is this cluster's and can be read.
+    parent: Vec<BackupShard>,
+    is_full: bool,
+}
+
+/// A chunk as a node has sent it.
+struct ReceivedChunk {
+    file: String,
+    id: String,
+    bytes: u64,
+    /// Empty if the node was told that the previous backup has it.
+    pieces: Vec<Bytes>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) async fn begin(
+        target: &'a Target,
+        keys: &BackupKeys,
+        key: &'a BackupKey,
+        cluster: String,
+        options: CreateOptions,
+    ) -> Result<Self, BackupError> {
+        let newest = target.numbers().await?.last().copied();
+        let mut parent = Vec::new();
+        if let Some(newest) = newest {
+            match target.header(newest).await {
+                Ok(header) if header.cluster == cluster => {
+                    match Backup::read(target, newest, keys).await {
+                        Ok(backup) => parent = backup.shards,
+                        Err(error @ BackupError::Target { .. }) => return Err(error),
+                        Err(error) => {
+                            tracing::warn!(%error, "the previous backup cannot be read, so this one is full");
+                        }
+                    }
+                }
+                Err(error @ BackupError::Target { .. }) => return Err(error),
+                _ if options.takes_over => {}
+                Ok(_) => return Err(BackupError::OtherCluster(target.to_string())),
+                Err(error) => {
+                    return Err(BackupError::Invalid(format!(
+                        "{error}; to go on after it, run: tercet backup create {target} --take-over"
+                    )));
+                }
+            }
+        }
+        let number = newest.unwrap_or(0).saturating_add(1);
+        Ok(Self { target, key, cluster, number, parent, is_full: options.is_full })
+    }
+
+    fn previous(&self) -> Previous<'_> {
+        let reusable_key = (!self.is_full).then_some(self.key.fingerprint.as_str());
+        Previous { shards: &self.parent, reusable_key }
+    }
+
+    /// Reads the copy of a shard to its end, and stores its new chunks.
+    pub(crate) async fn store(
+        &self,
+        kind: NodeKind,
+        shard: u32,
+        parts: impl Stream<Item = Result<BackupPart, Status>> + Unpin,
+    ) -> Result<Vec<BackupFile>, BackupError> {
+        let name = &shard_name(kind, shard);
+        let previous = self.previous();
+        let known = previous.shard((kind, shard)).into_iter().flat_map(BackupShard::chunks);
+        let known: &BTreeMap<&str, &Chunk> =
+            &known.map(|chunk| (chunk.id.as_str(), chunk)).collect();
+        let received = futures::stream::try_unfold(parts, |mut parts| async move {
+            Ok(receive_chunk(name, &mut parts).await?.map(|chunk| (chunk, parts)))
+        });
+        let stored = received
+            .map_ok(|chunk| self.store_chunk(name, chunk, known))
+            .try_buffered(CONCURRENT_CHUNKS);
+        let mut stored = std::pin::pin!(stored);
+        let mut files: Vec<BackupFile> = Vec::new();
+        while let Some((name, chunk)) = stored.try_next().await? {
+            match files.last_mut().filter(|file| file.name == name) {
+                Some(file) => file.chunks.push(chunk),
+                None => files.push(BackupFile { name, chunks: vec![chunk] }),
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns the name of the chunk's file, and the chunk's entry.
+    async fn store_chunk(
+        &self,
+        shard: &str,
+        ReceivedChunk { file, id, bytes, pieces }: ReceivedChunk,
+        known: &BTreeMap<&str, &Chunk>,
+    ) -> Result<(String, Chunk), BackupError> {
+        if pieces.is_empty() {
+            if let Some(chunk) = known
+                .get(id.as_str())
+                .filter(|it| it.bytes == bytes && it.key == self.key.fingerprint && !self.is_full)
+            {
+                return Ok((file, Chunk::clone(chunk)));
+            } else if bytes > 0 {
+                return Err(BackupError::Cluster(format!(
+                    "{shard}: the node did not send the chunk {id}"
+                )));
+            }
+        }
+        let chunk = Chunk { backup: self.number, key: self.key.fingerprint.clone(), id, bytes };
+        let path = chunk.path();
+        let sealed = self.key.seal(path.as_bytes(), &pieces);
+        drop(pieces);
+        self.target.put(&path, sealed, PutMode::Overwrite).await?;
+        Ok((file, chunk))
+    }
+
+    /// Adds the previous copies of the `lacking` shards to `shards`, and writes the manifest.
+    pub(crate) async fn finish(
+        self,
+        shards: &mut Vec<BackupShard>,
+        lacking: impl Iterator<Item = (NodeKind, u32)>,
+        time_ms: u64,
+    ) -> Result<Header, BackupError> {
+        let mut lacks = Vec::new();
+        for (kind, shard) in lacking {
+            lacks.push(shard_name(kind, shard));
+            let earlier = self.previous().shard((kind, shard)).cloned();
+            shards.extend(earlier.map(|earlier| BackupShard { is_behind: true, ..earlier }));
+        }
+        shards.sort_by_key(|shard| (shard.kind, shard.shard));
+        let chunks = || shards.iter().flat_map(BackupShard::chunks);
+        let header = Header {
+            format: FORMAT_VERSION,
+            key: self.key.fingerprint.clone(),
+            number: self.number,
+            time_ms,
+            cluster: self.cluster,
+            lacks,
+            queue_shards: shards
+                .iter()
+                .filter(|it| it.kind == NodeKind::Queue && it.shard > 0)
+                .count(),
+            app_shards: shards.iter().filter(|it| it.kind == NodeKind::App).count(),
+            bytes: chunks().map(|chunk| chunk.bytes).sum(),
+            new_bytes: chunks()
+                .filter(|it| it.backup == self.number)
+                .map(|chunk| chunk.bytes)
+                .sum(),
+        };
+        // The number is also free again if another backup has taken it, and has expired since.
+        if self.target.numbers().await?.last().copied().unwrap_or(0) + 1 != self.number {
+            return Err(BackupError::Overtaken(self.target.to_string()));
+        }
+        let manifest = encode(&header, shards, self.key);
+        self.target.put(&manifest_path(self.number), manifest, PutMode::Create).await?;
+        Ok(header)
+    }
+}
+
+/// Reads the parts of the next chunk. Returns `None` after the last.
+async fn receive_chunk(
+    shard: &str,
+    parts: &mut (impl Stream<Item = Result<BackupPart, Status>> + Unpin),
+) -> Result<Option<ReceivedChunk>, BackupError> {
+    let malformed = || BackupError::Cluster(format!("{shard}: the node sent a malformed chunk"));
+    let first = next_part(shard, parts).await?;
+    if first.file.is_empty() {
+        return Ok(None);
+    }
+    if first.chunk.is_empty() || first.chunk_bytes > MAX_CHUNK_BYTES {
+        return Err(malformed());
+    }
+    let id = const_hex::encode(&first.chunk);
+    let mut chunk =
+        ReceivedChunk { file: first.file, id, bytes: first.chunk_bytes, pieces: Vec::new() };
+    if first.data.is_empty() {
+        return Ok(Some(chunk));
+    }
+    let mut received = first.data.len() as u64;
+    chunk.pieces.push(first.data);
+    while received < chunk.bytes {
+        let part = next_part(shard, parts).await?;
+        if part.file != chunk.file || !part.chunk.is_empty() || part.data.is_empty() {
+            return Err(malformed());
+        }
+        received += part.data.len() as u64;
+        chunk.pieces.push(part.data);
+    }
+    if received == chunk.bytes { Ok(Some(chunk)) } else { Err(malformed()) }
+}
+
+async fn next_part(
+    shard: &str,
+    parts: &mut (impl Stream<Item = Result<BackupPart, Status>> + Unpin),
+) -> Result<BackupPart, BackupError> {
+    let part = parts.next().await.transpose().map_err(|status| call_error(shard, &status))?;
+    part.ok_or_else(|| BackupError::Cluster(format!("{shard}: the node did not send all files")))
+}
+
+/// Fails, with a text for the caller, if it would record the files under another format version.
+pub fn check_request(request: &BackupRequest) -> Result<(), String> {
+    let version = request.format_version.max(1);
+    if request.hash_only || version == u32::from(FORMAT_VERSION) {
+        return Ok(());
+    }
+    Err(format!(
+        "the node has format version {FORMAT_VERSION}, but the caller writes backups of version \
+         {version}: use the tercet of the node's build"
+    ))
+}

@@ -1,0 +1,59 @@
+//! Why a backup cannot be written or read.
+
+use tercet_admin::{FORMAT_VERSION, NodeKind};
+
+/// Why a backup cannot be written or read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// The bucket or the directory has failed.
+    #[error("{target}: {reason}")]
+    Target {
+        /// The target.
+        target: String,
+        /// The cause.
+        reason: String,
+    },
+    /// An object is missing, or is not what was written.
+    #[error("{object}: damaged: {reason}")]
+    Damaged {
+        /// The object, with its target.
+        object: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The backup was written by a build with another [`FORMAT_VERSION`].
+    #[error(
+        "the backup {name} has format version {found}, but this build reads only version \
+         {FORMAT_VERSION}: use the build that wrote it"
+    )]
+    OtherFormatVersion {
+        /// The backup.
+        name: String,
+        /// Its version.
+        found: u8,
+    },
+    /// None of the given keys is that of the backup.
+    #[error(
+        "the backup is encrypted under the key with the fingerprint {0}; name the file of that key \
+         with --backup-key. Unless the nodes had that flag, it is the cluster key of that time"
+    )]
+    WrongKey(String),
+    /// The newest backup of the target is that of another cluster.
+    #[error(
+        "{0} holds the backups of another cluster; choose another target, or if this cluster \
+         replaces that one, run: tercet backup create {0} --take-over"
+    )]
+    OtherCluster(String),
+    /// Another backup got the number of this one.
+    #[error("another backup was written to {0} at the same time; try again")]
+    Overtaken(String),
+    /// The backup is only of the other kind of server.
+    #[error("the backup contains no shard of the {0} server")]
+    NoShards(NodeKind),
+    /// A node or a shard does not answer as it should. Another attempt may succeed.
+    #[error("{0}")]
+    Cluster(String),
+    /// A name, a key or a permission is wrong.
+    #[error("{0}")]
+    Invalid(String),
+}

@@ -1,0 +1,71 @@
+//! Deletes old backups, and the chunks that only they need. It takes no lock.
+//!
+//! Backups expire oldest first, and never the newest. A backup needs only its own chunks and those that
+//! the one before it needs. So a chunk from before the oldest backup that this one does not need is needed
+//! by no later one, and by none that is being written.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use crate::error::BackupError;
+use crate::key::BackupKeys;
+use crate::limits::{CONCURRENT_CHUNKS, MAX_EXPIRED_AT_ONCE};
+use crate::manifest::{BackupShard, Chunk, Header, manifest_path};
+use crate::reader::Backup;
+use crate::target::{Target, number_in};
+
+impl Target {
+    /// Deletes the backups that are not needed to go back by `keep` from the `newest`, and returns their
+    /// number. One that is older stays, so the last backup before a long outage survives it.
+    pub async fn expire(&self, newest: &Header, keep: Duration) -> Result<usize, BackupError> {
+        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+        let cutoff_ms = newest.time_ms.saturating_sub(keep_ms);
+        let mut numbers = self.numbers().await?;
+        numbers.retain(|number| *number <= newest.number);
+        let mut expired = 0;
+        for (position, number) in numbers.iter().enumerate().skip(1).take(MAX_EXPIRED_AT_ONCE) {
+            match self.header(*number).await {
+                Ok(header) if header.time_ms <= cutoff_ms => expired = position,
+                // The time was wrong then, so it goes with the next one.
+                Ok(header) if header.time_ms > newest.time_ms => {}
+                Ok(_) => break,
+                Err(error @ BackupError::Target { .. }) => return Err(error),
+                // It goes with the next one that can be read.
+                Err(_) => {}
+            }
+        }
+        for number in &numbers[..expired] {
+            self.delete(&manifest_path(*number)).await?;
+        }
+        Ok(expired)
+    }
+
+    /// Deletes the chunks of expired backups that no other needs, and returns their number.
+    pub async fn sweep(&self, keys: &BackupKeys) -> Result<usize, BackupError> {
+        let Some(oldest) = self.numbers().await?.first().copied() else { return Ok(0) };
+        let backup = match Backup::read(self, oldest, keys).await {
+            Ok(backup) => backup,
+            Err(error @ BackupError::Target { .. }) => return Err(error),
+            Err(error) => {
+                tracing::info!(%error, "no chunks are deleted until the oldest backup has expired");
+                return Ok(0);
+            }
+        };
+        let needed: BTreeSet<String> =
+            backup.shards.iter().flat_map(BackupShard::chunks).map(Chunk::path).collect();
+        let mut unneeded = Vec::new();
+        self.list("chunks", |path| {
+            if number_in(path).is_some_and(|number| number <= oldest) && !needed.contains(path) {
+                unneeded.push(path.to_owned());
+            }
+        })
+        .await?;
+        let count = unneeded.len();
+        let deletions =
+            futures::stream::iter(unneeded).map(|path| async move { self.delete(&path).await });
+        deletions.buffer_unordered(CONCURRENT_CHUNKS).try_collect::<()>().await?;
+        Ok(count)
+    }
+}

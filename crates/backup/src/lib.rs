@@ -1,0 +1,36 @@
+//! Backups of a cluster: one instant of all shards, encrypted, in a bucket or a directory.
+//!
+//! ```text
+//!  schedule ─> create ─┬─> survey    finds the nodes, and the leader of each shard
+//!                      ├─> snapshot  pauses the writes, and begins a copy of each shard
+//!                      └─> target    stores the new chunks, and then the manifest
+//!           ─> expiry                deletes old backups, and the chunks that only they need
+//!  restore <── reader <── target
+//! ```
+//! `docs/decisions/backups.md` explains the design.
+
+mod create;
+mod error;
+mod expiry;
+mod http;
+mod key;
+pub mod limits;
+mod manifest;
+mod reader;
+mod restoration;
+mod schedule;
+mod snapshot;
+mod survey;
+mod target;
+#[cfg(test)]
+mod tests;
+
+pub use create::{CreateOptions, Created, check_request, create};
+pub use error::BackupError;
+pub use key::{BackupKeys, LOCAL_KEY, read_key_file};
+pub use manifest::{BackupFile, BackupShard, Chunk, Header};
+pub use reader::{Backup, BackupName, QueueContents, QueueReader, StoredMessage};
+pub use restoration::{RESTORATION_FILE, Restoration, check_before_restore};
+pub use schedule::{Schedule, ScheduleHost, Scheduler};
+pub use survey::{Cluster, NodeAddress};
+pub use target::{Location, Target};

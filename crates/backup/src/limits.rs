@@ -1,0 +1,56 @@
+//! The limits and timeouts of backups.
+
+use std::time::Duration;
+
+/// The longest write pause of each attempt to begin a backup. Only the last attempt leaves shards out.
+pub(crate) const WRITE_PAUSES: [Duration; 4] = [
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+    Duration::from_secs(4),
+];
+/// The time between two such attempts, in which a shard can elect a leader.
+pub(crate) const ATTEMPT_GAP: Duration = Duration::from_secs(1);
+/// The time to connect to a node, and for its status.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval of pings to a node, and the time for its answer.
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long the source of a copy may lag without applying an entry.
+pub(crate) const SOURCE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often such a source is asked.
+pub(crate) const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The largest message in the stream of a copy: a part ends with a whole body.
+pub(crate) const MAX_PART_BYTES: usize = 32 * 1024 * 1024;
+/// The largest chunk that a node may send. It is held in memory.
+pub(crate) const MAX_CHUNK_BYTES: u64 = 64 * 1024 * 1024;
+/// The chunks that are reported to a node as already stored. Their ids must fit into one gRPC message.
+pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
+/// Chunks that are written or read at the same time.
+pub const CONCURRENT_CHUNKS: usize = 4;
+/// The nodes keep their logs until their copies are read, so a backup is given up after this time.
+pub(crate) const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
+/// The time to connect to a bucket.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for one request to a bucket, with its response.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a failed request is repeated.
+pub(crate) const REQUEST_RETRIES: usize = 3;
+/// The time for one operation on a target, with its retries. A mounted directory can hang, too.
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
+/// The largest response of a bucket.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 512 * 1024 * 1024;
+/// The header of a manifest lies within this many bytes.
+pub(crate) const MAX_HEADER_BYTES: u64 = 64 * 1024;
+/// The shortest interval of scheduled backups.
+pub const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the scheduler looks whether a backup is due.
+pub(crate) const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A failed backup is repeated after this time, or after its interval if that is shorter.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// The backups that expire after one new backup, so that the next one is not late.
+pub(crate) const MAX_EXPIRED_AT_ONCE: usize = 100;
+/// Looking for chunks that no backup needs lists them all, so it is done only this often.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+// An id has 32 bytes, a tag and a length.
+const _: () = assert!(MAX_KNOWN_CHUNKS * 34 < tercet_proto::limits::MAX_WIRE_BYTES);

@@ -1,0 +1,216 @@
+//! Reads a backup.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tercet_admin::NodeKind;
+use tercet_proto::queue::v1::{Message, QueueAttributes};
+
+use crate::error::BackupError;
+use crate::key::BackupKeys;
+use crate::limits::CONCURRENT_CHUNKS;
+use crate::manifest::{BackupShard, Chunk, Header, decode, manifest_path, shard_name};
+use crate::target::{Location, Target};
+
+/// Names a backup: `TARGET@NUMBER`, `TARGET@latest`, or a target that has only one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupName {
+    /// Its target.
+    pub location: Location,
+    choice: Choice,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Choice {
+    Only,
+    Latest,
+    Number(u64),
+}
+
+impl BackupName {
+    /// The latest backup of the target, unless this names another.
+    #[must_use]
+    pub fn or_latest(mut self) -> Self {
+        if self.choice == Choice::Only {
+            self.choice = Choice::Latest;
+        }
+        self
+    }
+}
+
+impl FromStr for BackupName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let chosen = text.rsplit_once('@').and_then(|(target, choice)| match choice {
+            "latest" => Some((target, Choice::Latest)),
+            number => Some((target, Choice::Number(number.parse().ok()?))),
+        });
+        let (target, choice) = chosen.unwrap_or((text, Choice::Only));
+        Ok(Self { location: target.parse()?, choice })
+    }
+}
+
+/// A backup whose manifest is verified.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    target: Target,
+    keys: BackupKeys,
+    /// What it is.
+    pub header: Header,
+    /// The shards of both servers.
+    pub shards: Vec<BackupShard>,
+}
+
+impl Backup {
+    /// Opens a backup.
+    pub async fn open(name: &BackupName, keys: &BackupKeys) -> Result<Self, BackupError> {
+        let target = Target::open(&name.location)?;
+        let numbers = target.numbers().await?;
+        let (Some(oldest), Some(newest)) = (numbers.first(), numbers.last()) else {
+            return Err(BackupError::Invalid(format!("{target} holds no backup")));
+        };
+        let number = match name.choice {
+            Choice::Latest => *newest,
+            Choice::Only if oldest == newest => *newest,
+            Choice::Number(number) if numbers.contains(&number) => number,
+            Choice::Only | Choice::Number(_) => {
+                return Err(BackupError::Invalid(format!(
+                    "{target} holds the backups {oldest} to {newest}; name one of them as \
+                     {target}@NUMBER, or as {target}@latest"
+                )));
+            }
+        };
+        Self::read(&target, number, keys).await
+    }
+
+    pub(crate) async fn read(
+        target: &Target,
+        number: u64,
+        keys: &BackupKeys,
+    ) -> Result<Self, BackupError> {
+        let path = manifest_path(number);
+        let (header, shards) = decode(&target.name_of(number), &target.get(&path).await?, keys)?;
+        if header.number != number {
+            return Err(target.damaged(&path, "it is the manifest of another backup"));
+        }
+        Ok(Self { target: target.clone(), keys: keys.clone(), header, shards })
+    }
+
+    /// Tells it from all other backups, also from those of other targets.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let Header { cluster, number, time_ms, .. } = &self.header;
+        format!("{cluster}-{number}-{time_ms}")
+    }
+
+    /// One of its shards.
+    #[must_use]
+    pub fn shard(&self, kind: NodeKind, shard: u32) -> Option<&BackupShard> {
+        self.shards.iter().find(|entry| entry.kind == kind && entry.shard == shard)
+    }
+
+    /// The shards of one kind of server. Errors: `NoShards`.
+    pub fn shards_of(&self, kind: NodeKind) -> Result<Vec<&BackupShard>, BackupError> {
+        let shards: Vec<_> = self.shards.iter().filter(|shard| shard.kind == kind).collect();
+        if shards.is_empty() { Err(BackupError::NoShards(kind)) } else { Ok(shards) }
+    }
+
+    /// The shards that it lacks, and of which it has no earlier copy either.
+    #[must_use]
+    pub fn missing_shards(&self) -> Vec<String> {
+        missing_shards(&self.header, &self.shards)
+    }
+
+    /// Reads a chunk, and verifies it.
+    pub async fn read_chunk(&self, chunk: &Chunk) -> Result<Bytes, BackupError> {
+        read_chunk(&self.target, &self.keys, chunk).await
+    }
+
+    /// A function that begins to read the files of a shard: each item is a name, and the next bytes of that file.
+    pub fn files(
+        &self,
+        shard: &BackupShard,
+    ) -> impl Fn() -> BoxStream<'static, io::Result<(String, Bytes)>> + Send + Sync + use<> {
+        let target = self.target.clone();
+        let keys = self.keys.clone();
+        let mut pieces = Vec::new();
+        for file in &shard.files {
+            pieces.extend(file.chunks.iter().map(|chunk| (file.name.clone(), chunk.clone())));
+        }
+        move || {
+            let target = target.clone();
+            let keys = keys.clone();
+            let reads = futures::stream::iter(pieces.clone())
+                .map(move |(name, chunk)| read_piece(target.clone(), keys.clone(), name, chunk));
+            reads.buffered(CONCURRENT_CHUNKS).boxed()
+        }
+    }
+}
+
+impl fmt::Display for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.target.name_of(self.header.number))
+    }
+}
+
+pub(crate) fn missing_shards(header: &Header, shards: &[BackupShard]) -> Vec<String> {
+    let has_copy =
+        |name: &str| shards.iter().any(|shard| shard_name(shard.kind, shard.shard) == name);
+    header.lacks.iter().filter(|name| !has_copy(name)).cloned().collect()
+}
+
+async fn read_piece(
+    target: Target,
+    keys: BackupKeys,
+    name: String,
+    chunk: Chunk,
+) -> io::Result<(String, Bytes)> {
+    // A forged manifest must not reach files outside the directory.
+    if name.is_empty() || name.starts_with('.') || name.contains(['/', '\\']) {
+        return Err(io::Error::other(format!("invalid file name {name:?}")));
+    }
+    Ok((name, read_chunk(&target, &keys, &chunk).await.map_err(io::Error::other)?))
+}
+
+async fn read_chunk(
+    target: &Target,
+    keys: &BackupKeys,
+    chunk: &Chunk,
+) -> Result<Bytes, BackupError> {
+    let path = chunk.path();
+    let key = keys.find(&chunk.key)?;
+    let bytes = key.open(path.as_bytes(), target.get(&path).await?);
+    let bytes = bytes.filter(|bytes| bytes.len() as u64 == chunk.bytes);
+    bytes.ok_or_else(|| target.damaged(&path, "it is not what was written"))
+}
+
+/// A message that a queue had at the time of a backup.
+#[derive(Clone, Debug)]
+pub struct StoredMessage {
+    /// The message.
+    pub message: Message,
+    /// When the delay ends with which it was sent, in milliseconds since the Unix epoch; 0 = it has none.
+    pub due_ms: u64,
+}
+
+/// A queue as a backup has it.
+pub struct QueueContents {
+    /// Its settings.
+    pub attributes: QueueAttributes,
+    /// The messages of undecided transactions. They are not among `messages`.
+    pub half_messages: u64,
+    /// All that were not acknowledged, always in the same order. That is the order of delivery within a group.
+    pub messages: Box<dyn Iterator<Item = Result<StoredMessage, String>> + Send>,
+}
+
+/// Reads a queue from a backup, which takes the queue's state machine. The arguments are the backup, the
+/// name of the queue, the cluster keys, and an empty directory that exists as long as the result.
+pub type QueueReader =
+    fn(Backup, String, Vec<String>, PathBuf) -> BoxFuture<'static, Result<QueueContents, String>>;

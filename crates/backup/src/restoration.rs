@@ -1,0 +1,66 @@
+//! What a node does before a restore, and what it remembers afterwards.
+
+use std::path::Path;
+
+use tercet_admin::IDENTITY_FILE;
+
+use crate::error::BackupError;
+use crate::key::BackupKeys;
+use crate::reader::{Backup, BackupName};
+
+/// The file in a restored node's data directory with its [`Restoration`].
+pub const RESTORATION_FILE: &str = "restored-from";
+/// For this long after a restore, the payment server reports a queue from another backup.
+const MISMATCH_REPORTED_MS: u64 = 86_400_000;
+
+/// From which backup a node was restored, and when. As text it is the two fields with a space between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restoration {
+    /// The same for the queue and the payment server of one backup.
+    pub backup: String,
+    /// Milliseconds since the Unix epoch.
+    pub at_ms: u64,
+}
+
+impl Restoration {
+    /// That of a restore of `backup` at this time.
+    #[must_use]
+    pub fn new(backup: &Backup, at_ms: u64) -> Self {
+        Self { backup: backup.id(), at_ms }
+    }
+
+    /// Returns `None` for the empty text of a node that was not restored.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (backup, at_ms) = text.trim().split_once(' ')?;
+        Some(Self { backup: backup.to_owned(), at_ms: at_ms.parse().ok()? })
+    }
+
+    /// Whether one of two nodes was restored recently, and the other from another backup, or not at all.
+    #[must_use]
+    pub fn conflict(one: Option<&Self>, other: Option<&Self>, now_ms: u64) -> bool {
+        let is_recent = |it: &Self| now_ms.saturating_sub(it.at_ms) < MISMATCH_REPORTED_MS;
+        one.map(|it| &it.backup) != other.map(|it| &it.backup)
+            && (one.is_some_and(is_recent) || other.is_some_and(is_recent))
+    }
+}
+
+impl std::fmt::Display for Restoration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.backup, self.at_ms)
+    }
+}
+
+/// Fails if `data_dir` is new and the backup cannot be opened. Call it before the data directory is
+/// created: the build that can read the backup would refuse a directory of this one.
+pub async fn check_before_restore(
+    name: &BackupName,
+    keys: &BackupKeys,
+    data_dir: &Path,
+) -> Result<(), BackupError> {
+    if data_dir.join(IDENTITY_FILE).exists() {
+        Ok(())
+    } else {
+        Backup::open(name, keys).await.map(drop)
+    }
+}

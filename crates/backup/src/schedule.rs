@@ -1,0 +1,205 @@
+//! Takes backups at an interval. Every node has a scheduler, and one of them is active.
+//!
+//! The target is the only shared state: a scheduler that becomes active continues after the newest backup.
+//! If two are active for a moment, the target accepts only one of their backups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tercet_proto::admin::v1::BackupStatus;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use crate::create::{CreateOptions, create};
+use crate::error::BackupError;
+use crate::key::BackupKeys;
+use crate::limits::{RETRY_INTERVAL, SCHEDULE_POLL_INTERVAL, SWEEP_INTERVAL};
+use crate::manifest::Header;
+use crate::survey::Cluster;
+use crate::target::{Location, Target};
+
+/// An operator's settings.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    /// Where the backups go.
+    pub location: Location,
+    /// The time from one backup to the next.
+    pub interval: Duration,
+    /// How far back a restore can go.
+    pub keep: Duration,
+    /// Whether the backups cover the payment server.
+    pub covers_app: bool,
+}
+
+/// The node in which a scheduler runs.
+pub trait ScheduleHost: Send + 'static {
+    /// The cluster, if it is this node's turn to take the backups.
+    fn cluster_if_active(&self) -> Option<Cluster>;
+
+    /// See `StatusReply.cluster_id`.
+    fn cluster_id(&self) -> u64;
+
+    /// The cluster time, in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+}
+
+/// The scheduler of a node. It stops when this is dropped.
+#[derive(Debug)]
+pub struct Scheduler {
+    status: Arc<Mutex<BackupStatus>>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Scheduler {
+    /// Starts it on a thread of its own, so that encryption and signatures delay no call of a client.
+    pub fn start(
+        schedule: Schedule,
+        keys: BackupKeys,
+        host: impl ScheduleHost,
+    ) -> std::io::Result<Self> {
+        let status = Arc::new(Mutex::new(BackupStatus {
+            target: schedule.location.to_string(),
+            interval_ms: millis(schedule.interval),
+            covers_app: schedule.covers_app,
+            ..BackupStatus::default()
+        }));
+        let worker = Worker {
+            schedule,
+            keys,
+            host,
+            status: Arc::clone(&status),
+            target: None,
+            swept_at: None,
+            taken_ms: 0,
+        };
+        let (stop, stopped) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = Box::pin(worker.run()) => {}
+                    _ = stopped => {}
+                }
+            });
+        })?;
+        Ok(Self { status, _stop: stop })
+    }
+
+    /// What it has done.
+    #[must_use]
+    pub fn status(&self) -> BackupStatus {
+        self.status.lock().clone()
+    }
+}
+
+struct Worker<H> {
+    schedule: Schedule,
+    keys: BackupKeys,
+    host: H,
+    status: Arc<Mutex<BackupStatus>>,
+    /// Kept between backups, because it caches temporary credentials.
+    target: Option<Target>,
+    swept_at: Option<Instant>,
+    /// The time of the newest backup, even if that cannot be restored.
+    taken_ms: u64,
+}
+
+impl<H: ScheduleHost> Worker<H> {
+    async fn run(mut self) {
+        loop {
+            sleep(SCHEDULE_POLL_INTERVAL).await;
+            let cluster = self.host.cluster_if_active();
+            self.status.lock().active = cluster.is_some();
+            let has_failed = !self.status.lock().error.is_empty();
+            let Some(cluster) = cluster.filter(|_| has_failed || self.is_due()) else { continue };
+            let error = self.back_up(&cluster).await.err();
+            self.status.lock().error =
+                error.as_ref().map(BackupError::to_string).unwrap_or_default();
+            if let Some(error) = error {
+                tracing::warn!(%error, "the backup has failed, and is tried again");
+                sleep(RETRY_INTERVAL.min(self.schedule.interval)).await;
+            }
+        }
+    }
+
+    /// A backup from the future does not delay the next.
+    fn is_due(&self) -> bool {
+        self.host.now_ms().abs_diff(self.taken_ms) >= millis(self.schedule.interval)
+    }
+
+    async fn back_up(&mut self, cluster: &Cluster) -> Result<(), BackupError> {
+        let target =
+            self.target.clone().map_or_else(|| Target::create(&self.schedule.location), Ok)?;
+        self.target = Some(target.clone());
+        let mut complete = None;
+        // Another node, or an operator, may have taken a backup since.
+        if let Some(newest) = target.numbers().await?.last()
+            && let Ok(header) = target.header(*newest).await
+            && header.cluster == format!("{:016x}", self.host.cluster_id())
+            && (header.app_shards > 0 || !self.schedule.covers_app)
+        {
+            self.record(&header, header.lacks.is_empty());
+            complete = Some(header).filter(|header| header.lacks.is_empty());
+        }
+        if !self.is_due() {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let created = create(cluster, &target, &self.keys, CreateOptions::default()).await;
+        // The target may be full, and an operator may have shortened the time to keep.
+        if let (Err(BackupError::Target { .. }), Some(newest)) = (&created, complete)
+            && !cluster.survey().await?.is_held()
+            && target.expire(&newest, self.schedule.keep).await.is_ok_and(|expired| expired > 0)
+        {
+            target.sweep(&self.keys).await?;
+        }
+        let created = created?;
+        let header = &created.header;
+        self.record(header, created.is_restorable);
+        tracing::info!(
+            number = header.number,
+            new_bytes = header.new_bytes,
+            pause_ms = millis(created.pause),
+            duration_ms = millis(began.elapsed()),
+            "took a backup"
+        );
+        for reason in &created.reasons {
+            tracing::warn!(number = header.number, %reason, "the backup lacks a shard");
+        }
+        if created.allows_expiry {
+            let expired = self.expire(&target, header).await;
+            self.status.lock().expiry_error =
+                expired.as_ref().err().map(BackupError::to_string).unwrap_or_default();
+            if let Err(error) = expired {
+                tracing::warn!(%error, "cannot delete old backups");
+            }
+        }
+        Ok(())
+    }
+
+    async fn expire(&mut self, target: &Target, newest: &Header) -> Result<(), BackupError> {
+        let backups = target.expire(newest, self.schedule.keep).await?;
+        let sweep_interval = SWEEP_INTERVAL.min(self.schedule.keep);
+        if backups > 0 && self.swept_at.is_none_or(|at| at.elapsed() >= sweep_interval) {
+            let chunks = target.sweep(&self.keys).await?;
+            self.swept_at = Some(Instant::now());
+            tracing::info!(chunks, "deleted the chunks of expired backups");
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, header: &Header, is_restorable: bool) {
+        self.taken_ms = header.time_ms;
+        let mut status = self.status.lock();
+        if is_restorable {
+            status.last_number = header.number;
+            status.last_ms = header.time_ms;
+        }
+        status.lacks.clone_from(&header.lacks);
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,301 @@
+//! Makes a backup consistent across shards: it begins a copy of every shard while the writes
+//! of all shards are paused. The files are transferred later, after the pause.
+//!
+//! ```text
+//!  each leader: PauseWrites ─> index     the writes are paused
+//!  each source: Backup at that index     the first part confirms that the copy is at this index
+//!  each leader: ResumeWrites ─> index    the same index: the pause lasted until all copies began
+//! ```
+//! Messages and payments in transit between shards are then in the same state as after a power
+//! failure of the whole cluster, and are recovered in the same way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tercet_admin::{FORMAT_VERSION, NodeKind};
+use tercet_proto::admin::v1::backups_client::BackupsClient;
+use tercet_proto::admin::v1::{BackupPart, BackupRequest, PauseWritesRequest, ResumeWritesRequest};
+use tercet_proto::credentials::Authorized;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::Streaming;
+
+use crate::error::BackupError;
+use crate::limits::{
+    ATTEMPT_GAP, MAX_KNOWN_CHUNKS, MAX_PART_BYTES, NODE_TIMEOUT, SOURCE_POLL_INTERVAL,
+    SOURCE_STALL_TIMEOUT, WRITE_PAUSES,
+};
+use crate::manifest::{BackupShard, shard_name};
+use crate::survey::{Cluster, Survey, SurveyedNode, call_error, silent, status_on};
+
+/// A shard of either server.
+pub(crate) type ShardKey = (NodeKind, u32);
+
+/// The copy of one shard. Its files have not been read yet.
+pub(crate) struct ShardCopy {
+    pub(crate) key: ShardKey,
+    /// The node from which it comes.
+    pub(crate) node: u64,
+    pub(crate) parts: Streaming<BackupPart>,
+}
+
+/// One instant of a cluster.
+pub(crate) struct Snapshot {
+    pub(crate) copies: Vec<ShardCopy>,
+    /// The other shards, each with the reason.
+    pub(crate) lacking: BTreeMap<ShardKey, String>,
+    /// The cluster time shortly before the pause.
+    pub(crate) time_ms: u64,
+    /// How long the writes were paused.
+    pub(crate) pause: Duration,
+}
+
+/// What the previous backup has.
+pub(crate) struct Previous<'a> {
+    pub(crate) shards: &'a [BackupShard],
+    /// The fingerprint of the key whose chunks need not be sent again.
+    pub(crate) reusable_key: Option<&'a str>,
+}
+
+impl Previous<'_> {
+    pub(crate) fn shard(&self, key: ShardKey) -> Option<&BackupShard> {
+        self.shards.iter().find(|shard| (shard.kind, shard.shard) == key)
+    }
+
+    fn known_chunks(&self, key: ShardKey) -> Vec<Bytes> {
+        let chunks = self.shard(key).into_iter().flat_map(BackupShard::chunks);
+        let reusable = chunks.filter(|chunk| Some(chunk.key.as_str()) == self.reusable_key);
+        reusable
+            .filter_map(|chunk| const_hex::decode(&chunk.id).ok())
+            .map(Bytes::from)
+            .take(MAX_KNOWN_CHUNKS)
+            .collect()
+    }
+}
+
+/// Begins a copy of every shard. A failed attempt is repeated with a longer pause, and the last one
+/// leaves out the shards that fail.
+pub(crate) async fn begin(
+    cluster: &Cluster,
+    mut survey: Survey,
+    previous: &Previous<'_>,
+) -> Result<Snapshot, BackupError> {
+    let [earlier @ .., last] = WRITE_PAUSES;
+    for max_pause in earlier {
+        match (Attempt { cluster, previous, max_pause, is_last: false }).run(&survey).await {
+            Err(BackupError::Cluster(reason)) => tracing::info!(%reason, "the backup begins again"),
+            result => return result,
+        }
+        sleep(ATTEMPT_GAP).await;
+        survey = cluster.survey().await?;
+    }
+    Attempt { cluster, previous, max_pause: last, is_last: true }.run(&survey).await
+}
+
+struct Attempt<'a> {
+    cluster: &'a Cluster,
+    previous: &'a Previous<'a>,
+    max_pause: Duration,
+    is_last: bool,
+}
+
+/// The connections for the copy of a shard. They are opened before the pause, to keep it short. Each
+/// copy has its own, because the copies are read one after another.
+struct Prepared {
+    key: ShardKey,
+    name: String,
+    leader: BackupsClient<Authorized>,
+    source: BackupsClient<Authorized>,
+    node: u64,
+    known: Vec<Bytes>,
+}
+
+impl Attempt<'_> {
+    async fn run(&self, survey: &Survey) -> Result<Snapshot, BackupError> {
+        let surveyed_at = Instant::now();
+        let keys = self.shards(survey);
+        let mut lacking = BTreeMap::new();
+        let prepared = join_all(keys.iter().map(|key| self.prepare(survey, *key))).await;
+        let mut shards = self.sort_out(keys.iter().copied().zip(prepared), &mut lacking)?;
+
+        let began = Instant::now();
+        let paused = join_all(shards.iter_mut().map(|shard| shard.pause(self.max_pause))).await;
+        // The copies must have begun before the pause of any shard ends by itself.
+        let deadline = began + self.max_pause * 9 / 10;
+        let is_given_up = !self.is_last && paused.iter().any(Result::is_err);
+        let first_error =
+            paused.iter().find_map(|index| index.clone().err()).filter(|_| is_given_up);
+        let copies = shards.iter_mut().zip(paused).map(|(shard, index)| {
+            shard.begin_copy(first_error.clone().map_or(index, Err), deadline)
+        });
+        let copies = join_all(copies).await;
+        // The writes are resumed also after an error.
+        let confirmed = shards
+            .iter()
+            .zip(copies)
+            .map(|(shard, copy)| async move { (shard.key, shard.resume(copy).await) });
+        let confirmed = join_all(confirmed).await;
+        let pause = began.elapsed();
+
+        let copies = self.sort_out(confirmed, &mut lacking)?;
+        if copies.is_empty() {
+            return Err(BackupError::Cluster(lacking.into_values().next().unwrap_or_default()));
+        }
+        // The copy of a directory may list a shard that was added before the pause.
+        if !self.shards(&self.cluster.survey().await?).is_subset(&keys) {
+            return Err(BackupError::Cluster("a shard was added meanwhile".to_owned()));
+        }
+        let time_ms =
+            survey.time_ms() + u64::try_from((began - surveyed_at).as_millis()).unwrap_or(0);
+        Ok(Snapshot { copies, lacking, time_ms, pause })
+    }
+
+    /// All shards of the servers that the backup covers, also if none of their nodes responds.
+    fn shards(&self, survey: &Survey) -> BTreeSet<ShardKey> {
+        let kinds: BTreeSet<NodeKind> = self.cluster.nodes.iter().map(|node| node.kind).collect();
+        let mut keys: BTreeSet<ShardKey> =
+            self.previous.shards.iter().map(|it| (it.kind, it.shard)).collect();
+        // Only a full backup may drop a server that the one before it covers.
+        keys.retain(|(kind, _)| kinds.contains(kind) || self.previous.reusable_key.is_some());
+        for kind in kinds {
+            keys.extend(survey.shards(kind).into_iter().chain([0]).map(|shard| (kind, shard)));
+        }
+        keys
+    }
+
+    /// The successful results. In the last attempt, the others are added to `lacking`.
+    fn sort_out<T>(
+        &self,
+        results: impl IntoIterator<Item = (ShardKey, Result<T, BackupError>)>,
+        lacking: &mut BTreeMap<ShardKey, String>,
+    ) -> Result<Vec<T>, BackupError> {
+        let mut values = Vec::new();
+        for (key, result) in results {
+            match result {
+                Ok(value) => values.push(value),
+                Err(BackupError::Cluster(reason)) if self.is_last => {
+                    lacking.insert(key, reason);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(values)
+    }
+
+    async fn prepare(&self, survey: &Survey, key: ShardKey) -> Result<Prepared, BackupError> {
+        let (kind, shard) = key;
+        let name = shard_name(kind, shard);
+        let (leader, replica) = survey
+            .leader(kind, shard)
+            .map_err(|reason| BackupError::Cluster(format!("{name}: {reason}")))?;
+        // If all shards have leaders, a slow follower may be why the earlier attempts have failed.
+        let has_leader = |(kind, shard): &ShardKey| survey.leader(*kind, *shard).is_ok();
+        let preferred = if self.is_last && self.shards(survey).iter().all(has_leader) {
+            Some(leader.id)
+        } else {
+            self.previous.shard(key).map(|shard| shard.node)
+        };
+        let source = survey.source(kind, shard, preferred).unwrap_or(leader);
+        let channel = self.cluster.connect(&source.address).await?;
+        wait_for_source(&channel, source, key, replica.committed_index).await?;
+        Ok(Prepared {
+            key,
+            name,
+            leader: BackupsClient::new(self.cluster.connect(&leader.address).await?),
+            source: BackupsClient::new(channel).max_decoding_message_size(MAX_PART_BYTES),
+            node: source.id,
+            known: self.previous.known_chunks(key),
+        })
+    }
+}
+
+/// Waits until the source has applied what the leader had committed. After a heavy load a follower can
+/// be further behind than any pause is long. Fails if it makes no progress.
+async fn wait_for_source(
+    channel: &Authorized,
+    source: &SurveyedNode,
+    (kind, shard): ShardKey,
+    committed: u64,
+) -> Result<(), BackupError> {
+    let mut applied = 0;
+    let mut advanced_at = Instant::now();
+    loop {
+        let status = status_on(channel.clone(), &source.address.grpc).await?;
+        let index =
+            status.shards.iter().find(|it| it.shard == shard).map_or(0, |it| it.applied_index);
+        if index >= committed {
+            return Ok(());
+        } else if index > applied {
+            applied = index;
+            advanced_at = Instant::now();
+        } else if advanced_at.elapsed() > SOURCE_STALL_TIMEOUT {
+            let name = shard_name(kind, shard);
+            return Err(BackupError::Cluster(format!(
+                "{name}: node {} does not catch up",
+                status.node
+            )));
+        }
+        sleep(SOURCE_POLL_INTERVAL).await;
+    }
+}
+
+impl Prepared {
+    /// Pauses the writes, and returns the last index.
+    async fn pause(&mut self, max_pause: Duration) -> Result<u64, BackupError> {
+        let timeout_ms = u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX);
+        let call = self.leader.pause_writes(PauseWritesRequest { shard: self.key.1, timeout_ms });
+        let reply = timeout(max_pause / 2, call).await.map_err(|_| silent(&self.name))?;
+        Ok(reply.map_err(|status| call_error(&self.name, &status))?.into_inner().index)
+    }
+
+    /// Returns when the copy is at `index`.
+    async fn begin_copy(
+        &mut self,
+        index: Result<u64, BackupError>,
+        deadline: Instant,
+    ) -> Result<(u64, Streaming<BackupPart>), BackupError> {
+        let index = index?;
+        let request = BackupRequest {
+            shard: self.key.1,
+            index,
+            known: std::mem::take(&mut self.known),
+            hash_only: false,
+            format_version: FORMAT_VERSION.into(),
+        };
+        let begun = timeout_at(deadline, async {
+            let mut parts = self.source.backup(request).await?.into_inner();
+            Ok((parts.message().await?, parts))
+        });
+        let begun: Result<_, tonic::Status> = begun.await.map_err(|_| silent(&self.name))?;
+        let (first, parts) = begun.map_err(|status| call_error(&self.name, &status))?;
+        if first.is_none_or(|part| part.index != index || !part.file.is_empty()) {
+            return Err(BackupError::Cluster(format!(
+                "{}: the copy did not begin at index {index}",
+                self.name
+            )));
+        }
+        Ok((index, parts))
+    }
+
+    /// Resumes the writes, and checks that there were none since the index of the copy.
+    async fn resume(
+        &self,
+        copy: Result<(u64, Streaming<BackupPart>), BackupError>,
+    ) -> Result<ShardCopy, BackupError> {
+        let mut leader = self.leader.clone();
+        let reply =
+            timeout(NODE_TIMEOUT, leader.resume_writes(ResumeWritesRequest { shard: self.key.1 }))
+                .await;
+        let (index, parts) = copy?;
+        let reply = reply
+            .map_err(|_| silent(&self.name))?
+            .map_err(|status| call_error(&self.name, &status))?;
+        if reply.into_inner().index != index {
+            let reason =
+                format!("{}: its writes were resumed before all copies had begun", self.name);
+            return Err(BackupError::Cluster(reason));
+        }
+        Ok(ShardCopy { key: self.key, node: self.node, parts })
+    }
+}

@@ -1,0 +1,305 @@
+//! Finds the nodes of a cluster, and what they report of its shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use tercet_admin::{FORMAT_VERSION, NodeKind, health};
+use tercet_proto::admin::v1::admin_client::AdminClient;
+use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply, StatusRequest};
+use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
+use tercet_tls::{CertName, Connector};
+use tokio::time::timeout;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
+
+use crate::error::BackupError;
+use crate::key::{BackupKey, BackupKeys};
+use crate::limits::{KEEPALIVE, NODE_TIMEOUT};
+
+/// How a node is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeAddress {
+    /// Its server.
+    pub kind: NodeKind,
+    /// Its id, which its certificate must name. Without it, the certificate must name the host.
+    pub node: Option<u64>,
+    /// Its gRPC address.
+    pub grpc: String,
+}
+
+/// The cluster of a backup.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// Some nodes of each server that the backup covers. The others are found through them.
+    pub nodes: Vec<NodeAddress>,
+    /// Opens the connections.
+    pub connector: Connector,
+    /// Sent with each call.
+    pub credentials: Option<Credentials>,
+}
+
+impl Cluster {
+    /// Opens a new connection.
+    pub(crate) async fn connect(&self, address: &NodeAddress) -> Result<Authorized, BackupError> {
+        let NodeAddress { kind, node, grpc } = address;
+        let endpoint = Endpoint::from_shared(format!("http://{grpc}"))
+            .map_err(|_| {
+                BackupError::Invalid(format!("{grpc} is not an address; write HOST:PORT"))
+            })?
+            .tcp_nodelay(true)
+            .http2_keep_alive_interval(KEEPALIVE)
+            .keep_alive_timeout(KEEPALIVE);
+        let connector = match node {
+            Some(node) => self.connector.with_server_name(CertName::node(&kind.to_string(), *node)),
+            None => self.connector.clone(),
+        };
+        let channel = match timeout(NODE_TIMEOUT, connector.connected(&endpoint)).await {
+            Ok(Ok(channel)) => channel,
+            Ok(Err(error)) => {
+                return Err(BackupError::Cluster(format!("{grpc}: {}", root_cause(&error))));
+            }
+            Err(_) => return Err(silent(grpc)),
+        };
+        let credentials =
+            CallCredentials::new(self.credentials.as_ref(), grpc, !connector.is_plain());
+        Ok(InterceptedService::new(channel, credentials))
+    }
+
+    async fn status(&self, address: &NodeAddress) -> Result<StatusReply, BackupError> {
+        let status = status_on(self.connect(address).await?, &address.grpc).await?;
+        if status.node.starts_with('a') != (address.kind == NodeKind::App) {
+            let NodeAddress { kind, grpc, .. } = address;
+            return Err(BackupError::Invalid(format!("{grpc} is not a node of the {kind} server")));
+        }
+        Ok(status)
+    }
+
+    /// Asks all nodes for their status. Fails if none responds, or if one refuses the credentials.
+    pub(crate) async fn survey(&self) -> Result<Survey, BackupError> {
+        let mut survey = Survey::default();
+        let mut asked = BTreeSet::new();
+        let mut next = self.nodes.clone();
+        while !next.is_empty() {
+            next.retain(|address| asked.insert(address.grpc.clone()));
+            let replies = join_all(next.iter().map(|address| self.status(address))).await;
+            let mut members = Vec::new();
+            for (address, reply) in next.into_iter().zip(replies) {
+                match reply {
+                    Ok(status) => {
+                        members.extend(members_of(address.kind, &status));
+                        survey.add(address, status);
+                    }
+                    Err(BackupError::Cluster(reason)) => {
+                        survey.failures.insert(address.kind, reason);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            members.retain(|it| {
+                it.node.is_some_and(|node| !survey.nodes.contains_key(&(it.kind, node)))
+            });
+            next = members;
+        }
+        survey.drop_strangers();
+        survey.check()?;
+        Ok(survey)
+    }
+}
+
+pub(crate) async fn status_on(channel: Authorized, grpc: &str) -> Result<StatusReply, BackupError> {
+    let reply = timeout(NODE_TIMEOUT, AdminClient::new(channel).status(StatusRequest {})).await;
+    Ok(reply.map_err(|_| silent(grpc))?.map_err(|status| call_error(grpc, &status))?.into_inner())
+}
+
+/// The error of a call about `subject`.
+pub(crate) fn call_error(subject: &str, status: &Status) -> BackupError {
+    let text = format!("{subject}: {}", status.message());
+    match status.code() {
+        Code::PermissionDenied | Code::Unauthenticated => BackupError::Invalid(text),
+        _ => BackupError::Cluster(text),
+    }
+}
+
+pub(crate) fn silent(subject: &str) -> BackupError {
+    BackupError::Cluster(format!("{subject}: no answer in time"))
+}
+
+fn root_cause(mut error: &dyn std::error::Error) -> String {
+    while let Some(cause) = error.source() {
+        error = cause;
+    }
+    error.to_string()
+}
+
+/// The id in the name of a node, such as `2` or `a2`.
+fn node_id(name: &str) -> Option<u64> {
+    name.trim_start_matches('a').parse().ok()
+}
+
+fn members_of(kind: NodeKind, status: &StatusReply) -> Vec<NodeAddress> {
+    let members = status.shards.iter().flat_map(|shard| &shard.members);
+    members
+        .map(|member| NodeAddress { kind, node: node_id(&member.node), grpc: member.grpc.clone() })
+        .collect()
+}
+
+/// A node that has responded.
+#[derive(Debug)]
+pub(crate) struct SurveyedNode {
+    pub(crate) id: u64,
+    pub(crate) address: NodeAddress,
+    status: StatusReply,
+}
+
+/// The statuses of the nodes at about one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    nodes: BTreeMap<(NodeKind, u64), SurveyedNode>,
+    /// Why one of the nodes of a server has not responded.
+    failures: BTreeMap<NodeKind, String>,
+}
+
+impl Survey {
+    pub(crate) fn add(&mut self, address: NodeAddress, status: StatusReply) {
+        if let Some(id) = node_id(&status.node) {
+            self.nodes.insert((address.kind, id), SurveyedNode { id, address, status });
+        }
+    }
+
+    fn of(&self, kind: NodeKind) -> impl Iterator<Item = &SurveyedNode> + Clone {
+        self.nodes.values().filter(move |node| node.address.kind == kind)
+    }
+
+    /// Forgets the nodes that have another cluster id than most.
+    fn drop_strangers(&mut self) {
+        for kind in [NodeKind::Queue, NodeKind::App] {
+            let ids: Vec<_> =
+                self.of(kind).map(|node| node.status.cluster_id).filter(|id| *id != 0).collect();
+            let common = ids
+                .iter()
+                .copied()
+                .max_by_key(|id| ids.iter().filter(|other| *other == id).count());
+            self.nodes
+                .retain(|(of, _), node| *of != kind || Some(node.status.cluster_id) == common);
+        }
+    }
+
+    /// The queue identifies the cluster, so a backup that covers it needs one of its nodes.
+    fn check(&self) -> Result<(), BackupError> {
+        let lacks_queue = self.failures.contains_key(&NodeKind::Queue)
+            && self.of(NodeKind::Queue).next().is_none();
+        if self.nodes.is_empty() || lacks_queue {
+            let reason = self
+                .failures
+                .values()
+                .next()
+                .map_or("the cluster is still starting", String::as_str);
+            return Err(BackupError::Cluster(format!("no node responds: {reason}")));
+        }
+        let mut others = self
+            .nodes
+            .values()
+            .filter_map(|node| Some((node, health::other_format_version(&node.status)?)));
+        others.next().map_or(Ok(()), |(node, found)| {
+            Err(BackupError::Invalid(format!(
+                "node {} has format version {found}, but this build writes backups of version \
+                 {FORMAT_VERSION}: use the tercet of the node's build",
+                node.status.node
+            )))
+        })
+    }
+
+    /// The id of the queue's cluster in hex, or that of the payment server in a backup of only that.
+    pub(crate) fn cluster_id(&self) -> String {
+        format!("{:016x}", self.nodes.values().next().map_or(0, |node| node.status.cluster_id))
+    }
+
+    /// The cluster time of the first node.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.nodes.values().next().map_or(0, |node| health::cluster_time_ms(&node.status))
+    }
+
+    /// Whether the cluster waits for an operator, after a restore or a jump of its time.
+    pub(crate) fn is_held(&self) -> bool {
+        self.nodes
+            .values()
+            .flat_map(|node| &node.status.shards)
+            .any(|shard| shard.restored || shard.held)
+    }
+
+    /// The newest of `keys` that all nodes have, so that each can restore the backup.
+    pub(crate) fn common_key<'a>(
+        &self,
+        keys: &'a BackupKeys,
+    ) -> Result<&'a BackupKey, BackupError> {
+        let lacking = |key: &BackupKey| {
+            let mut statuses = self.nodes.values().map(|node| &node.status);
+            statuses
+                .find(|it| !it.backup_keys.is_empty() && !it.backup_keys.contains(&key.fingerprint))
+        };
+        keys.newest_first().find(|key| lacking(key).is_none()).ok_or_else(|| {
+            let status = keys.newest_first().find_map(lacking).cloned().unwrap_or_default();
+            BackupError::Invalid(format!(
+                "node {} has the backup key with the fingerprint {}, not this one; name the file of \
+                 that key with --backup-key. Unless the nodes have that flag, it is the cluster key",
+                status.node,
+                status.backup_keys.join(" or ")
+            ))
+        })
+    }
+
+    /// The shards of a server that any node knows of.
+    pub(crate) fn shards(&self, kind: NodeKind) -> BTreeSet<u32> {
+        health::known_shards(self.of(kind).map(|node| &node.status))
+    }
+
+    fn replicas(
+        &self,
+        kind: NodeKind,
+        shard: u32,
+    ) -> impl Iterator<Item = (&SurveyedNode, &ShardStatus)> {
+        self.of(kind).filter_map(move |node| {
+            Some((node, node.status.shards.iter().find(|it| it.shard == shard)?))
+        })
+    }
+
+    /// The leader of a shard and its replica, or why the shard cannot be copied.
+    pub(crate) fn leader(
+        &self,
+        kind: NodeKind,
+        shard: u32,
+    ) -> Result<(&SurveyedNode, &ShardStatus), &str> {
+        let leaders =
+            self.replicas(kind, shard).filter(|(_, replica)| replica.role() == Role::Leader);
+        match leaders.max_by_key(|(_, replica)| replica.term) {
+            None if self.of(kind).next().is_none() => {
+                Err(self.failures.get(&kind).map_or("no node responds", String::as_str))
+            }
+            None => Err("it has no leader"),
+            Some((_, replica)) if replica.cut_off || replica.stalled => Err("it has no majority"),
+            Some((_, replica)) if !replica.halted.is_empty() => Err("it has halted"),
+            Some(leader) => Ok(leader),
+        }
+    }
+
+    /// The node to copy from. That of the previous backup is preferred, because most of its files are
+    /// unchanged. Otherwise a follower, because a replica applies nothing while it takes its checkpoint.
+    pub(crate) fn source(
+        &self,
+        kind: NodeKind,
+        shard: u32,
+        previous: Option<u64>,
+    ) -> Option<&SurveyedNode> {
+        let usable = self.replicas(kind, shard).filter(|(_, replica)| {
+            matches!(replica.role(), Role::Follower | Role::Leader)
+                && !replica.cut_off
+                && replica.halted.is_empty()
+                && replica.repairing.is_empty()
+        });
+        let best = usable.min_by_key(|(node, replica)| {
+            (Some(node.id) != previous, replica.role() == Role::Leader)
+        });
+        best.map(|(node, _)| node)
+    }
+}

@@ -1,0 +1,241 @@
+//! The place of a cluster's backups: a prefix in a bucket, or a directory.
+//!
+//! ```text
+//!  backups/N                the manifest of backup N; written last, and only if it does not exist
+//!  chunks/N/KEY-ID          a sealed chunk that backup N has stored
+//! ```
+//! Invariant: a backup needs only its own chunks, and chunks that the backup before it needs.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig};
+use tokio::time::timeout;
+
+use crate::error::BackupError;
+use crate::http::Connector;
+use crate::limits::{MAX_HEADER_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT};
+use crate::manifest::{Header, decode_header, manifest_path};
+
+/// The file by which a backup of an earlier format is recognised.
+const OLD_MANIFEST: &str = "manifest.json";
+
+/// The name of a target: `s3://BUCKET/PREFIX`, or a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// A bucket of S3, or of a service with its API. The `AWS_` variables of the environment configure it.
+    Bucket {
+        /// Its name.
+        bucket: String,
+        /// The beginning of the names of all objects. It may be empty.
+        prefix: String,
+    },
+    /// A directory.
+    Directory(PathBuf),
+}
+
+impl FromStr for Location {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        const HELP: &str = "expected s3://BUCKET/PREFIX, or a directory";
+        let Some((scheme, rest)) = text.split_once("://") else {
+            // With one slash it would become a local folder named `s3:`.
+            let is_valid = !text.is_empty() && !text.starts_with("s3:");
+            return is_valid.then(|| Self::Directory(text.into())).ok_or_else(|| HELP.to_owned());
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name =
+            bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        if scheme != "s3" || bucket.is_empty() || !is_name {
+            return Err(HELP.to_owned());
+        }
+        let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+        Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: prefix.into() })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bucket { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
+            Self::Bucket { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Self::Directory(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// An open target.
+#[derive(Clone, Debug)]
+pub struct Target {
+    store: Arc<dyn ObjectStore>,
+    name: Arc<str>,
+}
+
+impl Target {
+    /// Opens a target. A directory must exist. A bucket is not contacted yet.
+    pub fn open(location: &Location) -> Result<Self, BackupError> {
+        let name = location.to_string();
+        let failed = |reason: String| BackupError::Target { target: name.clone(), reason };
+        let store: Arc<dyn ObjectStore> = match location {
+            Location::Bucket { bucket, prefix } => {
+                let retries = RetryConfig {
+                    max_retries: REQUEST_RETRIES,
+                    retry_timeout: REQUEST_TIMEOUT,
+                    ..RetryConfig::default()
+                };
+                let builder =
+                    AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retries);
+                let store = builder.with_http_connector(Connector).build();
+                let prefix = Path::parse(prefix).map_err(|error| failed(error.to_string()))?;
+                Arc::new(PrefixStore::new(
+                    store.map_err(|error| failed(error.to_string()))?,
+                    prefix,
+                ))
+            }
+            Location::Directory(path) => {
+                std::fs::read_dir(path).map_err(|error| failed(error.to_string()))?;
+                let store = LocalFileSystem::new_with_prefix(path);
+                let store = store.map_err(|error| failed(error.to_string()))?;
+                Arc::new(store.with_fsync(true).with_automatic_cleanup(true))
+            }
+        };
+        Ok(Self { store, name: name.into() })
+    }
+
+    /// As [`Self::open`], but creates a missing directory.
+    pub fn create(location: &Location) -> Result<Self, BackupError> {
+        if let Location::Directory(path) = location {
+            std::fs::create_dir_all(path).map_err(|error| BackupError::Target {
+                target: location.to_string(),
+                reason: error.to_string(),
+            })?;
+        }
+        Self::open(location)
+    }
+
+    /// The numbers of its backups, the oldest first.
+    pub async fn numbers(&self) -> Result<Vec<u64>, BackupError> {
+        let mut numbers = Vec::new();
+        self.list("backups", |path| numbers.extend(number_in(path))).await?;
+        if numbers.is_empty() {
+            self.check_old_format().await?;
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// The header of a backup. It needs no key, and so it is not verified.
+    pub async fn header(&self, number: u64) -> Result<Header, BackupError> {
+        let path = manifest_path(number);
+        let bytes = self
+            .run(&path, self.store.get_range(&Path::from(path.as_str()), 0..MAX_HEADER_BYTES))
+            .await?;
+        decode_header(&self.name_of(number), &bytes)
+    }
+
+    /// The name by which an operator selects a backup.
+    #[must_use]
+    pub fn name_of(&self, number: u64) -> String {
+        format!("{self}@{number}")
+    }
+
+    /// Visits the path of each object in a folder and below it.
+    pub(crate) async fn list(
+        &self,
+        folder: &str,
+        mut visit: impl FnMut(&str),
+    ) -> Result<(), BackupError> {
+        let mut objects = self.store.list(Some(&Path::from(folder)));
+        while let Some(object) = self.run(folder, objects.try_next()).await? {
+            visit(object.location.as_ref());
+        }
+        Ok(())
+    }
+
+    /// Errors: `Damaged` if the object is missing.
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes, BackupError> {
+        self.run(path, async { self.store.get(&Path::from(path)).await?.bytes().await }).await
+    }
+
+    /// Errors: `Overtaken` if the object exists, and `mode` forbids that.
+    pub(crate) async fn put(
+        &self,
+        path: &str,
+        bytes: Vec<u8>,
+        mode: PutMode,
+    ) -> Result<(), BackupError> {
+        self.run(path, self.store.put_opts(&Path::from(path), bytes.into(), mode.into()))
+            .await
+            .map(drop)
+    }
+
+    /// An object that is missing counts as deleted.
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), BackupError> {
+        match self.run(path, self.store.delete(&Path::from(path))).await {
+            Err(BackupError::Damaged { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    pub(crate) fn damaged(&self, path: &str, reason: &str) -> BackupError {
+        BackupError::Damaged { object: format!("{self}/{path}"), reason: reason.to_owned() }
+    }
+
+    /// Runs an operation on the object at `path`, within its timeout.
+    async fn run<T>(
+        &self,
+        path: &str,
+        operation: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, BackupError> {
+        let reason = match timeout(OPERATION_TIMEOUT, operation).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(object_store::Error::NotFound { .. })) => {
+                return Err(self.damaged(path, "it is missing"));
+            }
+            Ok(Err(object_store::Error::AlreadyExists { .. })) => {
+                return Err(BackupError::Overtaken(self.to_string()));
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer about {path} within {} s", OPERATION_TIMEOUT.as_secs()),
+        };
+        Err(BackupError::Target { target: self.to_string(), reason })
+    }
+
+    /// Fails if the target is a backup of the kind that had a directory of its own.
+    async fn check_old_format(&self) -> Result<(), BackupError> {
+        let text = match self.get(OLD_MANIFEST).await {
+            Err(BackupError::Damaged { .. }) => return Ok(()),
+            result => result?,
+        };
+        let manifest: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+        let version =
+            manifest["format"].as_str().and_then(|text| text.strip_prefix("tercet-backup-"));
+        match version.and_then(|version| version.parse().ok()) {
+            Some(tercet_admin::FORMAT_VERSION) => Err(BackupError::Invalid(format!(
+                "the backup {self} has an earlier layout: use the build that wrote it"
+            ))),
+            Some(found) => Err(BackupError::OtherFormatVersion { name: self.to_string(), found }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+/// The number of the backup that has written the object at `path`.
+pub(crate) fn number_in(path: &str) -> Option<u64> {
+    path.split('/').nth(1)?.parse().ok()
+}

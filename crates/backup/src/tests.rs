@@ -1,0 +1,290 @@
+//! Tests of targets, without a cluster. A list of chunks stands for the copy of a shard.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use tercet_admin::{FORMAT_VERSION, NodeKind};
+use tercet_proto::admin::v1::BackupPart;
+use tercet_proto::credentials::Credentials;
+
+use crate::create::Writer;
+use crate::manifest::manifest_path;
+use crate::{
+    Backup, BackupError, BackupKeys, BackupName, BackupShard, CreateOptions, Header, Location,
+    Target,
+};
+
+const MINUTE_MS: u64 = 60_000;
+
+struct Fixture {
+    folder: tempfile::TempDir,
+    target: Target,
+    keys: BackupKeys,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let target = Target::open(&Location::Directory(folder.path().into())).expect("it exists");
+        Self { folder, target, keys: BackupKeys::of(&["key"]) }
+    }
+
+    async fn begin(
+        &self,
+        cluster: &str,
+        options: CreateOptions,
+    ) -> Result<Writer<'_>, BackupError> {
+        let key = self.keys.newest_first().next().expect("there is a key");
+        Writer::begin(&self.target, &self.keys, key, cluster.to_owned(), options).await
+    }
+
+    /// Takes a backup of one shard at `minute`.
+    async fn back_up(&self, chunks: &str, minute: u64) -> Header {
+        let writer =
+            self.begin("a", CreateOptions::default()).await.expect("it is the same cluster");
+        let mut shards = vec![store(&writer, 1, chunks).await];
+        writer
+            .finish(&mut shards, std::iter::empty(), minute * MINUTE_MS)
+            .await
+            .expect("it is written")
+    }
+
+    async fn open(&self, suffix: &str) -> Result<Backup, BackupError> {
+        Backup::open(&format!("{}{suffix}", self.target).parse().expect("a name"), &self.keys).await
+    }
+
+    /// The file of a shard.
+    async fn read(&self, number: u64, shard: u32) -> Result<String, String> {
+        let backup = self.open(&format!("@{number}")).await.map_err(|error| error.to_string())?;
+        let pieces =
+            backup.files(backup.shard(NodeKind::Queue, shard).expect("it has the shard"))();
+        let pieces: Vec<(String, Bytes)> =
+            pieces.try_collect().await.map_err(|error| error.to_string())?;
+        Ok(pieces.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect())
+    }
+
+    async fn chunk_count(&self) -> usize {
+        let mut count = 0;
+        self.target.list("chunks", |_| count += 1).await.expect("it is listed");
+        count
+    }
+}
+
+/// Each letter is a chunk that has it twice, in two parts. A capital is sent without its data, as a known chunk is.
+async fn store(writer: &Writer<'_>, shard: u32, chunks: &str) -> BackupShard {
+    let mut parts = Vec::new();
+    for letter in chunks.bytes() {
+        let id = Bytes::from(vec![letter.to_ascii_lowercase()]);
+        let data = if letter.is_ascii_lowercase() { id.clone() } else { Bytes::new() };
+        let part = BackupPart { file: "1.sst".to_owned(), data, ..BackupPart::default() };
+        parts.push(BackupPart { chunk: id, chunk_bytes: 2, ..part.clone() });
+        parts.extend(letter.is_ascii_lowercase().then_some(part));
+    }
+    parts.push(BackupPart::default());
+    let files = writer
+        .store(NodeKind::Queue, shard, futures::stream::iter(parts.into_iter().map(Ok)))
+        .await;
+    BackupShard {
+        kind: NodeKind::Queue,
+        shard,
+        time_ms: 0,
+        is_behind: false,
+        node: 1,
+        files: files.expect("it is stored"),
+    }
+}
+
+#[tokio::test]
+async fn a_backup_stores_only_new_chunks_and_is_named_by_its_number() {
+    let fixture = Fixture::new();
+    assert!(fixture.open("").await.is_err());
+    assert_eq!(fixture.back_up("ab", 1).await.new_bytes, 4);
+    assert!(fixture.open("").await.is_ok(), "a single backup needs no number");
+    let second = fixture.back_up("Bc", 2).await;
+    assert_eq!((second.number, second.bytes, second.new_bytes), (2, 4, 2));
+    assert_eq!(fixture.read(1, 1).await.as_deref(), Ok("aabb"));
+    assert_eq!(fixture.read(2, 1).await.as_deref(), Ok("bbcc"));
+    assert_eq!(fixture.open("@latest").await.map(|backup| backup.header), Ok(second));
+    for suffix in ["", "@3"] {
+        let error = fixture.open(suffix).await.expect_err(suffix).to_string();
+        assert!(error.contains("the backups 1 to 2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn expiry_keeps_every_chunk_of_a_kept_or_a_running_backup() {
+    let fixture = Fixture::new();
+    let target = &fixture.target;
+    for (minute, chunks) in [(1, "abc"), (2, "ABd"), (3, "ADe")] {
+        fixture.back_up(chunks, minute).await;
+    }
+    let newest = fixture.back_up("AEb", 4).await;
+    let running = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    let mut shards = vec![store(&running, 1, "ABf").await];
+
+    assert_eq!(target.expire(&newest, Duration::from_secs(90)).await, Ok(1));
+    assert_eq!(target.sweep(&fixture.keys).await, Ok(1), "only c is not needed");
+    assert_eq!(fixture.read(2, 1).await.as_deref(), Ok("aabbdd"));
+    assert_eq!(target.expire(&newest, Duration::ZERO).await, Ok(2));
+    assert_eq!(target.sweep(&BackupKeys::of(&["other"])).await, Ok(0));
+    assert_eq!(target.sweep(&fixture.keys).await, Ok(2), "d, and the first b");
+    running.finish(&mut shards, std::iter::empty(), 5 * MINUTE_MS).await.expect("it is written");
+    assert_eq!(fixture.read(4, 1).await.as_deref(), Ok("aaeebb"));
+    assert_eq!(fixture.read(5, 1).await.as_deref(), Ok("aabbff"));
+    assert_eq!(fixture.chunk_count().await, 4);
+}
+
+#[tokio::test]
+async fn the_last_backup_before_a_long_outage_survives_the_next() {
+    let fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    fixture.back_up("b", 2).await;
+    let newest = fixture.back_up("c", 1000).await;
+    assert_eq!(fixture.target.expire(&newest, Duration::from_secs(600)).await, Ok(1));
+    assert_eq!(fixture.target.numbers().await, Ok(vec![2, 3]));
+}
+
+#[tokio::test]
+async fn a_backup_that_was_overtaken_is_not_written() {
+    for has_expired in [false, true] {
+        let fixture = Fixture::new();
+        fixture.back_up("a", 1).await;
+        let slow = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+        let mut shards = vec![store(&slow, 1, "Ab").await];
+        fixture.back_up("c", 2).await;
+        if has_expired {
+            let newest = fixture.back_up("d", 3).await;
+            assert_eq!(fixture.target.expire(&newest, Duration::ZERO).await, Ok(2));
+        }
+        let result = slow.finish(&mut shards, std::iter::empty(), 0).await;
+        assert!(matches!(result, Err(BackupError::Overtaken(_))), "{result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_second_cluster_is_refused_unless_it_takes_over() {
+    let fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    let refused = fixture.begin("b", CreateOptions::default()).await.err();
+    assert!(matches!(refused, Some(BackupError::OtherCluster(_))), "{refused:?}");
+    let writer = fixture
+        .begin("b", CreateOptions { takes_over: true, ..CreateOptions::default() })
+        .await
+        .expect("it takes over");
+    let mut shards = vec![store(&writer, 1, "a").await];
+    writer.finish(&mut shards, std::iter::empty(), 0).await.expect("it is written");
+    let refused = fixture.begin("a", CreateOptions::default()).await.err();
+    assert!(matches!(refused, Some(BackupError::OtherCluster(_))), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_lacking_shard_keeps_its_earlier_copy() {
+    let fixture = Fixture::new();
+    fixture.back_up("ab", 1).await;
+    let writer = fixture
+        .begin("a", CreateOptions { is_full: true, ..CreateOptions::default() })
+        .await
+        .expect("it begins");
+    let mut shards = vec![store(&writer, 2, "c").await];
+    let lacking = [(NodeKind::Queue, 1), (NodeKind::App, 0)].into_iter();
+    let header = writer.finish(&mut shards, lacking, MINUTE_MS).await.expect("it is written");
+    assert_eq!(header.lacks, ["queue shard 1", "app shard 0"]);
+    assert_eq!(fixture.target.expire(&header, Duration::ZERO).await, Ok(1));
+    assert_eq!(fixture.target.sweep(&fixture.keys).await, Ok(0));
+    assert_eq!(fixture.read(2, 1).await.as_deref(), Ok("aabb"));
+    let backup = fixture.open("").await.expect("it opens");
+    assert!(backup.shard(NodeKind::Queue, 1).is_some_and(|shard| shard.is_behind));
+    assert_eq!(backup.missing_shards(), ["app shard 0"]);
+}
+
+#[tokio::test]
+async fn every_changed_byte_is_detected() {
+    let fixture = Fixture::new();
+    fixture.back_up("ab", 1).await;
+    let backup = fixture.open("").await.expect("it opens");
+    let chunks: Vec<String> = backup.shards[0].chunks().map(crate::Chunk::path).collect();
+    for name in [&manifest_path(1), &chunks[0]] {
+        let path = fixture.folder.path().join(name);
+        let original = std::fs::read(&path).expect("it is read");
+        for at in 0..original.len() {
+            let mut changed = original.clone();
+            changed[at] ^= 1;
+            std::fs::write(&path, changed).expect("it is written");
+            assert!(fixture.read(1, 1).await.is_err(), "byte {at} of {name}");
+        }
+        std::fs::write(&path, original).expect("it is written");
+    }
+    let [first, second] = [0, 1].map(|index| fixture.folder.path().join(&chunks[index]));
+    std::fs::rename(first, second).expect("it is renamed");
+    for chunk in backup.shards[0].chunks() {
+        let result = backup.read_chunk(chunk).await;
+        assert!(matches!(result, Err(BackupError::Damaged { .. })), "{result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_needs_its_key_and_a_rotation_keeps_older_ones_readable() {
+    let mut fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    fixture.keys = BackupKeys::of(&["new"]);
+    assert!(matches!(fixture.open("").await, Err(BackupError::WrongKey(_))));
+    fixture.back_up("a", 2).await;
+    assert_eq!(fixture.read(2, 1).await.as_deref(), Ok("aa"));
+    fixture.keys = BackupKeys::of(&["key", "new"]);
+    assert_eq!(fixture.read(1, 1).await.as_deref(), Ok("aa"));
+}
+
+#[tokio::test]
+async fn another_format_is_refused() {
+    let fixture = Fixture::new();
+    let old = fixture.folder.path().join("manifest.json");
+    std::fs::write(old, r#"{"format": "tercet-backup-1"}"#).expect("it is written");
+    assert!(matches!(
+        fixture.open("").await,
+        Err(BackupError::OtherFormatVersion { found: 1, .. })
+    ));
+    let next = format!(r#"{{"format": {}}}"#, FORMAT_VERSION + 1);
+    fixture
+        .target
+        .put(&manifest_path(1), next.into(), object_store::PutMode::Create)
+        .await
+        .expect("it is written");
+    assert!(matches!(fixture.open("").await, Err(BackupError::OtherFormatVersion { .. })));
+}
+
+#[test]
+fn the_backup_key_admits_only_the_calls_of_a_backup() {
+    let node = BackupKeys::of(&["old"]);
+    let rotating = BackupKeys::of(&["old", "new"]).credentials();
+    let other = BackupKeys::of(&["new"]).credentials();
+    for (path, credentials, is_admitted) in [
+        ("/tercet.admin.v1.Backups/Backup", &rotating, true),
+        ("/tercet.admin.v1.Admin/Status", &rotating, true),
+        ("/tercet.admin.v1.Admin/Queues", &rotating, false),
+        ("/tercet.queue.v1.Queue/Receive", &rotating, false),
+        ("/tercet.admin.v1.Backups/Backup", &other, false),
+        ("/tercet.admin.v1.Backups/Backup", &Credentials::new("backup", ""), false),
+    ] {
+        assert_eq!(node.admits(path, credentials), is_admitted, "{path}");
+        assert!(!BackupKeys::default().admits(path, credentials));
+    }
+}
+
+#[test]
+fn a_target_is_a_bucket_or_a_directory() {
+    for (text, expected) in [
+        ("s3://bucket/a/b/@7", Some("s3://bucket/a/b")),
+        ("s3://bucket@latest", Some("s3://bucket")),
+        ("/mnt/a@b", Some("/mnt/a@b")),
+        ("gs://bucket/a", None),
+        ("s3:/bucket", None),
+        ("s3:///a", None),
+        ("s3://user:secret@bucket/a", None),
+        ("s3://bucket/../a", None),
+        ("", None),
+    ] {
+        let location = text.parse().ok().map(|name: BackupName| name.location.to_string());
+        assert_eq!(location.as_deref(), expected, "{text}");
+    }
+}

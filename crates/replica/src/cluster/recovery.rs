@@ -1,0 +1,134 @@
+//! An operator's decisions after a disaster.
+//!
+//! ```text
+//!  give up the lost nodes, on every other node ─> recover each shard without a majority, at its best
+//!  survivor ─> add members as usual ─> unlock it, if its machine asks for a check
+//! ```
+//! A restored shard is released instead. The other shards serve meanwhile.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tercet_machine::{Command, RequestId, ServerBug, ShardId, SystemCommand};
+use tokio::time::{sleep, timeout};
+
+use crate::limits::MAX_STORE_IDS;
+use crate::node::RaftNode;
+use crate::shard::{
+    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, membership_of,
+};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for opening an empty replica.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a recovery does with a shard of which this node has no data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EmptyShard {
+    /// It fails.
+    Refuse,
+    /// The shard begins again without data, unless another node has some.
+    Abandon,
+}
+
+impl RaftNode {
+    /// Refuses all messages of these nodes, for ever. Each of them stops when it learns of that.
+    pub fn give_up_nodes(&self, nodes: &BTreeSet<u64>) -> Result<(), MemberError> {
+        if nodes.contains(&self.node()) {
+            return Err(MemberError::Invalid(format!("node {} is running", self.node())));
+        }
+        let store_ids = &self.metadata.store_ids;
+        if store_ids.given_up().union(nodes).count() > MAX_STORE_IDS {
+            return Err(MemberError::Invalid(format!("at most {MAX_STORE_IDS} nodes can be lost")));
+        }
+        if ServerBug::AdmitsLostNodes.is_planted() {
+            return Ok(());
+        }
+        tracing::warn!(?nodes, "an operator has given up these nodes");
+        store_ids.give_up(nodes).map_err(|error| MemberError::Unknown(error.to_string()))
+    }
+
+    /// Makes this node the only voter of a shard whose majority was among the `lost` nodes. Every
+    /// other node must have given them up, and none may have a more recent log of the shard.
+    pub async fn recover_shard(
+        &self,
+        id: ShardId,
+        lost: BTreeSet<u64>,
+        if_empty: EmptyShard,
+    ) -> Result<(), MemberError> {
+        let invalid = |text: String| Err(MemberError::Invalid(text));
+        let shard_count = self.shard_count();
+        let replica = self.shards.find(id).ok().filter(|replica| replica.status().last > 0);
+        let replica = match replica {
+            Some(replica) => replica,
+            None if if_empty == EmptyShard::Refuse || !(1..=shard_count).contains(&id.0) => {
+                return invalid(format!("node {} has no data of shard {}", self.node(), id.0));
+            }
+            None => match self.find_member(id, &lost).await {
+                Some(node) => {
+                    return invalid(format!("node {node} has a replica of shard {}", id.0));
+                }
+                None => self.open_empty(id).await?,
+            },
+        };
+        self.give_up_nodes(&lost)?;
+        let address = self.nodes().remove(&self.node()).unwrap_or_default();
+        replica.recover(RecoveryPlan { lost, address, shard_count }).await?;
+        // The only voter must be able to lead.
+        self.drain(false).await.map_err(|error| MemberError::Unknown(error.to_string()))
+    }
+
+    /// Another node that is not lost, and answers as a member of the shard.
+    async fn find_member(&self, id: ShardId, lost: &BTreeSet<u64>) -> Option<u64> {
+        let mut others = self.nodes();
+        others.retain(|node, _| *node != self.node() && !lost.contains(node));
+        let transport = &*self.shards.transport;
+        let answers = others.iter().map(|(node, address)| async move {
+            transport.register_peer(*node, address);
+            membership_of(transport, id, address).await.map(|_| *node)
+        });
+        join_all(answers).await.into_iter().flatten().next()
+    }
+
+    /// Has the shard opened, as if a leader had sent entries for it.
+    async fn open_empty(&self, id: ShardId) -> Result<Arc<dyn ShardControl>, MemberError> {
+        let opened = async {
+            loop {
+                if let Ok(replica) = self.shards.find(id) {
+                    return replica;
+                }
+                self.router.announce_missing(id);
+                sleep(OPEN_POLL_INTERVAL).await;
+            }
+        };
+        let late = |_| MemberError::Unknown("the empty replica does not open".to_owned());
+        timeout(OPEN_TIMEOUT, opened).await.map_err(late)
+    }
+
+    /// Makes a recovered shard accept commands again. Any node can do this.
+    pub async fn unlock(&self, id: ShardId) -> Result<(), ProposeError> {
+        self.propose_system(id, SystemCommand::Unlock {}).await
+    }
+
+    /// Ends the hold of a restored shard. Any node can do this.
+    pub async fn release(&self, id: ShardId) -> Result<(), ProposeError> {
+        self.propose_system(id, SystemCommand::Release {}).await
+    }
+
+    /// What [`Self::release`] would let happen, according to this node's replica.
+    pub fn describe_release(&self, id: ShardId) -> Result<Vec<String>, ShardError> {
+        self.shards.find(id)?.describe_release()
+    }
+
+    async fn propose_system(
+        &self,
+        id: ShardId,
+        command: SystemCommand,
+    ) -> Result<(), ProposeError> {
+        let command = Command::System(command);
+        self.shards.propose(id, RequestId::NONE, command, COMMAND_TIMEOUT).await.map(drop)
+    }
+}

@@ -1,0 +1,61 @@
+//! Connects the scheduler of backups to this node. The leader of the directory takes them, so they go on
+//! when any one node fails.
+
+use std::sync::{Arc, Weak};
+
+use tercet_admin::NodeKind;
+use tercet_backup::{Cluster, NodeAddress, Schedule, ScheduleHost, Scheduler};
+
+use crate::config::Config;
+use crate::node::Node;
+
+struct Host {
+    /// The node owns the scheduler.
+    node: Weak<Node>,
+    app_addresses: Vec<String>,
+}
+
+/// Starts the scheduler, if there is a target.
+pub(crate) fn start_scheduler(node: &Arc<Node>, config: &Config) -> std::io::Result<()> {
+    let Some(location) = config.backup_target.clone() else { return Ok(()) };
+    let schedule = Schedule {
+        location,
+        interval: config.backup_interval,
+        keep: config.backup_keep,
+        covers_app: !config.backup_with.is_empty(),
+    };
+    let host = Host { node: Arc::downgrade(node), app_addresses: config.backup_with.clone() };
+    let scheduler = Scheduler::start(schedule, node.backup_keys.clone(), host)?;
+    node.backup_scheduler.get_or_init(|| scheduler);
+    Ok(())
+}
+
+impl ScheduleHost for Host {
+    fn cluster_if_active(&self) -> Option<Cluster> {
+        let node = self.node.upgrade()?;
+        let members = node.directory().filter(|directory| directory.is_active_leader())?.members();
+        let queue = members.into_iter().map(|(id, grpc)| NodeAddress {
+            kind: NodeKind::Queue,
+            node: Some(id),
+            grpc,
+        });
+        let app = self.app_addresses.iter().cloned().map(|grpc| NodeAddress {
+            kind: NodeKind::App,
+            node: None,
+            grpc,
+        });
+        Some(Cluster {
+            nodes: queue.chain(app).collect(),
+            connector: node.tls_listeners().identity.connector(),
+            credentials: Some(node.backup_keys.credentials()),
+        })
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.node.upgrade().map_or(0, |node| node.replica().cluster_id())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.upgrade().map_or(0, |node| node.replica().clock().now_ms())
+    }
+}

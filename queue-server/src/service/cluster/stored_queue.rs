@@ -1,0 +1,169 @@
+//! Reads one queue from a backup, without a node, for `tercet backup restore-queue`.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+
+use futures::future::BoxFuture;
+use tercet_admin::NodeKind;
+use tercet_backup::{Backup, QueueContents, StoredMessage};
+use tercet_machine::{Machine, RowSource};
+use tercet_queue_core::limits::MAX_LIST_ITEMS;
+use tercet_queue_core::{
+    MessageView, PeekState, QueueId, QueueMachine, SearchCursor, SearchFilter, SearchPage,
+};
+use tercet_queue_directory::DirectoryMachine;
+use tercet_replica::open_backup_rows;
+
+use crate::restore::shard_backup;
+use crate::service::access::cluster_key::ClusterKeys;
+use crate::service::access::data_keys::DataKeys;
+use crate::service::convert::{stored_message, wire_attributes};
+
+type Rows = Box<dyn RowSource + Send + Sync>;
+
+/// See [`tercet_backup::QueueReader`].
+#[must_use]
+pub fn read_stored_queue(
+    backup: Backup,
+    name: String,
+    cluster_keys: Vec<String>,
+    scratch: PathBuf,
+) -> BoxFuture<'static, Result<QueueContents, String>> {
+    Box::pin(async move {
+        let (directory, _) = open_shard::<DirectoryMachine>(&backup, 0, &scratch).await?;
+        let not_found = || format!("the backup {backup} has no queue {name:?}");
+        let listed = directory.location(&name).ok_or_else(not_found)?.shard.0;
+        let keys = DataKeys::new(ClusterKeys::of(
+            &cluster_keys.iter().map(String::as_str).collect::<Vec<_>>(),
+        ));
+        if !keys.learn(&directory.data_keys().keys) {
+            return Err("the messages of the backup are encrypted under another cluster key; name the file \
+                        of that time with --cluster-key".to_owned());
+        }
+        // A queue that was migrating may be in another shard than the directory says.
+        let others =
+            backup.shards.iter().filter(|it| it.kind == NodeKind::Queue).map(|it| it.shard);
+        let others: Vec<u32> = others.filter(|shard| ![0, listed].contains(shard)).collect();
+        for shard in std::iter::once(listed).chain(others) {
+            let (machine, rows) = open_shard::<QueueMachine>(&backup, shard, &scratch).await?;
+            let is_leaving = machine.outgoing_migration(&name).map(|migration| migration.phase);
+            let is_arriving = machine.queue_id(&name).and_then(|id| machine.incoming_migration(id));
+            if is_leaving.is_some_and(|it| it.is_running() && it.is_cut_over())
+                || is_arriving.is_some()
+            {
+                return Err(format!(
+                    "the queue {name:?} was moving between two shards at the time of {backup}; use the \
+                     backup before it, or the one after it"
+                ));
+            }
+            if let Some(status) = machine.queue_id(&name).and_then(|queue| machine.status(queue)) {
+                return Ok(QueueContents {
+                    attributes: wire_attributes(&status.attributes),
+                    half_messages: status.counts.half,
+                    messages: Box::new(Messages::new(machine, rows, keys, status.queue)?),
+                });
+            }
+        }
+        Err(not_found())
+    })
+}
+
+async fn open_shard<M: Machine>(
+    backup: &Backup,
+    shard: u32,
+    scratch: &Path,
+) -> Result<(M, Rows), String> {
+    let entry = backup.shard(NodeKind::Queue, shard);
+    let entry = entry.ok_or_else(|| format!("the backup {backup} lacks queue shard {shard}"))?;
+    let folder = scratch.join(shard.to_string());
+    std::fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let rows = open_backup_rows(&shard_backup(backup, entry), &folder)
+        .await
+        .map_err(|error| error.to_string())?;
+    Ok((M::load(&*rows).map_err(|error| error.to_string())?, rows))
+}
+
+/// The messages of a queue. Those that were received before come first, because they are the oldest of their
+/// groups. The visible ones follow, and then those that were sent with a delay.
+struct Messages {
+    machine: QueueMachine,
+    rows: Rows,
+    keys: DataKeys,
+    queue: QueueId,
+    /// The next messages.
+    page: VecDeque<MessageView>,
+    /// Where the search continues after them.
+    next: Option<(PeekState, Option<SearchCursor>)>,
+}
+
+impl Messages {
+    fn new(
+        machine: QueueMachine,
+        rows: Rows,
+        keys: DataKeys,
+        queue: QueueId,
+    ) -> Result<Self, String> {
+        let next = Some((PeekState::Visible, None));
+        let mut messages = Self { machine, rows, keys, queue, page: VecDeque::new(), next };
+        let mut received = Vec::new();
+        for state in [PeekState::Leased, PeekState::Delayed] {
+            let mut after = None;
+            loop {
+                let page = messages.search(state, after)?;
+                // Those without a position were sent with a delay, and are listed last.
+                let has_all =
+                    page.next.is_none() || page.messages.iter().any(|view| view.position.is_none());
+                received.extend(page.messages.into_iter().filter(|view| view.position.is_some()));
+                after = page.next;
+                if has_all {
+                    break;
+                }
+            }
+        }
+        received.sort_by_key(|view| view.position);
+        messages.page = received.into();
+        Ok(messages)
+    }
+
+    fn search(&self, state: PeekState, after: Option<SearchCursor>) -> Result<SearchPage, String> {
+        let selection = (state, &SearchFilter::default());
+        self.machine
+            .search(&*self.rows, self.queue, selection, after, MAX_LIST_ITEMS)
+            .map_err(|error| error.to_string())
+    }
+
+    fn try_next(&mut self) -> Result<Option<StoredMessage>, String> {
+        loop {
+            if let Some(view) = self.page.pop_front() {
+                return self.read_body(view).map(Some);
+            }
+            let Some((state, after)) = self.next else { return Ok(None) };
+            let page = self.search(state, after)?;
+            self.next = match (page.next, state) {
+                (Some(cursor), _) => Some((state, Some(cursor))),
+                (None, PeekState::Visible) => Some((PeekState::Delayed, None)),
+                (None, _) => None,
+            };
+            let is_new =
+                |view: &MessageView| state == PeekState::Visible || view.position.is_none();
+            self.page = page.messages.into_iter().filter(is_new).collect();
+        }
+    }
+
+    fn read_body(&self, view: MessageView) -> Result<StoredMessage, String> {
+        let id = view.message.id;
+        let body =
+            self.keys.opened(&*self.rows).body(id.body()).map_err(|error| error.to_string())?;
+        let body = body.ok_or_else(|| format!("the body of message {} cannot be read", id.0))?;
+        let due_ms = view.until.filter(|_| view.position.is_none()).map_or(0, |until| until.0);
+        Ok(StoredMessage { message: stored_message(view.message, view.attempts, body), due_ms })
+    }
+}
+
+impl Iterator for Messages {
+    type Item = Result<StoredMessage, String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.try_next().transpose()
+    }
+}

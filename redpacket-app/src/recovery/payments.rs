@@ -1,0 +1,283 @@
+//! Finds the payments between a recovered set and another one that only the other one knows, and books
+//! them again; see [`Repair`]. The clearing accounts tell their serial numbers, and the other
+//! set's journal has their details.
+//!
+//! What the recovered set had sent is booked first. A transfer that it had received may be reversed,
+//! and that reversal needs a serial number that the other set has not seen.
+
+use redpacket_ledger::limits::{MAX_PAGE_ITEMS, MAX_REPAIRS};
+use redpacket_ledger::{
+    Account, AccountBody, AccountId, AccountKey, Command, IdempotencyKey, JournalEntry,
+    JournalNumber, LedgerView, LostPayment, OrderId, OrderState, PAYMENT_CODE, PaymentId,
+    REFUND_CODE, Repair, ReplyBody, UNKNOWN_ACCOUNT,
+};
+use redpacket_packets::{SetId, read};
+use tercet_machine::{LoadError, ShardId};
+
+use crate::audit::clearing::{Clearing, GetClearing};
+use crate::failure::{Failure, unexpected};
+use crate::limits::COMMAND_TIMEOUT;
+use crate::sets::{Set, SetCall, SetShards, Sets};
+
+/// Describes each payment with `peer` that `set` has lost, and books it if `books`.
+pub(super) async fn reconcile(
+    sets: &Sets,
+    set: SetId,
+    peer: SetId,
+    books: bool,
+) -> Result<Vec<String>, Failure> {
+    // The recovered set is read last, so that it does not look behind if its ledger is writable.
+    let other = sets.call(peer, GetClearing { peer: set.ledger_shard() }).await?;
+    let own = sets.call(set, GetClearing { peer: peer.ledger_shard() }).await?;
+    let mut texts = Vec::new();
+    for repairs in find_lost(sets, set, peer, &own, &other).await?.chunks(MAX_REPAIRS) {
+        texts.extend(
+            sets.call(set, RepairPayments { repairs: repairs.to_vec(), books }).await?.texts,
+        );
+    }
+    Ok(texts)
+}
+
+/// Reads the journal of `peer` backwards, until it has all payments that `own` lacks.
+async fn find_lost(
+    sets: &Sets,
+    set: SetId,
+    peer: SetId,
+    own: &Clearing,
+    other: &Clearing,
+) -> Result<Vec<Repair>, Failure> {
+    let lost_received = other.lost_in(own);
+    let mut missing = 0;
+    for (currency, account) in &other.accounts {
+        let own = own.account(*currency);
+        missing += account.received.saturating_sub(own.sent);
+        // The lost ones are the oldest. The later ones are still in the outbox.
+        missing += if lost_received > 0 { account.sent.saturating_sub(own.received) } else { 0 };
+    }
+    let (mut sent, mut received, mut before) = (Vec::new(), Vec::new(), JournalNumber(u64::MAX));
+    while missing > 0 {
+        if before <= JournalNumber(1) {
+            let what = format!("the journal of set {peer} lacks {missing} payments with set {set}");
+            return Err(Failure::NotApplied(what));
+        }
+        let PaymentPage { first, repairs } =
+            sets.call(peer, ListPayments { peer: set.ledger_shard(), before }).await?;
+        for repair in repairs.into_iter().rev() {
+            let (list, payment, known, last) = match repair {
+                Repair::Sent(payment) => {
+                    let currency = payment.money.currency;
+                    (
+                        &mut sent,
+                        payment,
+                        own.account(currency).sent,
+                        other.account(currency).received,
+                    )
+                }
+                Repair::Received(payment) | Repair::Returned(payment) if lost_received > 0 => {
+                    let currency = payment.money.currency;
+                    let known = own.account(currency).received;
+                    (&mut received, payment, known, other.account(currency).sent)
+                }
+                _ => continue,
+            };
+            if payment.serial > known && payment.serial <= last {
+                list.push(repair);
+                missing = missing.saturating_sub(1);
+            }
+        }
+        before = first;
+    }
+    let received =
+        received.into_iter().rev().take(usize::try_from(lost_received).unwrap_or(usize::MAX));
+    Ok(sent.into_iter().rev().chain(received).collect())
+}
+
+/// Reads the page of the journal before an entry. Replies with the number of its first entry, and
+/// with its payments to and from `peer`, each as the repair that `peer` would need for it.
+#[derive(bilrost::Message)]
+pub(crate) struct ListPayments {
+    peer: ShardId,
+    before: JournalNumber,
+}
+
+#[derive(bilrost::Message)]
+pub(crate) struct PaymentPage {
+    first: JournalNumber,
+    repairs: Vec<Repair>,
+}
+
+impl SetCall for ListPayments {
+    type Reply = PaymentPage;
+
+    async fn run(self, set: &Set) -> Result<Self::Reply, Failure> {
+        let shards = &*set.shards;
+        let read = shards.ledger.read_linearizable(|state| {
+            let ledger = LedgerView::over(state.rows);
+            let end = self.before.min(ledger.last_entry()?.next());
+            let first = JournalNumber(end.0.saturating_sub(MAX_PAGE_ITEMS as u64).max(1));
+            let mut repairs = Vec::new();
+            for (number, entry) in ledger.journal(first, MAX_PAGE_ITEMS)?.entries {
+                if number < end
+                    && let Some(repair) = repair_for(&ledger, shards.id, self.peer, &entry)?
+                {
+                    repairs.push(repair);
+                }
+            }
+            Ok::<_, LoadError>((first, repairs))
+        });
+        let (first, mut repairs) = read.await?;
+        shards.packets.catch_up().await?;
+        for repair in &mut repairs {
+            if let Repair::Received(LostPayment { id: PaymentId::Share(id), payee, .. }) = repair
+                && let Ok(share) = u16::try_from(id.share)
+                && let Some((claim, _)) =
+                    shards.packets.read_local(|state| read::credit(state.rows, id.packet, share))?
+            {
+                *payee = claim.user.account();
+            }
+        }
+        Ok(PaymentPage { first, repairs })
+    }
+}
+
+const fn customer(account: AccountKey) -> AccountId {
+    if let AccountKey::Customer(id) = account { id } else { UNKNOWN_ACCOUNT }
+}
+
+/// What `peer` must book if it has lost its side of `entry`, as far as the ledger of `own` knows it.
+fn repair_for(
+    ledger: &LedgerView<'_>,
+    own: SetId,
+    peer: ShardId,
+    entry: &JournalEntry,
+) -> Result<Option<Repair>, LoadError> {
+    let JournalEntry { money, code, memo, serial, .. } = *entry;
+    let payment = entry.received_payment().or(entry.sent_payment());
+    let Some((_, id)) = payment.filter(|(shard, _)| *shard == peer) else { return Ok(None) };
+    let (payer, payee) = (customer(entry.debit), customer(entry.credit));
+    let mut payment =
+        LostPayment { peer: own.ledger_shard(), id, serial, money, code, memo, payer, payee };
+    if entry.received_payment().is_some() {
+        return Ok(Some(Repair::Sent(payment)));
+    }
+    if let PaymentId::Transfer(id) = id {
+        if ledger.transfer(IdempotencyKey::IncomingReversal(peer, id))?.is_some() {
+            return Ok(Some(Repair::Returned(payment)));
+        }
+        if code == REFUND_CODE
+            && let Some(OrderState::Paid(paid)) =
+                ledger.order(OrderId(memo))?.map(|order| order.state)
+        {
+            payment.payee = paid.payer;
+        }
+    }
+    Ok(Some(Repair::Received(payment)))
+}
+
+/// Completes repairs with what the recovered set knows, and books them if `books`. Replies with
+/// their descriptions.
+#[derive(bilrost::Message)]
+pub(crate) struct RepairPayments {
+    repairs: Vec<Repair>,
+    books: bool,
+}
+
+#[derive(bilrost::Message)]
+pub(crate) struct Descriptions {
+    texts: Vec<String>,
+}
+
+impl SetCall for RepairPayments {
+    type Reply = Descriptions;
+
+    async fn run(self, set: &Set) -> Result<Descriptions, Failure> {
+        let shards = &*set.shards;
+        let read = shards.ledger.read_linearizable(|state| {
+            let ledger = LedgerView::over(state.rows);
+            self.repairs.iter().map(|repair| complete(&ledger, *repair)).collect::<Result<_, _>>()
+        });
+        let repairs: Vec<Repair> = read.await?;
+        let texts: Vec<String> = repairs.iter().filter_map(describe).collect();
+        if self.books {
+            for text in &texts {
+                tracing::warn!(set = shards.id.0, "booking a difference: {text}");
+            }
+            book(shards, repairs).await?;
+        }
+        Ok(Descriptions { texts })
+    }
+}
+
+/// Adds the customer of this set to a repair, where a row names one.
+fn complete(ledger: &LedgerView<'_>, repair: Repair) -> Result<Repair, LoadError> {
+    Ok(match repair {
+        Repair::Sent(payment @ LostPayment { id: PaymentId::Share(share), .. }) => {
+            match ledger.account(AccountKey::Escrow(share.packet))? {
+                Some(Account { body: AccountBody::Escrow { payer, .. }, .. }) => {
+                    Repair::Sent(LostPayment { payer, ..payment })
+                }
+                _ => repair,
+            }
+        }
+        Repair::Received(payment @ LostPayment { id: PaymentId::Reversal(id), .. }) => {
+            match ledger.entry_of(IdempotencyKey::Client(id))?.map(|entry| entry.debit) {
+                None | Some(AccountKey::Issue(_)) => Repair::Returned(payment),
+                Some(payer) => Repair::Received(LostPayment { payee: customer(payer), ..payment }),
+            }
+        }
+        Repair::Received(payment @ LostPayment { id: PaymentId::Transfer(id), .. }) => {
+            let order = (payment.code == PAYMENT_CODE).then(|| ledger.order(OrderId(payment.memo)));
+            if ledger.transfer(IdempotencyKey::Reversal(payment.peer, id))?.is_some() {
+                Repair::Returned(payment)
+            } else if let Some(order) = order.transpose()?.flatten() {
+                Repair::Received(LostPayment { payee: order.merchant, ..payment })
+            } else {
+                repair
+            }
+        }
+        _ => repair,
+    })
+}
+
+/// A line for the operator: the payment, and how it is booked.
+fn describe(repair: &Repair) -> Option<String> {
+    let (direction, payment) = match repair {
+        Repair::Sent(payment) => ("to", payment),
+        Repair::Received(payment) | Repair::Returned(payment) => ("from", payment),
+        Repair::Credit(_) | Repair::Refund(_) => return None,
+    };
+    let LostPayment { id, money, payer, payee, .. } = *payment;
+    let name = match id {
+        PaymentId::Share(id) => format!("share {} of packet {:032x}", id.share, id.packet.bits()),
+        PaymentId::Transfer(id) => format!("transfer {:032x}", id.0),
+        PaymentId::Reversal(id) => format!("the reversal of transfer {:032x}", id.0),
+    };
+    let is_reversible = matches!(id, PaymentId::Transfer(_)) && payment.code != REFUND_CODE;
+    let action = match repair {
+        Repair::Sent(_) if payer != UNKNOWN_ACCOUNT => {
+            "take it from the packet's escrow".to_owned()
+        }
+        Repair::Sent(_) => "take it from the issue account, as the operator's loss".to_owned(),
+        Repair::Returned(_) => "it was reversed, so give it to the issue account".to_owned(),
+        _ if payee != UNKNOWN_ACCOUNT => format!("credit it to account {:032x}", payee.0),
+        _ if is_reversible && payer != UNKNOWN_ACCOUNT => {
+            format!("return it to account {:032x}", payer.0)
+        }
+        _ => "put it into a suspense account".to_owned(),
+    };
+    let peer = SetId::of_shard(payment.peer)?;
+    Some(format!("it has lost {name}, {} {direction} set {peer}; {action}", money.amount))
+}
+
+/// Errors: also `Unknown` if the ledger does not book all of them.
+pub(super) async fn book(shards: &SetShards, repairs: Vec<Repair>) -> Result<(), Failure> {
+    let count = repairs.len();
+    match shards.ledger.propose(&Command::Repair(repairs), COMMAND_TIMEOUT).await?.reply.body {
+        ReplyBody::Repaired(booked) if booked as usize == count => Ok(()),
+        ReplyBody::Repaired(booked) => Err(Failure::Unknown(format!(
+            "set {} has booked only {booked} of {count} differences; run the command again",
+            shards.id
+        ))),
+        other => Err(unexpected(&other)),
+    }
+}
