@@ -46,9 +46,9 @@ struct Bounds {
 }
 
 const BOUNDS: [Bounds; 3] = [
-    Bounds { action: "SendMessage", allocations: 82, copies: 20, tasks_per_100: 20 },
-    Bounds { action: "ReceiveMessage", allocations: 83, copies: 10, tasks_per_100: 20 },
-    Bounds { action: "DeleteMessage", allocations: 74, copies: 2, tasks_per_100: 20 },
+    Bounds { action: "SendMessage", allocations: 77, copies: 20, tasks_per_100: 20 },
+    Bounds { action: "ReceiveMessage", allocations: 75, copies: 10, tasks_per_100: 20 },
+    Bounds { action: "DeleteMessage", allocations: 68, copies: 2, tasks_per_100: 20 },
 ];
 
 /// Runs `check` with three healthy nodes, and clients that call them in turn.
