@@ -60,6 +60,9 @@ pub(in crate::service) trait Mergeable: LeaderCall {
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> impl Future<Output = ServiceResult<Results<Self>>> + Send;
+
+    /// Adds a call that has ended in its group to the request counters of its queue.
+    fn count(&self, leader: ShardLeader<'_>, queue: QueueId);
 }
 
 /// Calls for one queue. Only nodes send it.
@@ -123,9 +126,36 @@ impl<C: Mergeable> LeaderCall for Group<C> {
     async fn attempt_at_leader(&self, leader: ShardLeader<'_>) -> ServiceResult<Self::Reply> {
         let (_, name) = self.target().ok_or(ServiceError::not_applied("the group is empty"))?;
         let (queue, _) = leader.resolve_ids(name, None).await?;
-        let results = C::run_together(&self.calls, leader, queue).await?;
+        let mut uncounted = UncountedCalls { calls: &self.calls, leader, queue };
+        let results = C::run_together(&self.calls, leader, queue).await;
+        // A call that goes on alone is counted then.
+        if results.as_ref().err().is_none_or(is_refused) {
+            uncounted.calls = &[];
+        }
+        let results = results?;
+        for (call, _) in self.calls.iter().zip(&results).filter(|(_, result)| result.is_some()) {
+            call.count(leader, queue);
+        }
         Ok(GroupReply { results: results.into_iter().map(CallResult::new).collect() })
     }
+}
+
+/// Counts its calls when it is dropped. So a group is counted also if it fails, or is given up.
+struct UncountedCalls<'a, C: Mergeable> {
+    calls: &'a [C],
+    leader: ShardLeader<'a>,
+    queue: QueueId,
+}
+
+impl<C: Mergeable> Drop for UncountedCalls<'_, C> {
+    fn drop(&mut self) {
+        self.calls.iter().for_each(|call| call.count(self.leader, self.queue));
+    }
+}
+
+/// Whether a group was refused. That may be due to one call, or to their number.
+const fn is_refused(error: &ServiceError) -> bool {
+    matches!(error, ServiceError::Refused { .. } | ServiceError::RateLimited { .. })
 }
 
 /// Runs a call at the leader of its queue, with others if there are many.
@@ -223,11 +253,9 @@ async fn ask_together<C: Mergeable>(
         Ok(reply) => return reply.results.into_iter().map(CallResult::into_result).collect(),
         Err(error) => error,
     };
-    // A refusal may be due to one call, or to their number. After a lost answer it looks unknown.
-    let goes_on_alone = match error {
-        ServiceError::Refused { .. } | ServiceError::RateLimited { .. } => true,
-        _ => retries.is_in_doubt() && group.is_idempotent() && retries.pause().await,
-    };
+    // After a lost answer a refusal looks unknown.
+    let goes_on_alone = is_refused(&error)
+        || (retries.is_in_doubt() && group.is_idempotent() && retries.pause().await);
     group.calls.iter().map(|_| (!goes_on_alone).then(|| Err(error.clone()))).collect()
 }
 

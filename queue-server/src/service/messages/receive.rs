@@ -309,23 +309,20 @@ pub(in crate::service) async fn receive_together(
         if reply.messages.is_empty() {
             return None;
         }
-        record_call(leader, queue, call);
+        node.consumers.record_receive((shard.id(), queue), &call.consumer);
         node.consumers.record_deliveries(shard, queue, &call.consumer, own);
         Some(Ok(reply))
     });
     Ok(results.collect())
 }
 
-/// Counts a receive, and remembers its consumer.
-fn record_call(
+pub(in crate::service) fn count_receive(
     ShardLeader { service, shard }: ShardLeader<'_>,
     queue: QueueId,
     call: &ReceiveRequest,
 ) {
-    let node = service.node();
     let receive = CountedRequest::receive(call.max_messages as usize);
-    node.request_counters().count(shard.id(), queue.0, receive);
-    node.consumers.record_receive((shard.id(), queue), &call.consumer);
+    service.node().request_counters().count(shard.id(), queue.0, receive);
 }
 
 /// The usual receive of an AWS SDK has a key and finds messages. It runs in the task of its caller: if that goes away,
@@ -398,7 +395,8 @@ impl Receive {
         }
         let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
         let max_count = call.max_messages as usize;
-        record_call(leader, queue, &call);
+        count_receive(leader, queue, &call);
+        leader.service.node().consumers.record_receive((shard.id(), queue), &call.consumer);
         let key = IdempotencyKey::parse(&call.idempotency_key)?;
         let is_valid = (1..=MAX_MESSAGES_PER_CALL).contains(&max_count);
         let defaults = shard.with_machine(|machine| match machine.attributes(queue) {

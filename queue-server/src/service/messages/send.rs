@@ -26,11 +26,7 @@ pub(in crate::service) async fn send_in(
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     shard.check_disk_space().map_err(ServiceError::not_applied)?;
     let message_count = call.messages.len();
-    service.node().request_counters().count(
-        shard.id(),
-        queue.0,
-        CountedRequest::send(message_count),
-    );
+    count_send(leader, queue, &call);
     let messages = std::mem::take(&mut call.messages);
     let (command, spans) = send_command(queue, &call, messages.into_iter())?;
     let applied = leader.propose_sealed(request, command, |proposed| {
@@ -56,13 +52,13 @@ pub(in crate::service) async fn send_together(
 ) -> ServiceResult<Results<SendRequest>> {
     let ShardLeader { service, shard } = leader;
     shard.check_disk_space().map_err(ServiceError::not_applied)?;
-    let counts = calls.iter().map(|call| call.messages.len());
+    let message_count = calls.iter().map(|call| call.messages.len()).sum();
     let commands =
         calls.iter().map(|call| send_command(queue, call, call.messages.iter().cloned()));
     let (commands, spans): (Vec<_>, Vec<_>) = commands.collect::<ServiceResult<_>>()?;
     let applied = leader.propose_merged(commands, |proposed| {
         if proposed.may_receive {
-            service.waiters().piggyback_receive(shard, queue, counts.clone().sum());
+            service.waiters().piggyback_receive(shard, queue, message_count);
         }
     });
     let applied = applied.await;
@@ -71,10 +67,12 @@ pub(in crate::service) async fn send_together(
         spans.end(service.node().replica(), shard.id(), commit);
     }
     let (replies, commit) = applied?;
-    for count in counts {
-        service.node().request_counters().count(shard.id(), queue.0, CountedRequest::send(count));
-    }
     Ok(replies.into_iter().map(|reply| Some(send_reply(reply, commit))).collect())
+}
+
+pub(in crate::service) fn count_send(leader: ShardLeader<'_>, queue: QueueId, call: &SendRequest) {
+    let counters = leader.service.node().request_counters();
+    counters.count(leader.shard.id(), queue.0, CountedRequest::send(call.messages.len()));
 }
 
 /// `messages` are those of `call`, moved or shared.
@@ -181,7 +179,6 @@ pub(in crate::service) async fn settle_together(
     let (replies, _) = leader.propose_merged(commands, |_| {}).await?;
     let replies = calls.iter().zip(replies).map(|(call, reply)| {
         let receipts = call.settlements.iter().map(|entry| entry.receipt);
-        count_delete(leader, queue, call);
         Some(receipt_results(reply, receipts).map(|results| SettleReply { results }))
     });
     Ok(replies.collect())
@@ -196,7 +193,11 @@ fn settlements_of(call: &SettleRequest) -> ServiceResult<Vec<tercet_queue_core::
 }
 
 /// Counts a call as a delete, unless it only changes leases.
-fn count_delete(leader: ShardLeader<'_>, queue: QueueId, call: &SettleRequest) {
+pub(in crate::service) fn count_delete(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    call: &SettleRequest,
+) {
     if call.settlements.iter().any(|entry| entry.action() != SettleAction::SetLease) {
         let counters = leader.service.node().request_counters();
         counters.count(leader.shard.id(), queue.0, CountedRequest::Delete);

@@ -79,6 +79,10 @@ impl Mergeable for SendRequest {
     ) -> ServiceResult<Results<Self>> {
         send::send_together(leader, queue, calls).await
     }
+
+    fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
+        send::count_send(leader, queue, self);
+    }
 }
 
 impl ServiceOperation for ReceiveRequest {
@@ -161,6 +165,10 @@ impl Mergeable for ReceiveRequest {
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
         receive::receive_together(leader, queue, calls).await
+    }
+
+    fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
+        receive::count_receive(leader, queue, self);
     }
 }
 
@@ -261,6 +269,10 @@ impl Mergeable for SettleRequest {
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
         send::settle_together(leader, queue, calls).await
+    }
+
+    fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
+        send::count_delete(leader, queue, self);
     }
 }
 

@@ -9,6 +9,7 @@ use tercet_queue_core::Refusal;
 use tercet_queue_core::limits::MAX_BATCH;
 
 use super::*;
+use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::test_node::TestNode;
 use crate::service::{Caller, Origin, ServiceOperation};
 
@@ -209,4 +210,26 @@ async fn a_quota_counts_a_refused_send_once() {
             "{result:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn each_call_is_counted_once_also_if_its_group_is_refused_or_gets_no_answer() {
+    let node = start(1_024).await;
+    let route = node.service.router().resolve(NameKind::Queue, QUEUE).await.expect("it exists");
+    let leader =
+        ShardLeader { service: &node.service, shard: route.shard.led().expect("the only node") };
+    let (queue, _) = leader.resolve_ids(QUEUE, None).await.expect("it exists");
+    let counted = || {
+        let counts = node.service.node().request_counters().of(leader.shard.id(), queue.0);
+        counts[CountedRequest::Send as usize]
+    };
+    let mut sends: Vec<_> = (0..30).map(send).collect();
+    sends[20].messages[0].dedup_id = "k".repeat(200);
+    call_all(&node, sends).await;
+    all_succeed(&node, (30..60).map(send)).await;
+    assert_eq!(counted(), 60);
+
+    let group = Group { calls: (60..70).map(send).collect() };
+    assert!(group.attempt_at_leader(leader).now_or_never().is_none(), "it waits for the disk");
+    assert_eq!(counted(), 70);
 }
