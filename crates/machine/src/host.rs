@@ -274,6 +274,9 @@ impl<M: Machine> Host<M> {
         for (target, record) in rows.take_posts() {
             self.outbox.post(target, record, rows);
         }
+        for (shard, record) in rows.take_stream_probes() {
+            self.outbox.probe_streams(shard, &record, rows);
+        }
     }
 
     /// Decodes entries up to the first one that cannot be applied.

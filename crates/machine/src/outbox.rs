@@ -20,7 +20,7 @@ use crate::Layout;
 use crate::Tagged;
 use crate::contract::LoadError;
 use crate::host_rows::{HostKey, INBOX_STREAM, OUTBOX_STREAM, load_all};
-use crate::ids::{Destination, TimestampMs};
+use crate::ids::{Destination, ShardId, TimestampMs};
 use crate::limits::MAX_OUTBOX_BATCH_RECORDS;
 use crate::rows::{RowSource, Rows, StoreFailure};
 
@@ -148,6 +148,14 @@ impl Outbox {
         position.next = position.next.saturating_add(1);
         self.pending.insert(target);
         HostKey::OutboxStream { target }.put(position, rows);
+    }
+
+    /// Adds a record to each stream to `shard`.
+    pub(crate) fn probe_streams(&mut self, shard: ShardId, record: &Bytes, rows: &mut Rows) {
+        let streams = self.streams.keys().copied().filter(|target| target.shard == shard);
+        for target in streams.collect::<Vec<_>>() {
+            self.post(target, record.clone(), rows);
+        }
     }
 
     /// Deletes the records for `target` up to and including `upto`.

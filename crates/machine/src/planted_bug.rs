@@ -50,6 +50,8 @@ pub enum ServerBug {
     WaitsForLostRecords,
     /// A node that was given up can return with its old data.
     AdmitsLostNodes,
+    /// A recovered shard keeps its old copy of a queue that has migrated away.
+    KeepsStrayQueues,
 }
 
 #[cfg(feature = "simulation")]
@@ -62,7 +64,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -82,6 +84,7 @@ impl ServerBug {
         Self::KeepsIncarnation,
         Self::WaitsForLostRecords,
         Self::AdmitsLostNodes,
+        Self::KeepsStrayQueues,
     ];
 
     /// Gives this bug to all nodes on this thread.

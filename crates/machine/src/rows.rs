@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::declared_keys::DeclaredKeys;
 use crate::hash_index::{HashIndex, Lookup, SortedKeys, sort_keys};
+use crate::ids::ShardId;
 use crate::ids::{BodyRef, Destination};
 use crate::key::{Key, SortKey};
 use crate::layout::{Layout, Writer};
@@ -156,6 +157,8 @@ pub struct Rows {
     kept_bodies: BTreeMap<BodyRef, Bytes>,
     /// Records for other shards. The host moves them to the outbox after each command.
     posts: Vec<(Destination, Bytes)>,
+    /// Records for all streams to a shard. They follow those of `posts`.
+    stream_probes: Vec<(ShardId, Bytes)>,
     /// Encoded values share large buffers, which saves thousands of allocations.
     value_buffer: Writer,
     /// A shared buffer for the keys and values of new rows, see [`NEW_ROWS_BUFFER_BYTES`].
@@ -406,6 +409,16 @@ impl Rows {
     /// Sends a record to another shard. It is kept in the outbox until the target has applied it.
     pub fn post(&mut self, target: impl Into<Destination>, record: Bytes) {
         self.posts.push((target.into(), record));
+    }
+
+    /// Sends a record on each stream to `shard` that has ever had one. A recovered shard notices that it
+    /// has lost records of a stream only when the next one arrives.
+    pub fn probe_streams(&mut self, shard: ShardId, record: Bytes) {
+        self.stream_probes.push((shard, record));
+    }
+
+    pub(crate) fn take_stream_probes(&mut self) -> Vec<(ShardId, Bytes)> {
+        std::mem::take(&mut self.stream_probes)
     }
 
     /// The last posted record, if it is for `target`. The caller can append bytes to it.

@@ -287,6 +287,7 @@ impl Machine for QueueMachine {
             }
             OutboxRecord::Directory(record) => self.handle_directory_record(context, record, rows),
             OutboxRecord::PeerRecovered {} => self.on_peer_recovered(context, source, rows),
+            OutboxRecord::Probe {} => {}
             OutboxRecord::Migration(message) => {
                 return self.handle_migration_message(context, source, message, rows);
             }

@@ -408,31 +408,41 @@ impl DirectoryMachine {
         }
     }
 
-    /// Learns again of a queue or topic whose assignment or migration may have been lost. A name that
-    /// was assigned since the question (`asked`) keeps its new shard.
+    /// Learns again of a queue or topic whose assignment, migration or deletion may have been lost. A
+    /// name that was assigned since the question (`asked`) keeps its new shard.
     fn record_existing(
         &mut self,
+        now: TimestampMs,
         (kind, name): (NameKind, &str),
         location: QueueLocation,
         asked: u64,
         rows: &mut Rows,
     ) {
         self.observe(location.shard, location.revision, rows);
-        let row = match self.name(kind, name) {
-            None => NameRow {
+        let Some(row) = self.name(kind, name) else {
+            let row = NameRow {
                 location,
                 first_token: location.revision,
                 token: location.revision,
-                check_at: None,
+                check_at: Some(now.plus(NAME_CHECK_DELAY_MS)),
                 unused_until: TimestampMs(0),
                 needs_tls: 0,
-            },
-            Some(row) if row.location.shard != location.shard && row.location.revision < asked => {
-                NameRow { location, ..row }
-            }
-            Some(_) => return,
+            };
+            return self.put_name(kind, name, row, rows);
         };
-        self.put_name(kind, name, row, rows);
+        if row.location.shard == location.shard {
+            return;
+        }
+        let (shard, other) = if row.location.revision < asked {
+            self.put_name(kind, name, NameRow { location, ..row }, rows);
+            (location.shard, row.location.shard)
+        } else {
+            (row.location.shard, location.shard)
+        };
+        // If both shards have the queue, they merge the two.
+        if kind == NameKind::Queue {
+            FromDirectory::Located { name: name.to_owned(), shard }.post(other, rows);
+        }
     }
 
     /// Asks a recovered shard about each of its names.
@@ -568,7 +578,7 @@ impl Machine for DirectoryMachine {
             ToDirectory::Recovered {} => self.check_shard(context.now, source, rows),
             ToDirectory::Exists { kind, name, revision, asked } => {
                 let location = QueueLocation { shard: source, revision };
-                self.record_existing((kind, &name), location, asked, rows);
+                self.record_existing(context.now, (kind, &name), location, asked, rows);
             }
             ToDirectory::Locate { name } => {
                 let shard = self.location(&name).map(|location| location.shard);

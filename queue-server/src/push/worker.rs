@@ -174,7 +174,6 @@ async fn dispatch(pusher: Pusher) {
     let mut applied = pusher.shard.applied_index();
     loop {
         applied.mark_unchanged();
-        // The state machine learns of a restore only with the first command.
         let ready = if pusher.shard.is_leader() && !pusher.shard.is_restored() {
             pusher.shard.read_stale(|view| view.machine.pushable()).unwrap_or_default()
         } else {

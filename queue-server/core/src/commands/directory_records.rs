@@ -84,7 +84,8 @@ pub enum ToDirectory {
     /// The shard has lost entries, so it may lack queues and topics that the directory expects.
     #[bilrost(tag(5), message)]
     Recovered {},
-    /// One answer to [`FromDirectory::Recovered`]: the shard has this queue or topic.
+    /// The shard has this queue or topic. It says so after its own recovery, and in answer to
+    /// [`FromDirectory::Recovered`].
     #[bilrost(tag(6), message)]
     Exists {
         /// What the name belongs to.
@@ -93,7 +94,7 @@ pub enum ToDirectory {
         name: String,
         /// A new revision of its location.
         revision: u64,
-        /// The `token` of the question.
+        /// The `token` of the question, or 0 if there was none.
         asked: u64,
     },
 }
@@ -124,7 +125,7 @@ pub enum FromDirectory {
         /// The revision of the last location.
         revision: u64,
     },
-    /// The answer to `Locate`, if the name belongs to another shard.
+    /// The answer to `Locate` or `Exists`, if the name belongs to another shard.
     #[bilrost(tag(3), message)]
     Located {
         /// The name of the queue or topic.

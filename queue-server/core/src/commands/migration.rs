@@ -29,7 +29,7 @@ use crate::parts::throttle::windows::RateWindow;
 use crate::parts::waiting::parked::Parking;
 use crate::storage::keys;
 
-/// A record between the two shards. Tags 1, 10 to 12 and 14 are used by
+/// A record between the two shards. Tags 1, 10 to 12, 14 and 16 are used by
 /// [`crate::commands::outbox_record::OutboxRecord`].
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub(crate) enum MigrationMessage {
@@ -62,8 +62,13 @@ pub(crate) enum MigrationMessage {
     #[bilrost(tag(13), message)]
     Controls { target: QueueId, windows: Vec<RateWindow>, schedules: Vec<Schedule> },
     /// After the recovery of either shard: the target still waits for the rest of this queue.
+    /// `revision` is that of [`crate::OutgoingMigration`].
     #[bilrost(tag(15), message)]
-    Arriving { name: String, target: QueueId, is_open: bool },
+    Arriving { name: String, target: QueueId, is_open: bool, revision: u64 },
+    /// After a recovery: the sender has a queue whose name is said to belong to this shard. See
+    /// `migration::strays`.
+    #[bilrost(tag(17), message)]
+    Claim { name: String, modified: TimestampMs, revision: u64 },
 }
 
 tercet_machine::tagged_enum!(MigrationMessage::Cancel { target });

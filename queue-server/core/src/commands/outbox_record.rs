@@ -36,6 +36,9 @@ pub(crate) enum OutboxRecord {
     /// The sender has lost entries, see `resume`.
     #[bilrost(tag(14), message)]
     PeerRecovered {},
+    /// Does nothing. It lets a recovered shard count the records that it has lost before this one.
+    #[bilrost(tag(16), message)]
+    Probe {},
 }
 
 tercet_machine::tagged_enum!(OutboxRecord::Transfer(records));

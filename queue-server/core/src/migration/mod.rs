@@ -2,4 +2,5 @@
 
 pub(crate) mod batch;
 mod source;
+mod strays;
 mod target;

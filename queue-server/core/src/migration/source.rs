@@ -27,10 +27,19 @@ use crate::model::work_outcome::WorkOutcome;
 use crate::parts::dedup::store::entries;
 use crate::queue::duplicates::DedupCopyTarget;
 use crate::queue::state::Queue;
-use crate::shard::migrations::{IncomingMigration, MigrationPhase, OutgoingMigration};
+use crate::shard::migrations::{MigrationPhase, OutgoingMigration};
 use crate::shard::state::QueueMachine;
 use crate::storage::keys::{self, DedupPack};
 use crate::transfer::local::outbox_stream;
+
+/// The sender and the fields of [`MigrationMessage::Arriving`].
+pub(super) struct WaitingTarget {
+    pub(super) shard: ShardId,
+    pub(super) name: String,
+    pub(super) target: QueueId,
+    pub(super) is_open: bool,
+    pub(super) revision: u64,
+}
 
 impl QueueMachine {
     /// For the refusals, see [`crate::Command::MigrateQueue`].
@@ -108,42 +117,44 @@ impl QueueMachine {
         peer: Option<ShardId>,
         rows: &mut Rows,
     ) {
-        let is_in_doubt = |migration: &&OutgoingMigration| match migration.phase {
-            MigrationPhase::Requested => peer.is_none_or(|peer| peer == migration.to),
-            MigrationPhase::DedupIds => peer == Some(migration.to),
-            _ => false,
+        let is_affected = |shard: ShardId| peer.is_none_or(|peer| peer == shard);
+        let is_in_doubt = |migration: &&OutgoingMigration| {
+            migration.phase.is_running()
+                && !migration.phase.is_cut_over()
+                && is_affected(migration.to)
         };
         for migration in self.outgoing.values().filter(is_in_doubt).cloned().collect::<Vec<_>>() {
             self.cancel(now, migration, rows);
         }
-        for (&target, &IncomingMigration { from, is_open, .. }) in &self.incoming {
-            let is_affected = peer.is_none_or(|peer| peer == from);
-            let Some(queue) = self.live_queue(target).filter(|_| is_affected) else { continue };
-            let name = queue.definition.name.clone();
-            let to = Destination { shard: from, stream: outbox_stream(&name) };
-            let message = MigrationMessage::Arriving { name, target, is_open };
-            rows.post(to, OutboxRecord::Migration(message).to_bytes());
+        for (&target, &migration) in self.incoming.iter().filter(|(_, it)| is_affected(it.from)) {
+            self.post_arriving(target, migration, rows);
         }
     }
 
-    /// Ends the wait of the queue `target` in the shard `to`, unless its migration goes on anyway.
-    pub(crate) fn on_target_waiting(
+    /// Ends the wait of a target, unless its migration goes on anyway.
+    pub(super) fn on_target_waiting(
         &mut self,
         context: &Context,
-        (to, target): (ShardId, QueueId),
-        name: &str,
-        is_open: bool,
+        waiting: &WaitingTarget,
         rows: &mut Rows,
     ) {
+        let WaitingTarget { shard: to, ref name, target, is_open, revision } = *waiting;
         let known = self.outgoing.get(name).filter(|it| (it.to, it.target) == (to, target));
         let local = self.queue_id(name).filter(|id| !self.is_migrating_away(*id));
         let answer = match (known.map(|migration| migration.phase), local) {
             (Some(phase), _) if phase.is_running() => return,
             // The target owns the queue, and this shard has lost the cutover. It sends all again.
             (_, Some(id)) if is_open => {
-                let (phase, migration) =
-                    (MigrationPhase::DedupIds, self.new_migration(context, id, name, to));
-                return self.put_outgoing(OutgoingMigration { phase, target, ..migration }, rows);
+                // A stray may itself be the target of a migration whose end was lost.
+                self.forget_incoming(id, rows);
+                self.change_queue(id, |queue| queue.lanes.end_arrival());
+                let migration = OutgoingMigration {
+                    phase: MigrationPhase::DedupIds,
+                    target,
+                    revision,
+                    ..self.new_migration(context, id, name, to)
+                };
+                return self.put_outgoing(migration, rows);
             }
             (Some(MigrationPhase::Done), _) => MigrationMessage::Done { target },
             _ if is_open => MigrationMessage::Done { target },

@@ -14,6 +14,8 @@ use crate::commands::migration::{
 };
 use crate::commands::outbox_record::OutboxRecord;
 use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES};
+use crate::migration::source::WaitingTarget;
+use crate::migration::strays::Claim;
 use crate::model::delay::SetBack;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::QueueId;
@@ -69,8 +71,10 @@ impl QueueMachine {
             MigrationMessage::Message(message) => {
                 return self.add_migrated(context, *message, rows);
             }
-            MigrationMessage::Controls { target, windows, schedules } => {
-                if self.incoming.contains_key(&target) {
+            MigrationMessage::Controls { target, windows, mut schedules } => {
+                if let Some(migration) = self.incoming.get(&target).copied() {
+                    // Those of a stray are outdated. Any others arrive before the queue is opened.
+                    schedules.retain(|_| !migration.is_open);
                     if schedules.iter().any(|schedule| schedule.is_held) {
                         self.begin_hold(rows);
                     }
@@ -81,8 +85,12 @@ impl QueueMachine {
                 }
             }
             MigrationMessage::Open(request) => self.open_target(context, &request, rows),
-            MigrationMessage::Arriving { name, target, is_open } => {
-                self.on_target_waiting(context, (from, target), &name, is_open, rows);
+            MigrationMessage::Arriving { name, target, is_open, revision } => {
+                let waiting = WaitingTarget { shard: from, name, target, is_open, revision };
+                self.on_target_waiting(context, &waiting, rows);
+            }
+            MigrationMessage::Claim { name, modified, revision } => {
+                return self.on_claim(context, Claim { from, name, modified, revision }, rows);
             }
             MigrationMessage::Done { target } => {
                 // The record that opens the queue may have been lost in a recovery.
@@ -126,6 +134,8 @@ impl QueueMachine {
         self.add_queue(context, id, request.name, attributes, rows);
         self.change_queue(id, |queue| {
             queue.definition.created = request.created;
+            // Not earlier than that of the source, whatever the clocks say. See `strays`.
+            queue.definition.modified = context.now.max(request.sent_at);
             rows.put(keys::definition(id), queue.definition.to_bytes());
             queue.lanes.begin_arrival();
             queue.lanes.set_hash_key(request.hash_key);
@@ -139,9 +149,28 @@ impl QueueMachine {
         Ok(id)
     }
 
-    fn put_incoming(&mut self, id: QueueId, migration: IncomingMigration, rows: &mut Rows) {
+    pub(super) fn put_incoming(
+        &mut self,
+        id: QueueId,
+        migration: IncomingMigration,
+        rows: &mut Rows,
+    ) {
         rows.put(keys::incoming_migration(id), migration.to_bytes());
         self.incoming.insert(id, migration);
+    }
+
+    /// Tells the source that the queue `target` waits for the rest of its messages.
+    pub(super) fn post_arriving(
+        &self,
+        target: QueueId,
+        IncomingMigration { from, is_open, revision, .. }: IncomingMigration,
+        rows: &mut Rows,
+    ) {
+        let Some(queue) = self.live_queue(target) else { return };
+        let name = queue.definition.name.clone();
+        let to = Destination { shard: from, stream: outbox_stream(&name) };
+        let message = MigrationMessage::Arriving { name, target, is_open, revision };
+        rows.post(to, OutboxRecord::Migration(message).to_bytes());
     }
 
     pub(crate) fn forget_incoming(&mut self, id: QueueId, rows: &mut Rows) {
@@ -195,6 +224,20 @@ impl QueueMachine {
         else {
             return Ok(());
         };
+        // After a recovery the source may send again what has arrived before.
+        match state {
+            MigratedState::Half { .. }
+                if migration.is_open || queue.half_messages.get(row.id).is_some() =>
+            {
+                return Ok(());
+            }
+            MigratedState::Leased { delivery, attempts, .. }
+                if migration.is_open || queue.leases.get(delivery).is_some() =>
+            {
+                state = MigratedState::Ready { attempts };
+            }
+            _ => {}
+        }
         let is_dropped = migration.is_purged;
         if !is_dropped && !queue.has_lane_for_migrated(&row, free_lanes) {
             return Err("too many lanes".to_owned());
@@ -277,7 +320,13 @@ impl QueueMachine {
     }
 
     /// Makes the queue usable under its name, and reports its new location to the directory.
-    fn publish_target(&mut self, context: &Context, target: QueueId, left: u64, rows: &mut Rows) {
+    pub(super) fn publish_target(
+        &mut self,
+        context: &Context,
+        target: QueueId,
+        left: u64,
+        rows: &mut Rows,
+    ) {
         let Some(migration) = self.incoming.get(&target).copied() else { return };
         let Some(name) = self.queues.get(&target).map(|it| it.definition.name.clone()) else {
             return;

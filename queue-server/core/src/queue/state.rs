@@ -281,9 +281,9 @@ impl Queue {
         self.append_to(lane, row, rows)
     }
 
-    /// As [`Self::append`], to the regular lane even if there is a deferred one.
+    /// As [`Self::append`], but ahead of a deferred lane that is paused.
     pub(crate) fn append_migrated(&mut self, row: &MessageRow, rows: &mut Rows) -> u64 {
-        let lane = self.get_or_create_lane(&self.lanes.name_of(row));
+        let lane = self.get_or_create_lane(&self.lanes.lane_for_migrated(self.lanes.name_of(row)));
         self.append_to(lane, row, rows)
     }
 

@@ -65,7 +65,8 @@ impl Queue {
 
     fn is_half_expired(&self, half: &HalfMessage, now: TimestampMs) -> bool {
         let is_past_retention = self.expiry(half.sent) <= now;
-        is_past_retention || (half.has_exhausted_checks && half.deadline <= now)
+        let is_unanswered = half.has_exhausted_checks && half.deadline <= now;
+        !self.is_restored() && (is_past_retention || is_unanswered)
     }
 
     /// Commits half messages, or rolls them back. See [`crate::Command::Confirm`].

@@ -65,10 +65,18 @@ impl QueueMachine {
                 if self.outgoing.get(&name).is_some_and(|migration| migration.revision < revision) {
                     self.forget_outgoing(&name, rows);
                 }
+                // The other queue with this name is gone, so a stray takes the name again.
+                if self.is_from_before_recovery(&name) {
+                    let revision = self.next_revision(context, revision, rows);
+                    let kind = NameKind::Queue;
+                    ToDirectory::Exists { kind, name, revision, asked: 0 }.post(rows);
+                }
             }
             FromDirectory::Recovered { token } => self.report_names(context, token, rows),
             FromDirectory::Located { name, shard } => {
-                if self.queue_id(&name).is_none() && self.incoming_queue_id(&name).is_none() {
+                if let Some(id) = self.queue_id(&name) {
+                    self.post_claim(context.now, id, shard, rows);
+                } else if self.incoming_queue_id(&name).is_none() {
                     rows.put(keys::located(&name), shard.to_bytes());
                     self.located.insert(name, shard);
                 }
@@ -76,9 +84,21 @@ impl QueueMachine {
         }
     }
 
-    fn report_names(&mut self, context: &Context, asked: u64, rows: &mut Rows) {
-        let revision = self.row.last_revision.max(asked).saturating_add(1).max(context.now.0);
+    fn is_from_before_recovery(&self, name: &str) -> bool {
+        let queue = self.queue_id(name).and_then(|id| self.live_queue(id));
+        queue.is_some_and(|queue| queue.definition.modified < self.row.recovered_at)
+    }
+
+    /// A revision that is greater than `after`, and than all that this shard has seen.
+    fn next_revision(&mut self, context: &Context, after: u64, rows: &mut Rows) -> u64 {
+        let revision = self.row.last_revision.max(after).saturating_add(1).max(context.now.0);
         self.observe_revision(revision, rows);
+        revision
+    }
+
+    /// See [`ToDirectory::Exists`].
+    pub(crate) fn report_names(&mut self, context: &Context, asked: u64, rows: &mut Rows) {
+        let revision = self.next_revision(context, asked, rows);
         let queues = self.names.keys().map(|name| (NameKind::Queue, name));
         let topics = self.topics.names.keys().map(|name| (NameKind::Topic, name));
         for (kind, name) in queues.chain(topics) {

@@ -136,6 +136,17 @@ impl QueueMachine {
         self.incoming.get(&queue).copied()
     }
 
+    /// Whether the messages of the queue `name` may be partly here, and partly in another shard or on
+    /// their way.
+    #[must_use]
+    pub fn is_split_by_migration(&self, name: &str) -> bool {
+        let outgoing = self.outgoing_migration(name).map(|migration| migration.phase);
+        let is_leaving = outgoing.is_some_and(|phase| phase.is_running() && phase.is_cut_over());
+        // The source may have sent everything before the target has opened the queue.
+        let queue = self.queue_id(name).or_else(|| self.incoming_queue_id(name));
+        is_leaving || queue.is_some_and(|queue| self.incoming.contains_key(&queue))
+    }
+
     /// All queues, sorted by name.
     pub fn queue_names(&self) -> impl Iterator<Item = (QueueId, &str)> {
         self.names.iter().map(|(name, id)| (*id, name.as_str()))

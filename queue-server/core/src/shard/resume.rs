@@ -14,6 +14,7 @@
 //! | the answer to a transfer      | the message is given up after [`DOUBTFUL_TRANSIT_MS`]     |
 //! | a step of a migration         | the target says what it has, and the source goes on or cancels |
 //! | the creation of a queue       | the directory checks the names of the shard               |
+//! | that a queue has left, or was deleted | the directory learns the name again, or the queue is merged into the one that has it now |
 
 use tercet_machine::{Context, Destination, Layout as _, OutboxStream, Resumption, Rows, ShardId};
 
@@ -56,6 +57,7 @@ impl QueueMachine {
             return;
         }
         ToDirectory::Recovered {}.post(rows);
+        self.report_names(context, 0, rows);
         for shard in (1..=resumption.shard_count).map(ShardId).filter(|it| *it != context.shard) {
             let to = Destination { shard, stream: OutboxStream(0) };
             rows.post(to, OutboxRecord::PeerRecovered {}.to_bytes());
@@ -66,6 +68,7 @@ impl QueueMachine {
 
     /// The shard `peer` has lost entries, so it may never answer what it was asked.
     pub(crate) fn on_peer_recovered(&mut self, context: &Context, peer: ShardId, rows: &mut Rows) {
+        rows.probe_streams(peer, OutboxRecord::Probe {}.to_bytes());
         self.doubt_transfers(context, Some(peer));
         self.resume_migrations(context.now, Some(peer), rows);
     }

@@ -135,7 +135,7 @@ impl QueueMachine {
     #[must_use]
     pub fn has_pushes(&self) -> bool {
         let is_running = |queue: &Queue| queue.leases.held_by_consumers() > 0;
-        !self.pushable().is_empty()
+        (!self.row.is_restored && !self.pushable().is_empty())
             || self.subscription_queues().filter_map(|id| self.live_queue(id)).any(is_running)
     }
 
@@ -201,7 +201,8 @@ impl QueueMachine {
         })
     }
 
-    /// The subscriptions with messages that can be pushed now.
+    /// The subscriptions with messages that can be pushed now, unless the shard is held after a restore.
+    /// The caller checks that, because the machine learns of a restore only with the first command.
     #[must_use]
     pub fn pushable(&self) -> Vec<PushBacklog> {
         let push_queue = |id: &QueueId| {
@@ -210,6 +211,6 @@ impl QueueMachine {
         let to_backlog =
             |queue: &Queue| PushBacklog { queue: queue.id, ready: queue.lanes.visible() };
         let backlogs = self.topics.subscriptions.keys().filter_map(push_queue).map(to_backlog);
-        backlogs.filter(|backlog| backlog.ready > 0 && !self.row.is_restored).collect()
+        backlogs.filter(|backlog| backlog.ready > 0).collect()
     }
 }

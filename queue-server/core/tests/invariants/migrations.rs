@@ -699,3 +699,44 @@ fn format_of_migration_records_and_rows_is_stable() {
     records.sort();
     assert_eq!(records, golden);
 }
+
+/// `tercet backup restore-queue` reads one instant of all shards. It takes the first that has the queue.
+#[test]
+fn at_each_instant_one_shard_has_the_whole_queue_or_says_that_it_is_split() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Found {
+        Split,
+        Messages(u64),
+    }
+    fn find(test: &TestShard) -> Option<Found> {
+        if test.machine().is_split_by_migration("orders") {
+            return Some(Found::Split);
+        }
+        let (visible, leased, _) = test.counts(test.machine().queue_id("orders")?);
+        Some(Found::Messages(visible + leased))
+    }
+    for is_target_slow in [false, true] {
+        let (mut local, queue, mut remote) = two_shards(Attributes::default());
+        local.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
+        local.receive(queue, 1, 60_000);
+        start_migration(&mut local, REMOTE);
+        let mut found = Vec::new();
+        loop {
+            found.push(find(&local).or(find(&remote)));
+            let of_target = find(&remote);
+            assert!(
+                matches!(of_target, None | Some(Found::Split | Found::Messages(3))),
+                "{of_target:?}"
+            );
+            let has_moved = (is_target_slow && tick_once(&mut local))
+                || deliver_outbox_with(&mut local, &mut remote, 1, true)
+                || deliver_outbox(&mut remote, &mut local)
+                || tick_once(&mut local);
+            if !has_moved {
+                break;
+            }
+        }
+        found.dedup();
+        assert_eq!(found, [Found::Messages(3), Found::Split, Found::Messages(3)].map(Some));
+    }
+}

@@ -39,7 +39,7 @@ fn recover(test: &mut TestShard, copy: MemoryStore) {
 }
 
 #[test]
-fn a_restored_shard_holds_expiry_pushes_and_schedules_until_it_is_released() {
+fn a_restored_shard_holds_expiry_and_schedules_until_it_is_released() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
     test.send(queue, &[("old", 0), ("older", 0)]);
     put(&mut test, queue, schedule("nightly"));
@@ -57,9 +57,9 @@ fn a_restored_shard_holds_expiry_pushes_and_schedules_until_it_is_released() {
     let state = |test: &TestShard| {
         let machine = test.machine();
         let due = machine.queues_with_due_schedules(test.now).count();
-        (test.counts(queue).0, machine.pushable().len(), due)
+        (test.counts(queue).0, due)
     };
-    assert_eq!(state(&test), (3, 0, 0));
+    assert_eq!(state(&test), (3, 0));
     assert_eq!(
         test.machine().describe_release(&test.store, test.now).expect("rows can be read"),
         [
@@ -70,7 +70,7 @@ fn a_restored_shard_holds_expiry_pushes_and_schedules_until_it_is_released() {
     );
     test.run_system(SystemCommand::Release {});
     test.tick();
-    assert_eq!((state(&test), test.machine().is_held()), ((1, 1, 1), false));
+    assert_eq!((state(&test), test.machine().is_held()), ((1, 1), false));
 }
 
 fn send_to_group(test: &mut TestShard, queue: QueueId) -> (u64, u64) {
@@ -213,4 +213,34 @@ fn a_transfer_to_a_slow_shard_survives_the_recovery_of_a_third_one() {
     deliver_outbox(&mut local, &mut remote);
     deliver_outbox(&mut remote, &mut local);
     assert_eq!((local.status(queue).totals.given_up, local.store.bodies().count()), (0, 1));
+}
+
+#[test]
+fn a_target_that_has_lost_a_whole_queue_counts_the_gap_at_once() {
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    let mut remote = TestShard::with_id(REMOTE);
+    local.send(queue, &[("a", 0)]);
+    let copy = remote.store.clone();
+    start_migration(&mut local, REMOTE);
+    run_until_idle(&mut local, &mut remote);
+    recover(&mut remote, copy);
+    run_until_idle(&mut local, &mut remote);
+    assert!(remote.host.recovery().lost_records > 0);
+}
+
+#[test]
+fn a_lease_that_is_handed_over_twice_does_not_replace_the_first() {
+    let (mut local, queue) = TestShard::with_queue(Attributes::default());
+    let mut remote = TestShard::with_id(REMOTE);
+    local.send(queue, &[("leased", 0), ("waiting", 0)]);
+    let receipt = local.receive(queue, 1, 600_000)[0].receipt;
+    let copy = local.store.clone();
+    start_migration(&mut local, REMOTE);
+    run_until_phase(&mut local, &mut remote, MigrationPhase::Backlog);
+    deliver_outbox(&mut local, &mut remote);
+    recover(&mut local, copy);
+    run_until_idle(&mut local, &mut remote);
+    let target = remote.machine().queue_id("orders").expect("it is open");
+    remote.ack(target, &[receipt]);
+    assert_eq!(remote.receive_bodies(target, 9, 1_000), ["leased", "waiting"]);
 }

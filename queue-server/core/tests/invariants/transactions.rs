@@ -2,6 +2,7 @@
 //! undecided, *transaction checks* request a decision from the producer. They are repeated at
 //! growing intervals.
 
+use tercet_machine::{Machine as _, SystemCommand};
 use tercet_queue_core::limits::{
     MAX_CHECK_INTERVAL_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_TRANSACTION_OUTCOMES,
 };
@@ -10,6 +11,7 @@ use tercet_queue_core::{
     Reply, TransactionCheck, TransactionPolicy,
 };
 
+use crate::recovery::restore;
 use crate::test_shard::{START, TestShard, message};
 
 /// The values of `is_commit`.
@@ -179,6 +181,28 @@ fn transaction_checks_are_repeated_in_doubling_intervals() {
     assert_eq!((status.counts.half, status.totals.half_expired), (0, 1));
     assert_eq!(confirm(&mut test, queue, &ids[..1], ROLL_BACK), [None], "the same outcome");
     assert_eq!(test.receive_bodies(queue, 9, 1_000), ["b"]);
+}
+
+#[test]
+fn no_half_message_expires_while_a_restored_shard_is_held() {
+    let (mut test, queue) = transactional_queue(5, 1);
+    let ids = send_half_messages(&mut test, queue, &["decided", "unanswered", "unchecked"]);
+    test.advance_ms(5_000);
+    assert_eq!(take_checks(&mut test, queue, 2).len(), 2, "these were their last checks");
+    let copy = test.store.clone();
+    test.advance_ms(u64::from(Attributes::default().retention_s) * 1_000);
+    restore(&mut test, copy);
+    assert_eq!(test.machine().due(&test.store, test.now).expect("rows can be read"), None);
+    assert_eq!(test.status(queue).counts.half, 3);
+    assert_eq!(confirm(&mut test, queue, &ids[..1], COMMIT), [None]);
+    assert_eq!(
+        test.machine().describe_release(&test.store, test.now).expect("rows can be read"),
+        ["queue `orders`: 2 half messages would be rolled back"]
+    );
+    test.run_system(SystemCommand::Release {});
+    test.tick();
+    assert_eq!(test.status(queue).counts.half, 0);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["decided"]);
 }
 
 #[test]

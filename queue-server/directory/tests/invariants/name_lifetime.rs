@@ -457,3 +457,122 @@ fn the_names_that_a_recovered_shard_has_lost_are_freed() {
     cluster.wait_a_minute();
     assert_eq!((cluster.route("kept"), cluster.route("lost")), (Some(ShardId(1)), None));
 }
+
+impl Cluster {
+    fn send_in(&mut self, shard: u32, name: &str, body: &'static str) {
+        let queue = self.shard(shard).host.machine().queue_id(name).expect("the shard has it");
+        // The body is also the message group.
+        let group = body.to_owned();
+        let messages = vec![NewMessage { body: body.into(), group, ..NewMessage::default() }];
+        let reply = self.shard(shard).run(&Command::Send { queue, messages });
+        assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
+    }
+
+    /// Asserts that only one shard has the queue, that lookups end there, and that its name can be freed.
+    /// Returns that shard and the number of the queue's messages.
+    fn only_copy(&mut self, name: &str) -> (u32, usize) {
+        self.wait_a_minute();
+        let holders = self.holders(name);
+        assert_eq!(holders, Vec::from_iter(self.route(name)));
+        let bodies = self.shard(holders[0].0).store.bodies().count();
+        self.delete(name);
+        self.wait_a_minute();
+        assert_eq!(self.leftovers(), [""; 0]);
+        (holders[0].0, bodies)
+    }
+}
+
+#[test]
+fn a_queue_that_a_recovery_brings_back_is_merged_into_the_one_that_has_its_name() {
+    type Lost = fn(&mut Cluster);
+    // What shard 1 forgets, where the queue is afterwards, and its messages.
+    let table: [(Lost, (u32, usize)); 5] = [
+        (|cluster| cluster.migrate("q", 2), (2, 3)),
+        (
+            |cluster| {
+                cluster.migrate("q", 2);
+                cluster.run_until_idle();
+                cluster.migrate("q", 3);
+            },
+            (3, 3),
+        ),
+        (|cluster| cluster.delete("q"), (1, 2)),
+        (
+            |cluster| {
+                cluster.delete("q");
+                cluster.wait_a_minute();
+                cluster.create("q", 2);
+            },
+            (2, 2),
+        ),
+        (
+            |cluster| {
+                cluster.migrate("q", 2);
+                cluster.run_until_idle();
+                cluster.delete("q");
+                cluster.wait_a_minute();
+            },
+            (1, 2),
+        ),
+    ];
+    for (case, (lose, expected)) in table.into_iter().enumerate() {
+        for is_directory_recovered in [false, true] {
+            let mut cluster = Cluster::new();
+            cluster.create("q", 1);
+            cluster.send_in(1, "q", "old");
+            let copy = cluster.shard(1).store.clone();
+            let directory = cluster.directory.store.clone();
+            (0..4).for_each(|id| cluster.member(id).advance_ms(1));
+            lose(&mut cluster);
+            cluster.wait_a_minute();
+            cluster.shard(1).recover(copy);
+            if is_directory_recovered {
+                cluster.directory.recover(directory);
+            }
+            // As from a subscription, which knows only the old shard.
+            cluster.send_in(1, "q", "new");
+            assert_eq!(cluster.only_copy("q"), expected, "{case}, {is_directory_recovered}");
+        }
+    }
+}
+
+#[test]
+fn a_stray_takes_its_name_again_when_the_other_queue_is_deleted() {
+    let mut cluster = Cluster::new();
+    cluster.create("q", 1);
+    let copy = cluster.shard(1).store.clone();
+    cluster.migrate("q", 2);
+    cluster.wait_a_minute();
+    cluster.delete("q");
+    cluster.shard(1).recover(copy);
+    assert_eq!(cluster.only_copy("q"), (1, 0));
+}
+
+#[test]
+fn a_name_that_is_created_again_after_the_directory_has_lost_it_keeps_its_messages() {
+    let mut cluster = Cluster::new();
+    let copy = cluster.directory.store.clone();
+    cluster.create("q", 1);
+    cluster.send_in(1, "q", "old");
+    cluster.wait_a_minute();
+    cluster.directory.recover(copy);
+    cluster.create("q", 2);
+    assert_eq!(cluster.only_copy("q"), (2, 1));
+}
+
+#[test]
+fn a_stray_is_merged_into_a_message_group_that_began_during_the_migration() {
+    let mut cluster = Cluster::new();
+    cluster.create("q", 1);
+    cluster.send_in(1, "q", "old");
+    let copy = cluster.shard(1).store.clone();
+    cluster.migrate("q", 2);
+    while cluster.holders("q") != [ShardId(2)] {
+        _ = cluster.deliver(1, 2) || cluster.deliver(2, 1) || cluster.shard(1).tick();
+    }
+    cluster.send_in(2, "q", "new");
+    cluster.wait_a_minute();
+    cluster.shard(1).recover(copy);
+    cluster.send_in(1, "q", "new");
+    assert_eq!(cluster.only_copy("q"), (2, 4));
+}

@@ -46,11 +46,7 @@ pub fn read_stored_queue(
         let others: Vec<u32> = others.filter(|shard| ![0, listed].contains(shard)).collect();
         for shard in std::iter::once(listed).chain(others) {
             let (machine, rows) = open_shard::<QueueMachine>(&backup, shard, &scratch).await?;
-            let is_leaving = machine.outgoing_migration(&name).map(|migration| migration.phase);
-            let is_arriving = machine.queue_id(&name).and_then(|id| machine.incoming_migration(id));
-            if is_leaving.is_some_and(|it| it.is_running() && it.is_cut_over())
-                || is_arriving.is_some()
-            {
+            if machine.is_split_by_migration(&name) {
                 return Err(format!(
                     "the queue {name:?} was moving between two shards at the time of {backup}; use the \
                      backup before it, or the one after it"

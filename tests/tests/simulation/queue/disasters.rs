@@ -139,7 +139,8 @@ impl Scenario {
     async fn lose_majority(&self) -> Result<Vec<u64>, String> {
         let cluster = &self.cluster;
         let status = cluster.status().await;
-        let (_, leader) = status.leader(rand::random_range(1..=SHARDS)).ok_or("no leader")?;
+        let doomed = rand::random_range(1..=SHARDS);
+        let (_, leader) = status.leader(doomed).ok_or("no leader")?;
         let mut lost: Vec<u64> =
             ShardMembers::from_status(leader).voters.iter().map(|it| node_id(it)).collect();
         let survivor = *lost.choose(&mut rand::rng()).ok_or("no voter")?;
@@ -148,6 +149,13 @@ impl Scenario {
         cluster.inject(Fault::Links(Links::cut(vec![survivor], others)));
         sleep(SETTLE_TIME).await;
         self.work(true).await?;
+        let keeps_majority = |shard: &u32| {
+            let voters = status.leader(*shard).map(|(_, it)| ShardMembers::from_status(it).voters);
+            voters.is_some_and(|it| it.iter().filter(|it| lost.contains(&node_id(it))).count() < 2)
+        };
+        if let Some(target) = (1..=SHARDS).find(keeps_majority) {
+            self.migrate_all(doomed, target).await?;
+        }
         // The directory may lose this, although its shard keeps it.
         call(cluster, CreateQueueRequest { queue: "late".into(), ..Default::default() }).await?;
         let shard = list_queues(cluster).await?["late"];
@@ -156,6 +164,15 @@ impl Scenario {
         cluster.inject(Fault::Down { nodes: lost.clone(), stop: Stop::PowerFailure });
         sleep(SETTLE_TIME).await;
         Ok(lost)
+    }
+
+    async fn migrate_all(&self, from: u32, shard: u32) -> Result<(), String> {
+        for (queue, _) in self.queues.iter().filter(|(_, it)| **it == from) {
+            call(&self.cluster, MigrateQueueRequest { request: None, queue: queue.clone(), shard })
+                .await?;
+        }
+        sleep(SETTLE_TIME).await;
+        Ok(())
     }
 
     /// What has kept its majority must serve.
@@ -249,6 +266,11 @@ fn a_shard_that_waits_for_lost_records_is_detected() {
     assert_reported(&["lost: "], |seed| {
         run_scenario(seed, 6, Some(ServerBug::WaitsForLostRecords))
     });
+}
+
+#[test]
+fn a_stray_queue_that_swallows_messages_is_detected() {
+    assert_reported(&["lost: "], |seed| run_scenario(seed, 6, Some(ServerBug::KeepsStrayQueues)));
 }
 
 #[test]

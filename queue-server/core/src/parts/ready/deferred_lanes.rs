@@ -62,6 +62,13 @@ impl Lanes {
         if self.is_arriving || self.exists(&deferred) { deferred } else { name }
     }
 
+    /// The lane for a message of a migration. It is the regular one, unless the deferred lane of an
+    /// earlier migration is being served. That happens only when a stray is merged into the queue.
+    pub(crate) fn lane_for_migrated(&self, name: LaneName) -> LaneName {
+        let deferred = name.has_group().then(|| name.to_deferred());
+        deferred.filter(|deferred| self.is_served(deferred)).unwrap_or(name)
+    }
+
     /// Whether a deferred lane waits for `lane`, or may do so soon. Acked messages of `lane` are
     /// then not retained for a rewind: they would keep `lane` from being removed, and the deferred
     /// lane is served only after that.

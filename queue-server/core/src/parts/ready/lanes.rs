@@ -194,6 +194,11 @@ impl Lanes {
         self.table.find(name).is_some()
     }
 
+    /// Whether the lane exists, and is not paused.
+    pub(super) fn is_served(&self, name: &LaneName) -> bool {
+        self.table.find(name).and_then(|lane| self.get(lane)).is_some_and(|lane| !lane.is_paused)
+    }
+
     /// Whether the lane has a free position for a message from another queue. Enough positions stay
     /// reserved for all messages that can still be sent to this queue directly.
     pub(crate) fn has_position_for_transfer(&self, name: &LaneName) -> bool {
