@@ -170,6 +170,8 @@ mod tests {
             ("fault kill", false),
             ("volume create 1 --mib 512 --dir D", true),
             ("simulate --seeds 1000 --from 7 --jobs 2", true),
+            ("simulate --recovery --seeds 1 --from 7", true),
+            ("simulate --recovery --app", false),
             ("", false),
         ] {
             let words = std::iter::once("tercet-bench").chain(line.split_whitespace());

@@ -13,6 +13,9 @@ use tercet_cli::output;
 /// they run.
 const QUEUE_TEST: &str = "queue::seeds::random_seeds";
 const APP_TEST: &str = "app::seeds::random_seeds";
+/// The name of the test in which a set of the app loses its majority.
+const RECOVERY_TEST: &str =
+    "app::recoveries::every_fen_is_accounted_for_after_a_set_has_lost_its_majority";
 /// Cargo appends a hash to this prefix to name the test program.
 const PROGRAM_PREFIX: &str = "simulation-";
 
@@ -36,6 +39,9 @@ pub(crate) struct Simulate {
     /// Simulate only the payment nodes, with a queue cluster beside them.
     #[arg(long)]
     app: bool,
+    /// Simulate instead that a set of the payment nodes loses its majority, and is recovered.
+    #[arg(long, conflicts_with_all = ["queue", "app"])]
+    recovery: bool,
 }
 
 impl Simulate {
@@ -50,10 +56,7 @@ impl Simulate {
         })?;
         output::note(&format!("running {}", program.display()));
         let mut is_ok = true;
-        for (test, is_skipped) in [(QUEUE_TEST, self.app), (APP_TEST, self.queue)] {
-            if is_skipped {
-                continue;
-            }
+        for test in self.tests() {
             let mut command = Command::new(&program);
             command.args([test, "--exact", "--nocapture"]);
             command.env("TERCET_SEEDS", self.seeds.to_string());
@@ -62,6 +65,19 @@ impl Simulate {
             is_ok &= command.status().map_err(Error::on(&program))?.success();
         }
         Ok(is_ok)
+    }
+
+    /// The names of the tests that the flags select.
+    const fn tests(&self) -> &'static [&'static str] {
+        if self.recovery {
+            &[RECOVERY_TEST]
+        } else if self.queue {
+            &[QUEUE_TEST]
+        } else if self.app {
+            &[APP_TEST]
+        } else {
+            &[QUEUE_TEST, APP_TEST]
+        }
     }
 }
 

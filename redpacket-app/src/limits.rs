@@ -109,7 +109,8 @@ pub(crate) const MAX_STATUS_UPDATES_WAITING: usize = 8192;
 pub(crate) const MAX_STATUS_UPDATES_IN_FLIGHT: usize = 512;
 /// How often a leader looks for unfinished credits and refunds.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
-/// A credit that is already queued is sent again after this multiple of `--resend-after-ms`.
+/// A credit that is already queued is sent again after this multiple of `--resend-after-ms`, unless
+/// the queue is empty.
 pub(crate) const RESEND_AGAIN_FACTOR: u64 = 10;
 /// Number of claims or refunds that the sweep reads at a time.
 pub(crate) const SWEEP_BATCH: usize = 256;

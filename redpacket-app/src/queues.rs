@@ -75,6 +75,8 @@ pub(crate) struct Queues {
     credits: Producer,
     is_unanswered: Arc<AtomicBool>,
     has_other_backup: Arc<AtomicBool>,
+    /// The queue of the credits was empty or missing when it was last asked.
+    was_empty: Arc<AtomicBool>,
 }
 
 impl Queues {
@@ -88,6 +90,7 @@ impl Queues {
             credits,
             is_unanswered: Arc::default(),
             has_other_backup: Arc::default(),
+            was_empty: Arc::default(),
         }
     }
 
@@ -100,6 +103,7 @@ impl Queues {
                 let reply = client.get_queue(&self.name(CREDITS)).await;
                 let is_answer = matches!(reply, Ok(_) | Err(Error::Refused { .. }));
                 self.is_unanswered.store(!is_answer, Ordering::Relaxed);
+                self.was_empty.store(holds_nothing(&reply), Ordering::Relaxed);
                 if let Ok(reply) = reply {
                     self.compare_backups(own.as_ref(), &reply);
                 }
@@ -131,6 +135,11 @@ impl Queues {
     /// Whether the queue of the credits has not answered this node for seconds.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.is_unanswered.load(Ordering::Relaxed)
+    }
+
+    /// Whether the queue of the credits was seen without a message since the last call.
+    pub(crate) fn take_was_empty(&self) -> bool {
+        self.was_empty.swap(false, Ordering::Relaxed)
     }
 
     /// The name of this set's queue or topic for a purpose, such as [`CREDITS`].
@@ -301,6 +310,16 @@ impl Queues {
             retry_cap: RETRY_CAP,
         };
         Consumer::new(&self.client, queue, config)
+    }
+}
+
+fn holds_nothing(reply: &Result<GetQueueReply, Error>) -> bool {
+    match reply {
+        Ok(queue) => {
+            queue.counters.as_ref().is_some_and(|it| [it.visible, it.leased, it.delayed] == [0; 3])
+        }
+        // The queue is missing, as after its shard was abandoned, or this node may not use it.
+        Err(error) => matches!(error, Error::Refused { .. }),
     }
 }
 

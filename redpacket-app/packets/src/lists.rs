@@ -11,6 +11,7 @@ use crate::limits::MAX_PAGE_ITEMS;
 use crate::notice::Receipt;
 use crate::packet::{Packet, PacketProgress};
 use crate::read::from_slice;
+use crate::recovery::has_all_notices;
 use crate::rows::{self, ScanDirection};
 
 /// The position of an item in a list. The next page begins after this item.
@@ -91,8 +92,15 @@ pub fn received(
     after: Option<ListCursor>,
     limit: usize,
 ) -> Result<ListPage<ReceivedItem>, LoadError> {
-    let (cursors, next) =
+    let (mut cursors, next) =
         read_cursors(source, &rows::prefix(rows::RECEIVED, user.0), after, limit)?;
+    if !has_all_notices(source)? {
+        // If the packet's set has forgotten a claim, the receipt outlives the copy of the packet.
+        let keys: Vec<Key> =
+            cursors.iter().map(|it| rows::packet_in(user.set(), it.packet)).collect();
+        let mut packets = source.get_many(&keys)?.into_iter();
+        cursors.retain(|_| packets.next().flatten().is_some());
+    }
     let mut items = Vec::with_capacity(cursors.len());
     for (cursor, item) in cursors.iter().zip(packet_items(source, user.set(), &cursors)?) {
         let PacketItem { packet, progress } = item;

@@ -10,7 +10,8 @@
 //! progress: that would double the notices of each packet. No money depends on a notice.
 //!
 //! The notices from one set to another arrive in order. After a recovery one may arrive twice, or
-//! be lost.
+//! be lost. A recovered source may also have forgotten a packet or a claim, which then happens again
+//! at another time. The new one replaces the old one.
 
 use bytes::Bytes;
 use redpacket_types::{ChatId, PacketId, SetId, UserId};
@@ -114,7 +115,7 @@ impl Notice {
     /// Adds the keys of all rows that [`Self::apply`] may read.
     pub(crate) fn keys(&self, keys: &mut Vec<Key>) {
         match *self {
-            Self::Sent { id, .. } => keys.push(rows::dropped_copies(id.set())),
+            Self::Sent { id, .. } => keys.extend([rows::copy(id), rows::dropped_copies(id.set())]),
             Self::Chat { .. } | Self::Recovered => {}
             Self::Claimed { packet, user, .. } => {
                 keys.extend([rows::copy(packet), rows::receipt(packet, user), rows::user(user)]);
@@ -122,8 +123,9 @@ impl Notice {
             Self::Luckiest { packet, user, year } => {
                 keys.extend([rows::receipt(packet, user), rows::luckiest_in(user, year)]);
             }
-            Self::Dropped { packet, .. } => {
+            Self::Dropped { packet, ref claims } => {
                 keys.extend([rows::copy(packet), rows::dropped_copies(packet.set())]);
+                keys.extend(claims.iter().map(|(user, _)| rows::receipt(packet, *user)));
             }
         }
     }
@@ -155,6 +157,9 @@ fn newest_dropped(context: &CommandContext<'_>, source: SetId) -> TimestampMs {
 fn add_copy(context: &mut CommandContext<'_>, id: PacketId, packet: &Packet) {
     // An older packet has arrived before. If its dropped copy returned, its shares would count twice.
     if packet.created > newest_dropped(context, id.set()) {
+        if let Some(forgotten) = rows::get::<Packet>(context.rows, &rows::copy(id)) {
+            context.rows.delete(rows::recipient_list_entry(&forgotten, id));
+        }
         context.rows.put(rows::copy(id), packet.to_bytes());
         context.rows.put(rows::recipient_list_entry(packet, id), Bytes::new());
     }
@@ -163,15 +168,25 @@ fn add_copy(context: &mut CommandContext<'_>, id: PacketId, packet: &Packet) {
 fn add_receipt(context: &mut CommandContext<'_>, packet: PacketId, id: UserId, claim: Claim) {
     let key = rows::receipt(packet, id);
     // Without a copy nothing would list the receipt or delete it.
-    if context.rows.get(&key).is_some() || context.rows.get(&rows::copy(packet)).is_none() {
+    let is_known = rows::get::<Receipt>(context.rows, &key).is_some_and(|it| it.claim == claim);
+    if is_known || context.rows.get(&rows::copy(packet)).is_none() {
         return;
     }
     let Some(mut user) = rows::get::<User>(context.rows, &rows::user(id)) else { return };
+    delete_receipt(context, packet, id);
     user.count_received(claim.fen, claim.claimed);
     context.counts.imported.add(claim.fen);
     context.rows.put(rows::user(id), user.to_bytes());
     context.rows.put(key, Receipt { claim, is_luckiest: false }.to_bytes());
     context.rows.put(rows::listed(rows::RECEIVED, id.0, claim.claimed, packet), Bytes::new());
+}
+
+fn delete_receipt(context: &mut CommandContext<'_>, packet: PacketId, user: UserId) {
+    let key = rows::receipt(packet, user);
+    if let Some(Receipt { claim, .. }) = rows::get(context.rows, &key) {
+        context.rows.delete(key);
+        context.rows.delete(rows::listed(rows::RECEIVED, user.0, claim.claimed, packet));
+    }
 }
 
 fn mark_luckiest(context: &mut CommandContext<'_>, packet: PacketId, user: UserId, year: u16) {
@@ -191,8 +206,7 @@ fn drop_copy(context: &mut CommandContext<'_>, id: PacketId, claims: &[(UserId, 
     context.rows.put(rows::dropped_copies(id.set()), newest.to_bytes());
     context.rows.delete(rows::copy(id));
     context.rows.delete(rows::recipient_list_entry(&packet, id));
-    for (user, claimed) in claims.iter().copied() {
-        context.rows.delete(rows::receipt(id, user));
-        context.rows.delete(rows::listed(rows::RECEIVED, user.0, claimed, id));
+    for (user, _) in claims {
+        delete_receipt(context, id, *user);
     }
 }

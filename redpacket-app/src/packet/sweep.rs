@@ -10,7 +10,9 @@
 //! The claim is the durable record that a credit is due; a message only triggers the booking. A
 //! claim is queued after `--resend-after-ms`, and queued again only after ten times that delay. The
 //! second delay is long because messages wait in the queue while the ledger is down, and every
-//! resend adds a duplicate. If the queue does not take a late claim, the sweep books it itself.
+//! resend adds a duplicate. If the queue is empty, the message is gone, as after a purge, a recovery or
+//! a restore of either server, and the first delay applies again. If the queue does not take a late
+//! claim, the sweep books it itself.
 
 use std::sync::Arc;
 
@@ -96,7 +98,8 @@ impl ClaimSweep {
         // Resend claims that were queued long ago. Their messages may be gone: the queue may have
         // lost its data, and a worker acknowledges the message of a credit that the user's account
         // cannot take.
-        let resend_again_ms = self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR);
+        let factor = if self.queues.take_was_empty() { 1 } else { RESEND_AGAIN_FACTOR };
+        let resend_again_ms = self.resend_after_ms.saturating_mul(factor);
         loop {
             let late = self.late_claims(resend_again_ms, |rows, until| {
                 sweep::uncredited(rows, until, SWEEP_BATCH)

@@ -18,6 +18,8 @@ use tercet_tests::local::LocalCluster;
 use crate::fixtures::{id, in_set, phone_client, register};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// While the queue has messages, a credit is sent again only after ten times this delay.
+const RESEND_AFTER: Duration = Duration::from_secs(4);
 const SENDER: u128 = 1;
 const OWNER: u128 = in_set(1, 2);
 const THIEF: u128 = 3;
@@ -89,8 +91,10 @@ fn forged_messages(packet: PacketId) -> [(&'static str, Vec<Bytes>); 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_messages_move_no_money_and_are_dropped() {
-    let cluster = LocalCluster::start_with_app();
+async fn forged_and_lost_messages_neither_move_nor_hold_back_money() {
+    let cluster = LocalCluster::empty();
+    let resend = format!("--app-flag=--resend-after-ms={}", RESEND_AFTER.as_millis());
+    cluster.run_ok(&["dev", "up", "--app", &resend]);
     // Make all credits pass through the queue.
     cluster.run_ok(&["degrade", "set", "credits=queued"]);
     let phone = phone_client(&cluster);
@@ -98,7 +102,7 @@ async fn forged_messages_move_no_money_and_are_dropped() {
     let sender = register(&phone, SENDER, INITIAL_BALANCE_FEN).await;
     let owner = register(&phone, OWNER, INITIAL_BALANCE_FEN).await;
     let thief = register(&phone, THIEF, INITIAL_BALANCE_FEN).await;
-    let packet = NewPacket {
+    let request = NewPacket {
         order: 0x500_u128.to_be_bytes(),
         kind: PacketKind::Direct,
         recipients: vec![owner.user],
@@ -106,7 +110,7 @@ async fn forged_messages_move_no_money_and_are_dropped() {
         shares: 1,
         ..NewPacket::default()
     };
-    let packet = phone.send(&sender, &packet, "").await.expect("send").packet;
+    let packet = phone.send(&sender, &request, "").await.expect("send").packet;
     let forged = forged_messages(PacketId::new(u128::from_be_bytes(packet)));
     let send_forged = async || {
         for (queue, bodies) in &forged {
@@ -136,6 +140,19 @@ async fn forged_messages_move_no_money_and_are_dropped() {
         [(&sender, INITIAL_BALANCE_FEN - SHARE_FEN), (&thief, INITIAL_BALANCE_FEN)]
     {
         assert_eq!(balance(&phone, user).await, expected, "{user:?}, after the open");
+    }
+
+    // A recovery of either server can lose the message of a credit, as this purge does.
+    let second = NewPacket { order: 0x600_u128.to_be_bytes(), ..request };
+    let second = phone.send(&sender, &second, "").await.expect("send").packet;
+    cluster.run_ok(&["queue", "pause", "credits-0"]);
+    let deadline = Instant::now() + 9 * RESEND_AFTER;
+    phone.open(&owner, second, "").await.expect("open the packet");
+    cluster.run_ok(&["queue", "purge", "credits-0", "--yes"]);
+    cluster.run_ok(&["queue", "resume", "credits-0"]);
+    while balance(&phone, &owner).await != INITIAL_BALANCE_FEN + 2 * SHARE_FEN {
+        assert!(Instant::now() < deadline, "the lost credit was not sent again soon");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     tokio::task::block_in_place(|| cluster.run_ok(&["audit", "--full"]));
 }

@@ -376,6 +376,39 @@ fn repeated_notices_of_a_dropped_packet_are_not_counted_again() {
 }
 
 #[test]
+fn a_packet_that_its_set_has_forgotten_is_created_and_claimed_again() {
+    let (stream, mut lost) = ((HOME, SetId(1)), Sets::with_members(&[0, 1, 4]));
+    let known = lost.delivered_to(SetId(1)).count();
+    let packet = lost.send(user(0), lucky(0, 300, 3)).expect("a member sends");
+    for member in [1, 4] {
+        lost.open(packet, user(member)).expect("a share is left");
+    }
+    lost.deliver_all();
+    let mut notices: Vec<Bytes> = lost.delivered_to(SetId(1)).skip(known).cloned().collect();
+    notices.push(Notice::Recovered.to_bytes());
+
+    let mut sets = Sets::with_members(&[0, 1, 4]);
+    sets.apply(stream, notices);
+    sets.advance(5);
+    assert_eq!(sets.send(user(0), lucky(0, 300, 3)), Some(packet));
+    sets.open(packet, user(1)).expect("a share is left");
+    sets.deliver_all();
+    let received = lists::received(&sets.at(SetId(1)).store, user(1), None, 9).expect("rows");
+    let times: Vec<_> = received.items.iter().map(|(_, item)| item.claim.claimed).collect();
+    assert_eq!(times, [START.plus(5)]);
+
+    sets.advance(DEFAULT_LIFETIME_MS);
+    sets.at(HOME).run(&Command::Tick { packets: vec![packet] });
+    sets.at(HOME).run(&Command::MarkRefunded { packet });
+    sets.drop_ended();
+    sets.deliver_all();
+    for member in [1, 4] {
+        let received = lists::received(&sets.at(SetId(1)).store, user(member), None, 9);
+        assert_eq!(received.expect("the list is readable").items, []);
+    }
+}
+
+#[test]
 fn a_stranger_who_leaves_causes_no_notice() {
     let mut sets = Sets::with_members(&[0, 1]);
     sets.leave(user(2));

@@ -1,5 +1,6 @@
 //! The phones: users of all sets send and open red packets, and leave and join their chat.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -11,7 +12,7 @@ use redpacket_client::phone::{
     CreditState, NewPacket, PacketKind, PhoneClient, PhoneError, Sent, Session, StatementLineKind,
 };
 use redpacket_ledger::{AccountKey, IdempotencyKey};
-use redpacket_packets::{OrderId, PacketId, UserId};
+use redpacket_packets::{OrderId, PacketId, SetId, UserId};
 use tokio::task::JoinHandle;
 
 use super::accounts::{CHAT, OWNER, users_of};
@@ -40,14 +41,13 @@ pub(crate) async fn register(client: &PhoneClient, user: UserId) -> Result<Sessi
 }
 
 /// Starts the clients. They end when the faults are healed.
-pub(crate) fn start(phones: Phones) -> Vec<JoinHandle<()>> {
-    let phones = Rc::new(phones);
+pub(crate) fn start(phones: &Rc<Phones>) -> Vec<JoinHandle<()>> {
     let process = &phones.run.world.clients;
     let mut clients = vec![
-        process.run(Rc::clone(&phones).send_packets()),
-        process.run(Rc::clone(&phones).change_members()),
+        process.run(Rc::clone(phones).send_packets()),
+        process.run(Rc::clone(phones).change_members()),
     ];
-    clients.extend((0..OPENERS).map(|_| process.run(Rc::clone(&phones).open_packets())));
+    clients.extend((0..OPENERS).map(|_| process.run(Rc::clone(phones).open_packets())));
     clients
 }
 
@@ -56,6 +56,8 @@ pub(crate) struct Phones {
     client: PhoneClient,
     sessions: BTreeMap<UserId, Session>,
     invitation: Id,
+    /// The packets that were acknowledged, and their senders.
+    sent: RefCell<Vec<(UserId, NewPacket)>>,
 }
 
 impl Phones {
@@ -70,7 +72,7 @@ impl Phones {
             chat.map_err(|error| error.to_string())?.invitation.ok_or("no invitation")?;
         let joins = sessions.values().map(|session| client.join_chat(session, CHAT_ID, invitation));
         try_join_all(joins).await.map_err(|error| error.to_string())?;
-        Ok(Self { run: Rc::clone(run), client, sessions, invitation })
+        Ok(Self { run: Rc::clone(run), client, sessions, invitation, sent: RefCell::default() })
     }
 
     /// A client that begins at a random node.
@@ -103,8 +105,19 @@ impl Phones {
     async fn send_packets(self: Rc<Self>) {
         while !self.run.is_healed() {
             let sender = self.random_user();
-            let _ = self.send(sender, &self.random_packet(sender)).await;
+            let packet = self.random_packet(sender);
+            if self.send(sender, &packet).await.is_ok() {
+                self.sent.borrow_mut().push((sender, packet));
+            }
             pause(100..1_000).await;
+        }
+    }
+
+    /// Sends the packets of a set again, as phones do that have missed the replies.
+    pub(crate) async fn repeat_sends(self: Rc<Self>, set: SetId) {
+        for (sender, packet) in self.sent.take().iter().filter(|(sender, _)| sender.set() == set) {
+            let _ = self.send(*sender, packet).await;
+            pause(100..500).await;
         }
     }
 

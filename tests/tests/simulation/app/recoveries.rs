@@ -207,11 +207,15 @@ async fn run_phases(run: &Rc<Run>) -> Result<Counts, String> {
     let (phones, _) = run.set_up().await.map_err(|error| format!("set-up: {error}"))?;
     let disaster = Disaster::prepare(run, run.plan.seed.is_multiple_of(2)).await?;
     let mut clients = ledger_workload::start(run);
-    clients.extend(packet_workload::start(phones));
+    let phones = Rc::new(phones);
+    clients.extend(packet_workload::start(&phones));
     disaster.strike().await;
     recover(&run.app, &disaster.lost).await.map_err(|error| format!("recover: {error}"))?;
     run.app.heal_all();
     let booked = disaster.repair().await?;
+    // The set creates the packets again that it has lost, and of which other sets have copies.
+    let repeated = run.world.clients.run(phones.repeat_sends(SET)).await;
+    repeated.map_err(|error| format!("the phones have failed: {error}"))?;
     pause(2_000..4_000).await;
 
     disaster.keep_down(&disaster.lost);
@@ -254,7 +258,7 @@ fn run_disaster(seed: u64, prepare: fn()) -> Report {
 
 #[test]
 fn every_fen_is_accounted_for_after_a_set_has_lost_its_majority() {
-    check_seeds("--app", TIME_BUDGET, |seed| run_disaster(seed, || ()));
+    check_seeds("--recovery", TIME_BUDGET, |seed| run_disaster(seed, || ()));
 }
 
 /// Books one fen too many for each lost payment.

@@ -52,7 +52,7 @@ impl Run {
         let (phones, probes) = self.set_up().await.map_err(|error| format!("set-up: {error}"))?;
         self.world.begin(Phase::Faults);
         let mut clients = ledger_workload::start(self);
-        clients.extend(packet_workload::start(phones));
+        clients.extend(packet_workload::start(&Rc::new(phones)));
         clients.extend([&self.app, &self.queue].into_iter().flat_map(operator::start));
         join(nemesis(&self.app), inject_faults(&self.queue)).await;
 
