@@ -93,6 +93,12 @@ impl RaftNode {
         // After this read the local directory has every node that was added before the call.
         directory.current_topology(TIMEOUT).await.map_err(|error| unknown(error.into()))?;
         check_members(members, &self.shards.nodes())?;
+        // A new shard would not be held.
+        if directory.status().recovery.is_held {
+            return Err(MemberError::Invalid(
+                "the cluster is held after a restore; first run: tercet cluster release".to_owned(),
+            ));
+        }
         let (shards_per_unit, unit) =
             (self.config.shards_per_unit, Unit { first_members: members.to_vec() });
         let add = SystemCommand::AddUnits { first, shards_per_unit, units: vec![unit.clone()] };

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::limits::MAX_STORE_IDS;
 use crate::node::RaftNode;
 use crate::shard::{
-    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, membership_of,
+    MemberError, ProposeError, RecoveryPlan, ShardControl, ShardError, lacks_replica, membership_of,
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +51,12 @@ impl RaftNode {
         store_ids.give_up(nodes).map_err(|error| MemberError::Unknown(error.to_string()))
     }
 
+    /// The nodes that this one has given up.
+    #[must_use]
+    pub fn given_up_nodes(&self) -> BTreeSet<u64> {
+        self.metadata.store_ids.given_up()
+    }
+
     /// Makes this node the only voter of a shard whose majority was among the `lost` nodes. Every
     /// other node must have given them up, and none may have a more recent log of the shard.
     pub async fn recover_shard(
@@ -76,9 +82,29 @@ impl RaftNode {
         };
         self.give_up_nodes(&lost)?;
         let address = self.nodes().remove(&self.node()).unwrap_or_default();
-        replica.recover(RecoveryPlan { lost, address, shard_count }).await?;
+        let mut gone = self.former_members(&*replica, &lost).await;
+        gone.extend(lost);
+        replica.recover(RecoveryPlan { gone, address, shard_count }).await?;
         // The only voter must be able to lead.
         self.drain(false).await.map_err(|error| MemberError::Unknown(error.to_string()))
+    }
+
+    /// The members that have deleted their replicas, because they were removed while this replica was
+    /// away. A member that does not answer may still vote, so it is not among them.
+    async fn former_members(
+        &self,
+        replica: &dyn ShardControl,
+        lost: &BTreeSet<u64>,
+    ) -> BTreeSet<u64> {
+        let status = replica.status();
+        let (id, mut others) = (status.shard, status.members);
+        others.retain(|(node, ..)| *node != self.node() && !lost.contains(node));
+        let transport = &*self.shards.transport;
+        let answers = others.iter().map(|(node, address, _)| async move {
+            transport.register_peer(*node, address);
+            lacks_replica(transport, id, address).await.then_some(*node)
+        });
+        join_all(answers).await.into_iter().flatten().collect()
     }
 
     /// Another node that is not lost, and answers as a member of the shard.

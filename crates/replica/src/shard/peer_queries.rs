@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tercet_machine::{Layout as _, Machine, ShardId};
 
+use super::ShardError;
 use super::handle::RaftGroup;
 use crate::cluster_clock::{ClockReport, ClusterClock};
 use crate::net::{
@@ -62,6 +63,19 @@ pub(crate) async fn membership_of(
     let request = Request::MembershipInfo.encode(shard);
     let body = call(transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
     MembershipInfo::from_bytes(&body.await.ok()?).ok()
+}
+
+/// Whether the node at `address` answers that it has no replica of the shard.
+pub(crate) async fn lacks_replica(
+    transport: &dyn Transport,
+    shard: ShardId,
+    address: &str,
+) -> bool {
+    let request = Request::MembershipInfo.encode(shard);
+    let body = call(transport, ConnectionClass::Control, address, request, MEMBERSHIP_TIMEOUT);
+    // An error crosses the network as its text.
+    let not_open = ShardError::NotOpen(shard).to_string();
+    matches!(body.await, Err(TransportError::Broken { reason, .. }) if reason == not_open)
 }
 
 /// Exchanges the reports of this node's clock and of that at `address`. Each takes the other's time

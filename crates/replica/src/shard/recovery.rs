@@ -30,15 +30,15 @@ const SKIPPED_TERMS: u64 = 1_000_000;
 /// What a node knows about a recovery.
 #[derive(Clone, Debug)]
 pub(crate) struct RecoveryPlan {
-    /// The nodes that were given up.
-    pub lost: BTreeSet<u64>,
+    /// The nodes that were given up, and the members that have no replica any more.
+    pub gone: BTreeSet<u64>,
     /// The address of this node.
     pub address: String,
     /// The number of shards in the cluster.
     pub shard_count: u32,
 }
 
-/// Fails if the voters that are not lost are a majority. A repeated call skips ids once more.
+/// Fails if the voters that are not gone are a majority. A repeated call skips ids once more.
 pub(super) async fn recover<M: Machine>(
     shard: &RaftGroup<M>,
     plan: RecoveryPlan,
@@ -49,13 +49,13 @@ pub(super) async fn recover<M: Machine>(
         (metrics.membership_config.membership().clone(), metrics.current_term)
     };
     let voters = BTreeSet::from([shard.0.node]);
-    if keeps_majority(former.get_joint_config(), &plan.lost)
+    if keeps_majority(former.get_joint_config(), &plan.gone)
         && *former.get_joint_config() != [voters.clone()]
     {
         let text = "the voters that are not lost are a majority; start them";
         return Err(MemberError::Invalid(text.to_owned()));
     }
-    let others = former.nodes().filter(|(node, _)| !plan.lost.contains(node));
+    let others = former.nodes().filter(|(node, _)| !plan.gone.contains(node));
     let mut nodes: BTreeMap<_, _> = others.map(|(node, member)| (*node, member.clone())).collect();
     nodes.entry(shard.0.node).or_insert(BasicNode { addr: plan.address });
     let membership = Membership::new(vec![voters], nodes);
@@ -81,7 +81,7 @@ pub(super) async fn recover<M: Machine>(
         ],
         leader_commit: Some(log_id(first_index + 1)),
     };
-    tracing::warn!(shard = shard.0.id.0, ?last, lost = ?plan.lost, "recovering the shard from this replica");
+    tracing::warn!(shard = shard.0.id.0, ?last, gone = ?plan.gone, "recovering the shard from this replica");
     let mut results = shard.0.raft.stream_append(futures::stream::iter([request]).boxed()).boxed();
     match results.next().await {
         Some(Ok(Ok(_))) => Ok(()),
