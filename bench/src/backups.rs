@@ -250,8 +250,11 @@ async fn destroy_all_disks(directory: &ClusterDir) -> Result<(), Error> {
 
 /// Returns the number of restored messages, once the new cluster has accepted one and delivered one.
 async fn restore(directory: &ClusterDir, target: &str) -> Result<u64, Error> {
-    operate_with(directory, &["dev", "up"], &[("TERCET_RESTORE", &format!("{target}@latest"))])
-        .await?;
+    let latest = format!("{target}@latest");
+    let steps = operate_with(directory, &["backup", "restore", &latest, "-o", "json"], &[]).await?;
+    let steps: Value = serde_json::from_slice(&steps).unwrap_or_default();
+    let backup = steps["backup"].as_str().unwrap_or_default();
+    operate_with(directory, &["dev", "up"], &[("TERCET_RESTORE", backup)]).await?;
     let client = client(directory)?;
     let restored = message_count(&client).await?;
     let message = NewMessage { body: "after the restore".into(), ..NewMessage::default() };

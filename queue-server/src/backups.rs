@@ -1,10 +1,11 @@
-//! Connects the scheduler of backups to this node. The leader of the directory takes them, so they go on
-//! when any one node fails.
+//! Connects the scheduler of backups to this node. The leader of the directory takes them, or without one
+//! the leader of another shard, so they go on as long as any shard works.
 
 use std::sync::{Arc, Weak};
 
 use tercet_admin::NodeKind;
-use tercet_backup::{Cluster, NodeAddress, Schedule, ScheduleHost, Scheduler};
+use tercet_backup::{Cluster, NodeAddress, Schedule, ScheduleHost, Scheduler, Turn};
+use tercet_replica::RaftGroup;
 
 use crate::config::Config;
 use crate::node::Node;
@@ -30,10 +31,22 @@ pub(crate) fn start_scheduler(node: &Arc<Node>, config: &Config) -> std::io::Res
     Ok(())
 }
 
+fn turn_of(node: &Node) -> Option<Turn> {
+    let directory = node.directory()?;
+    if directory.is_active_leader() {
+        return Some(Turn::DirectoryLeader);
+    }
+    let status = directory.status();
+    let is_stopped = status.health.is_cut_off || status.halted.is_some();
+    (is_stopped && node.shards().iter().any(RaftGroup::is_leader))
+        .then(|| Turn::ShardLeader { node: node.replica().node() })
+}
+
 impl ScheduleHost for Host {
-    fn cluster_if_active(&self) -> Option<Cluster> {
+    fn turn(&self) -> Option<(Turn, Cluster)> {
         let node = self.node.upgrade()?;
-        let members = node.directory().filter(|directory| directory.is_active_leader())?.members();
+        let turn = turn_of(&node)?;
+        let members = node.directory()?.members();
         let queue = members.into_iter().map(|(id, grpc)| NodeAddress {
             kind: NodeKind::Queue,
             node: Some(id),
@@ -44,11 +57,12 @@ impl ScheduleHost for Host {
             node: None,
             grpc,
         });
-        Some(Cluster {
+        let cluster = Cluster {
             nodes: queue.chain(app).collect(),
             connector: node.tls_listeners().identity.connector(),
             credentials: Some(node.backup_keys.credentials()),
-        })
+        };
+        Some((turn, cluster))
     }
 
     fn cluster_id(&self) -> u64 {

@@ -124,14 +124,15 @@ pub struct Config {
     /// Memory for the cache and the write buffers of the stored rows of all shards.
     #[arg(long, default_value = "40", value_name = "MIB")]
     pub row_store_mib: RowStoreMemory,
-    /// Start a new cluster from this backup: TARGET@NUMBER, or TARGET@latest. The same
-    /// on every node; a node that has data ignores it. Remove the flag when all nodes have started:
+    /// Start a new cluster from this backup, as TARGET@NUMBER. The same
+    /// on every node. A node that was restored from it ignores the flag, and one with other data does
+    /// not start. Remove the flag when all nodes have started:
     /// a node that loses its disk later must not start from the backup.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", value_parser = BackupName::parse_fixed)]
     pub restore: Option<BackupName>,
-    /// Take backups to s3://BUCKET/PREFIX, which the AWS_ variables configure, or to a directory that
-    /// all nodes share. The same on every node.
-    #[arg(long, value_name = "TARGET")]
+    /// Take backups to s3://BUCKET/PREFIX, which the AWS_ variables configure, or to the absolute path
+    /// of a directory that all nodes share. The same on every node.
+    #[arg(long, value_name = "TARGET", value_parser = Location::parse_shared)]
     pub backup_target: Option<Location>,
     /// Time from one backup to the next.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = parse_backup_time)]

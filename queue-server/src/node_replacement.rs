@@ -64,7 +64,10 @@ pub(crate) async fn run(service: QueueService, replace_after: Option<Duration>) 
                 downtimes.insert(*id, now.duration_since(*last_response_at));
             }
         }
-        let replaceable = downtimes.iter().filter(|(node, _)| is_replaceable(**node, &responses));
+        let candidates = nodes_to_replace(&downtimes, nodes.len(), Duration::ZERO);
+        let replaceable = downtimes
+            .iter()
+            .filter(|(node, _)| candidates.contains(node) && is_replaceable(**node, &responses));
         node.set_replacement_status(describe_downtimes(replaceable, replace_after));
         for failed in nodes_to_replace(&downtimes, nodes.len(), replace_after) {
             // One node at a time, because two plans could choose the same standby.

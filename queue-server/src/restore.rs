@@ -5,16 +5,17 @@
 use tercet_admin::NodeKind;
 use tercet_backup::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, RESTORATION_FILE, Restoration,
+    check_restored_from,
 };
 use tercet_machine::ShardId;
 use tercet_queue_core::QueueMachine;
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, replace_file};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, read_file, replace_file};
 
 use crate::config::Config;
 
 /// Restores the directory, and each other shard of which this node is an initial member. Does nothing on a
-/// node that has data.
+/// node that was restored from this backup, and fails on one with other data.
 ///
 /// After an error the node must not start, because the backup may be only partly restored.
 pub(crate) async fn restore(
@@ -23,11 +24,14 @@ pub(crate) async fn restore(
     keys: &BackupKeys,
     config: &Config,
 ) -> Result<(), StartError> {
+    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     if !replica.is_blank() {
-        tracing::info!("ignoring --restore: this node already has data");
+        let restoration =
+            read_file(&config.data.join(RESTORATION_FILE)).map_err(StartError::DataDir)?;
+        check_restored_from(name, restoration.as_deref()).map_err(invalid)?;
+        tracing::info!("ignoring --restore: this node was already restored");
         return Ok(());
     }
-    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Backup::open(name, keys).await.map_err(invalid)?;
     let shards = backup.shards_of(NodeKind::Queue).map_err(invalid)?;
     let shards: Vec<ShardBackup> =
@@ -55,11 +59,46 @@ pub(crate) fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup 
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use futures::StreamExt as _;
+
     use super::*;
     use crate::service::test_node::TestNode;
 
+    async fn copy_of(source: &TestNode, shard: ShardId, machine: RestoreHooks) -> ShardBackup {
+        let export = source.service.node().replica().export(shard, None, Vec::new());
+        let mut export = export.expect("the node has the shard");
+        let mut pieces: Vec<(String, Bytes)> = Vec::new();
+        while let Some(part) = export.recv().await {
+            let part = part.expect("the export completes");
+            if !part.file.is_empty() {
+                pieces.push((part.file, part.data));
+            }
+        }
+        let files = Box::new(move || futures::stream::iter(pieces.clone()).map(Ok).boxed());
+        ShardBackup { shard, is_behind: shard == ShardId::DIRECTORY, machine, files }
+    }
+
+    /// Otherwise the queues of that shard would be left out without a word.
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_a_node_without_data_reads_the_backup() {
+    async fn a_backup_whose_directory_does_not_know_one_of_its_shards_is_refused() {
+        let earlier = TestNode::start().await;
+        let later = TestNode::start_with_shards(2).await;
+        let shards = [
+            copy_of(&earlier, ShardId::DIRECTORY, RestoreHooks::of::<DirectoryMachine>()).await,
+            copy_of(&later, ShardId(1), RestoreHooks::of::<QueueMachine>()).await,
+            copy_of(&later, ShardId(2), RestoreHooks::of::<QueueMachine>()).await,
+        ];
+        let (new, _) = TestNode::starting();
+        let replica = new.service.node().replica();
+        let error = replica.restore("id", &shards, 1).await.expect_err("shard 2 is unknown");
+        assert!(error.to_string().contains("the directory is older than shard 2"), "{error}");
+        assert!(replica.is_blank(), "another backup can be restored");
+        replica.restore("id", &shards[..2], 1).await.expect("the directory knows shard 1");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_node_with_other_data_refuses_the_backup() {
         let (test_node, config) = TestNode::starting();
         let (node, missing) =
             (test_node.service.node(), &"no-such-backup".parse().expect("a name"));
@@ -67,6 +106,8 @@ mod tests {
         let blank = restore(node.replica(), missing, keys, &config).await;
         assert!(matches!(blank, Err(StartError::Backup(_))), "{blank:?}");
         node.open_shards(&config).await.expect("the shards open");
-        restore(node.replica(), missing, keys, &config).await.expect("the backup is ignored");
+        let refused = restore(node.replica(), missing, keys, &config).await;
+        let error = refused.expect_err("its data are not from a backup").to_string();
+        assert!(error.contains("not from this backup"), "{error}");
     }
 }

@@ -168,9 +168,10 @@ pub struct Config {
     #[arg(long)]
     pub risk: Option<String>,
     /// Backup to restore into an empty node, as TARGET@NUMBER. Give all nodes of the new cluster,
-    /// queue nodes included, the same backup. A node with data ignores it. Remove this flag once
+    /// queue nodes included, the same backup. A node that was restored from it ignores the flag, and
+    /// one with other data does not start. Remove this flag once
     /// all nodes have started: a node that loses its disk later must not start from the backup.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", value_parser = tercet_backup::BackupName::parse_fixed)]
     pub restore: Option<tercet_backup::BackupName>,
     /// File with the key that encrypts backups: the same as on the queue nodes. It decrypts the backup
     /// of --restore, and lets the queue nodes include this node in their backups.
@@ -184,7 +185,7 @@ pub struct Config {
     #[command(flatten)]
     pub telemetry: TelemetryArgs,
     /// Milliseconds after which an opened share that has not reached its wallet is sent to the
-    /// queue. It is sent again after ten times as long.
+    /// queue. It is sent again after as long if the queue is empty, and else after ten times as long.
     #[arg(long, default_value_t = redpacket_packets::limits::CREDIT_RETRY_MS)]
     pub resend_after_ms: u64,
     /// Milliseconds after which the payment for a packet that was never created is refunded.

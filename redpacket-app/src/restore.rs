@@ -6,9 +6,10 @@ use redpacket_packets::directory::DirectoryMachine;
 use tercet_admin::NodeKind;
 use tercet_backup::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, RESTORATION_FILE, Restoration,
+    check_restored_from,
 };
 use tercet_machine::ShardId;
-use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, replace_file};
+use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, read_file, replace_file};
 
 use crate::config::Config;
 use crate::sets::hosting::is_packet_shard;
@@ -23,11 +24,14 @@ pub(crate) async fn restore(
     keys: &BackupKeys,
     config: &Config,
 ) -> Result<(), StartError> {
+    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     if !replica.is_blank() {
-        tracing::info!("ignoring --restore: this node already has data");
+        let restoration =
+            read_file(&config.data.join(RESTORATION_FILE)).map_err(StartError::DataDir)?;
+        check_restored_from(name, restoration.as_deref()).map_err(invalid)?;
+        tracing::info!("ignoring --restore: this node was already restored");
         return Ok(());
     }
-    let invalid = |error: BackupError| StartError::Backup(error.to_string());
     let backup = Backup::open(name, keys).await.map_err(invalid)?;
     let shards = backup.shards_of(NodeKind::App).map_err(invalid)?;
     let shards: Vec<ShardBackup> =

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use tercet_admin::health;
 use tercet_admin::placement::Placement;
+use tercet_admin::recovery::MissingMajority;
 use tercet_admin::replica_check::Nodes;
 use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::admin::v1::{StatusReply, StatusRequest};
@@ -71,6 +72,14 @@ pub(crate) fn known_shards(views: &[NodeView]) -> BTreeSet<u32> {
 /// The members of each shard but the directory, given the nodes of one kind of server.
 pub(crate) fn placement(views: &[NodeView]) -> Placement {
     Placement::from_statuses(responding(views).map(|(_, status)| status))
+}
+
+/// The shards that have no majority, given the nodes of one kind of server.
+pub(crate) fn missing_majority<'a>(
+    views: impl IntoIterator<Item = &'a NodeView>,
+) -> Option<MissingMajority> {
+    let nodes: Vec<_> = views.into_iter().map(|view| (view.node.as_str(), &view.reply)).collect();
+    MissingMajority::find(&nodes)
 }
 
 /// The name of the node that leads a shard, if that node responded.

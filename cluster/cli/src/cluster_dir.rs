@@ -82,6 +82,9 @@ pub struct ClusterFile {
     /// Further arguments of each app node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub app_flags: Vec<String>,
+    /// The nodes that have left a local cluster. Their names are not used again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
 }
 
 impl ClusterFile {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tercet_proto::admin::v1::StatusReply;
 
 use crate::admin::{self, NodeView};
+use crate::cluster_dir::{NodeEntry, NodeKind};
 use crate::time::own_time_ms;
 use crate::units::SECONDS_PER_DAY;
 
@@ -34,7 +35,7 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
         }
         lines.extend(status.blocked.iter().cloned());
         lines.extend(status.issuer_warnings.iter().map(|text| format!("node {node}: {text}")));
-        lines.extend(pending_replacements(&status.node_replacement, &responding));
+        lines.extend(pending_replacements(&status.node_replacement, views));
         if status.drained {
             lines.push(format!(
                 "node {node} is drained and leads no shard; undo with: tercet node undrain {node}"
@@ -45,12 +46,17 @@ pub(crate) fn warnings(views: &[NodeView]) -> Vec<String> {
 }
 
 /// The warnings about nodes that are down and will be replaced automatically. One node reports them
-/// in `status`, separated by semicolons. That report may be out of date, so the parts about nodes
-/// that respond now are left out.
-fn pending_replacements(status: &str, responding: &[(&str, &StatusReply)]) -> Vec<String> {
-    let is_stale =
-        |part: &str| responding.iter().any(|(node, _)| part.starts_with(&format!("node {node} ")));
-    status.split_terminator("; ").filter(|part| !is_stale(part)).map(str::to_owned).collect()
+/// in `status`, separated by semicolons. That report may be out of date, so only the parts about nodes
+/// that are still in the cluster and down are kept. A shard without a majority cannot replace a node.
+fn pending_replacements(status: &str, views: &[NodeView]) -> Vec<String> {
+    let views = views.iter().filter(|view| NodeEntry::kind_of(&view.node) == NodeKind::Queue);
+    if status.is_empty() || admin::missing_majority(views.clone()).is_some() {
+        return Vec::new();
+    }
+    let down = views.filter(|view| view.reply.is_err());
+    let subjects: Vec<String> = down.map(|view| format!("node {} ", view.node)).collect();
+    let parts = status.split_terminator("; ");
+    parts.filter(|part| subjects.iter().any(|it| part.starts_with(it))).map(str::to_owned).collect()
 }
 
 /// A warning for each node with a clock that is far from the median. Of two medians, this machine's
@@ -154,6 +160,12 @@ mod tests {
             |status| status.node_replacement = stale.to_owned(),
             &["node 4 has been down for 9 s"],
         );
+        check(|status| status.node_replacement = "node 5 was removed".to_owned(), &[]);
+        let without_majority = |status: &mut StatusReply| {
+            status.node_replacement = stale.to_owned();
+            status.remote_shards = vec![2];
+        };
+        check(without_majority, &[]);
         let expiring = |status: &mut StatusReply| {
             status.certificate = Some(CertificateStatus {
                 seconds_left: 29 * SECONDS_PER_DAY,

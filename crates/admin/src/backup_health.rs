@@ -42,12 +42,21 @@ impl BackupHealth {
 
     /// They have no figure that keeps changing, because they are also labels of a metric.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        const NEXT_STEP: &str = "for the reason, run: tercet cluster status";
+        const REASON: &str = "tercet cluster health shows the reason as \"backup error\"";
         let mut warnings = Vec::new();
         if self.age_ms > self.max_age_ms() {
-            warnings.push(format!("the backup is overdue; {NEXT_STEP}"));
+            let reason = if !self.status.error.is_empty() {
+                REASON
+            } else if !self.status.active {
+                "no node with a --backup-target leads the lowest working shard"
+            } else if self.status.lacks.is_empty() {
+                "the next one is still running, so check the speed of the target"
+            } else {
+                "the later ones cannot be restored"
+            };
+            warnings.push(format!("the backup is overdue; {reason}"));
         } else if !self.status.error.is_empty() {
-            warnings.push(format!("the last attempt of a backup has failed; {NEXT_STEP}"));
+            warnings.push(format!("the last attempt of a backup has failed; {REASON}"));
         }
         if !self.status.lacks.is_empty() {
             let shards = self.status.lacks.join(", ");
@@ -56,7 +65,7 @@ impl BackupHealth {
             ));
         }
         if !self.status.expiry_error.is_empty() {
-            warnings.push(format!("old backups cannot be deleted; {NEXT_STEP}"));
+            warnings.push(format!("old backups cannot be deleted; {REASON}"));
         }
         warnings
     }
@@ -89,6 +98,12 @@ mod tests {
             ([node(true, 10, ""), node(false, 3, "long ago")], 30_000, ""),
             ([node(true, 0, "away"), node(false, 9, "")], 90_000, "the last attempt"),
             ([node(true, 7, "away"), node(false, 0, "")], 210_000, "the backup is overdue"),
+            (
+                [node(true, 7, ""), node(false, 0, "")],
+                210_000,
+                "the backup is overdue; the next one",
+            ),
+            ([node(false, 7, ""), node(false, 0, "")], 210_000, "the backup is overdue; no node"),
             ([node(true, 0, ""), node(false, 0, "")], 5_000, ""),
         ] {
             let health = BackupHealth::of(nodes.iter()).expect("backups are scheduled");

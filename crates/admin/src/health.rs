@@ -19,6 +19,7 @@ use tercet_proto::limits::MIN_DISK_FREE_PERCENT;
 use crate::backup_health::BackupHealth;
 use crate::placement::{Placement, REPLICAS};
 use crate::problem::Problem;
+use crate::recovery::MissingMajority;
 
 /// Nodes whose cluster times differ by more than this disagree.
 const MAX_TIME_DIFFERENCE_MS: u64 = 120_000;
@@ -78,8 +79,12 @@ impl HealthReport {
     fn add_problems(&mut self, kind: &str, nodes: &[NodeState]) {
         let mut responding: Vec<(&str, &StatusReply)> = Vec::new();
         let cluster_id = most_common_cluster_id(nodes);
+        let missing = MissingMajority::find(nodes);
         for (node, status) in nodes {
             match status {
+                Err(reason) if missing.is_some() => {
+                    self.add(&format!("node {node} "), Problem::DownWithoutMajority { reason });
+                }
                 Err(reason) => self.add(&format!("node {node} "), Problem::Down { reason }),
                 Ok(status) if ![0, cluster_id].contains(&status.cluster_id) => {
                     self.add(&format!("node {node} "), Problem::OtherCluster);
@@ -164,7 +169,9 @@ impl HealthReport {
                 (*node, status.shards.iter().find(|replica| replica.shard == shard))
             });
             let replicas: Vec<NodeReplica> = replicas.collect();
-            self.add_shard(&format!("{kind}shard {shard}"), &replicas, &responding);
+            let missing = missing.as_ref().filter(|missing| missing.shards.contains(&shard));
+            let recover = missing.map_or("tercet recover", |missing| &missing.command);
+            self.add_shard(&format!("{kind}shard {shard}"), &replicas, &responding, recover);
         }
     }
 
@@ -186,11 +193,13 @@ impl HealthReport {
     }
 
     /// Adds the problems of one shard. `shard` is its name in the reasons, such as "queue shard 1".
+    /// `recover` is the command for the case that its majority is lost.
     fn add_shard(
         &mut self,
         shard: &str,
         replicas: &[NodeReplica],
         responding: &[(&str, &StatusReply)],
+        recover: &str,
     ) {
         let existing = replicas.iter().filter_map(|(node, replica)| Some((*node, (*replica)?)));
         let leaders: Vec<(&str, &ShardStatus)> =
@@ -209,20 +218,20 @@ impl HealthReport {
         for (&term, nodes) in leaders_by_term.iter().filter(|(_, nodes)| nodes.len() > 1) {
             self.add(&subject, Problem::TwoLeaders { term, nodes: &nodes.join(", ") });
         }
-        if let Some(outage) = outage(leader, responding) {
+        if let Some(outage) = outage(leader, responding, recover) {
             self.add(&subject, outage);
         }
         if leader.is_some_and(|leader| leader.held) {
             self.add(&subject, Problem::ExpiryHeld);
         }
+        let is_app = is_app(responding.iter().map(|(_, status)| *status));
         if leader.is_some_and(|leader| leader.time_ahead) {
-            let is_app = is_app(responding.iter().map(|(_, status)| *status));
             self.add(&subject, if is_app { Problem::TimeSlowed } else { Problem::TimeAhead });
         }
         let now_ms =
             responding.iter().map(|(_, status)| cluster_time_ms(status)).max().unwrap_or(0);
         self.warnings
-            .extend(leader.into_iter().flat_map(|it| recovery_warnings(shard, it, now_ms)));
+            .extend(leader.into_iter().flat_map(|it| recovery_warnings(shard, it, is_app, now_ms)));
         // These two are among the problems of the leader's replica.
         self.is_unavailable |=
             leader.is_some_and(|leader| !leader.halted.is_empty() || leader.read_only);
@@ -242,16 +251,25 @@ impl HealthReport {
 }
 
 /// What a recovery has left to do or to know.
-fn recovery_warnings(shard: &str, leader: &ShardStatus, now_ms: u64) -> Vec<String> {
+fn recovery_warnings(shard: &str, leader: &ShardStatus, is_app: bool, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     let voters = leader.members.iter().filter(|member| member.is_voter).count();
     if leader.recovered && voters < REPLICAS {
+        let flag = if is_app { " --app" } else { "" };
         warnings.push(format!(
             "{shard}: has only {voters} of {REPLICAS} voters after its recovery, so the next loss may \
-             be final; add nodes with: tercet node add"
+             be final; add nodes with: tercet node add{flag}"
         ));
     }
-    if leader.lost_records > 0 && now_ms < leader.last_gap_ms + GAP_WARNING_MS {
+    let has_gap = leader.lost_records > 0 && now_ms < leader.last_gap_ms + GAP_WARNING_MS;
+    // A ledger needs no warning: it is read-only until its lost payments are booked.
+    if has_gap && leader.kind() == ShardKind::Packets {
+        warnings.push(format!(
+            "{shard}: {} notices of other sets were lost in its recovery, so some users' lists of red \
+             packets and chats are incomplete; no money depends on them",
+            leader.lost_records
+        ));
+    } else if has_gap && leader.kind() != ShardKind::Ledger {
         warnings.push(format!(
             "{shard}: {} records of other shards were lost in its recovery; see \"What may be lost\" \
              in docs/operate/recover.md",
@@ -338,12 +356,13 @@ fn node_problems<'a>(
 }
 
 /// Why a shard with this leader cannot commit a write, or refuses sends.
-fn outage(
+fn outage<'a>(
     leader: Option<&ShardStatus>,
     responding: &[(&str, &StatusReply)],
-) -> Option<Problem<'static>> {
+    recover: &'a str,
+) -> Option<Problem<'a>> {
     let Some(leader) = leader else {
-        return Some(Problem::NoLeader);
+        return Some(Problem::NoLeader { recover });
     };
     let voters = leader.members.iter().filter(|member| member.is_voter);
     let disk_of = |voter: &str| {
@@ -354,7 +373,7 @@ fn outage(
     if disks.contains(&Some(DiskHealth::Hanging)) && writable <= disks.len() / 2 {
         Some(Problem::MajorityHanging)
     } else if leader.cut_off {
-        Some(Problem::NoMajority)
+        Some(Problem::NoMajority { recover })
     } else if leader.stalled {
         Some(Problem::WritesStalled)
     } else if leader.lacks_space {
@@ -556,6 +575,43 @@ mod tests {
             node.shards[0].leader.clear();
         });
         assert_eq!(causes(&report), [format!("node 2 has format version 1, not {FORMAT_VERSION}")]);
+    }
+
+    #[test]
+    fn without_a_majority_the_advice_is_to_recover_and_not_to_replace() {
+        let voter =
+            |node: &str| Member { node: node.to_owned(), is_voter: true, ..Member::default() };
+        for role in [Role::Leader, Role::Candidate] {
+            let replica = ShardStatus {
+                role: role.into(),
+                cut_off: true,
+                last_index: 9,
+                members: ["1", "2", "3"].map(voter).to_vec(),
+                ..ShardStatus::default()
+            };
+            let up = Ok(StatusReply { shards: vec![replica], ..blank_status() });
+            let down = Err("timeout".to_owned());
+            let mut report = HealthReport::default();
+            report.add_nodes("", &[("1", &up), ("2", &down), ("3", &down)]);
+            let text = report.reasons.join("\n");
+            assert!(text.contains("run: tercet recover --lost 2,3 --dry-run"), "{text}");
+            assert!(!text.contains("replace"), "{text}");
+        }
+    }
+
+    #[test]
+    fn lost_records_are_explained_by_the_kind_of_their_shard() {
+        for (kind, expected) in [
+            (ShardKind::Queue, Some("What may be lost")),
+            (ShardKind::Packets, Some("no money depends")),
+            (ShardKind::Ledger, None),
+        ] {
+            let leader =
+                ShardStatus { kind: kind.into(), lost_records: 5, ..ShardStatus::default() };
+            let warnings = recovery_warnings("shard 1", &leader, false, 0);
+            assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
+            assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
+        }
     }
 
     #[test]

@@ -27,6 +27,9 @@ pub(crate) enum Problem<'a> {
     // Of a node.
     #[error("is down: {reason}; start it again, check its network, or replace it")]
     Down { reason: &'a str },
+    /// No node can be replaced while a shard has no majority.
+    #[error("is down: {reason}; start it again, or check its network")]
+    DownWithoutMajority { reason: &'a str },
     #[error("has format version {0}, not {FORMAT_VERSION}; run the same build on all nodes")]
     OtherFormat(u32),
     #[error(
@@ -68,15 +71,18 @@ pub(crate) enum Problem<'a> {
     // Of a shard.
     #[error(
         "no leader; unless one is elected within seconds, start or undrain a majority of its voters, \
-         or if their disks are lost, run: tercet recover"
+         or if their disks are lost, run: {recover}"
     )]
-    NoLeader,
+    NoLeader { recover: &'a str },
     #[error("two leaders in term {term}: nodes {nodes}; stop one of them")]
     TwoLeaders { term: u64, nodes: &'a str },
     #[error("no majority can write to its disk; repair the disks")]
     MajorityHanging,
-    #[error("no majority answers the leader; start its voters, or check the network")]
-    NoMajority,
+    #[error(
+        "no majority answers the leader; start its voters, check the network, or if their disks are \
+         lost, run: {recover}"
+    )]
+    NoMajority { recover: &'a str },
     #[error("writes wait, and none completes; check the disks and the network of its voters")]
     WritesStalled,
     #[error("sends are refused because disks are nearly full; free or add space")]
@@ -132,9 +138,9 @@ impl Problem<'_> {
         matches!(
             self,
             Self::NoShards
-                | Self::NoLeader
+                | Self::NoLeader { .. }
                 | Self::MajorityHanging
-                | Self::NoMajority
+                | Self::NoMajority { .. }
                 | Self::WritesStalled
                 | Self::NoSpace
                 | Self::Unserved

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tercet_proto::admin::v1::{Role, ShardStatus, StatusReply};
 
-use crate::health::known_shards;
+use crate::health::{NodeState, known_shards};
 
 /// What becomes of a shard that has lost its majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,11 @@ pub fn find_losses(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Vec<Sh
         });
         let usable = replicas.filter(|(_, it)| it.last_index > 0 && it.role() != Role::Stopped);
         let best = usable.max_by_key(|(_, it)| (it.last_term, it.last_index, it.applied_index));
-        if best.is_some_and(|(_, replica)| keeps_majority(replica, lost)) {
+        // The best replica may have missed the removal of a voter, which has deleted its replica since.
+        let without_replica = statuses.iter().filter(|status| !has_replica(status, shard));
+        let gone: BTreeSet<&String> =
+            without_replica.map(|status| &status.node).chain(lost).collect();
+        if best.is_some_and(|(_, replica)| keeps_majority(replica, &gone)) {
             return None;
         }
         let survivor = best.map(|(node, replica)| Survivor {
@@ -50,9 +54,49 @@ pub fn find_losses(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Vec<Sh
     known_shards(statuses.iter().copied()).into_iter().filter_map(loss_of).collect()
 }
 
-fn keeps_majority(replica: &ShardStatus, lost: &BTreeSet<String>) -> bool {
+/// The shards that have no majority while some nodes are down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingMajority {
+    /// These shards, the directory first.
+    pub shards: Vec<u32>,
+    /// The command that shows how they would be recovered.
+    pub command: String,
+}
+
+impl MissingMajority {
+    /// Looks at all nodes of one kind of server. Returns `None` if no shard needs the nodes that are down.
+    #[must_use]
+    pub fn find(nodes: &[NodeState]) -> Option<Self> {
+        let statuses: Vec<_> =
+            nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
+        let down = nodes.iter().filter(|(_, status)| status.is_err());
+        let down: Vec<String> = down.map(|(node, _)| (*node).to_owned()).collect();
+        if down.is_empty() {
+            return None;
+        }
+        // A replica that was away may also count on a node that has left the cluster since.
+        let members = statuses.iter().flat_map(|it| &it.shards).flat_map(|it| &it.members);
+        let unknown = members.filter(|member| nodes.iter().all(|(node, _)| *node != member.node));
+        let absent = unknown.map(|member| &member.node).chain(&down).cloned().collect();
+        let mut losses = find_losses(&statuses, &absent);
+        // If all its replicas are empty or stopped, a shard is new, or has another problem.
+        losses.retain(|loss| {
+            loss.survivor.is_some() || !statuses.iter().any(|it| has_replica(it, loss.shard))
+        });
+        (!losses.is_empty()).then(|| Self {
+            shards: losses.iter().map(|loss| loss.shard).collect(),
+            command: format!("tercet recover --lost {} --dry-run", down.join(",")),
+        })
+    }
+}
+
+fn has_replica(status: &StatusReply, shard: u32) -> bool {
+    status.shards.iter().any(|replica| replica.shard == shard)
+}
+
+fn keeps_majority(replica: &ShardStatus, gone: &BTreeSet<&String>) -> bool {
     let voters = replica.members.iter().filter(|member| member.is_voter);
-    voters.clone().filter(|voter| !lost.contains(&voter.node)).count() > voters.count() / 2
+    voters.clone().filter(|voter| !gone.contains(&voter.node)).count() > voters.count() / 2
 }
 
 #[cfg(test)]
@@ -74,6 +118,26 @@ mod tests {
         };
         let (node, shards) = (name.to_owned(), vec![replica]);
         StatusReply { node, shards, remote_shards: vec![2], ..StatusReply::default() }
+    }
+
+    #[test]
+    fn a_voter_that_has_deleted_its_replica_does_not_count() {
+        let (survivor, voter) = (node("5", 8, 80), node("3", 8, 70));
+        let lost = ["1", "2"].map(str::to_owned).into();
+        let removed = StatusReply { shards: Vec::new(), ..node("4", 0, 0) };
+        for (fourth, expected) in [(node("4", 8, 70), 2), (removed, 1)] {
+            assert_eq!(find_losses(&[&voter, &fourth, &survivor], &lost)[0].shard, expected);
+        }
+    }
+
+    #[test]
+    fn a_voter_that_has_left_the_cluster_is_missing_but_not_called_lost() {
+        let down = Err("timeout".to_owned());
+        let [fourth, fifth] = ["4", "5"].map(|name| Ok(node(name, 8, 80)));
+        let nodes = [("1", &down), ("2", &down), ("4", &fourth), ("5", &fifth)];
+        let missing = MissingMajority::find(&nodes).expect("two of five voters are left");
+        assert_eq!(missing.shards, [1, 2]);
+        assert_eq!(missing.command, "tercet recover --lost 1,2 --dry-run");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::error::BackupError;
 use crate::key::{BackupKey, BackupKeys};
-use crate::limits::{CONCURRENT_CHUNKS, MAX_BACKUP_TIME, MAX_CHUNK_BYTES};
+use crate::limits::{CONCURRENT_CHUNKS, FULL_BACKUP_ATTEMPTS, MAX_BACKUP_TIME, MAX_CHUNK_BYTES};
 use crate::manifest::{BackupFile, BackupShard, Chunk, Header, encode, manifest_path, shard_name};
 use crate::reader::{Backup, missing_shards};
 use crate::snapshot::{self, Previous, ShardCopy, Snapshot};
@@ -23,9 +23,9 @@ use crate::target::Target;
 /// How a backup is taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CreateOptions {
-    /// Stores all chunks anew.
+    /// Stores all chunks anew, and leaves out a server that only the previous backup covers.
     pub is_full: bool,
-    /// Writes to a target whose newest backup is that of another cluster.
+    /// Writes to a target whose newest backup is that of another cluster, unless this one is held.
     pub takes_over: bool,
 }
 
@@ -51,17 +51,53 @@ pub async fn create(
     keys: &BackupKeys,
     options: CreateOptions,
 ) -> Result<Created, BackupError> {
+    let mut result = attempt(cluster, target, keys, options, options.is_full).await;
+    // A schedule overtakes a full backup, but reuses no old chunk either, so its work is not repeated.
+    for _ in 1..FULL_BACKUP_ATTEMPTS {
+        if options.is_full && matches!(result, Err(BackupError::Overtaken(_))) {
+            result = attempt(cluster, target, keys, options, false).await;
+        }
+    }
+    result
+}
+
+async fn attempt(
+    cluster: &Cluster,
+    target: &Target,
+    keys: &BackupKeys,
+    mut options: CreateOptions,
+    distrusts_chunks: bool,
+) -> Result<Created, BackupError> {
     let survey = cluster.survey().await?;
     let is_held = survey.is_held();
     let key = survey.common_key(keys)?;
-    let writer = Writer::begin(target, keys, key, survey.cluster_id(), options).await?;
+    options.takes_over &= !is_held;
+    let mut writer = match Writer::begin(target, keys, key, survey.cluster_id(), options).await {
+        Err(BackupError::OtherCluster(target) | BackupError::UnknownOwner { target, .. })
+            if is_held =>
+        {
+            return Err(BackupError::Held(target));
+        }
+        writer => writer?,
+    };
+    if distrusts_chunks {
+        writer.distrust_earlier_chunks().await?;
+    }
     let Snapshot { copies, lacking, time_ms, pause } =
         snapshot::begin(cluster, survey, &writer.previous()).await?;
     let mut shards = Vec::new();
     let store_all = async {
         for ShardCopy { key: (kind, shard), node, parts } in copies {
             let files = writer.store(kind, shard, parts).await?;
-            shards.push(BackupShard { kind, shard, time_ms, is_behind: false, node, files });
+            shards.push(BackupShard {
+                kind,
+                shard,
+                time_ms,
+                is_behind: false,
+                node,
+                highest_shard: None,
+                files,
+            });
         }
         Ok(())
     };
@@ -90,6 +126,8 @@ pub(crate) struct Writer<'a> {
     number: u64,
     /// The shards of the previous backup, if it is this cluster's and can be read.
     parent: Vec<BackupShard>,
+    /// See [`Target::reusable_from`].
+    reusable_from: u64,
     is_full: bool,
 }
 
@@ -127,19 +165,31 @@ impl<'a> Writer<'a> {
                 _ if options.takes_over => {}
                 Ok(_) => return Err(BackupError::OtherCluster(target.to_string())),
                 Err(error) => {
-                    return Err(BackupError::Invalid(format!(
-                        "{error}; to go on after it, run: tercet backup create {target} --take-over"
-                    )));
+                    let reason = error.to_string();
+                    return Err(BackupError::UnknownOwner { target: target.to_string(), reason });
                 }
             }
         }
         let number = newest.unwrap_or(0).saturating_add(1);
-        Ok(Self { target, key, cluster, number, parent, is_full: options.is_full })
+        // A higher number is left from backups that were deleted by hand.
+        let reusable_from =
+            Some(target.reusable_from().await?).filter(|from| *from <= number).unwrap_or(0);
+        Ok(Self { target, key, cluster, number, parent, reusable_from, is_full: options.is_full })
     }
 
-    fn previous(&self) -> Previous<'_> {
-        let reusable_key = (!self.is_full).then_some(self.key.fingerprint.as_str());
-        Previous { shards: &self.parent, reusable_key }
+    /// From now on no backup reuses the chunks of earlier ones, even if this one is never finished.
+    pub(crate) async fn distrust_earlier_chunks(&mut self) -> Result<(), BackupError> {
+        self.reusable_from = self.number;
+        self.target.set_reusable_from(self.number).await
+    }
+
+    pub(crate) fn previous(&self) -> Previous<'_> {
+        Previous {
+            shards: &self.parent,
+            key: &self.key.fingerprint,
+            reusable_from: self.reusable_from,
+            keeps_other_server: !self.is_full,
+        }
     }
 
     /// Reads the copy of a shard to its end, and stores its new chunks.
@@ -151,7 +201,7 @@ impl<'a> Writer<'a> {
     ) -> Result<Vec<BackupFile>, BackupError> {
         let name = &shard_name(kind, shard);
         let previous = self.previous();
-        let known = previous.shard((kind, shard)).into_iter().flat_map(BackupShard::chunks);
+        let known = previous.reusable_chunks((kind, shard));
         let known: &BTreeMap<&str, &Chunk> =
             &known.map(|chunk| (chunk.id.as_str(), chunk)).collect();
         let received = futures::stream::try_unfold(parts, |mut parts| async move {
@@ -179,10 +229,7 @@ impl<'a> Writer<'a> {
         known: &BTreeMap<&str, &Chunk>,
     ) -> Result<(String, Chunk), BackupError> {
         if pieces.is_empty() {
-            if let Some(chunk) = known
-                .get(id.as_str())
-                .filter(|it| it.bytes == bytes && it.key == self.key.fingerprint && !self.is_full)
-            {
+            if let Some(chunk) = known.get(id.as_str()).filter(|it| it.bytes == bytes) {
                 return Ok((file, Chunk::clone(chunk)));
             } else if bytes > 0 {
                 return Err(BackupError::Cluster(format!(
@@ -205,6 +252,13 @@ impl<'a> Writer<'a> {
         lacking: impl Iterator<Item = (NodeKind, u32)>,
         time_ms: u64,
     ) -> Result<Header, BackupError> {
+        let lacking: Vec<_> = lacking.collect();
+        let copied = shards.iter().map(|it| (it.kind, it.shard));
+        let all: Vec<_> = copied.chain(lacking.iter().copied()).collect();
+        for directory in shards.iter_mut().filter(|it| it.shard == 0) {
+            let of_server = all.iter().filter(|(kind, _)| *kind == directory.kind);
+            directory.highest_shard = of_server.map(|(_, shard)| *shard).max();
+        }
         let mut lacks = Vec::new();
         for (kind, shard) in lacking {
             lacks.push(shard_name(kind, shard));

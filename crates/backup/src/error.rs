@@ -40,10 +40,24 @@ pub enum BackupError {
     WrongKey(String),
     /// The newest backup of the target is that of another cluster.
     #[error(
-        "{0} holds the backups of another cluster; choose another target, or if this cluster \
-         replaces that one, run: tercet backup create {0} --take-over"
+        "{0} holds the backups of another cluster; choose another target, or if that cluster is \
+         gone and this one replaces it, run: tercet backup create {0} --take-over"
     )]
     OtherCluster(String),
+    /// As [`Self::OtherCluster`], but this cluster is held, so it may be a rehearsal.
+    #[error(
+        "{0} holds the backups of another cluster, and this one is held. In a rehearsal, leave that \
+         target alone; if this cluster replaces that one, release it first: tercet cluster release"
+    )]
+    Held(String),
+    /// It is not known whose backup the newest of the target is.
+    #[error("{reason}; to go on after it, run: tercet backup create {target} --take-over")]
+    UnknownOwner {
+        /// The target.
+        target: String,
+        /// Why that backup cannot be read.
+        reason: String,
+    },
     /// Another backup got the number of this one.
     #[error("another backup was written to {0} at the same time; try again")]
     Overtaken(String),

@@ -68,4 +68,25 @@ impl Target {
         deletions.buffer_unordered(CONCURRENT_CHUNKS).try_collect::<()>().await?;
         Ok(count)
     }
+
+    /// Returns how many chunks of the backup `newest` are missing. If any is, the next backup is full,
+    /// because it would need that chunk too.
+    pub(crate) async fn check_chunks(
+        &self,
+        newest: u64,
+        keys: &BackupKeys,
+    ) -> Result<usize, BackupError> {
+        let backup = Backup::read(self, newest, keys).await?;
+        let copied = backup.shards.iter().filter(|shard| !shard.is_behind);
+        let mut missing: BTreeSet<String> =
+            copied.flat_map(BackupShard::chunks).map(Chunk::path).collect();
+        self.list("chunks", |path| {
+            missing.remove(path);
+        })
+        .await?;
+        if !missing.is_empty() {
+            self.set_reusable_from(newest + 1).await?;
+        }
+        Ok(missing.len())
+    }
 }

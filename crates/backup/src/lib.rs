@@ -9,6 +9,7 @@
 //! ```
 //! `docs/decisions/backups.md` explains the design.
 
+mod bucket;
 mod create;
 mod error;
 mod expiry;
@@ -30,7 +31,7 @@ pub use error::BackupError;
 pub use key::{BackupKeys, LOCAL_KEY, read_key_file};
 pub use manifest::{BackupFile, BackupShard, Chunk, Header};
 pub use reader::{Backup, BackupName, QueueContents, QueueReader, StoredMessage};
-pub use restoration::{RESTORATION_FILE, Restoration, check_before_restore};
-pub use schedule::{Schedule, ScheduleHost, Scheduler};
+pub use restoration::{RESTORATION_FILE, Restoration, check_before_restore, check_restored_from};
+pub use schedule::{Schedule, ScheduleHost, Scheduler, Turn};
 pub use survey::{Cluster, NodeAddress};
 pub use target::{Location, Target};

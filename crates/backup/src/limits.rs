@@ -29,6 +29,9 @@ pub(crate) const MAX_KNOWN_CHUNKS: usize = 400_000;
 pub const CONCURRENT_CHUNKS: usize = 4;
 /// The nodes keep their logs until their copies are read, so a backup is given up after this time.
 pub(crate) const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
+/// How often a full backup begins if other backups overtake it. The first of those may be incremental,
+/// and the second is full, so the later attempts have little to store.
+pub(crate) const FULL_BACKUP_ATTEMPTS: usize = 5;
 /// The time to connect to a bucket.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for one request to a bucket, with its response.
@@ -49,7 +52,7 @@ pub(crate) const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The backups that expire after one new backup, so that the next one is not late.
 pub(crate) const MAX_EXPIRED_AT_ONCE: usize = 100;
-/// Looking for chunks that no backup needs lists them all, so it is done only this often.
+/// Looking for unneeded and for missing chunks lists them all, so it is done only this often.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 // An id has 32 bytes, a tag and a length.

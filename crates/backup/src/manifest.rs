@@ -55,6 +55,9 @@ pub struct BackupShard {
     pub is_behind: bool,
     /// The node from which it was copied. The next backup prefers it, because its files differ least.
     pub node: u64,
+    /// For a directory, the highest shard of its server at the time of this copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_shard: Option<u32>,
     /// The files of its database.
     pub files: Vec<BackupFile>,
 }

@@ -34,6 +34,20 @@ enum Choice {
 }
 
 impl BackupName {
+    /// Parses a name that means the same backup to every node. Errors: it is `TARGET@latest`, which
+    /// changes while the old cluster still writes, or it is no name.
+    pub fn parse_fixed(text: &str) -> Result<Self, String> {
+        let name: Self = text.parse()?;
+        if name.choice == Choice::Latest {
+            return Err(format!(
+                "all nodes must load the same backup, so name it by its number; to find that, run: \
+                 tercet backup restore {}@latest",
+                name.location
+            ));
+        }
+        Ok(name)
+    }
+
     /// The latest backup of the target, unless this names another.
     #[must_use]
     pub fn or_latest(mut self) -> Self {
@@ -41,6 +55,31 @@ impl BackupName {
             self.choice = Choice::Latest;
         }
         self
+    }
+
+    /// The backup with the number in `id`, unless this names another number. See [`Backup::id`].
+    #[must_use]
+    pub fn or_number_of(mut self, id: &str) -> Self {
+        let number = id.split('-').nth(1).and_then(|number| number.parse().ok());
+        if let (Choice::Only | Choice::Latest, Some(number)) = (self.choice, number) {
+            self.choice = Choice::Number(number);
+        }
+        self
+    }
+
+    /// Whether this may name the backup with this id, as far as that is known without its target.
+    pub(crate) fn may_name(&self, id: &str) -> bool {
+        let unnumbered = Self { location: self.location.clone(), choice: Choice::Only };
+        self.clone().or_number_of(id) == unnumbered.or_number_of(id)
+    }
+
+    /// What to add to an error about the target, which may have a mistyped choice in its name.
+    fn hint(&self) -> &'static str {
+        if self.choice == Choice::Only && self.location.to_string().contains('@') {
+            "; after the @, write the number of a backup, or latest"
+        } else {
+            ""
+        }
     }
 }
 
@@ -71,10 +110,12 @@ pub struct Backup {
 impl Backup {
     /// Opens a backup.
     pub async fn open(name: &BackupName, keys: &BackupKeys) -> Result<Self, BackupError> {
-        let target = Target::open(&name.location)?;
+        let hint = name.hint();
+        let target = Target::open(&name.location)
+            .map_err(|error| BackupError::Invalid(format!("{error}{hint}")))?;
         let numbers = target.numbers().await?;
         let (Some(oldest), Some(newest)) = (numbers.first(), numbers.last()) else {
-            return Err(BackupError::Invalid(format!("{target} holds no backup")));
+            return Err(BackupError::Invalid(format!("{target} holds no backup{hint}")));
         };
         let number = match name.choice {
             Choice::Latest => *newest,
@@ -122,7 +163,8 @@ impl Backup {
         if shards.is_empty() { Err(BackupError::NoShards(kind)) } else { Ok(shards) }
     }
 
-    /// The shards that it lacks, and of which it has no earlier copy either.
+    /// The shards that it lacks, and of which it has no usable earlier copy either. If there are any,
+    /// no cluster can be restored from it.
     #[must_use]
     pub fn missing_shards(&self) -> Vec<String> {
         missing_shards(&self.header, &self.shards)
@@ -163,7 +205,19 @@ impl fmt::Display for Backup {
 pub(crate) fn missing_shards(header: &Header, shards: &[BackupShard]) -> Vec<String> {
     let has_copy =
         |name: &str| shards.iter().any(|shard| shard_name(shard.kind, shard.shard) == name);
-    header.lacks.iter().filter(|name| !has_copy(name)).cloned().collect()
+    let mut missing: Vec<String> =
+        header.lacks.iter().filter(|name| !has_copy(name)).cloned().collect();
+    // A node refuses to restore a shard that the copy of the directory does not list.
+    for directory in shards {
+        let Some(highest) = directory.highest_shard else { continue };
+        if let Some(added) =
+            shards.iter().find(|it| it.kind == directory.kind && it.shard > highest)
+        {
+            let name = shard_name(directory.kind, directory.shard);
+            missing.push(format!("{name} from after shard {} was added", added.shard));
+        }
+    }
+    missing
 }
 
 async fn read_piece(

@@ -64,3 +64,20 @@ pub async fn check_before_restore(
         Backup::open(name, keys).await.map(drop)
     }
 }
+
+/// Fails unless a node that has data was restored from this backup: a restore that is ignored would look
+/// like one that has worked. `restoration` is the text of its [`RESTORATION_FILE`]. The target is not read,
+/// so a restored node restarts while that is away.
+pub fn check_restored_from(
+    name: &BackupName,
+    restoration: Option<&str>,
+) -> Result<(), BackupError> {
+    if restoration.and_then(Restoration::parse).is_some_and(|it| name.may_name(&it.backup)) {
+        return Ok(());
+    }
+    Err(BackupError::Invalid(
+        "this node has data that are not from this backup; to restore it, start all nodes with empty \
+         data directories, and to keep the data, remove --restore or TERCET_RESTORE"
+            .to_owned(),
+    ))
+}

@@ -1,11 +1,14 @@
-//! Takes backups at an interval. Every node has a scheduler, and one of them is active.
+//! Takes backups at an interval. Every node has a scheduler, and one of them is active: that of
+//! the leader of the lowest working shard, which is normally the directory.
 //!
 //! The target is the only shared state: a scheduler that becomes active continues after the newest backup.
 //! If two are active for a moment, the target accepts only one of their backups.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tercet_proto::admin::v1::BackupStatus;
 use tokio::sync::oneshot;
@@ -32,10 +35,23 @@ pub struct Schedule {
     pub covers_app: bool,
 }
 
+/// Why a node may have to take the backups.
+#[derive(Clone, Copy, Debug)]
+pub enum Turn {
+    /// It leads the directory.
+    DirectoryLeader,
+    /// It leads another shard, and the directory does not work. Only the other nodes know whether a lower
+    /// shard does.
+    ShardLeader {
+        /// Its id.
+        node: u64,
+    },
+}
+
 /// The node in which a scheduler runs.
 pub trait ScheduleHost: Send + 'static {
-    /// The cluster, if it is this node's turn to take the backups.
-    fn cluster_if_active(&self) -> Option<Cluster>;
+    /// The cluster, if it may be this node's turn to take the backups.
+    fn turn(&self) -> Option<(Turn, Cluster)>;
 
     /// See `StatusReply.cluster_id`.
     fn cluster_id(&self) -> u64;
@@ -109,18 +125,41 @@ impl<H: ScheduleHost> Worker<H> {
     async fn run(mut self) {
         loop {
             sleep(SCHEDULE_POLL_INTERVAL).await;
-            let cluster = self.host.cluster_if_active();
-            self.status.lock().active = cluster.is_some();
+            let Some((turn, cluster)) = self.host.turn() else {
+                self.status.lock().active = false;
+                continue;
+            };
+            self.status.lock().active |= matches!(turn, Turn::DirectoryLeader);
             let has_failed = !self.status.lock().error.is_empty();
-            let Some(cluster) = cluster.filter(|_| has_failed || self.is_due()) else { continue };
-            let error = self.back_up(&cluster).await.err();
-            self.status.lock().error =
-                error.as_ref().map(BackupError::to_string).unwrap_or_default();
-            if let Some(error) = error {
-                tracing::warn!(%error, "the backup has failed, and is tried again");
+            if !has_failed && !self.is_due() {
+                continue;
+            }
+            let is_active = match turn {
+                Turn::DirectoryLeader => true,
+                Turn::ShardLeader { node } => {
+                    cluster.survey().await.is_ok_and(|survey| survey.first_leader() == Some(node))
+                }
+            };
+            self.status.lock().active = is_active;
+            if !is_active || !self.back_up_and_report(&cluster).await {
                 sleep(RETRY_INTERVAL.min(self.schedule.interval)).await;
             }
         }
+    }
+
+    /// Returns whether it has succeeded. A panic is a failure like any other, so it does not end the backups.
+    async fn back_up_and_report(&mut self, cluster: &Cluster) -> bool {
+        let error = match AssertUnwindSafe(self.back_up(cluster)).catch_unwind().await {
+            Ok(Ok(())) => String::new(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_panic) => "the backup has panicked; see the log of its node".to_owned(),
+        };
+        let has_succeeded = error.is_empty();
+        if !has_succeeded {
+            tracing::warn!(%error, "the backup has failed, and is tried again");
+        }
+        self.status.lock().error = error;
+        has_succeeded
     }
 
     /// A backup from the future does not delay the next.
@@ -179,9 +218,13 @@ impl<H: ScheduleHost> Worker<H> {
     }
 
     async fn expire(&mut self, target: &Target, newest: &Header) -> Result<(), BackupError> {
-        let backups = target.expire(newest, self.schedule.keep).await?;
+        target.expire(newest, self.schedule.keep).await?;
         let sweep_interval = SWEEP_INTERVAL.min(self.schedule.keep);
-        if backups > 0 && self.swept_at.is_none_or(|at| at.elapsed() >= sweep_interval) {
+        if self.swept_at.is_none_or(|at| at.elapsed() >= sweep_interval) {
+            let missing = target.check_chunks(newest.number, &self.keys).await?;
+            if missing > 0 {
+                tracing::error!(missing, "the target has lost chunks, so the next backup is full");
+            }
             let chunks = target.sweep(&self.keys).await?;
             self.swept_at = Some(Instant::now());
             tracing::info!(chunks, "deleted the chunks of expired backups");

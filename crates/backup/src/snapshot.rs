@@ -26,7 +26,7 @@ use crate::limits::{
     ATTEMPT_GAP, MAX_KNOWN_CHUNKS, MAX_PART_BYTES, NODE_TIMEOUT, SOURCE_POLL_INTERVAL,
     SOURCE_STALL_TIMEOUT, WRITE_PAUSES,
 };
-use crate::manifest::{BackupShard, shard_name};
+use crate::manifest::{BackupShard, Chunk, shard_name};
 use crate::survey::{Cluster, Survey, SurveyedNode, call_error, silent, status_on};
 
 /// A shard of either server.
@@ -55,7 +55,11 @@ pub(crate) struct Snapshot {
 pub(crate) struct Previous<'a> {
     pub(crate) shards: &'a [BackupShard],
     /// The fingerprint of the key whose chunks need not be sent again.
-    pub(crate) reusable_key: Option<&'a str>,
+    pub(crate) key: &'a str,
+    /// The chunks of backups with lower numbers must be sent again.
+    pub(crate) reusable_from: u64,
+    /// Whether its copy of a server that the new backup does not cover is carried over.
+    pub(crate) keeps_other_server: bool,
 }
 
 impl Previous<'_> {
@@ -63,10 +67,35 @@ impl Previous<'_> {
         self.shards.iter().find(|shard| (shard.kind, shard.shard) == key)
     }
 
-    fn known_chunks(&self, key: ShardKey) -> Vec<Bytes> {
+    pub(crate) fn reusable_chunks(&self, key: ShardKey) -> impl Iterator<Item = &Chunk> {
         let chunks = self.shard(key).into_iter().flat_map(BackupShard::chunks);
-        let reusable = chunks.filter(|chunk| Some(chunk.key.as_str()) == self.reusable_key);
-        reusable
+        chunks.filter(|chunk| chunk.key == self.key && chunk.backup >= self.reusable_from)
+    }
+
+    /// The shards of the next backup of the servers `kinds`, also if none of their nodes responds.
+    pub(crate) fn next_shards(
+        &self,
+        kinds: &BTreeSet<NodeKind>,
+        survey: &Survey,
+    ) -> BTreeSet<ShardKey> {
+        let mut keys: BTreeSet<ShardKey> =
+            self.shards.iter().map(|it| (it.kind, it.shard)).collect();
+        keys.retain(|(kind, _)| {
+            if kinds.contains(kind) {
+                // Only a working directory can tell that a shard is gone.
+                survey.leader(*kind, 0).is_err()
+            } else {
+                self.keeps_other_server
+            }
+        });
+        for kind in kinds {
+            keys.extend(survey.shards(*kind).into_iter().chain([0]).map(|shard| (*kind, shard)));
+        }
+        keys
+    }
+
+    fn known_chunks(&self, key: ShardKey) -> Vec<Bytes> {
+        self.reusable_chunks(key)
             .filter_map(|chunk| const_hex::decode(&chunk.id).ok())
             .map(Bytes::from)
             .take(MAX_KNOWN_CHUNKS)
@@ -143,7 +172,10 @@ impl Attempt<'_> {
             return Err(BackupError::Cluster(lacking.into_values().next().unwrap_or_default()));
         }
         // The copy of a directory may list a shard that was added before the pause.
-        if !self.shards(&self.cluster.survey().await?).is_subset(&keys) {
+        let after = self.cluster.survey().await?;
+        let is_added =
+            |kind| after.shards(kind).iter().any(|shard| !keys.contains(&(kind, *shard)));
+        if [NodeKind::Queue, NodeKind::App].into_iter().any(is_added) {
             return Err(BackupError::Cluster("a shard was added meanwhile".to_owned()));
         }
         let time_ms =
@@ -151,17 +183,9 @@ impl Attempt<'_> {
         Ok(Snapshot { copies, lacking, time_ms, pause })
     }
 
-    /// All shards of the servers that the backup covers, also if none of their nodes responds.
     fn shards(&self, survey: &Survey) -> BTreeSet<ShardKey> {
-        let kinds: BTreeSet<NodeKind> = self.cluster.nodes.iter().map(|node| node.kind).collect();
-        let mut keys: BTreeSet<ShardKey> =
-            self.previous.shards.iter().map(|it| (it.kind, it.shard)).collect();
-        // Only a full backup may drop a server that the one before it covers.
-        keys.retain(|(kind, _)| kinds.contains(kind) || self.previous.reusable_key.is_some());
-        for kind in kinds {
-            keys.extend(survey.shards(kind).into_iter().chain([0]).map(|shard| (kind, shard)));
-        }
-        keys
+        let kinds = self.cluster.nodes.iter().map(|node| node.kind).collect();
+        self.previous.next_shards(&kinds, survey)
     }
 
     /// The successful results. In the last attempt, the others are added to `lacking`.

@@ -249,9 +249,13 @@ impl Survey {
         })
     }
 
-    /// The shards of a server that any node knows of.
+    /// The shards of a server that its directory lists. A recovered directory may have forgotten one, and
+    /// a backup with that shard could not be restored. Without a directory, all that any node knows of.
     pub(crate) fn shards(&self, kind: NodeKind) -> BTreeSet<u32> {
-        health::known_shards(self.of(kind).map(|node| &node.status))
+        match self.leader(kind, 0).map(|(node, _)| node.status.shard_count) {
+            Ok(count @ 1..) => (0..=count).collect(),
+            _ => health::known_shards(self.of(kind).map(|node| &node.status)),
+        }
     }
 
     fn replicas(
@@ -281,6 +285,12 @@ impl Survey {
             Some((_, replica)) if !replica.halted.is_empty() => Err("it has halted"),
             Some(leader) => Ok(leader),
         }
+    }
+
+    /// The node that leads the lowest working shard of the queue server.
+    pub(crate) fn first_leader(&self) -> Option<u64> {
+        let mut shards = self.shards(NodeKind::Queue).into_iter();
+        shards.find_map(|shard| Some(self.leader(NodeKind::Queue, shard).ok()?.0.id))
     }
 
     /// The node to copy from. That of the previous backup is preferred, because most of its files are

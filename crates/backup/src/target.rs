@@ -3,23 +3,25 @@
 //! ```text
 //!  backups/N                the manifest of backup N; written last, and only if it does not exist
 //!  chunks/N/KEY-ID          a sealed chunk that backup N has stored
+//!  reusable-from            a number: the chunks of earlier backups may be damaged, so no new backup uses them
 //! ```
 //! Invariant: a backup needs only its own chunks, and chunks that the backup before it needs.
 
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
-use object_store::aws::AmazonS3Builder;
+use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig};
 use tokio::time::timeout;
 
+use crate::bucket::settings_from_env;
 use crate::error::BackupError;
 use crate::http::Connector;
 use crate::limits::{MAX_HEADER_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT};
@@ -27,6 +29,10 @@ use crate::manifest::{Header, decode_header, manifest_path};
 
 /// The file by which a backup of an earlier format is recognised.
 const OLD_MANIFEST: &str = "manifest.json";
+/// The object with the value of [`Target::reusable_from`].
+const REUSABLE_FROM: &str = "reusable-from";
+/// The service of EC2 that is asked for credentials if no variable has them.
+const METADATA_HOST: &str = "169.254.169.254";
 
 /// The name of a target: `s3://BUCKET/PREFIX`, or a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,14 +48,30 @@ pub enum Location {
     Directory(PathBuf),
 }
 
+impl Location {
+    /// Parses the target of a server. Errors: it is a relative path, which would be on the node's own
+    /// disk, or the `AWS_` variables are invalid.
+    pub fn parse_shared(text: &str) -> Result<Self, String> {
+        match text.parse()? {
+            Self::Directory(path) if path.is_relative() => {
+                Err("expected s3://BUCKET/PREFIX, or the absolute path of a directory".to_owned())
+            }
+            bucket @ Self::Bucket { .. } => settings_from_env().map(|_| bucket),
+            directory @ Self::Directory(_) => Ok(directory),
+        }
+    }
+}
+
 impl FromStr for Location {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         const HELP: &str = "expected s3://BUCKET/PREFIX, or a directory";
         let Some((scheme, rest)) = text.split_once("://") else {
-            // With one slash it would become a local folder named `s3:`.
-            let is_valid = !text.is_empty() && !text.starts_with("s3:");
+            // A mistyped bucket must not become a local folder.
+            let lowercase = text.to_ascii_lowercase();
+            let is_valid =
+                !text.is_empty() && !lowercase.starts_with("s3:") && !lowercase.starts_with("s3//");
             return is_valid.then(|| Self::Directory(text.into())).ok_or_else(|| HELP.to_owned());
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -92,8 +114,10 @@ impl Target {
                     retry_timeout: REQUEST_TIMEOUT,
                     ..RetryConfig::default()
                 };
-                let builder =
-                    AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retries);
+                let builder = settings_from_env()
+                    .map_err(failed)?
+                    .with_bucket_name(bucket)
+                    .with_retry(retries);
                 let store = builder.with_http_connector(Connector).build();
                 let prefix = Path::parse(prefix).map_err(|error| failed(error.to_string()))?;
                 Arc::new(PrefixStore::new(
@@ -148,6 +172,19 @@ impl Target {
         format!("{self}@{number}")
     }
 
+    /// The lowest number of a backup whose chunks a new backup may use.
+    pub(crate) async fn reusable_from(&self) -> Result<u64, BackupError> {
+        match self.get(REUSABLE_FROM).await {
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0)),
+            Err(BackupError::Damaged { .. }) => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn set_reusable_from(&self, number: u64) -> Result<(), BackupError> {
+        self.put(REUSABLE_FROM, number.to_string().into_bytes(), PutMode::Overwrite).await
+    }
+
     /// Visits the path of each object in a folder and below it.
     pub(crate) async fn list(
         &self,
@@ -196,17 +233,22 @@ impl Target {
         path: &str,
         operation: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BackupError> {
-        let reason = match timeout(OPERATION_TIMEOUT, operation).await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(object_store::Error::NotFound { .. })) => {
+        let operation = timeout(OPERATION_TIMEOUT, AssertUnwindSafe(operation).catch_unwind());
+        let mut reason = match operation.await {
+            Ok(Ok(Ok(value))) => return Ok(value),
+            Ok(Ok(Err(object_store::Error::NotFound { .. }))) => {
                 return Err(self.damaged(path, "it is missing"));
             }
-            Ok(Err(object_store::Error::AlreadyExists { .. })) => {
+            Ok(Ok(Err(object_store::Error::AlreadyExists { .. }))) => {
                 return Err(BackupError::Overtaken(self.to_string()));
             }
-            Ok(Err(error)) => error.to_string(),
+            Ok(Ok(Err(error))) => error.to_string(),
+            Ok(Err(_panic)) => "the request cannot be built; check the AWS_ variables".to_owned(),
             Err(_) => format!("no answer about {path} within {} s", OPERATION_TIMEOUT.as_secs()),
         };
+        if reason.contains(METADATA_HOST) {
+            reason.push_str("; outside EC2, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        }
         Err(BackupError::Target { target: self.to_string(), reason })
     }
 

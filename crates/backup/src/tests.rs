@@ -5,14 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use tercet_admin::{FORMAT_VERSION, NodeKind};
-use tercet_proto::admin::v1::BackupPart;
+use tercet_proto::admin::v1::{BackupPart, Role, ShardStatus, StatusReply};
 use tercet_proto::credentials::Credentials;
 
 use crate::create::Writer;
 use crate::manifest::manifest_path;
+use crate::snapshot::Previous;
+use crate::survey::Survey;
 use crate::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, CreateOptions, Header, Location,
-    Target,
+    NodeAddress, Restoration, Target, check_restored_from,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -91,6 +93,7 @@ async fn store(writer: &Writer<'_>, shard: u32, chunks: &str) -> BackupShard {
         time_ms: 0,
         is_behind: false,
         node: 1,
+        highest_shard: None,
         files: files.expect("it is stored"),
     }
 }
@@ -106,6 +109,8 @@ async fn a_backup_stores_only_new_chunks_and_is_named_by_its_number() {
     assert_eq!(fixture.read(1, 1).await.as_deref(), Ok("aabb"));
     assert_eq!(fixture.read(2, 1).await.as_deref(), Ok("bbcc"));
     assert_eq!(fixture.open("@latest").await.map(|backup| backup.header), Ok(second));
+    let mistyped = fixture.open("@lastest").await.expect_err("no such folder").to_string();
+    assert!(mistyped.contains("after the @"), "{mistyped}");
     for suffix in ["", "@3"] {
         let error = fixture.open(suffix).await.expect_err(suffix).to_string();
         assert!(error.contains("the backups 1 to 2"), "{error}");
@@ -143,6 +148,37 @@ async fn the_last_backup_before_a_long_outage_survives_the_next() {
     let newest = fixture.back_up("c", 1000).await;
     assert_eq!(fixture.target.expire(&newest, Duration::from_secs(600)).await, Ok(1));
     assert_eq!(fixture.target.numbers().await, Ok(vec![2, 3]));
+}
+
+#[tokio::test]
+async fn a_backup_from_the_future_neither_stops_the_expiry_nor_hastens_it() {
+    let fixture = Fixture::new();
+    for minute in [1, 2, 1_000_000, 4] {
+        fixture.back_up("a", minute).await;
+    }
+    let newest = fixture.back_up("a", 5).await;
+    for (keep_minutes, kept) in [(4, vec![1, 2, 3, 4, 5]), (2, vec![2, 3, 4, 5]), (1, vec![4, 5])] {
+        let keep = Duration::from_millis(keep_minutes * MINUTE_MS);
+        fixture.target.expire(&newest, keep).await.expect("the target works");
+        assert_eq!(fixture.target.numbers().await, Ok(kept));
+    }
+}
+
+/// No backup expires then, because the time of the newest may be far ahead.
+#[test]
+fn a_cluster_is_held_after_a_jump_of_its_time_and_after_a_restore() {
+    for (held, restored, expected) in
+        [(false, false, false), (true, false, true), (false, true, true)]
+    {
+        let shards =
+            vec![ShardStatus::default(), ShardStatus { held, restored, ..ShardStatus::default() }];
+        let mut survey = Survey::default();
+        survey.add(
+            NodeAddress { kind: NodeKind::Queue, node: Some(1), grpc: String::new() },
+            StatusReply { node: "1".to_owned(), shards, ..StatusReply::default() },
+        );
+        assert_eq!(survey.is_held(), expected);
+    }
 }
 
 #[tokio::test]
@@ -279,6 +315,8 @@ fn a_target_is_a_bucket_or_a_directory() {
         ("/mnt/a@b", Some("/mnt/a@b")),
         ("gs://bucket/a", None),
         ("s3:/bucket", None),
+        ("s3//bucket/a", None),
+        ("S3//bucket/a@1", None),
         ("s3:///a", None),
         ("s3://user:secret@bucket/a", None),
         ("s3://bucket/../a", None),
@@ -287,4 +325,124 @@ fn a_target_is_a_bucket_or_a_directory() {
         let location = text.parse().ok().map(|name: BackupName| name.location.to_string());
         assert_eq!(location.as_deref(), expected, "{text}");
     }
+}
+
+#[test]
+fn a_node_does_not_choose_the_latest_backup_by_itself() {
+    assert!(BackupName::parse_fixed("s3://bucket/a@7").is_ok());
+    let error = BackupName::parse_fixed("s3://bucket/a@latest").expect_err("it can change");
+    assert!(error.contains("tercet backup restore s3://bucket/a@latest"), "{error}");
+}
+
+#[test]
+fn the_directory_of_a_server_is_an_absolute_path() {
+    assert!(Location::parse_shared("/mnt/backups").is_ok());
+    assert!(Location::parse_shared("backups").is_err());
+}
+
+#[tokio::test]
+async fn a_node_with_data_accepts_only_the_backup_from_which_it_was_restored() {
+    let fixture = Fixture::new();
+    fixture.back_up("a", 1).await;
+    let restoration = Restoration::new(&fixture.open("").await.expect("it opens"), 5).to_string();
+    for (name, is_same) in
+        [("s3://away/a", true), ("s3://away/a@1", true), ("s3://away/a@2", false)]
+    {
+        let name = name.parse().expect("a name");
+        assert_eq!(check_restored_from(&name, Some(&restoration)).is_ok(), is_same);
+        assert!(check_restored_from(&name, None).is_err());
+    }
+}
+
+/// Each node has the replica of one shard. The directory lists the shards up to 2.
+fn survey_of(replicas: &[(u64, u32, Role)]) -> Survey {
+    let mut survey = Survey::default();
+    for &(node, shard, role) in replicas {
+        let shards = vec![ShardStatus { shard, role: role.into(), ..ShardStatus::default() }];
+        survey.add(
+            NodeAddress { kind: NodeKind::Queue, node: Some(node), grpc: String::new() },
+            StatusReply {
+                node: node.to_string(),
+                shards,
+                remote_shards: vec![0, 1, 2],
+                shard_count: 2,
+                ..StatusReply::default()
+            },
+        );
+    }
+    survey
+}
+
+#[test]
+fn the_leader_of_the_lowest_working_shard_takes_the_backups() {
+    let others = [(7, 1, Role::Follower), (8, 2, Role::Leader), (9, 3, Role::Leader)];
+    for (role, expected) in [(Role::Leader, 6), (Role::Follower, 8)] {
+        let survey = survey_of(&[&[(6, 0, role)], &others[..]].concat());
+        assert_eq!(survey.first_leader(), Some(expected));
+    }
+}
+
+#[tokio::test]
+async fn a_shard_that_a_working_directory_has_forgotten_is_left_out() {
+    let fixture = Fixture::new();
+    let writer = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    let shards = [store(&writer, 3, "a").await];
+    let previous =
+        Previous { shards: &shards, key: "", reusable_from: 0, keeps_other_server: true };
+    for (role, is_kept) in [(Role::Leader, false), (Role::Follower, true)] {
+        // The forgotten shard may have replicas, or none.
+        for other_shard in [3, 1] {
+            let survey = survey_of(&[(1, 0, role), (2, other_shard, Role::Leader)]);
+            let next = previous.next_shards(&[NodeKind::Queue].into(), &survey);
+            assert_eq!(next.contains(&(NodeKind::Queue, 3)), is_kept);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_copy_of_the_directory_from_before_a_shard_was_added_counts_as_missing() {
+    const OUTDATED: &[&str] = &["queue shard 0 from after shard 2 was added"];
+    let fixture = Fixture::new();
+    for (copied, missing) in [
+        (vec![0, 1], &[][..]),
+        (vec![1], &[]),
+        (vec![1, 2], OUTDATED),
+        (vec![1, 2], OUTDATED),
+        (vec![0, 1, 2], &[]),
+    ] {
+        let writer = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+        let mut shards = Vec::new();
+        for shard in &copied {
+            shards.push(store(&writer, *shard, "a").await);
+        }
+        let lacking = (!copied.contains(&0)).then_some((NodeKind::Queue, 0));
+        writer.finish(&mut shards, lacking.into_iter(), 0).await.expect("it is written");
+        assert_eq!(fixture.open("@latest").await.expect("it opens").missing_shards(), missing);
+    }
+}
+
+/// The chunks of shard 1 that the next backup would not ask for.
+async fn reusable_chunks(fixture: &Fixture) -> usize {
+    let writer = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    writer.previous().reusable_chunks((NodeKind::Queue, 1)).count()
+}
+
+#[tokio::test]
+async fn a_full_backup_that_is_overtaken_or_a_missing_chunk_makes_the_next_backup_full() {
+    let fixture = Fixture::new();
+    fixture.back_up("ab", 1).await;
+    let scheduled = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    let mut full = fixture.begin("a", CreateOptions::default()).await.expect("it begins");
+    full.distrust_earlier_chunks().await.expect("the target works");
+    let mut shards = vec![store(&scheduled, 1, "AB").await];
+    scheduled.finish(&mut shards, std::iter::empty(), 0).await.expect("it is written");
+    assert_eq!(reusable_chunks(&fixture).await, 0);
+
+    fixture.back_up("ab", 3).await;
+    assert_eq!(fixture.target.check_chunks(3, &fixture.keys).await, Ok(0));
+    assert_eq!(reusable_chunks(&fixture).await, 2);
+    std::fs::remove_dir_all(fixture.folder.path().join("chunks/000000000003"))
+        .expect("it is removed");
+    assert_eq!(fixture.target.check_chunks(3, &fixture.keys).await, Ok(2));
+    assert_eq!(reusable_chunks(&fixture).await, 0);
 }

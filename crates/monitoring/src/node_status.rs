@@ -43,6 +43,7 @@ pub fn node_status(
             .map(|status| shard_status(status, &topology, name, kind))
             .collect(),
         remote_shards,
+        shard_count: topology.shard_count(),
         format_version: FORMAT_VERSION.into(),
         zone: replica.zone().to_owned(),
         shards_per_unit: replica.shards_per_unit(),
@@ -58,6 +59,7 @@ pub fn node_status(
         clock_offset_ms: replica.clock().system_offset_ms(),
         refuses_signatures: replica.clock().refuses_signatures(),
         link_faults: link_faults.collect(),
+        given_up_nodes: replica.given_up_nodes().into_iter().map(name).collect(),
         drained: replica.is_drained(),
         certificate: identity.status().map(|status| CertificateStatus {
             seconds_left: status.seconds_left,

@@ -36,7 +36,11 @@ pub(crate) async fn run(options: &CommonOptions, args: UnlockArgs) -> Result<boo
     let differences = reply.differences.iter().map(|it| format!("set {}: {}", it.set, it.text));
     let differences: Vec<String> = differences.collect();
     let failed = reply.audit.iter().flat_map(|audit| &audit.items).filter(|item| !item.ok);
-    let failed = failed.map(|item| format!("invariant {} is broken: {}", item.number, item.detail));
+    let is_expected = !args.book && reply.difference_count > 0;
+    let remark =
+        if is_expected { ", as can be expected until the differences are booked" } else { "" };
+    let failed =
+        failed.map(|item| format!("invariant {} is broken{remark}: {}", item.number, item.detail));
     let failed: Vec<String> = failed.collect();
     let lines = [differences.as_slice(), &failed, &summary(&reply, args)].concat();
     let record = Record::default()

@@ -1,12 +1,20 @@
-//! Scheduled backups while parts fail, and the restore of one queue. `slow/backups.rs` restores whole clusters
-//! under load.
+//! Scheduled backups while parts fail, the hold after a restore, and the restore of one queue.
+//! `slow/backups.rs` restores whole clusters under load.
 
+use std::fs;
 use std::net::TcpListener;
+use std::process::Command;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tercet_client::{Client, MessageAttribute, NewMessage, QueueAttributes, Receive, Release};
-use tercet_tests::local::{LocalCluster, output_text, temp_dir};
+use tercet_client::{
+    Client, ContentFormat, FilterKind, MessageAttribute, NewMessage, QueueAttributes, Receive,
+    Release, TopicAttributes,
+};
+use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
+
+use crate::topics::{NO_RESPONSE, WebhookReceiver, publication, url_subscription};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,6 +79,12 @@ fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
     ]);
     assert!(cluster.run_ok(&["queue", "receive", "copy"]).contains("after the kill"));
 
+    cluster.run_ok(&["backup", "create", target, "--full"]);
+    let key = cluster.path().join("cluster.key").display().to_string();
+    let steps =
+        cluster.run_ok(&["backup", "restore", &format!("{target}@latest"), "--backup-key", &key]);
+    assert!(steps.contains(&format!("TERCET_BACKUP_KEY={key} tercet dev up")), "{steps}");
+
     let other = LocalCluster::empty();
     let refused = output_text(&other.run(&["backup", "verify", target]));
     assert!(refused.contains("--backup-key"), "{refused}");
@@ -101,6 +115,171 @@ async fn a_bucket_that_hangs_or_is_away_harms_no_client() {
 }
 
 #[test]
+fn old_backups_expire_although_the_target_takes_no_new_one() {
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--nodes", "1"]);
+    cluster.run_ok(&["backup", "create", target]);
+    cluster.run_ok(&["backup", "create", target, "--full"]);
+    // The second backup must be enough to go back by the time to keep.
+    std::thread::sleep(Duration::from_secs(1));
+    cluster.run_ok(&["backup", "create", target, "--full"]);
+    cluster.run_ok(&["dev", "down"]);
+    // A file in the place of its folder: as in a full bucket, writes fail and deletions work.
+    let chunks_of = |number: u64| folder.path().join(format!("chunks/{number:012}"));
+    fs::write(chunks_of(4), "").expect("write the file");
+    assert!(chunks_of(1).exists());
+
+    let schedule = [
+        ("TERCET_BACKUP_TARGET", target),
+        ("TERCET_BACKUP_INTERVAL", "1s"),
+        ("TERCET_BACKUP_KEEP", "1s"),
+    ];
+    cluster.run_ok_with_env(&["dev", "up"], &schedule);
+    let health =
+        wait_for_backup(&cluster, |backup| backup["error"] != "" && !chunks_of(1).exists());
+    assert_eq!(health["backup"]["number"], 3);
+    assert!(!cluster.run_ok(&["backup", "list", target]).contains(&format!("{target}@1")));
+    assert_eq!(cluster.run_json(&["backup", "verify", &format!("{target}@2")])["ok"], true);
+    fs::remove_file(chunks_of(4)).expect("remove the file");
+    wait_for_next_backup(&cluster);
+}
+
+#[test]
+fn health_does_not_count_a_backup_that_cannot_be_restored() {
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    let absent_app = "--queue-flag=--backup-with=127.0.0.1:1";
+    let cluster = start_with_schedule(&["--nodes", "1", absent_app], target, &[]);
+    let health = wait_for_backup(&cluster, |backup| backup["lacks"] == json!(["app shard 0"]));
+    assert_eq!([&health["backup"]["number"], &health["backup"]["time_ms"]], [0, 0]);
+    let refused = output_text(&cluster.run(&["backup", "restore", &format!("{target}@1")]));
+    assert!(refused.contains("has no copy of app shard 0"), "{refused}");
+    // Before its next backup, the scheduler reads that one from the target.
+    std::thread::sleep(Duration::from_millis(500));
+    let health = output_text(&cluster.run(&["cluster", "health"]));
+    assert!(health.contains("last backup: none is known"), "{health}");
+}
+
+/// Takes a backup of the one server of `kind`, as an operator does who has only its address.
+fn back_up_alone(cluster: &LocalCluster, kind: &str, args: &[&str]) -> Result<Value, String> {
+    let file = cluster.cluster_file();
+    let address = file[kind][0]["grpc"].as_str().expect("its address");
+    let mut command = Command::new(binary("tercet"));
+    command.args(["backup", "create", "-o", "json", "--server", address]).args(args);
+    let output = command.output().expect("run tercet");
+    let header = serde_json::from_slice(&output.stdout).ok();
+    header.filter(|_| output.status.success()).ok_or_else(|| output_text(&output))
+}
+
+#[test]
+fn a_backup_of_one_server_needs_a_key_and_keeps_the_copy_of_the_other() {
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--app", "--nodes", "1"]);
+    let refused = back_up_alone(&cluster, "app", &[target]).expect_err("`local` is no secret");
+    assert!(refused.contains("name the file of the key for this backup"), "{refused}");
+
+    let both = cluster.run_json(&["backup", "create", target]);
+    assert!(both["number"] == 1 && both["app_shards"] == 5, "{both}");
+    let carried = back_up_alone(&cluster, "queue", &[target, "--keep", "1ms"]).expect("a backup");
+    assert_eq!(carried["app_shards"], 5);
+    assert_eq!(carried["lacks"].as_array().map(Vec::len), Some(5), "{carried}");
+    assert_eq!(cluster.run_json(&["backup", "verify", target])["ok"], true);
+    let steps = output_text(&cluster.run(&["backup", "restore", &format!("{target}@2")]));
+    assert!(steps.contains("app shard 1 is restored as it was at"), "{steps}");
+
+    let full = back_up_alone(&cluster, "queue", &[target, "--full"]).expect("a backup");
+    assert!(full["app_shards"] == 0 && full["lacks"] == json!([]), "{full}");
+}
+
+/// Waits until `queue` exists, and at least `count` of its messages were received.
+async fn wait_for_receives(client: &Client, queue: &str, count: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    while receives(client, queue).await < Some(count) {
+        assert!(Instant::now() < deadline, "{queue} has not had {count} receives");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn receives(client: &Client, queue: &str) -> Option<u64> {
+    Some(client.get_queue(queue).await.ok()?.counters?.received)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_pushes_nothing_and_its_app_consumes_nothing_until_the_release() {
+    const APP_QUEUES: [&str; 2] = ["credits-0", "packet-paid-1"];
+    const UP: [&str; 5] = ["dev", "up", "--app", "--nodes", "1"];
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&UP);
+    let client = cluster.client().await;
+    for queue in APP_QUEUES {
+        wait_for_receives(&client, queue, 0).await;
+    }
+    // An endpoint that hangs gets only some of these, so the backup has others that are ready.
+    let mut endpoint = WebhookReceiver::listen(NO_RESPONSE).await;
+    client
+        .create_topic("news", FilterKind::Tags, TopicAttributes::default())
+        .await
+        .expect("create");
+    let subscription = url_subscription(&endpoint.url, ContentFormat::Simplified);
+    client.subscribe("news", "web", subscription).await.expect("subscribe");
+    client.publish("news", vec![publication("old", &[]); 20]).await.expect("publish");
+    endpoint.next().await;
+    cluster.run_ok(&["backup", "create", target]);
+    drop((client, cluster));
+    endpoint.take_arrived();
+    endpoint.status.store(204, Ordering::Relaxed);
+
+    let restored = LocalCluster::empty();
+    restored.run_ok_with_env(&UP, &[("TERCET_RESTORE", target)]);
+    let client = restored.client().await;
+    for queue in APP_QUEUES {
+        client.send(queue, vec![message("a worker drops this", "")]).await.expect("send");
+    }
+    let take_over = ["backup", "create", target, "--take-over", "--yes"];
+    let refused = output_text(&restored.run(&take_over));
+    assert!(refused.contains("this one is held"), "{refused}");
+    let own_folder = temp_dir();
+    let own_target = own_folder.path().to_str().expect("UTF-8");
+    let backup = restored.run(&["backup", "create", own_target, "--keep", "1ms"]);
+    assert!(output_text(&backup).contains("no backup was deleted"), "{backup:?}");
+    let waiting = restored.run_ok(&["cluster", "release", "--dry-run"]);
+    assert!(waiting.contains("would be posted to its endpoint"), "{waiting}");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(endpoint.take_arrived(), [""; 0]);
+    for queue in APP_QUEUES {
+        assert_eq!(receives(&client, queue).await, Some(0), "{queue}");
+    }
+
+    let refused = output_text(&restored.run(&["shard", "add"]));
+    assert!(refused.contains("first run: tercet cluster release"), "{refused}");
+    restored.run_ok(&["cluster", "release", "--yes"]);
+    assert!(endpoint.next().await.ends_with("old"));
+    for queue in APP_QUEUES {
+        wait_for_receives(&client, queue, 1).await;
+    }
+
+    let question = output_text(&restored.run(&take_over[..4]));
+    assert!(question.contains(" ago.") && question.contains("--yes"), "{question}");
+    assert!(!restored.run_ok(&["backup", "list", target]).contains("CLUSTER"));
+    restored.run_ok(&take_over);
+    assert!(restored.run_ok(&["backup", "list", target]).contains("CLUSTER"));
+    restored.run_ok(&["dev", "down"]);
+    let ignored = format!("{target}@2");
+    let mut up = Command::new(binary("tercet"));
+    up.args(["dev", "up", "--dir"]).arg(restored.path()).env("TERCET_RESTORE", ignored);
+    let refused = output_text(&up.output().expect("run tercet"));
+    assert!(refused.contains("not from this backup"), "{refused}");
+    let _ = restored.run(&["dev", "down"]);
+    restored.run_ok_with_env(&["dev", "up"], &[("TERCET_RESTORE", "s3://away/a@1")]);
+}
+
+#[test]
 fn a_backup_says_which_shard_it_lacks_and_restores_its_earlier_copy() {
     let folder = temp_dir();
     let target = folder.path().to_str().expect("UTF-8");
@@ -128,6 +307,23 @@ fn a_backup_says_which_shard_it_lacks_and_restores_its_earlier_copy() {
     let partial = cluster.run_json(&["backup", "create", target]);
     assert_eq!(partial["lacks"], json!(["queue shard 2"]), "{directory}");
     assert!(cluster.run_ok(&["backup", "list", target]).contains("queue shard 2"));
+
+    // Without the nodes of shard 1 the directory has no majority, and the leader of shard 2 takes over.
+    cluster.run_ok(&["dev", "down"]);
+    let scheduled = temp_dir();
+    let schedule = [
+        ("TERCET_BACKUP_TARGET", scheduled.path().to_str().expect("UTF-8")),
+        ("TERCET_BACKUP_INTERVAL", "1s"),
+    ];
+    cluster.run_ok_with_env(&["dev", "up"], &schedule);
+    wait_for_next_backup(&cluster);
+    for node in voters(0) {
+        cluster.run_ok(&["dev", "kill", node.as_str().expect("a name"), "--signal", "9"]);
+    }
+    let first = wait_for_backup(&cluster, |backup| backup["lacks"][0] == "queue shard 0");
+    wait_for_backup(&cluster, |backup| {
+        backup["number"].as_u64() > first["backup"]["number"].as_u64()
+    });
     drop(cluster);
 
     let restored = LocalCluster::empty();
@@ -210,11 +406,25 @@ async fn a_purged_queue_is_restored_under_another_name() {
             client.release("orders", &[received[0].receipt], release).await.expect("release");
         }
     }
+    let lowered = QueueAttributes { max_messages: Some(10), ..QueueAttributes::default() };
+    client.set_queue_attributes("orders", lowered).await.expect("lower the limit");
+    cluster.run_ok(&["queue", "create", "dead"]);
+    cluster.run_ok(&[
+        "queue",
+        "create",
+        "jobs",
+        "--dead-letter-queue",
+        "dead",
+        "--dead-letter-after",
+        "1",
+    ]);
+    cluster.run_ok(&["queue", "send", "jobs", "one"]);
     cluster.run_ok(&["backup", "create", target]);
     client.purge_queue("orders").await.expect("purge");
 
+    let latest = format!("{target}@latest");
     let restore =
-        |queue, name| cluster.run(&["backup", "restore-queue", target, queue, "--as", name]);
+        |queue, name| cluster.run(&["backup", "restore-queue", &latest, queue, "--as", name]);
     assert!(output_text(&restore("orders", "orders")).contains("exists"));
     assert!(output_text(&restore("missing", "copy")).contains("has no queue"));
     assert!(output_text(&restore("orders", "copy")).contains("restored 301 messages"));
@@ -225,10 +435,42 @@ async fn a_purged_queue_is_restored_under_another_name() {
     let expected = [0, 1].map(|group| (group..300).step_by(2).collect::<Vec<u32>>());
     assert_eq!(drain(&client, "copy").await, expected);
 
-    // As if the command had been interrupted after two messages.
+    assert_eq!(attributes.max_messages.take(), Some(10));
+
+    for queue in ["jobs", "dead"] {
+        cluster.run_ok(&["queue", "delete", queue, "--yes"]);
+    }
+    assert!(output_text(&restore("jobs", "jobs")).contains("tercet queue create dead"));
+    cluster.run_ok(&["queue", "create", "dead"]);
+    assert!(output_text(&restore("jobs", "jobs")).contains("restored 1 message of"));
+    cluster.run_ok(&["queue", "redrive", "start", "jobs", "--to", "dead"]);
+    cluster.run_ok(&["backup", "create", target]);
+    assert!(output_text(&restore("orders", "empty")).contains("try an earlier backup"));
+    assert!(client.get_queue("empty").await.is_err(), "the name stays free");
+
+    // As if the command had been interrupted after two messages, when the first backup was the latest.
     attributes.metadata.insert("tercet.restore-incomplete".to_owned(), "true".to_owned());
     client.create_queue("resumed", attributes).await.expect("create the queue");
     client.send("resumed", all[..2].to_vec()).await.expect("send");
     assert!(restore("orders", "resumed").status.success());
     assert_eq!(drain(&client, "resumed").await, expected);
+    check_that_a_second_sender_is_noticed(&cluster, &format!("{target}@1")).await;
+}
+
+/// The count of sent messages tells where to continue, so nobody else may send meanwhile.
+async fn check_that_a_second_sender_is_noticed(cluster: &LocalCluster, backup: &str) {
+    let client = cluster.client().await;
+    let mut restore = Command::new(binary("tercet"));
+    restore.args(["backup", "restore-queue", backup, "orders", "--as", "shared", "--dir"]);
+    restore.arg(cluster.path());
+    let restore = tokio::task::spawn_blocking(move || restore.output());
+    while !restore.is_finished() {
+        // It fails until the queue exists.
+        let _ = client.send("shared", vec![message("other", "")]).await;
+    }
+    let output = restore.await.expect("no panic").expect("run tercet");
+    let sent = client.get_queue("shared").await.expect("it exists").counters.map(|it| it.sent);
+    // On a busy machine, the restore may have ended before the first other message.
+    let is_noticed = output_text(&output).contains("or another client, sends to");
+    assert!(is_noticed || sent == Some(301), "{sent:?}: {output:?}");
 }

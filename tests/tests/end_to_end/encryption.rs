@@ -140,3 +140,16 @@ fn restore_with_the_former_key(backup: &Path, key_file: &Path) {
     restored.run_ok_with_env(&["dev", "up", "--keys", "--tls"], &[("TERCET_RESTORE", &source)]);
     assert!(run(&restored, "queue receive kept --wait 20s").contains("classified-old"));
 }
+
+#[test]
+fn no_backup_is_taken_under_a_key_with_which_the_payment_nodes_could_not_restore_it() {
+    let folder = temp_dir();
+    let key_file = folder.path().join("other.key");
+    write_keys(&key_file, &[OLD_KEY]);
+    let flag = format!("--app-flag=--backup-key={}", key_file.display());
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--app", "--nodes", "1", "--keys", &flag]);
+    let target = folder.path().join("backups");
+    let refused = output_text(&cluster.run(&["backup", "create", target.to_str().expect("UTF-8")]));
+    assert!(refused.contains("node a1 has the backup key"), "{refused}");
+}

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::fixtures::bodies;
 
-fn publication(body: &str, tags: &[&str]) -> NewPublication {
+pub(crate) fn publication(body: &str, tags: &[&str]) -> NewPublication {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
     NewPublication {
         body: Bytes::copy_from_slice(body.as_bytes()),
@@ -114,7 +114,7 @@ async fn routing_keys_select_subscriptions(client: &Client) {
 }
 
 /// The status with which a [`WebhookReceiver`] never responds.
-const NO_RESPONSE: u16 = 0;
+pub(crate) const NO_RESPONSE: u16 = 0;
 
 /// An HTTP endpoint that records its requests. A test can change the status of its responses.
 pub(crate) struct WebhookReceiver {
@@ -143,6 +143,11 @@ impl WebhookReceiver {
     pub(crate) async fn next(&mut self) -> String {
         let post = tokio::time::timeout(Duration::from_secs(60), self.posts.recv()).await;
         post.expect("a request arrives in time").expect("the endpoint is running")
+    }
+
+    /// Takes the requests that have arrived.
+    pub(crate) fn take_arrived(&mut self) -> Vec<String> {
+        std::iter::from_fn(|| self.posts.try_recv().ok()).collect()
     }
 }
 
@@ -183,7 +188,7 @@ async fn respond(
     }
 }
 
-fn url_subscription(url: &str, format: ContentFormat) -> Subscription {
+pub(crate) fn url_subscription(url: &str, format: ContentFormat) -> Subscription {
     Subscription {
         endpoint: Some(Endpoint::Url(url.to_owned())),
         strategy: RetryStrategy::ExponentialDecay.into(),

@@ -4,7 +4,7 @@
 mod restore_queue;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -12,16 +12,17 @@ use futures::StreamExt as _;
 use tercet_backup::limits::CONCURRENT_CHUNKS;
 use tercet_backup::{
     Backup, BackupError, BackupKeys, BackupName, BackupShard, Chunk, Cluster, CreateOptions,
-    Header, Location, NodeAddress, QueueReader, Target,
+    Created, Header, Location, NodeAddress, QueueReader, Target,
 };
 
 use self::restore_queue::RestoreQueue;
 use crate::connection;
 use crate::error::Error;
 use crate::interrupt::interruption;
-use crate::output::{Output, Progress, Record, note};
+use crate::output::{Confirmation, Output, Progress, Record, note};
 use crate::target::CommonOptions;
-use crate::units::{self, format_bytes, format_time_ms};
+use crate::time::own_time_ms;
+use crate::units::{self, format_bytes, format_duration_ms, format_time_ms};
 
 /// `tercet backup` and its options.
 #[derive(Debug, clap::Args)]
@@ -46,12 +47,15 @@ enum BackupCommand {
         /// Store everything anew, for example after `verify` has found damage.
         #[arg(long)]
         full: bool,
-        /// Continue the backups of another cluster, which can then write no more to this target.
+        /// Continue the backups of another cluster, which can then write no more to this target. Never
+        /// use it in a rehearsal.
         #[arg(long)]
         take_over: bool,
         /// Afterwards, delete the backups that are not needed to go back this far.
         #[arg(long, value_name = "DURATION", value_parser = units::duration)]
         keep: Option<Duration>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// List the backups of a target, the newest last. This needs no key.
     #[command(after_help = "Example: tercet backup list s3://backups/tercet")]
@@ -93,18 +97,19 @@ pub(crate) async fn run(
         .ok()
         .map(|directory| directory.cluster_key())
         .filter(|file| file.exists());
-    let key_file = args.backup_key.or_else(|| local_key.clone());
+    let key_file = args.backup_key.clone().or_else(|| local_key.clone());
     let keys = BackupKeys::read(key_file.as_deref())?;
     match args.command {
-        BackupCommand::Create { target, full, take_over, keep } => {
-            // App nodes do not tell their key, so the published one of local clusters would be taken.
+        BackupCommand::Create { target, full, take_over, keep, confirmation } => {
+            // App nodes need not have a key, so the published one of local clusters would be taken.
             if key_file.is_none() && options.cluster.nodes().await?.queue.is_empty() {
                 let advice = "name the file of the key for this backup with --backup-key";
                 return Err(Error::InvalidArgument(advice.to_owned()));
             }
-            let choices = CreateOptions { is_full: full, takes_over: take_over };
+            let choices = CreateOptions { is_full: full, takes_over: false };
+            let take_over = take_over.then_some(confirmation);
             tokio::select! {
-                created = create(options, &target, &keys, choices, keep) => created?,
+                created = Box::pin(create(options, &target, &keys, choices, take_over, keep)) => created?,
                 interrupted = interruption() => return Err(interrupted),
             }
         }
@@ -113,7 +118,8 @@ pub(crate) async fn run(
             return verify(options.output, &backup.or_latest(), &keys).await;
         }
         BackupCommand::Restore { backup } => {
-            print_restore_steps(options.output, &Backup::open(&backup, &keys).await?)?;
+            let backup = Backup::open(&backup, &keys).await?;
+            print_restore_steps(options.output, &backup, args.backup_key.as_deref())?;
         }
         BackupCommand::RestoreQueue(restore) => {
             tokio::select! {
@@ -130,6 +136,7 @@ async fn create(
     location: &Location,
     keys: &BackupKeys,
     choices: CreateOptions,
+    take_over: Option<Confirmation>,
     keep: Option<Duration>,
 ) -> Result<(), Error> {
     let file = options.cluster.nodes().await?;
@@ -144,7 +151,7 @@ async fn create(
         credentials: connection::credentials(),
     };
     let target = Target::create(location)?;
-    let created = tercet_backup::create(&cluster, &target, keys, choices).await?;
+    let created = create_or_take_over(&cluster, &target, keys, choices, take_over).await?;
     let header = &created.header;
     options.output.details(
         &record(&target.name_of(header.number), header)
@@ -169,7 +176,44 @@ async fn create(
     Ok(())
 }
 
+/// Asks for the confirmation only if the target is not this cluster's.
+async fn create_or_take_over(
+    cluster: &Cluster,
+    target: &Target,
+    keys: &BackupKeys,
+    choices: CreateOptions,
+    take_over: Option<Confirmation>,
+) -> Result<Created, Error> {
+    match (tercet_backup::create(cluster, target, keys, choices).await, take_over) {
+        (
+            Err(BackupError::OtherCluster(_) | BackupError::UnknownOwner { .. }),
+            Some(confirmation),
+        ) => {
+            let newest = target.numbers().await?.last().copied().unwrap_or_default();
+            let last_write = match target.header(newest).await {
+                Ok(header) => {
+                    let age = format_duration_ms(
+                        own_time_ms().saturating_sub(header.time_ms) / 1000 * 1000,
+                    );
+                    format!("Another cluster took its last backup to {target} {age} ago.")
+                }
+                Err(_) => format!("The last backup in {target} cannot be read."),
+            };
+            confirmation.confirm(&format!(
+                "{last_write} If its cluster still runs, it can take no more backups there. Take the target over?"
+            ))?;
+            let choices = CreateOptions { takes_over: true, ..choices };
+            Ok(tercet_backup::create(cluster, target, keys, choices).await?)
+        }
+        (created, _) => Ok(created?),
+    }
+}
+
 fn record(name: &str, header: &Header) -> Record {
+    record_with_cluster(name, header).wide()
+}
+
+fn record_with_cluster(name: &str, header: &Header) -> Record {
     Record::default()
         .with("backup", name)
         .with("number", header.number)
@@ -179,11 +223,10 @@ fn record(name: &str, header: &Header) -> Record {
         .with("app_shards", header.app_shards)
         .with_text("bytes", header.bytes, format_bytes(header.bytes))
         .with_text("new_bytes", header.new_bytes, format_bytes(header.new_bytes))
-        .with_text("lacks", header.lacks.clone(), header.lacks.join(", "))
+        .with("lacks", header.lacks.clone())
         .with("key", header.key.as_str())
         .wide()
         .with("cluster", header.cluster.as_str())
-        .wide()
 }
 
 async fn list(output: Output, location: &Location, last: Option<usize>) -> Result<(), Error> {
@@ -193,14 +236,18 @@ async fn list(output: Output, location: &Location, last: Option<usize>) -> Resul
     let headers = futures::stream::iter(numbers.into_iter().skip(skipped))
         .map(|number| target.header(number));
     let mut headers = headers.buffered(CONCURRENT_CHUNKS);
-    let mut records = Vec::new();
+    let mut found = Vec::new();
     while let Some(header) = headers.next().await {
         match header {
-            Ok(header) => records.push(record(&target.name_of(header.number), &header)),
+            Ok(header) => found.push(header),
             Err(error @ BackupError::Target { .. }) => return Err(error.into()),
             Err(error) => note(&format!("warning: {error}")),
         }
     }
+    let has_one_cluster = found.windows(2).all(|pair| pair[0].cluster == pair[1].cluster);
+    let to_record = if has_one_cluster { record } else { record_with_cluster };
+    let records: Vec<Record> =
+        found.iter().map(|header| to_record(&target.name_of(header.number), header)).collect();
     output.list(&records);
     Ok(())
 }
@@ -258,7 +305,11 @@ fn no_copy(backup: &Backup, shards: &[String]) -> String {
     )
 }
 
-fn print_restore_steps(output: Output, backup: &Backup) -> Result<(), Error> {
+fn print_restore_steps(
+    output: Output,
+    backup: &Backup,
+    key_file: Option<&Path>,
+) -> Result<(), Error> {
     let missing = backup.missing_shards();
     if !missing.is_empty() {
         return Err(Error::Other(no_copy(backup, &missing)));
@@ -266,16 +317,24 @@ fn print_restore_steps(output: Output, backup: &Backup) -> Result<(), Error> {
     let Header { queue_shards, app_shards, time_ms, .. } = backup.header;
     let time = format_time_ms(time_ms);
     let app_flag = if app_shards > 0 { " --app" } else { "" };
+    let session_key =
+        if app_shards > 0 { " The payment nodes need their old session key." } else { "" };
+    let mut settings = vec![format!("TERCET_RESTORE={backup}")];
+    if let Some(file) = key_file {
+        let file = std::path::absolute(file).map_err(Error::on(file))?;
+        settings.push(format!("TERCET_BACKUP_KEY={}", file.display()));
+    }
+    let settings = settings.join(" ");
     let text = format!(
         "Restore the backup of {time} ({queue_shards} queue shards, {app_shards} app shards) into a new cluster:
-  1. Start every node with empty data, the keys of the backup's time, and
-     TERCET_RESTORE={backup} in its environment.
+  1. Start every node with empty data, the cluster.key of the backup's time, and
+     {settings} in its environment.{session_key}
   2. The cluster starts held: nothing expires, and it sends nothing by itself. See what
      would happen with `tercet cluster release --dry-run`, and then run: tercet cluster release
-To rehearse it on this machine:
-  mkdir NEW && cp -p cluster.key NEW/
-  TERCET_RESTORE={backup} tercet dev up{app_flag} --keys --tls --dir NEW
-A local cluster that was started without --keys has no such file; then leave out both flags."
+To rehearse it on this machine, without TERCET_BACKUP_TARGET:
+  mkdir NEW && cp -p cluster.key operator.key NEW/
+  {settings} tercet dev up{app_flag} --keys --tls --dir NEW
+A local cluster that was started without --keys has no such files; then leave out both flags."
     );
     let record = record(&backup.to_string(), &backup.header)
         .with("environment", format!("TERCET_RESTORE={backup}"));

@@ -12,12 +12,13 @@ use tercet_client::{Client, NewMessage, QueueAttributes};
 use tercet_proto::Message as _;
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
-use tercet_proto::outcome::NAME_UNKNOWN;
+use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 
 use crate::error::Error;
 use crate::output::{Progress, Record, note};
 use crate::target::CommonOptions;
 use crate::time::own_time_ms;
+use crate::units::format_time_ms;
 
 /// The key in the new queue's metadata whose value names the backup and the queue.
 const SOURCE_KEY: &str = "tercet.restored-from";
@@ -57,7 +58,11 @@ impl RestoreQueue {
             ));
         }
         let client = options.cluster.queue_client().await?;
-        let backup = Backup::open(&self.backup, keys).await?;
+        let existing = Existing::find(&client, name).await?;
+        // There may be a later backup by now than that of the interrupted run.
+        let interrupted =
+            existing.as_ref().filter(|it| it.is_incomplete).map_or("", |it| it.source.as_str());
+        let backup = Backup::open(&self.backup.or_number_of(interrupted), keys).await?;
         for shard in &backup.header.lacks {
             note(&format!(
                 "warning: the backup lacks {shard}; a queue there is from an earlier backup"
@@ -72,24 +77,52 @@ impl RestoreQueue {
             read_queue(backup.clone(), self.queue.clone(), cluster_keys, scratch.path().to_owned());
         let contents = contents.await.map_err(Error::Other)?;
         let source = format!("{} {}", backup.id(), self.queue);
-        let Some(earlier) = prepare_queue(&client, name, &source, contents.attributes).await?
-        else {
-            let record = Record::default().with("queue", name).with("messages", 0);
-            options.output.result(&format!("{name} is already restored from {backup}"), &record);
-            return Ok(());
+        let mut messages = contents.messages.peekable();
+        let mut attributes = contents.attributes;
+        // They may have been lowered below what the queue had, so they are set after the copy.
+        let limits = QueueAttributes {
+            max_messages: attributes.max_messages.take(),
+            max_message_bytes: attributes.max_message_bytes.take(),
+            ..QueueAttributes::default()
         };
-        let sent = send_all(&client, name, contents.messages.skip(earlier)).await?;
-        let unchanged = QueueAttributes::default();
+        let earlier = match existing {
+            Some(existing) if existing.source != source => {
+                return Err(Error::Other(format!(
+                    "queue {name:?} exists; choose a new name with --as"
+                )));
+            }
+            Some(existing) if existing.is_incomplete => existing.sent,
+            Some(_) => {
+                let record = Record::default().with("queue", name).with("messages", 0);
+                options
+                    .output
+                    .result(&format!("{name} is already restored from {backup}"), &record);
+                return Ok(());
+            }
+            None if messages.peek().is_none() => {
+                return Err(Error::Other(format!(
+                    "queue {:?} was empty at {}, the time of {backup}; try an earlier backup",
+                    self.queue,
+                    format_time_ms(backup.header.time_ms)
+                )));
+            }
+            None => {
+                create_queue(&client, name, source, attributes).await?;
+                0
+            }
+        };
+        let mut sender = Sender { client: &client, queue: name, earlier, sent: 0 };
+        sender.send_all(messages.skip(earlier)).await?;
         client
-            .update_queue(name, unchanged, vec![INCOMPLETE_KEY.to_owned()])
+            .update_queue(name, limits, vec![INCOMPLETE_KEY.to_owned()])
             .await
             .map_err(Error::queue(name))?;
-        let text = format!(
-            "restored {} messages of {} from {backup} into {name}",
-            earlier + sent,
-            self.queue
-        );
-        options.output.result(&text, &Record::default().with("queue", name).with("messages", sent));
+        let count = earlier + sender.sent;
+        let noun = if count == 1 { "message" } else { "messages" };
+        let text = format!("restored {count} {noun} of {} from {backup} into {name}", self.queue);
+        options
+            .output
+            .result(&text, &Record::default().with("queue", name).with("messages", sender.sent));
         if contents.half_messages > 0 {
             note(&format!(
                 "{} messages of undecided transactions were left out",
@@ -104,69 +137,118 @@ fn is_fifo(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, suffix)| suffix == "fifo")
 }
 
-/// Creates the new queue, unless an earlier run has. Returns how many messages it has got, or `None` if it has all.
-async fn prepare_queue(
+/// The queue that has the new name, perhaps from an earlier run.
+struct Existing {
+    /// The backup and the queue from which it is restored. Empty for any other queue.
+    source: String,
+    is_incomplete: bool,
+    sent: usize,
+}
+
+impl Existing {
+    async fn find(client: &Client, name: &str) -> Result<Option<Self>, Error> {
+        let queue = match client.get_queue(name).await {
+            Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => return Ok(None),
+            queue => queue.map_err(Error::queue(name))?,
+        };
+        let mut metadata = queue.attributes.unwrap_or_default().metadata;
+        Ok(Some(Self {
+            source: metadata.remove(SOURCE_KEY).unwrap_or_default(),
+            is_incomplete: metadata.contains_key(INCOMPLETE_KEY),
+            sent: usize::try_from(queue.counters.unwrap_or_default().sent).unwrap_or(usize::MAX),
+        }))
+    }
+}
+
+async fn create_queue(
     client: &Client,
     name: &str,
-    source: &str,
+    source: String,
     mut attributes: QueueAttributes,
-) -> Result<Option<usize>, Error> {
-    match client.get_queue(name).await {
-        Err(tercet_client::Error::Refused { number: NAME_UNKNOWN, .. }) => {
-            attributes.metadata.insert(SOURCE_KEY.to_owned(), source.to_owned());
-            attributes.metadata.insert(INCOMPLETE_KEY.to_owned(), "true".to_owned());
-            client.create_queue(name, attributes).await.map_err(Error::queue(name))?;
-            Ok(Some(0))
+) -> Result<(), Error> {
+    attributes.metadata.insert(SOURCE_KEY.to_owned(), source);
+    attributes.metadata.insert(INCOMPLETE_KEY.to_owned(), "true".to_owned());
+    let dead_letters = attributes.dead_letter.clone().unwrap_or_default().queue;
+    match client.create_queue(name, attributes).await {
+        Err(tercet_client::Error::Refused { number: DEAD_LETTER_QUEUE_MISSING, .. }) => {
+            Err(Error::Other(format!(
+                "its dead-letter queue {dead_letters:?} does not exist; restore that first under the \
+                 same name, or create it with: tercet queue create {dead_letters}"
+            )))
         }
-        Err(error) => Err(Error::queue(name)(error)),
-        Ok(queue) => {
-            let metadata = queue.attributes.unwrap_or_default().metadata;
-            if metadata.get(SOURCE_KEY).is_none_or(|found| found != source) {
-                return Err(Error::Other(format!(
-                    "queue {name:?} exists; choose a new name with --as"
-                )));
+        created => created.map(drop).map_err(Error::queue(name)),
+    }
+}
+
+/// Fills the new queue.
+struct Sender<'a> {
+    client: &'a Client,
+    queue: &'a str,
+    /// The messages that earlier runs have sent.
+    earlier: usize,
+    /// Those of this run.
+    sent: usize,
+}
+
+impl Sender<'_> {
+    /// Sends one batch after another, which keeps the order.
+    async fn send_all(
+        &mut self,
+        messages: impl Iterator<Item = Result<StoredMessage, String>>,
+    ) -> Result<(), Error> {
+        let mut progress = Progress::default();
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        for stored in messages {
+            let message = new_message(stored.map_err(Error::Other)?, own_time_ms());
+            let bytes = message.encoded_len();
+            if !batch.is_empty()
+                && (batch.len() == MAX_MESSAGES_PER_CALL || batch_bytes + bytes > MAX_BATCH_BYTES)
+            {
+                self.send(std::mem::take(&mut batch)).await?;
+                batch_bytes = 0;
+                progress.show(&format!("{} messages", self.earlier + self.sent));
             }
-            let sent =
-                usize::try_from(queue.counters.unwrap_or_default().sent).unwrap_or(usize::MAX);
-            Ok(metadata.contains_key(INCOMPLETE_KEY).then_some(sent))
+            batch.push(message);
+            batch_bytes += bytes;
         }
-    }
-}
-
-/// Sends one batch after another, which keeps the order. Returns the number of messages.
-async fn send_all(
-    client: &Client,
-    name: &str,
-    messages: impl Iterator<Item = Result<StoredMessage, String>>,
-) -> Result<usize, Error> {
-    let mut progress = Progress::default();
-    let mut sent = 0;
-    let mut batch = Vec::new();
-    let mut batch_bytes = 0;
-    for stored in messages {
-        let message = new_message(stored.map_err(Error::Other)?, own_time_ms());
-        let bytes = message.encoded_len();
-        if !batch.is_empty()
-            && (batch.len() == MAX_MESSAGES_PER_CALL || batch_bytes + bytes > MAX_BATCH_BYTES)
-        {
-            sent += send(client, name, std::mem::take(&mut batch)).await?;
-            batch_bytes = 0;
-            progress.show(&format!("{sent} messages"));
+        if !batch.is_empty() {
+            self.send(batch).await?;
         }
-        batch.push(message);
-        batch_bytes += bytes;
+        self.check_count().await
     }
-    if !batch.is_empty() {
-        sent += send(client, name, batch).await?;
-    }
-    Ok(sent)
-}
 
-async fn send(client: &Client, name: &str, batch: Vec<NewMessage>) -> Result<usize, Error> {
-    let count = batch.len();
-    let sent = client.send(name, batch).await.map_err(Error::queue(name));
-    sent.map_err(|error| Error::Other(format!("{error}; to continue, run this command again")))?;
-    Ok(count)
+    async fn send(&mut self, batch: Vec<NewMessage>) -> Result<(), Error> {
+        self.check_count().await?;
+        let count = batch.len();
+        let sent = self.client.send(self.queue, batch).await.map_err(Error::queue(self.queue));
+        sent.map_err(|error| {
+            Error::Other(format!("{error}; to continue, run this command again"))
+        })?;
+        self.sent += count;
+        Ok(())
+    }
+
+    /// Fails if somebody else sends to the queue too, such as a second run of this command.
+    async fn check_count(&self) -> Result<(), Error> {
+        let name = self.queue;
+        let found = Existing::find(self.client, name).await?;
+        if found.is_some_and(|found| found.sent == self.earlier + self.sent) {
+            return Ok(());
+        }
+        let problem =
+            format!("another run of this command, or another client, sends to queue {name:?}");
+        if self.sent == 0 {
+            return Err(Error::Other(format!("{problem}; this run has sent nothing")));
+        }
+        // The count no longer tells where to continue, so no later run may do that.
+        let unchanged = QueueAttributes::default();
+        let disowned = self.client.update_queue(name, unchanged, vec![SOURCE_KEY.to_owned()]).await;
+        disowned.map_err(Error::queue(name))?;
+        Err(Error::Other(format!(
+            "{problem}, so it may have messages twice; delete it, and run this command again"
+        )))
+    }
 }
 
 /// It has no deduplication id and no unique key: the new queue would drop messages that the old one had.

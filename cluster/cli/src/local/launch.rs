@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use rustix::io::{FdFlags, fcntl_setfd};
 use tercet_admin::{FORMAT_VERSION, IDENTITY_FILE, format_version_of};
+use tercet_backup::Location;
 use tokio::process::{Child, Command};
 
 use crate::cert;
@@ -48,10 +49,7 @@ pub(super) fn launch(
     // Paths are made absolute, because the node has another working directory than this command.
     for variable in PATH_VARIABLES {
         let value = std::env::var_os(variable).unwrap_or_default();
-        if !value.is_empty()
-            && !value.to_string_lossy().starts_with("s3:")
-            && !value.to_string_lossy().contains("://")
-        {
+        if let Ok(Location::Directory(_)) = value.to_string_lossy().parse() {
             command
                 .env(variable, std::path::absolute(&value).map_err(Error::on(Path::new(&value)))?);
         }

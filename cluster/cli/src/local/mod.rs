@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::launch::{check_format_version, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
+use self::ready::Probe;
 pub use self::shop::start_shop;
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
@@ -68,10 +69,12 @@ pub struct LocalClusterOptions {
 /// Further arguments of the servers of a local cluster. They are kept until others are given.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ServerFlags {
-    /// An argument for each queue node, as in --queue-flag=--linger-ms=2. Repeatable.
+    /// An argument for each queue node, as in --queue-flag=--linger-ms=2. Repeatable. In an
+    /// existing cluster, these arguments replace all that were given before.
     #[arg(long = "queue-flag", value_name = "FLAG", allow_hyphen_values = true)]
     pub queue_flags: Vec<String>,
-    /// An argument for each app node. Repeatable.
+    /// An argument for each app node. Repeatable. In an existing cluster, these arguments replace
+    /// all that were given before.
     #[arg(long = "app-flag", value_name = "FLAG", allow_hyphen_values = true)]
     pub app_flags: Vec<String>,
 }
@@ -272,7 +275,7 @@ pub(crate) async fn start(directory: &ClusterDir, name: &str) -> Result<NodeEntr
         directory.write(&cluster)?;
         (kind, NodeEntry { pid, ..entry })
     };
-    ready::wait_until_ready(directory, kind, &entry).await?;
+    ready::wait_until_ready(directory, kind, &entry, Probe::Readiness).await?;
     Ok(entry)
 }
 
@@ -338,7 +341,7 @@ fn running_processes<'a>(
 }
 
 /// Starts a new, empty node in a running cluster. Returns when it reports its status. It is not
-/// a member yet.
+/// a member yet. A node that does not start is removed again.
 pub(crate) async fn start_new_node(
     directory: &ClusterDir,
     kind: NodeKind,
@@ -347,10 +350,11 @@ pub(crate) async fn start_new_node(
         let _lock = directory.lock()?;
         let mut cluster = directory.cluster()?;
         let prefix = if kind == NodeKind::App { "a" } else { "" };
-        // The data of a former node may still exist, so its number is not used again.
+        // The cluster may refuse the number of a former node, and its data may still exist.
         let files = fs::read_dir(directory.path()).map_err(Error::on(directory.path()))?;
         let files = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
-        let names = cluster.of(kind).iter().map(|node| node.node.clone()).chain(files);
+        let names = cluster.of(kind).iter().map(|node| node.node.clone());
+        let names = names.chain(cluster.removed.iter().cloned()).chain(files);
         let numbers = names.filter_map(|name| name.strip_prefix(prefix)?.parse::<u64>().ok());
         let node = format!("{prefix}{}", numbers.max().unwrap_or(0) + 1);
         let mut ports = ports::find(None, PORTS_PER_QUEUE_NODE)?
@@ -365,23 +369,11 @@ pub(crate) async fn start_new_node(
         directory.write(&cluster)?;
         entry
     };
-    // The readiness probe cannot be used here: it fails until the node is a member and has a
-    // leader.
-    let until = Instant::now() + READY_TIMEOUT;
-    loop {
-        let views = admin::fetch_statuses(std::slice::from_ref(&entry)).await;
-        if views.iter().all(|view| view.reply.is_ok()) {
-            return Ok(entry);
-        }
-        if Instant::now() >= until {
-            return Err(Error::NotReady {
-                what: format!("has not opened its shards within {} s", READY_TIMEOUT.as_secs()),
-                tail: log_tail(&directory.log(&entry.node)),
-                node: entry.node,
-            });
-        }
-        sleep(POLL_INTERVAL).await;
+    if let Err(error) = ready::wait_until_ready(directory, kind, &entry, Probe::Status).await {
+        remove_node(directory, &entry.node).await?;
+        return Err(error);
     }
+    Ok(entry)
 }
 
 /// Stops a node that was removed from all shards, and removes it from the cluster's file. Its data
@@ -392,6 +384,7 @@ pub(crate) async fn remove_node(directory: &ClusterDir, name: &str) -> Result<()
     let (kind, entry) = cluster.find(name)?;
     Process::of(directory, kind, entry).end(Signal::TERM).await;
     cluster.of_mut(kind).retain(|node| node.node != name);
+    cluster.removed.push(name.to_owned());
     directory.write(&cluster)
 }
 

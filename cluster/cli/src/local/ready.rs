@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::launch::tail;
 use super::process::Process;
+use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
@@ -14,13 +15,40 @@ use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 /// A process that is missing in this many successive polls has ended.
 const EXITED_AFTER_MISSED_POLLS: u32 = 3;
 
+/// How a node shows that it is ready.
+#[derive(Clone, Copy)]
+pub(super) enum Probe {
+    /// It passes /readyz.
+    Readiness,
+    /// It reports its status. A new node passes /readyz only when it is a member and has a leader.
+    Status,
+}
+
+impl Probe {
+    async fn succeeds(self, entry: &NodeEntry) -> bool {
+        match self {
+            Self::Readiness => {
+                timeout(STATUS_TIMEOUT, is_ready(&entry.http)).await.unwrap_or(false)
+            }
+            Self::Status => {
+                let views = admin::fetch_statuses(std::slice::from_ref(entry)).await;
+                views.iter().all(|view| view.reply.is_ok())
+            }
+        }
+    }
+}
+
 /// Waits until every node is ready. Fails if a node exits or the wait times out.
 pub(super) async fn wait_until_all_ready(
     directory: &ClusterDir,
     cluster: &ClusterFile,
 ) -> Result<(), Error> {
-    try_join_all(cluster.nodes().map(|(kind, entry)| wait_until_ready(directory, kind, entry)))
-        .await?;
+    try_join_all(
+        cluster
+            .nodes()
+            .map(|(kind, entry)| wait_until_ready(directory, kind, entry, Probe::Readiness)),
+    )
+    .await?;
     Ok(())
 }
 
@@ -29,6 +57,7 @@ pub(super) async fn wait_until_ready(
     directory: &ClusterDir,
     kind: NodeKind,
     entry: &NodeEntry,
+    probe: Probe,
 ) -> Result<(), Error> {
     let process = Process::of(directory, kind, entry);
     let until = Instant::now() + READY_TIMEOUT;
@@ -39,7 +68,7 @@ pub(super) async fn wait_until_ready(
         tail: tail(&directory.log(&entry.node)),
     };
     loop {
-        if timeout(STATUS_TIMEOUT, is_ready(&entry.http)).await.unwrap_or(false) {
+        if probe.succeeds(entry).await {
             return Ok(());
         }
         // While its program is being loaded, a process can briefly appear to be missing.

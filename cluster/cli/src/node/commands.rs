@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tercet_admin::placement::Placement;
+use tercet_admin::placement::{DIRECTORY, Placement};
 use tercet_proto::admin::v1::{DrainRequest, Role};
 use tercet_proto::rpc;
 use tokio::time::{Instant, sleep};
@@ -20,7 +20,7 @@ use super::placement::{
     spread_directory, wait_for_placement, warn_of_zones,
 };
 use super::{busy_queues, plan};
-use crate::admin::{NodeView, placement};
+use crate::admin::{NodeView, missing_majority, placement};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
@@ -39,6 +39,9 @@ pub(super) async fn add(
     new_node: &NewNode,
     is_standby: bool,
 ) -> Result<bool, Error> {
+    let known = options.cluster.nodes().await?;
+    let members = Members::of_kind(&known, new_node.kind());
+    check_majorities(&members, |shard| shard == DIRECTORY || !is_standby).await?;
     let (cluster, entry) = new_node.start(options, new_node.kind()).await?;
     let node = entry.node.as_str();
     let members = Members::of_node(&cluster, node)?;
@@ -49,6 +52,22 @@ pub(super) async fn add(
     let text = describe_shards(&members.statuses().await, node);
     print_result(options.output, node, &text);
     Ok(true)
+}
+
+/// Fails if a shard that `is_needed` has no majority, because its members could not be changed.
+async fn check_majorities(
+    members: &Members<'_>,
+    is_needed: impl Fn(u32) -> bool,
+) -> Result<(), Error> {
+    let Some(missing) = missing_majority(&members.statuses().await) else { return Ok(()) };
+    match missing.shards.iter().find(|shard| is_needed(**shard)) {
+        None => Ok(()),
+        Some(shard) => Err(Error::Other(format!(
+            "shard {shard} has no majority, so its members cannot change; start its voters, or if \
+             their disks are lost, run: {}",
+            missing.command
+        ))),
+    }
 }
 
 /// Spreads replicas and leaders over `node` and all nodes that hold shards.
@@ -99,7 +118,9 @@ pub(super) async fn promote(options: &CommonOptions, node: &str) -> Result<bool,
 
 pub(super) async fn remove(options: &CommonOptions, node: &str) -> Result<bool, Error> {
     let cluster = options.cluster.nodes().await?;
-    leave_all_shards(&Members::of_node(&cluster, node)?, node, None).await?;
+    let members = Members::of_node(&cluster, node)?;
+    check_majorities(&members, |_| true).await?;
+    leave_all_shards(&members, node, None).await?;
     stop_local(options, node).await?;
     print_result(options.output, node, &format!("node {node} removed"));
     Ok(true)
@@ -136,8 +157,8 @@ pub(super) async fn replace(
     node: &str,
     new_node: &NewNode,
 ) -> Result<bool, Error> {
-    // Checks that the node exists, before a new one is started.
-    Members::of_node(&options.cluster.nodes().await?, node)?;
+    let known = options.cluster.nodes().await?;
+    check_majorities(&Members::of_node(&known, node)?, |_| true).await?;
     let kind = NodeEntry::kind_of(node);
     let (cluster, entry) = new_node.start(options, kind).await?;
     let members = Members::of_node(&cluster, node)?;

@@ -55,6 +55,11 @@ pub(super) fn responding_nodes(views: &[NodeView]) -> BTreeSet<String> {
     views.iter().filter(|view| view.reply.is_ok()).map(|view| view.node.clone()).collect()
 }
 
+/// Whether a recovery has given up `node`.
+pub(super) fn is_given_up(views: &[NodeView], node: &str) -> bool {
+    responding(views).flat_map(|(_, status)| &status.given_up_nodes).any(|lost| lost == node)
+}
+
 /// Applies the moves in order. After an error, repeating the command resumes them.
 pub(super) async fn apply_moves(
     members: &Members<'_>,
@@ -100,6 +105,9 @@ pub(super) async fn join_directory(
     progress: &mut Progress,
 ) -> Result<(), Error> {
     let (node, grpc) = (entry.node.as_str(), entry.grpc.as_str());
+    if is_given_up(&members.statuses().await, node) {
+        return Err(Error::Other(format!("node {node} was given up as lost; use a new number")));
+    }
     members.change(DIRECTORY, ShardChange::Add { node, grpc }).await?;
     members.wait_for_catch_up(DIRECTORY, node, progress).await?;
     if members.shard_members(DIRECTORY).await?.voters.len() < REPLICAS {

@@ -16,13 +16,17 @@ use tercet_proto::rpc;
 
 use super::commands::{leave_all_shards, stop_local};
 use super::members::Members;
-use super::placement::{apply_moves, live_nodes, spread_directory, wait_for_placement};
+use super::placement::{
+    apply_moves, is_given_up, live_nodes, spread_directory, wait_for_placement,
+};
 use crate::admin::{NodeView, responding};
 use crate::cluster_dir::{ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::output::{Confirmation, Progress, Record, note};
-use crate::target::CommonOptions;
+use crate::queue::all_queues;
+use crate::target::{CommonOptions, all_pages};
 use crate::units::format_time_ms;
 
 /// Options of `tercet recover`.
@@ -51,16 +55,20 @@ pub(crate) async fn recover(
     let members = Members::of_kind(&cluster, kind);
     let views = members.statuses().await;
     let mut lost: BTreeSet<String> = recover.lost.into_iter().collect();
+    check_names(&cluster, &views, &lost)?;
     let losses = find_losses(&survivors(&views, &lost)?, &lost);
     // An interrupted run may have removed some of them.
     lost.retain(|node| views.iter().any(|view| view.node == *node) || is_member(&views, node));
-    let report: Vec<String> = losses.iter().map(|loss| describe(kind, loss)).collect();
+    let mut report: Vec<String> = losses.iter().map(|loss| describe(kind, loss)).collect();
+    if kind == NodeKind::Queue {
+        report.extend(describe_lost_names(options, &losses).await);
+    }
     let record = Record::default().with("lost_nodes", Vec::from_iter(lost.clone()));
     let record = record.with("may_be_lost", report.clone());
     let plan = match (report.is_empty(), lost.is_empty()) {
         (false, _) => report.join("\n"),
         (true, false) => "every shard has kept its majority, so nothing is lost".to_owned(),
-        (true, true) => "the cluster has none of these nodes any more".to_owned(),
+        (true, true) => "these nodes were given up and removed before".to_owned(),
     };
     if recover.dry_run {
         options.output.result(&plan, &record.with("recovered", false));
@@ -80,7 +88,7 @@ pub(crate) async fn recover(
     for loss in &losses {
         recover_shard(&members, &statuses, loss, &lost).await?;
     }
-    let mut lines = vec![format!("{} shards recovered", losses.len())];
+    let mut lines = vec![format!("shards recovered: {}", losses.len())];
     lines.extend(regrow(options, &cluster, kind, &lost).await?);
     if kind == NodeKind::App && losses.iter().any(|loss| loss.shard != DIRECTORY) {
         lines.push("the recovered sets are read-only; run: redpacket-app unlock".to_owned());
@@ -98,6 +106,25 @@ fn kind_of_all(nodes: &[String]) -> Result<NodeKind, Error> {
             "recover the queue nodes first, and the app nodes with a second command".to_owned(),
         )),
     }
+}
+
+/// Fails if a lost node is unknown. One that an earlier run has given up and removed is known.
+fn check_names(
+    cluster: &ClusterFile,
+    views: &[NodeView],
+    lost: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let unknown = lost.iter().filter(|node| !is_member(views, node) && !is_given_up(views, node));
+    for node in unknown {
+        if let Err(error) = cluster.find(node) {
+            let other = node.strip_prefix('a').map_or_else(|| format!("a{node}"), str::to_owned);
+            return Err(match cluster.find(&other) {
+                Ok(_) => Error::Other(format!("{error}; did you mean {other}?")),
+                Err(_) => error,
+            });
+        }
+    }
+    Ok(())
 }
 
 /// The statuses of the nodes that are not lost. Fails unless exactly these respond, because a node that is
@@ -120,6 +147,20 @@ fn survivors<'a>(
         }
     }
     let statuses: Vec<&StatusReply> = responding(views).map(|(_, status)| status).collect();
+    // A replica that was away may list a node that has left since. Or that node is new, and has the
+    // most recent log.
+    for replica in statuses.iter().flat_map(|status| &status.shards) {
+        let mut voters = replica.members.iter().filter(|it| it.is_voter).map(|it| &it.node);
+        let unknown =
+            voters.find(|it| !lost.contains(*it) && views.iter().all(|view| view.node != **it));
+        if let Some(node) = unknown {
+            return Err(Error::Other(format!(
+                "a replica of shard {} still counts on node {node}; if that node was removed, add it \
+                 to --lost, and otherwise name it with --server",
+                replica.shard
+            )));
+        }
+    }
     if statuses.is_empty() {
         return Err(Error::Other("no node has survived; restore a backup".to_owned()));
     }
@@ -135,14 +176,19 @@ fn is_member(views: &[NodeView], node: &str) -> bool {
 /// What may be lost of a shard, as a sentence.
 fn describe(kind: NodeKind, ShardLoss { shard, survivor }: &ShardLoss) -> String {
     let Some(Survivor { node, last_index, time_ms }) = survivor else {
-        return format!("shard {shard} has no survivor, and all its data is lost");
+        let advice = advice_without_survivor(kind, *shard);
+        return format!("shard {shard} has no survivor, and all its data is lost; {advice}");
     };
     let what = match (kind, *shard) {
         (NodeKind::Queue, DIRECTORY) => {
-            "changes of key pairs, roles, quotas and data keys; a revoked key may work again"
+            "new shards, and changes of key pairs, roles, quotas and data keys; a revoked key may \
+             work again"
         }
         (NodeKind::App, DIRECTORY) => "new sets and nodes",
-        (NodeKind::Queue, _) => "sent messages and changes of queues; deleted messages may return",
+        (NodeKind::Queue, _) => {
+            "sent messages, changes of queues, and a queue that has migrated to the shard since; \
+             deleted messages may return"
+        }
         (NodeKind::App, _) => "accounts, payments and red packets",
     };
     format!(
@@ -152,17 +198,54 @@ fn describe(kind: NodeKind, ShardLoss { shard, survivor }: &ShardLoss) -> String
     )
 }
 
+/// A line for each queue and topic of the shards without a survivor. The directory still knows them.
+async fn describe_lost_names(options: &CommonOptions, losses: &[ShardLoss]) -> Vec<String> {
+    let dead = losses.iter().filter(|loss| loss.survivor.is_none());
+    let dead: BTreeSet<u32> = dead.map(|loss| loss.shard).collect();
+    if dead.is_empty() || dead.contains(&DIRECTORY) {
+        return Vec::new();
+    }
+    match list_names(options).await {
+        Ok(names) => {
+            let lost = names.into_iter().filter(|(shard, _)| dead.contains(shard));
+            lost.map(|(shard, name)| format!("{name} is lost with shard {shard}")).collect()
+        }
+        Err(error) => vec![format!("the lost queues and topics cannot be named: {error}")],
+    }
+}
+
+/// All queues and topics, each after its shard.
+async fn list_names(options: &CommonOptions) -> Result<Vec<(u32, String)>, Error> {
+    let client = &options.cluster.queue_client().await?;
+    let topics = all_pages(|after| async move {
+        client.list_topics("", &after, LIST_PAGE_SIZE).await.map(|page| (page.topics, page.next))
+    });
+    let (queues, topics) =
+        futures::try_join!(all_queues(client, ""), topics).map_err(Error::call("list"))?;
+    let queues = queues.into_iter().map(|it| (it.shard, format!("queue {}", it.queue)));
+    let topics = topics.into_iter().map(|it| (it.shard, format!("topic {}", it.topic)));
+    Ok(queues.chain(topics).collect())
+}
+
+const fn can_be_abandoned(kind: NodeKind, shard: u32) -> bool {
+    matches!(kind, NodeKind::Queue) && shard != DIRECTORY
+}
+
+const fn advice_without_survivor(kind: NodeKind, shard: u32) -> &'static str {
+    if can_be_abandoned(kind, shard) {
+        "--abandon starts it empty, and its queues can then be restored from a backup"
+    } else {
+        "restore the cluster from a backup"
+    }
+}
+
 /// Fails if a shard has no survivor, and may not be abandoned.
 fn check_survivors(kind: NodeKind, losses: &[ShardLoss], may_abandon: bool) -> Result<(), Error> {
     let mut dead = losses.iter().filter(|loss| loss.survivor.is_none()).map(|loss| loss.shard);
-    let Some(shard) = dead.next() else { return Ok(()) };
-    let advice = match kind {
-        NodeKind::Queue if shard != DIRECTORY && may_abandon => return Ok(()),
-        NodeKind::Queue if shard != DIRECTORY => {
-            "add --abandon to start it empty, and restore its queues from a backup afterwards"
-        }
-        NodeKind::Queue | NodeKind::App => "restore the cluster from a backup",
+    let Some(shard) = dead.find(|shard| !may_abandon || !can_be_abandoned(kind, *shard)) else {
+        return Ok(());
     };
+    let advice = advice_without_survivor(kind, shard);
     Err(Error::Other(format!("shard {shard} has no survivor; {advice}")))
 }
 
@@ -229,4 +312,52 @@ async fn regrow(
         }
     }
     Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::admin::v1::{Member, ShardStatus};
+
+    use super::*;
+    use crate::cluster_dir::tests::sample;
+
+    /// Node 1 has given up node 7, and its replica counts on node 4, which is not in the cluster.
+    fn views() -> [NodeView; 1] {
+        let voter =
+            |node: &str| Member { node: node.to_owned(), is_voter: true, ..Member::default() };
+        let replica =
+            ShardStatus { members: vec![voter("1"), voter("4")], ..ShardStatus::default() };
+        let status = StatusReply {
+            shards: vec![replica],
+            given_up_nodes: vec!["7".to_owned()],
+            ..StatusReply::default()
+        };
+        [NodeView { node: "1".to_owned(), reply: Ok(status) }]
+    }
+
+    #[test]
+    fn a_lost_node_must_be_known() {
+        let mut cluster = sample();
+        cluster.app[0].node = "a5".to_owned();
+        for (node, expected) in [
+            ("1", None),
+            ("4", None),
+            ("7", None),
+            ("9", Some("the nodes are: 1, a5")),
+            ("5", Some("did you mean a5?")),
+        ] {
+            let error = check_names(&cluster, &views(), &[node.to_owned()].into()).err();
+            let error = error.map(|error| error.to_string());
+            assert_eq!(error.is_some(), expected.is_some(), "{node}: {error:?}");
+            assert!(error.zip(expected).is_none_or(|(error, end)| error.ends_with(end)), "{node}");
+        }
+    }
+
+    #[test]
+    fn a_voter_that_was_not_asked_must_be_named_as_lost() {
+        let views = views();
+        let error = survivors(&views, &BTreeSet::new()).expect_err("node 4 may have a longer log");
+        assert!(error.to_string().contains("still counts on node 4"), "{error}");
+        assert!(survivors(&views, &["4".to_owned()].into()).is_ok());
+    }
 }

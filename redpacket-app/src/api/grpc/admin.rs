@@ -32,7 +32,7 @@ impl Admin for ApiService {
             (Err(_), Some(node)) => health::status(&node.replica, &node.identity, None),
             (Err(starting), None) => return Err(starting),
         };
-        Ok(Response::new(status))
+        Ok(Response::new(StatusReply { backup_keys: self.backup_keys.to_vec(), ..status }))
     }
 
     async fn transfer_leader(

@@ -82,7 +82,8 @@ fn audit_reply(report: Report) -> AuditReply {
         detail: if item.violations == 0 {
             item.details.join("; ")
         } else {
-            format!("{} differences: {}", item.violations, item.details.join("; "))
+            let noun = if item.violations == 1 { "difference" } else { "differences" };
+            format!("{} {noun}: {}", item.violations, item.details.join("; "))
         },
     });
     let mut reply = AuditReply { ok, items: items.collect(), ..AuditReply::default() };

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use redpacket_packets::SetId;
 use tercet_machine::ShardId;
 use tercet_proto::admin::v1::members_server::Members;
 use tercet_proto::admin::v1::{
@@ -169,6 +170,9 @@ impl Members for ApiService {
         let replica = self.replica()?;
         let waiting = replica.describe_release(ShardId(shard));
         let waiting = waiting.map_err(|error| not_applied(&error.to_string(), Hint::default()))?;
+        let set =
+            SetId::of_shard(ShardId(shard)).map(|set| format!("set {set}: ")).unwrap_or_default();
+        let waiting = waiting.iter().map(|line| format!("{set}{line}")).collect();
         if !dry_run {
             let call = OperatorCall::begin(&request, "ReleaseShard", format!("shard {shard}"));
             let released = replica.release(ShardId(shard)).await;

@@ -90,7 +90,9 @@ pub(crate) async fn serve(
         health.set_service_status("", ServingStatus::NotServing).await;
         health.set_not_serving::<LedgerServer<ApiService>>().await;
     });
-    let api = ApiService::new(Arc::clone(&app_cell)).with_status_of(opened);
+    let api = ApiService::new(Arc::clone(&app_cell))
+        .with_status_of(opened)
+        .with_backup_keys(&backup_keys);
     let authentication = Authentication::new(Arc::clone(&app_cell), acceptor.is_plain());
     let authentication = Arc::new(authentication.with_backup_keys(backup_keys));
     let incoming = Incoming::new(listener, acceptor, limiter, GRPC_CONNECTION_TIMEOUTS);

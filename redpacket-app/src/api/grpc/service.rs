@@ -14,16 +14,23 @@ use crate::app::{App, AppCell, started};
 pub(super) struct ApiService {
     app_cell: AppCell,
     pub(super) opened: OpenedCell,
+    /// The fingerprints of the keys of `--backup-key`.
+    pub(super) backup_keys: Arc<[String]>,
 }
 
 impl ApiService {
     pub(super) fn new(app_cell: AppCell) -> Self {
-        Self { app_cell, opened: OpenedCell::default() }
+        Self { app_cell, opened: OpenedCell::default(), backup_keys: Arc::default() }
     }
 
     /// Lets it tell the status of a node that has no services yet.
     pub(super) fn with_status_of(self, opened: OpenedCell) -> Self {
         Self { opened, ..self }
+    }
+
+    /// Lets its status tell under which keys the node can restore a backup.
+    pub(super) fn with_backup_keys(self, keys: &tercet_backup::BackupKeys) -> Self {
+        Self { backup_keys: keys.fingerprints().into(), ..self }
     }
 
     /// The node's services. Errors: "not applied" while the node is starting.

@@ -342,12 +342,14 @@ async fn a_new_cluster_serves_from_the_bucket_after_all_disks_are_lost() {
     assert!(list.contains("drill@") && !list.contains("drill@1 "), "old backups expire: {list}");
     let (is_intact, text) = backup_command(&["verify", TARGET], &env);
     assert!(is_intact, "{text}");
-    let restored = restore_and_check(&format!("{TARGET}@latest"), &env, "3", &sent).await;
+    let (_, steps) = backup_command(&["restore", &format!("{TARGET}@latest")], &env);
+    let latest = steps.split_whitespace().find_map(|word| word.strip_prefix("TERCET_RESTORE="));
+    let restored = restore_and_check(latest.expect(&steps), &env, "3", &sent).await;
 
     // It might be a rehearsal, so it leaves the target alone until it is told otherwise.
     wait_for_backup(&restored, |backup| {
         backup["error"].as_str().is_some_and(|it| it.contains("--take-over"))
     });
-    restored.run_ok_with_env(&["backup", "create", TARGET, "--take-over"], &env);
+    restored.run_ok_with_env(&["backup", "create", TARGET, "--take-over", "--yes"], &env);
     wait_for_next_backup(&restored);
 }

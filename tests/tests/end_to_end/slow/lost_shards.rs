@@ -9,7 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde_json::Value;
 use tercet_client::{Client, NewMessage, QueueAttributes, Receive};
+use tercet_proto::admin::v1::members_client::MembersClient;
+use tercet_proto::admin::v1::{AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest};
 use tercet_tests::local::{LocalCluster, output_text};
+use tonic::Status;
+use tonic::transport::Endpoint;
 
 use crate::placement::voters_by_shard;
 
@@ -92,8 +96,9 @@ async fn the_last_of_three_nodes_serves_alone_grows_again_and_rejects_the_lost_o
     );
     assert!(expect_exit(&cluster, 3, &recover[..3]).contains("--yes"));
     let report = expect_exit(&cluster, 0, &recover);
-    assert!(report.contains("3 shards recovered") && report.contains("node add"), "{report}");
-    assert!(expect_exit(&cluster, 0, &recover).contains("0 shards recovered"));
+    assert!(report.contains("shards recovered: 3") && report.contains("node add"), "{report}");
+    assert!(expect_exit(&cluster, 0, &recover).contains("shards recovered: 0"));
+    assert!(expect_exit(&cluster, 3, &["recover", "--lost", "9"]).contains("not found"));
 
     cluster.wait_until_healthy();
     assert!(expect_exit(&cluster, 0, &["cluster", "health"]).contains("only 1 of 3 voters"));
@@ -140,8 +145,16 @@ async fn two_of_six_lost_disks_cost_nothing_that_the_survivor_has() {
     assert!(export.contains(&format!("[queues.{spared}]")), "{export}");
     assert!(export.contains(&format!("queue {hit} is left out")), "{export}");
 
+    let advice = format!("run: tercet recover --lost {} --dry-run", nodes[..2].join(","));
+    let health = expect_exit(&cluster, 1, &["cluster", "health"]);
+    assert!(health.contains(&advice) && !health.contains("replace"), "{health}");
+    for command in ["replace", "remove"] {
+        let refusal = expect_exit(&cluster, 3, &["node", command, &nodes[0], "--yes"]);
+        assert!(refusal.contains(&advice), "{refusal}");
+    }
+
     let report = expect_exit(&cluster, 0, &["recover", "--lost", &nodes[..2].join(","), "--yes"]);
-    assert!(report.contains("1 shards recovered"), "{report}");
+    assert!(report.contains("shards recovered: 1"), "{report}");
     cluster.wait_until_healthy();
     assert!(voters_by_shard(&cluster).values().all(|voters| voters.len() == 3));
     let client = cluster.client().await;
@@ -151,13 +164,57 @@ async fn two_of_six_lost_disks_cost_nothing_that_the_survivor_has() {
     expect_exit(&cluster, 0, &["check", "replicas"]);
 }
 
+/// Moves a replica of shard 2. `tercet shard move` refuses that while a voter is down.
+async fn move_from_4_to_1(cluster: &LocalCluster) -> Result<(), Status> {
+    cluster.run_ok(&["shard", "transfer-leader", "2", "--to", "5"]);
+    let addresses = cluster.queue_addresses();
+    let leader = Endpoint::try_from(format!("http://{}", addresses[4])).expect("an address");
+    let mut members = MembersClient::new(leader.connect_lazy());
+    let grpc = addresses[0].clone();
+    members.add_member(AddMemberRequest { shard: 2, node: "1".to_owned(), grpc }).await?;
+    members.promote_member(PromoteMemberRequest { shard: 2, node: "1".to_owned() }).await?;
+    let remove = RemoveMemberRequest { shard: 2, node: "4".to_owned(), keep_as_learner: false };
+    members.remove_member(remove).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_survivor_that_has_missed_a_move_of_its_shard_is_recovered() {
+    let cluster = LocalCluster::start();
+    let ([hit, _], _) = start_six_nodes(&cluster).await;
+    cluster.run_ok(&["dev", "kill", "6"]);
+    let deadline = Instant::now() + TIMEOUT;
+    while let Err(status) = move_from_4_to_1(&cluster).await {
+        assert!(Instant::now() < deadline, "{status}");
+    }
+    while !fs::read_to_string(cluster.path().join("4.log"))
+        .expect("a log")
+        .contains("deleted the replica")
+    {
+        assert!(Instant::now() < deadline, "node 4 keeps its replica");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    cluster.run_ok(&["dev", "kill", "1"]);
+    cluster.run_ok(&["dev", "kill", "5"]);
+    cluster.run_ok(&["dev", "start", "6"]);
+
+    // Node 6 takes 4, 5 and 6 for the voters, and node 4 is running.
+    let report = expect_exit(&cluster, 0, &["recover", "--lost", "1,5", "--yes"]);
+    assert!(report.contains("shard 2 continues from node 6"), "{report}");
+    cluster.wait_until_healthy();
+    assert_eq!(drain(&cluster.client().await, &hit).await, MESSAGES);
+    expect_exit(&cluster, 0, &["check", "replicas"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_without_a_survivor_can_be_abandoned() {
     let cluster = LocalCluster::start();
     let ([hit, spared], nodes) = start_six_nodes(&cluster).await;
     nodes.iter().for_each(|node| drop(cluster.run_ok(&["dev", "kill", node])));
     let recover = ["recover", "--lost", &nodes.join(","), "--yes", "--abandon"];
-    assert!(expect_exit(&cluster, 3, &recover[..4]).contains("add --abandon"));
+    assert!(expect_exit(&cluster, 3, &recover[..4]).contains("--abandon starts it"));
+    let plan = expect_exit(&cluster, 0, &[&recover[..3], &["--dry-run"]].concat());
+    assert!(plan.contains("--abandon") && plan.contains(&format!("queue {hit} is lost")), "{plan}");
+    assert!(!plan.contains(&spared), "{plan}");
     assert!(expect_exit(&cluster, 0, &recover).contains("all its data is lost"));
     cluster.wait_until_healthy();
     let client = cluster.client().await;
@@ -165,5 +222,9 @@ async fn a_shard_without_a_survivor_can_be_abandoned() {
     assert!(client.get_queue(&hit).await.is_err());
     create_and_fill(&client, &hit).await;
     assert_eq!(drain(&client, &hit).await, MESSAGES);
+    for node in &nodes {
+        fs::remove_dir_all(cluster.path().join(node)).expect("remove the lost disk");
+    }
+    assert!(cluster.run_ok(&["node", "add", "--standby"]).contains("node 7 is a standby"));
     expect_exit(&cluster, 0, &["check", "replicas"]);
 }

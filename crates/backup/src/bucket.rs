@@ -1,0 +1,81 @@
+//! The settings of a bucket, from the `AWS_` variables. They are checked here, because `object_store`
+//! panics at its first request if one of them does not fit into a URL or a header.
+
+use hyper::Uri;
+use object_store::aws::AmazonS3Builder;
+
+/// The settings of this process. Errors never show a value, which may be a secret.
+pub(crate) fn settings_from_env() -> Result<AmazonS3Builder, String> {
+    let variables = std::env::vars_os();
+    settings(
+        variables.filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        }),
+    )
+}
+
+/// An empty variable counts as not set.
+fn settings(variables: impl Iterator<Item = (String, String)>) -> Result<AmazonS3Builder, String> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in
+        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
+    {
+        let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
+        if let Some(expected) = problem(&name, &value) {
+            return Err(format!("{name} is invalid: expected {expected}"));
+        }
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
+}
+
+/// What the variable should be, if it is not.
+fn problem(name: &str, value: &str) -> Option<&'static str> {
+    if name.contains("ENDPOINT") || name.ends_with("_FULL_URI") {
+        (!is_url(value)).then_some("a URL such as https://HOST or http://HOST:PORT")
+    } else if name.ends_with("_REGION") {
+        let is_name =
+            value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        (!is_name).then_some("a name such as eu-central-1")
+    } else if name.ends_with("_ACCESS_KEY_ID") || name.ends_with("_TOKEN") {
+        let is_word = value.bytes().all(|byte| byte.is_ascii_graphic());
+        (!is_word).then_some("ASCII without spaces or line breaks")
+    } else {
+        None
+    }
+}
+
+fn is_url(text: &str) -> bool {
+    let Ok(uri) = text.parse::<Uri>() else { return false };
+    let Some(authority) = uri.authority() else { return false };
+    let has_valid_port = authority.port_u16().is_some() || authority.as_str() == authority.host();
+    matches!(uri.scheme_str(), Some("http" | "https"))
+        && !authority.host().is_empty()
+        && has_valid_port
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_that_fits_into_no_request_is_refused() {
+        for (name, value, is_valid) in [
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:8333", true),
+            ("AWS_ENDPOINT_URL", "https://[::1]/s3/", true),
+            ("AWS_ENDPOINT_URL", "", true),
+            ("AWS_ENDPOINT_URL", "127.0.0.1:8333", false),
+            ("AWS_ENDPOINT_URL", "http://host:99999", false),
+            ("AWS_ENDPOINT", "http://host ", false),
+            ("AWS_REGION", "eu-central-1", true),
+            ("AWS_DEFAULT_REGION", "EU (Frankfurt)", false),
+            ("AWS_ACCESS_KEY_ID", "AKIDx\r", false),
+            ("AWS_SESSION_TOKEN", "secret\n", false),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "IPv6", true),
+        ] {
+            let error = settings(std::iter::once((name.to_owned(), value.to_owned()))).err();
+            assert_eq!(error.is_none(), is_valid, "{name}={value}");
+            assert!(error.is_none_or(|text| text.contains(name) && !text.contains(value)));
+        }
+    }
+}
