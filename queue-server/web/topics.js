@@ -4,7 +4,7 @@ import { html, useState } from "./vendor/preact.js";
 import { get, post, usePolling, useRates } from "./api.js";
 import { Card, ErrorNote, PageHeader, Properties, QueueLink } from "./components.js";
 import { NONE, formatCount, formatRate, formatTotal, route } from "./format.js";
-import { BodyField, DialogButton, Field, FormDialog, splitList } from "./forms.js";
+import { BodyField, Checkbox, DialogButton, Field, FormDialog, splitList } from "./forms.js";
 import { Table, countColumn, failureColumn, textColumn } from "./table.js";
 
 const TOPIC_COLUMNS = [
@@ -104,7 +104,9 @@ function SubscribeDialog({ topic, onClose }) {
     <div class="fields">
       <${Field} label="Name" name="name" required />
       <${Field} label="Queue or URL" name="endpoint" required />
-      <${Field} label="Filters, separated by commas" name="filters" placeholder="all messages" />
+      <${Field} label="Filter policy, in JSON" name="filter_policy" placeholder="none" />
+      <${Checkbox} label="The policy looks at the body" name="filters_body" />
+      <${Field} label="Filters of CMQ, separated by commas" name="filters" placeholder="none" />
       <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="none" />
     </div>
   <//>`;
@@ -135,6 +137,12 @@ function DeleteTopicDialog({ topic, onClose }) {
   <//>`;
 }
 
+/** All that a message must match to reach a subscription. */
+function describeFilters({ filters, filter_policy: policy, filters_body: filtersBody }) {
+  const ofPolicy = policy && `${filtersBody ? "body" : "attributes"}: ${policy}`;
+  return [ofPolicy, filters.join(", ")].filter(Boolean).join(" and ") || "all messages";
+}
+
 /** @param {string} topic */
 const subscriptionColumns = (topic) => [
   textColumn("Subscription", (row) => row.name),
@@ -144,7 +152,7 @@ const subscriptionColumns = (topic) => [
     cell: ({ kind, endpoint }) =>
       kind === "queue" ? html`<${QueueLink} name=${endpoint} />` : endpoint,
   },
-  { title: "Filters", cell: (row) => row.filters.join(", ") || "all messages" },
+  { title: "Filters", class: "wrap", cell: describeFilters },
   countColumn("Undelivered", "waiting"),
   failureColumn("Failed", "given_up"),
   {

@@ -175,6 +175,14 @@ async function managesTopicsAndSubscriptions() {
   await submit("Subscribe", { Name: "hook", "Queue or URL": "http://127.0.0.1:9/", Filters: "c" });
   await dialog.getByText("whsec_").waitFor();
   await closeDialog();
+  await press("Add subscription");
+  await submit("Subscribe", {
+    Name: "sport",
+    "Queue or URL": "work",
+    "Filter policy": '{"kind":["sport"]}',
+    "The policy looks": true,
+  });
+  await page.getByRole("cell", { name: 'body: {"kind":["sport"]}' }).waitFor();
   await press("Publish");
   await submit("Publish", { Body: "headline", Tags: "b" });
   await expectText("was published");
@@ -184,7 +192,7 @@ async function managesTopicsAndSubscriptions() {
     JSON.stringify(await tercet("queue", "receive", "work", "--wait", "30s", "--ack")),
     /headline/,
   );
-  for (const name of ["hook", "to-work"]) {
+  for (const name of ["hook", "sport", "to-work"]) {
     await press(`Delete subscription ${name}`);
     await submit("Delete");
     await page.getByRole("cell", { name, exact: true }).waitFor({ state: "detached" });

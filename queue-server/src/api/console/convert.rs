@@ -8,8 +8,8 @@ use tercet_admin::hex::to_hex;
 use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
 use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{
-    DeadLetterCount, GetQueueReply, GetRedriveReply, GetSubscriptionReply, MessageEvent,
-    MessageState, Origin, Override, PeekedMessage, QueueCounters, TopicName, Wait,
+    DeadLetterCount, FilterScope, GetQueueReply, GetRedriveReply, GetSubscriptionReply,
+    MessageEvent, MessageState, Origin, Override, PeekedMessage, QueueCounters, TopicName, Wait,
     subscription::Endpoint,
 };
 
@@ -242,6 +242,7 @@ pub(super) fn redrive(job: &GetRedriveReply) -> Value {
 
 pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
     let subscription = reply.subscription.clone().unwrap_or_default();
+    let filters_body = subscription.filter_scope() == FilterScope::Body;
     let (kind, endpoint) = match subscription.endpoint {
         Some(Endpoint::Queue(queue)) => ("queue", queue),
         Some(Endpoint::Url(url)) => ("url", url),
@@ -252,6 +253,8 @@ pub(super) fn subscription(name: &str, reply: &GetSubscriptionReply) -> Value {
         "kind": kind,
         "endpoint": endpoint,
         "filters": subscription.filters,
+        "filter_policy": subscription.filter_policy,
+        "filters_body": filters_body,
         "dead_letter_queue": subscription.dead_letter_queue,
         "waiting": reply.waiting,
         "given_up": reply.given_up,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::{
-    CreateTopicRequest, DeleteTopicRequest, GetSubscriptionRequest, GetTopicRequest,
+    CreateTopicRequest, DeleteTopicRequest, FilterScope, GetSubscriptionRequest, GetTopicRequest,
     ListSubscriptionsRequest, ListTopicsRequest, NewPublication, PublishRequest, SubscribeRequest,
     Subscription, UnsubscribeRequest,
 };
@@ -105,6 +105,11 @@ pub(super) struct NewSubscriptionForm {
     /// The name of a queue, or a URL.
     endpoint: String,
     filters: Vec<String>,
+    /// A filter policy of SNS, in JSON.
+    filter_policy: Option<String>,
+    /// Whether the policy looks at the body, and not at the attributes.
+    #[serde(default)]
+    filters_body: bool,
     #[serde(default)]
     dead_letter_queue: String,
 }
@@ -116,9 +121,12 @@ pub(super) async fn subscribe(
     let is_url = form.endpoint.contains("://");
     let endpoint =
         if is_url { Endpoint::Url(form.endpoint) } else { Endpoint::Queue(form.endpoint) };
+    let scope = if form.filters_body { FilterScope::Body } else { FilterScope::Unspecified };
     let subscription = Some(Subscription {
         endpoint: Some(endpoint),
         filters: form.filters,
+        filter_policy: form.filter_policy,
+        filter_scope: scope.into(),
         dead_letter_queue: form.dead_letter_queue,
         ..Subscription::default()
     });
