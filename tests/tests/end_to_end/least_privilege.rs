@@ -257,6 +257,18 @@ fn a_redrive_of_the_dead_letters_of_a_subscription_gives_no_warning() {
 }
 
 #[test]
+fn the_dry_run_of_a_redrive_prints_its_count() {
+    let node = start_with(&["queue create from", "queue create to", "queue send from a b c"]);
+    let output = Team::new(&node, &["*=manage,send,receive"])
+        .run("queue redrive start from --to to --dry-run");
+    let words = Vec::from_iter(output.split_whitespace()).join(" ");
+    assert!(
+        words.contains("state: completed") && words.contains("matched: 3 moved: 0"),
+        "{output}"
+    );
+}
+
+#[test]
 fn health_warns_of_an_issuer_whose_keys_cannot_be_read() {
     let node = SingleNode::with_keys(&["--oidc-issuer=http://127.0.0.1:9"]).wait_until_ready();
     let warning = "cannot read the keys of the issuer http://127.0.0.1:9";

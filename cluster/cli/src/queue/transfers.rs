@@ -12,9 +12,10 @@ use tercet_client::{
 
 use super::messages::parse_name_value;
 use crate::error::Error;
-use crate::output::{Output, Record, note};
+use crate::output::{Output, Progress, Record, note};
 
 const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const COUNT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `redrive start` waits to see whether the queue has any dead letter.
 const FIRST_MATCH_WAIT: Duration = Duration::from_secs(2);
 const FIRST_MATCH_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,7 +47,7 @@ pub(crate) enum RedriveCommand {
         /// Maximum number of messages per second; 0 = no limit.
         #[arg(long, default_value_t = 0, value_name = "MESSAGES")]
         rate: u32,
-        /// Only count the messages.
+        /// Only count the messages, and print the result.
         #[arg(long)]
         dry_run: bool,
     },
@@ -91,6 +92,9 @@ pub(super) async fn redrive(
             if wants_all_dead_letters {
                 warn_if_nothing_matches(client, &queue).await?;
             }
+            if dry_run {
+                wait_for_count(client, &queue).await?;
+            }
             queue
         }
         RedriveCommand::Status { queue } => queue,
@@ -102,6 +106,19 @@ pub(super) async fn redrive(
     let progress = client.get_redrive(&queue).await.map_err(Error::queue(&queue))?;
     output.details(&redrive_record(&progress));
     Ok(())
+}
+
+/// Waits until a dry run has scanned its queue.
+async fn wait_for_count(client: &Client, queue: &str) -> Result<(), Error> {
+    let mut line = Progress::default();
+    loop {
+        let progress = client.get_redrive(queue).await.map_err(Error::queue(queue))?;
+        if progress.ended || progress.none || !progress.blocked.is_empty() {
+            return Ok(());
+        }
+        line.show(&format!("{} of {} messages match so far", progress.matched, progress.scanned));
+        tokio::time::sleep(COUNT_POLL_INTERVAL).await;
+    }
 }
 
 /// People often name the queue whose messages have failed, and not its dead-letter queue. Only the scan
