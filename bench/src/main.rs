@@ -98,7 +98,7 @@ enum BenchCommand {
 
 fn main() -> ExitCode {
     let Args { credentials, command } = Args::parse();
-    tercet_cli::run_command(credentials, command.run())
+    tercet_cli::run_command(credentials, tercet_cli::Effect::Changes, command.run())
 }
 
 impl BenchCommand {

@@ -1,5 +1,7 @@
 //! The command line accepts what scripts use, and what its help shows.
 
+use tercet_cli::Effect;
+
 use super::command_line;
 
 /// Command lines that scripts use.
@@ -155,9 +157,28 @@ fn contradictions_and_missing_values_are_refused() {
         "cert issue F --ca A --node 2 --client ops",
         "cert issue F --ca A --client ops --valid-for 10000d",
         "recover",
+        "context use",
+        "context use prod --none",
         "shard rebalance --replicas 4",
     ] {
         assert!(parse(line).is_err(), "{line:?}");
+    }
+}
+
+#[test]
+fn only_commands_that_read_pass_a_protected_context() {
+    for (line, expected) in [
+        ("queue list", Effect::Reads),
+        ("queue peek list", Effect::Reads),
+        ("queue redrive status q", Effect::Reads),
+        ("recover --lost 2 --dry-run", Effect::Reads),
+        ("recover --lost 2", Effect::Changes),
+        ("queue receive q", Effect::Changes),
+        ("queue purge list", Effect::Changes),
+        ("backup restore-queue b@1 q --as r", Effect::Changes),
+        ("run q -- list", Effect::Changes),
+    ] {
+        assert_eq!(Effect::of(&parse(line).expect(line)), expected, "{line}");
     }
 }
 

@@ -14,6 +14,8 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Serialize};
 use tercet_client::{CertReloader, ClientConfig};
 use tercet_net::{Connector, Protocol, Stream};
+use tercet_proto::admin::v1::StatusRequest;
+use tercet_proto::admin::v1::admin_client::AdminClient;
 use tercet_proto::credentials::{Authorized, CallCredentials, Credentials};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -76,7 +78,20 @@ pub fn configure(cluster_files: &CredentialFiles) -> Result<(), Error> {
 /// Chooses the credentials for `tercet dev`: those of the command line if given, otherwise the test
 /// server's built-in key pair, which is valid with and without `--keys`.
 pub(crate) fn configure_for_dev() -> Result<(), Error> {
-    configure_with(&CredentialFiles::default(), Some(Credentials::new("AKIDlocal", "local")))
+    configure_with(&CredentialFiles::default(), Some(test_key()))
+}
+
+fn test_key() -> Credentials {
+    Credentials::new("AKIDlocal", "local")
+}
+
+/// Whether a node answers without TLS to the key pair of the test server. No secret is sent.
+pub(crate) async fn accepts_test_key(address: &str) -> bool {
+    let Ok(endpoint) = endpoint(address) else { return false };
+    let Ok(channel) = Connector::new(None).connected(&endpoint).await else { return false };
+    let credentials = CallCredentials::new(Some(&test_key()), address, false);
+    let mut client = AdminClient::new(InterceptedService::new(channel, credentials));
+    client.status(StatusRequest {}).await.is_ok()
 }
 
 fn configure_with(

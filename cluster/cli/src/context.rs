@@ -27,10 +27,26 @@ pub(crate) enum ContextCommand {
     #[command(after_help = "Example: tercet context list")]
     List,
     /// Use a context wherever no cluster is named.
-    #[command(after_help = "Example: tercet context use prod")]
+    #[command(after_help = "Examples:
+  tercet context use prod
+  tercet context use --none")]
     Use {
         /// Name of the context.
+        #[arg(required_unless_present = "none")]
+        name: Option<String>,
+        /// Use no context, so that commands go to the local cluster or the test server.
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// Refuse every change to the cluster of a context, unless the command has --context. Commands
+    /// that only read still work without it.
+    #[command(after_help = "Example: tercet context protect prod")]
+    Protect {
+        /// Name of the context.
         name: String,
+        /// End the protection.
+        #[arg(long)]
+        off: bool,
     },
     /// Delete a context. The cluster is not touched.
     #[command(after_help = "Example: tercet context delete prod")]
@@ -54,6 +70,9 @@ pub(crate) struct Contexts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedContext {
     pub(crate) servers: Vec<String>,
+    /// A change must name this context with `--context`.
+    #[serde(default)]
+    pub(crate) protected: bool,
     #[serde(flatten)]
     pub(crate) credentials: CredentialFiles,
 }
@@ -110,7 +129,11 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
                 return Err(Error::Other(reason.to_owned()));
             }
             let credentials = options.cluster.credentials.absolute()?;
-            contexts.contexts.insert(name.clone(), SavedContext { servers, credentials });
+            // New addresses must not end the protection.
+            let protected = contexts.find(&name).is_ok_and(|earlier| earlier.protected);
+            contexts
+                .contexts
+                .insert(name.clone(), SavedContext { servers, protected, credentials });
             (format!("context {name} saved"), name)
         }
         ContextCommand::List => {
@@ -118,12 +141,27 @@ pub(crate) fn run(options: &CommonOptions, command: ContextCommand) -> Result<bo
                 Record::default()
                     .with("context", name.as_str())
                     .with("current", contexts.current.as_ref() == Some(name))
+                    .with("protected", context.protected)
                     .with("servers", context.servers.clone())
             };
             options.output.list(&contexts.contexts.iter().map(record).collect::<Vec<_>>());
             return Ok(true);
         }
-        ContextCommand::Use { name } => {
+        ContextCommand::Use { name: None, .. } => {
+            contexts.current = None;
+            ("no context is in use".to_owned(), String::new())
+        }
+        ContextCommand::Protect { name, off } => {
+            let context = SavedContext { protected: !off, ..contexts.find(&name)?.clone() };
+            contexts.contexts.insert(name.clone(), context);
+            let text = if off {
+                format!("context {name} is not protected")
+            } else {
+                format!("context {name} is protected: a change needs --context {name}")
+            };
+            (text, name)
+        }
+        ContextCommand::Use { name: Some(name), .. } => {
             contexts.find(&name)?;
             contexts.current = Some(name.clone());
             (format!("switched to context {name}"), name)

@@ -10,7 +10,7 @@
 //!      ├──> backup, release, check           operation
 //!      ├──> key, cert, quota                 access
 //!      └──> dev                              test server, local clusters (local, cluster_dir)
-//!  target       selects the cluster ──> connection
+//!  target       selects the cluster ──> safeguard, connection
 //!  output       tables, JSON, progress, questions
 //! ```
 
@@ -32,6 +32,7 @@ mod key;
 pub mod limits;
 pub mod local;
 mod message;
+mod names;
 pub mod node;
 pub mod output;
 mod queue;
@@ -39,6 +40,7 @@ mod quota;
 mod release;
 mod role;
 mod run;
+mod safeguard;
 mod schedule;
 mod status;
 mod support_bundle;
@@ -59,6 +61,7 @@ use crate::connection::CredentialFiles;
 pub use crate::definitions::init_dev_server;
 use crate::error::Error;
 pub use crate::help::faults_of_help;
+pub use crate::safeguard::Effect;
 
 /// The exit code for an invalid command line, the same as clap's.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -72,7 +75,8 @@ pub fn run(
 ) -> Result<ExitCode, clap::Error> {
     let args = Args::from_arg_matches(matches)?;
     let credentials = args.options.cluster.credentials.clone();
-    Ok(run_command(credentials, args::run(args.options, args.command, read_queue)))
+    let command = args::run(args.options, args.command, read_queue);
+    Ok(run_command(credentials, Effect::of(matches), command))
 }
 
 /// Makes new files readable by their owner only. They hold keys, messages and accounts.
@@ -82,17 +86,19 @@ pub fn restrict_file_modes() {
 
 /// The operator's commands.
 pub fn command_line() -> clap::Command {
-    Args::command()
+    names::accept_urls_and_arns(Args::command())
 }
 
 /// Runs a command to its end. The exit code is 0 for `true`, 1 for `false`, 2 for an invalid
 /// argument and 3 for any other error. Errors are printed.
 pub fn run_command(
     credentials: CredentialFiles,
+    effect: Effect,
     command: impl Future<Output = Result<bool, Error>>,
 ) -> ExitCode {
     restrict_file_modes();
     connection::set_credentials(credentials);
+    safeguard::set_effect(effect);
     let filter = tracing_subscriber::EnvFilter::try_from_default_env();
     tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| "error".into()))

@@ -14,6 +14,8 @@ pub const FIRST_SHARD: u32 = 1;
 
 /// gRPC port of `tercet dev`.
 pub(crate) const DEV_GRPC_PORT: u16 = 7101;
+/// How long a command with a current context looks for a test server at that port.
+pub(crate) const DEV_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lowest port of local clusters.
 pub(crate) const MIN_PORT: u16 = 10_000;

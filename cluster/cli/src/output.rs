@@ -13,6 +13,7 @@ use clap::ValueEnum;
 use serde_json::{Map, Value};
 
 use crate::error::Error;
+use crate::safeguard;
 use crate::units::{format_duration_ms, format_time_ms};
 
 /// Unit suffixes of field names. Tables omit them, because their values include the unit.
@@ -290,6 +291,10 @@ impl Confirmation {
         if self.yes {
             return Ok(());
         }
+        let question = match safeguard::cluster_name() {
+            Some(cluster) => format!("[{cluster}] {question}"),
+            None => question.to_owned(),
+        };
         if !Self::is_possible() {
             return Err(Error::Other(format!("{question} Confirm it with --yes")));
         }

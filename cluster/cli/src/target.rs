@@ -3,15 +3,19 @@
 //!
 //! ```text
 //!  1. --server HOST:PORT, --context NAME or --dir DIR (only one of them may be given)
-//!  2. the context in TERCET_CONTEXT
-//!  3. the local cluster in TERCET_DIR or ./tercet-local, if there is one
-//!  4. the current context, as chosen by `tercet context use`
-//!  5. `tercet dev` on its default port, unless TERCET_DIR names another directory
+//!  2. TERCET_SERVER, TERCET_CONTEXT or TERCET_DIR
+//!  3. the current context, as chosen by `tercet context use`
+//!  4. the local cluster in ./tercet-local, if there is one
+//!  5. `tercet dev` on its default port
 //! ```
+//! The command never guesses between a context and a local server: 3 is refused if 4 or 5 exists too.
+//!
 //! One node of a remote cluster is enough: the others are discovered through it.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use futures::future::join_all;
 use tercet_admin::FORMAT_VERSION;
@@ -19,15 +23,22 @@ use tercet_admin::health::other_format_version;
 use tercet_client::Client;
 use tercet_proto::admin::v1::StatusReply;
 use tercet_proto::credentials::Authorized;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, DEFAULT_DIR, NodeEntry, NodeKind};
 use crate::connection::{self, CredentialFiles};
 use crate::context::Contexts;
 use crate::error::Error;
-use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT};
+use crate::limits::{CALL_TIMEOUT, DEV_GRPC_PORT, DEV_PROBE_TIMEOUT};
 use crate::local;
 use crate::output::Output;
+use crate::safeguard;
+
+/// The current context when the command began. `tercet context use` in another terminal must not send
+/// the later steps of a long command to another cluster.
+static CURRENT_CONTEXT: OnceLock<Option<String>> = OnceLock::new();
 
 /// Options of every command.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -61,12 +72,26 @@ pub struct ClusterOptions {
 
 /// Where the nodes of a cluster are listed.
 #[derive(Debug, PartialEq)]
-enum Location {
+pub(crate) enum Location {
     Servers(Vec<String>),
     Context(String),
+    /// The context of `tercet context use`. Nothing in the command or its environment names it.
+    CurrentContext(String),
     Directory(PathBuf),
     /// The test server on its default port.
     Dev,
+}
+
+impl Location {
+    /// What prompts and changes call the cluster.
+    fn name(&self) -> String {
+        match self {
+            Self::Servers(servers) => servers.join(", "),
+            Self::Context(name) | Self::CurrentContext(name) => name.clone(),
+            Self::Directory(path) => path.display().to_string(),
+            Self::Dev => "the test server".to_owned(),
+        }
+    }
 }
 
 impl ClusterOptions {
@@ -80,6 +105,7 @@ impl ClusterOptions {
         &self,
         from_environment: Option<Location>,
         current_context: Option<String>,
+        has_local_cluster: bool,
     ) -> Result<Location, Error> {
         let mut given = Vec::new();
         if !self.server.is_empty() {
@@ -94,13 +120,16 @@ impl ClusterOptions {
         if let Some(location) = given.pop().or(from_environment) {
             return Ok(location);
         }
-        let directory = self.directory();
-        Ok(match current_context {
-            _ if ClusterDir::holds_cluster(&directory) => Location::Directory(directory),
-            Some(current_context) => Location::Context(current_context),
-            None if directory.as_os_str() == DEFAULT_DIR => Location::Dev,
-            None => Location::Directory(directory),
-        })
+        match (current_context, has_local_cluster) {
+            (Some(context), true) => Err(ambiguity(
+                &context,
+                &format!("{DEFAULT_DIR} holds a local cluster"),
+                &format!("--dir {DEFAULT_DIR}"),
+            )),
+            (Some(context), false) => Ok(Location::CurrentContext(context)),
+            (None, true) => Ok(Location::Directory(DEFAULT_DIR.into())),
+            (None, false) => Ok(Location::Dev),
+        }
     }
 
     fn resolve(&self) -> Result<Location, Error> {
@@ -108,7 +137,37 @@ impl ClusterOptions {
         let servers =
             variable("TERCET_SERVER").map(|it| it.split(',').map(str::to_owned).collect());
         let context = variable("TERCET_CONTEXT").map(Location::Context);
-        self.location(servers.map(Location::Servers).or(context), Contexts::read()?.current)
+        let directory = variable("TERCET_DIR").map(|path| Location::Directory(path.into()));
+        let from_environment = servers.map(Location::Servers).or(context).or(directory);
+        let has_local_cluster = ClusterDir::holds_cluster(DEFAULT_DIR.as_ref());
+        let current = Contexts::read()?.current;
+        let current = CURRENT_CONTEXT.get_or_init(|| current).clone();
+        self.location(from_environment, current, has_local_cluster)
+    }
+
+    /// Selects the cluster, so that prompts can name it. Fails if it is not clear which one is meant,
+    /// or if it is protected against this command.
+    pub(crate) async fn select(&self) -> Result<Location, Error> {
+        let location = self.resolve()?;
+        // Only the first selection is checked, and not each poll.
+        if safeguard::cluster_name().is_some() {
+            return Ok(location);
+        }
+        if let Location::Context(name) | Location::CurrentContext(name) = &location {
+            let contexts = Contexts::read()?;
+            let context = contexts.find(name)?;
+            let dev = SocketAddr::from((Ipv4Addr::LOCALHOST, DEV_GRPC_PORT));
+            if matches!(location, Location::CurrentContext(_))
+                && is_other_test_server(dev, &context.servers).await
+            {
+                return Err(ambiguity(name, "a test server runs here", &format!("--server {dev}")));
+            }
+            if context.protected && self.context.is_none() {
+                safeguard::check_implied_protected_context(name)?;
+            }
+        }
+        safeguard::announce(location.name());
+        Ok(location)
     }
 
     /// The directory of the selected local cluster. Fails if the selected cluster is remote or does
@@ -116,7 +175,7 @@ impl ClusterOptions {
     pub(crate) fn local(&self) -> Result<ClusterDir, Error> {
         match self.resolve()? {
             Location::Directory(directory) => ClusterDir::open(&directory),
-            Location::Servers(_) | Location::Context(_) | Location::Dev => Err(Error::Other(
+            _ => Err(Error::Other(
                 "this command needs a local cluster: name its directory with --dir".to_owned(),
             )),
         }
@@ -125,7 +184,7 @@ impl ClusterOptions {
     /// The nodes of the cluster. Fails if there is no such cluster, if no node responds, or if
     /// the cluster has another format version.
     pub async fn nodes(&self) -> Result<ClusterFile, Error> {
-        match self.resolve()? {
+        match self.select().await? {
             Location::Directory(path) => {
                 let directory = ClusterDir::open(&path)?;
                 let cluster = directory.cluster()?;
@@ -144,7 +203,7 @@ impl ClusterOptions {
                 connection::configure(&CredentialFiles::default())?;
                 discover(&servers).await
             }
-            Location::Context(name) => {
+            Location::Context(name) | Location::CurrentContext(name) => {
                 let contexts = Contexts::read()?;
                 let context = contexts.find(&name)?;
                 connection::configure(&context.credentials)?;
@@ -181,6 +240,34 @@ impl ClusterOptions {
         config.call_timeout = CALL_TIMEOUT;
         Client::new(config).map_err(Error::call("connect"))
     }
+}
+
+/// The error for a command that could mean the current `context`, or what `other_flag` selects.
+fn ambiguity(context: &str, other: &str, other_flag: &str) -> Error {
+    Error::Other(format!(
+        "the current context is {context}, and {other}; choose one with --context {context} or \
+         {other_flag}, or leave the context with: tercet context use --none"
+    ))
+}
+
+/// Whether a test server listens at `address`, and is not one of `servers`.
+async fn is_other_test_server(address: SocketAddr, servers: &[String]) -> bool {
+    let probe = async {
+        if TcpStream::connect(address).await.is_err() {
+            return false;
+        }
+        for server in servers {
+            let mut resolved = lookup_host(server.as_str()).await.into_iter().flatten();
+            // Only an address of this machine can be bound.
+            let is_here = |it: SocketAddr| std::net::UdpSocket::bind((it.ip(), 0)).is_ok();
+            if resolved.any(|it| it.port() == address.port() && is_here(it)) {
+                return false;
+            }
+        }
+        connection::accepts_test_key(&address.to_string()).await
+    };
+    // Something listens and does not answer, as a test server does that is stopped in its terminal.
+    timeout(DEV_PROBE_TIMEOUT, probe).await.unwrap_or(true)
 }
 
 /// Collects all pages of a list. `fetch_page` gets a cursor, which is empty for the first page. It
@@ -385,7 +472,7 @@ mod tests {
         let context = ClusterOptions { context: name("a"), ..ClusterOptions::default() };
         let dir = ClusterOptions { dir: Some(empty.path().into()), ..ClusterOptions::default() };
         let locate = |options: &ClusterOptions| {
-            options.location(name("env").map(Location::Context), name("current"))
+            options.location(name("env").map(Location::Context), name("current"), true)
         };
         assert_eq!(locate(&server).ok(), Some(Location::Servers(vec!["h:1".to_owned()])));
         assert_eq!(locate(&context).ok(), Some(Location::Context("a".to_owned())));
@@ -395,6 +482,20 @@ mod tests {
         let both = ClusterOptions { context: name("a"), ..server };
         let error = locate(&both).expect_err("two clusters are named");
         assert!(error.to_string().contains("only one"), "{error}");
+    }
+
+    #[test]
+    fn the_command_does_not_guess_between_a_context_and_a_local_cluster() {
+        let current = || Some("prod".to_owned());
+        for (context, has_local_cluster, expected) in [
+            (None, false, Some(Location::Dev)),
+            (None, true, Some(Location::Directory(DEFAULT_DIR.into()))),
+            (current(), false, current().map(Location::CurrentContext)),
+            (current(), true, None),
+        ] {
+            let location = ClusterOptions::default().location(None, context, has_local_cluster);
+            assert_eq!(location.ok(), expected);
+        }
     }
 
     #[tokio::test]

@@ -65,7 +65,8 @@ pub fn command_line() -> clap::Command {
 /// Runs a command of [`command_line`].
 pub fn run(matches: &clap::ArgMatches) -> Result<ExitCode, clap::Error> {
     let Args { options, command } = Args::from_arg_matches(matches)?;
-    Ok(tercet_cli::run_command(options.cluster.credentials.clone(), async {
+    let credentials = options.cluster.credentials.clone();
+    Ok(tercet_cli::run_command(credentials, tercet_cli::Effect::of(matches), async {
         match command {
             AppCommand::Account(command) => account::run(&options, command).await,
             AppCommand::Ledger(command) => ledger::run(&options, command).await,

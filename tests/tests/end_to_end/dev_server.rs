@@ -101,7 +101,7 @@ fn any_key_is_accepted_and_nothing_is_left_behind() {
     let sent = server.curl(CMQ_SEND, &["-H", "Host: some-container:9324"]);
     assert!(sent.contains(r#""code":0"#), "{sent}");
     let received = server.run(&["queue", "receive", "orders", "-n", "2", "--ack", "--raw"]);
-    assert_eq!(output_text(&received), "by-sqs\nby-cmq\n");
+    assert_eq!(String::from_utf8_lossy(&received.stdout), "by-sqs\nby-cmq\n");
     let body = format!(r#"{{"QueueUrl": "{}", "AttributeNames": ["All"]}}"#, url("jobs.fifo"));
     let attributes = server.sqs("any:thing", "GetQueueAttributes", &body);
     assert!(attributes.contains(r#""FifoQueue":"true""#), "{attributes}");
@@ -178,7 +178,10 @@ fn a_data_directory_keeps_messages_across_a_kill() {
         let failed = output_text(&receive.output().expect("tercet runs"));
         assert!(failed.contains("error: standard output"), "{failed}");
     }
-    assert_eq!(output_text(&second.run(&["queue", "receive", "orders", "--raw"])), "kept\n");
+    assert_eq!(
+        String::from_utf8_lossy(&second.run(&["queue", "receive", "orders", "--raw"]).stdout),
+        "kept\n"
+    );
     assert_eq!(second.stop(Signal::TERM), Some(0));
     let with_other_address =
         tercet(&["dev", "--port", "0", "--advertise", "other"]).args(args).output();
@@ -284,7 +287,9 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
         assert_eq!(published.status.success(), kind == "order", "{}", output_text(&published));
     }
     assert_eq!(
-        output_text(&server.run(&["queue", "receive", "orders", "-n", "2", "--raw"])),
+        String::from_utf8_lossy(
+            &server.run(&["queue", "receive", "orders", "-n", "2", "--raw"]).stdout
+        ),
         "order\n"
     );
 

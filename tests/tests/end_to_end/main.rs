@@ -9,6 +9,7 @@ mod cmq_tcp;
 mod connections;
 mod console;
 mod consume;
+mod contexts;
 mod control;
 mod counters;
 mod dead_letters;

@@ -50,7 +50,9 @@ impl Operator {
 
     /// Receives and acknowledges one message, and returns its body.
     fn consume(&self, queue: &str) -> String {
-        self.text(&format!("queue receive {queue} --wait 30s --ack --raw")).trim_end().to_owned()
+        let output = self.0.run(&["queue", "receive", queue, "--wait", "30s", "--ack", "--raw"]);
+        assert!(output.status.success(), "{}", output_text(&output));
+        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
     }
 
     fn sqs(&self, action: &str, body: &Value) -> Value {

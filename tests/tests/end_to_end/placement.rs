@@ -6,7 +6,7 @@
 //! A third adds shards to a cluster with zones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
@@ -317,13 +317,11 @@ fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
 }
 
-/// The two ends of a socket that is full of spaces, so that a write to the second one waits for a read.
-fn full_socket() -> (UnixStream, UnixStream) {
-    let (reader, mut writer) = UnixStream::pair().expect("a pair of sockets");
+/// Fills a socket with spaces, so that the next write to it waits for a read.
+fn fill(mut writer: UnixStream) {
     writer.set_nonblocking(true).expect("set the mode");
     while writer.write(&[b' '; 1_024]).is_ok() {}
     writer.set_nonblocking(false).expect("set the mode");
-    (reader, writer)
 }
 
 #[test]
@@ -335,14 +333,17 @@ fn a_move_says_that_one_of_its_new_members_has_died() {
         (1..=6).map(|it| it.to_string()).filter(|it| !old.contains(it)).collect();
     // The node that is added first is not the new leader, so no later step needs it.
     let to = new.iter().rev().cloned().collect::<Vec<_>>().join(",");
-    // The command cannot end before its progress is read.
-    let (mut progress, stderr) = full_socket();
+    let (progress, stderr) = UnixStream::pair().expect("a pair of sockets");
     let mut moving = Command::new(binary("tercet"))
         .args(["shard", "move", "1", "--to", &to, "--dir"])
         .arg(cluster.path())
-        .stderr(OwnedFd::from(stderr))
+        .stderr(OwnedFd::from(stderr.try_clone().expect("a second descriptor")))
         .spawn()
         .expect("run tercet");
+    // After it has named its cluster, the command cannot end before its progress is read.
+    let mut progress = BufReader::new(progress);
+    progress.read_line(&mut String::new()).expect("read the name of the cluster");
+    fill(stderr);
     let replica = cluster.path().join(&new[0]).join("shard-1");
     wait_until("the move begins", || replica.exists());
     cluster.run_ok(&["dev", "kill", &new[0]]);

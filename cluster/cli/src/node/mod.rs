@@ -110,10 +110,12 @@ pub(crate) async fn run(options: &CommonOptions, command: NodeCommand) -> Result
         NodeCommand::Add { new, standby } => commands::add(options, &new, standby).await,
         NodeCommand::Promote { node } => commands::promote(options, &node).await,
         NodeCommand::Remove { node, confirmation } => {
+            options.cluster.select().await?;
             confirmation.confirm(&format!("Remove node {node}? Its name cannot be used again."))?;
             commands::remove(options, &node).await
         }
         NodeCommand::Replace { node, new, confirmation } => {
+            options.cluster.select().await?;
             confirmation
                 .confirm(&format!("Replace node {node}? Its name cannot be used again."))?;
             commands::replace(options, &node, &new).await

@@ -12,8 +12,10 @@ use crate::limits::LIST_PAGE_SIZE;
 use crate::output::Record;
 use crate::target::{CommonOptions, all_pages};
 
-/// How long the deletion of a key pair waits for the list of its flows.
+/// How long the deletion of a key pair or a queue waits for the list of its flows.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many flows a warning names.
+const MAX_NAMED_FLOWS: usize = 5;
 
 fn to_error(queue: &str, status: &Status) -> Error {
     Error::Other(format!("queue {queue}: {}", status.message()))
@@ -36,23 +38,40 @@ pub(crate) async fn made_by(channel: &Authorized, id: &str) -> Result<Vec<Record
 /// A sentence for the deletion of a key pair or role that has flows, or an empty text. A shard that is down must
 /// not keep anybody from revoking a key, so an error only changes the sentence.
 pub(crate) async fn suspension_warning(channel: &Authorized, id: &str) -> String {
-    const MAX_NAMED: usize = 5;
     let listed = tokio::time::timeout(WARNING_TIMEOUT, made_by(channel, id)).await;
     let what = match listed {
         Ok(Ok(flows)) if flows.is_empty() => return String::new(),
-        Ok(Ok(flows)) => {
-            let names: Vec<_> = flows.iter().take(MAX_NAMED).map(|it| it.text("source")).collect();
-            format!(
-                "{}{}",
-                names.join(", "),
-                if flows.len() > MAX_NAMED { " and more" } else { "" }
-            )
-        }
+        Ok(Ok(flows)) => first_sources(&flows),
         _ => "what it has set up".to_owned(),
     };
     format!(
         "\nThis suspends {what}, unless another key pair or role takes over: tercet key hand-over {id} NEW"
     )
+}
+
+/// What the deletion of a queue does to others, or `None` if nothing leads into it. Its own schedules
+/// are deleted with it.
+pub(super) async fn deletion_warning(options: &CommonOptions, queue: &str) -> Option<String> {
+    let request = ListInflowsRequest { queue: queue.to_owned(), ..ListInflowsRequest::default() };
+    let list = async { read(&options.cluster.queue_channel().await.ok()?, request).await.ok() };
+    let Ok(listed) = tokio::time::timeout(WARNING_TIMEOUT, list).await else {
+        return Some(format!("it is not known in time whether others depend on queue {queue}"));
+    };
+    // If the queue is missing or forbidden, the deletion says so.
+    let mut flows = listed?;
+    flows.retain(|flow| !flow.text("source").starts_with(&format!("{queue}:")));
+    (!flows.is_empty()).then(|| {
+        format!(
+            "queue {queue} gets messages from {}. Without it they wait at their source until they \
+             expire; see: tercet queue inflows {queue}",
+            first_sources(&flows)
+        )
+    })
+}
+
+fn first_sources(flows: &[Record]) -> String {
+    let names: Vec<_> = flows.iter().take(MAX_NAMED_FLOWS).map(|it| it.text("source")).collect();
+    format!("{}{}", names.join(", "), if flows.len() > MAX_NAMED_FLOWS { " and more" } else { "" })
 }
 
 async fn read(channel: &Authorized, request: ListInflowsRequest) -> Result<Vec<Record>, Status> {

@@ -202,6 +202,9 @@ pub(crate) async fn run(options: &CommonOptions, command: QueueCommand) -> Resul
             update(&client, output, &queue, attributes.into()).await?;
         }
         QueueCommand::Delete { queue, confirmation } => {
+            if let Some(warning) = inflows::deletion_warning(options, &queue).await {
+                note(&format!("warning: {warning}"));
+            }
             confirmation.confirm(&format!("Delete queue {queue} with all its messages?"))?;
             client.delete_queue(&queue).await.map_err(Error::queue(&queue))?;
             let text = format!("queue {queue} deleted");

@@ -1,0 +1,56 @@
+//! Lets every argument that names a queue or a topic take its URL or ARN too, as the AWS SDKs print them.
+
+use std::convert::Infallible;
+
+use clap::{Arg, Command};
+
+/// The ids of the arguments that name a queue or a topic. Others do so if their value is called `QUEUE`.
+const NAME_ARGUMENTS: [&str; 2] = ["queue", "topic"];
+
+/// Changes all such arguments of `command` and of its subcommands.
+pub(crate) fn accept_urls_and_arns(command: Command) -> Command {
+    command.mut_args(accept_in_argument).mut_subcommands(accept_urls_and_arns)
+}
+
+fn accept_in_argument(argument: Arg) -> Arg {
+    let is_name = NAME_ARGUMENTS.contains(&argument.get_id().as_str())
+        || argument.get_value_names().is_some_and(|names| names.iter().any(|it| it == "QUEUE"));
+    if !is_name {
+        return argument;
+    }
+    argument.value_parser(|text: &str| Ok::<_, Infallible>(name_in(text).to_owned()))
+}
+
+/// The name in a queue's URL, or in the ARN of a queue or topic. Any other text is returned as it is.
+fn name_in(text: &str) -> &str {
+    if let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) {
+        let path = rest.trim_end_matches('/').split_once('/');
+        return path.and_then(|(_, path)| path.rsplit('/').next()).unwrap_or(text);
+    }
+    // The ARN of a subscription has one more part, and does not stand for its topic.
+    match text.split(':').collect::<Vec<_>>()[..] {
+        ["arn", _partition, "sqs" | "sns", _region, _account, name] => name,
+        _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_or_an_arn_stands_for_its_name() {
+        for (text, expected) in [
+            ("orders", Some("orders")),
+            ("https://queue-lb/000000000000/orders.fifo", Some("orders.fifo")),
+            ("http://127.0.0.1:9324/000000000000/orders/", Some("orders")),
+            ("arn:aws:sqs:us-east-1:000000000000:orders", Some("orders")),
+            ("arn:aws-cn:sns:cn-north-1:000000000000:news", Some("news")),
+            ("https://queue-lb/", None),
+            ("arn:aws:sns:us-east-1:000000000000:news:5f3a", None),
+            ("arn:aws:s3:::orders", None),
+        ] {
+            assert_eq!(name_in(text), expected.unwrap_or(text));
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Which cluster a command acts on, and what it says before it does.
+
+use std::path::Path;
+use std::process::Command;
+
+use tercet_tests::local::{LocalCluster, binary, output_text, temp_dir};
+
+/// Runs `tercet` in `home` without naming a cluster. Returns whether it succeeded, and all that it printed.
+fn run_in(home: &Path, line: &str, env: &[(&str, &str)]) -> (bool, String) {
+    let mut command = Command::new(binary("tercet"));
+    command.args(line.split(' ')).current_dir(home).env_clear().env("HOME", home);
+    let output = command.envs(env.iter().copied()).output().expect("run tercet");
+    (output.status.success(), output_text(&output))
+}
+
+#[test]
+fn a_change_names_its_cluster_and_spares_a_protected_one() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--nodes", "1"]);
+    let home = temp_dir();
+    let save = format!("context set prod --server {}", cluster.queue_addresses()[0]);
+    let check = |steps: &[(&str, bool, &str)], env: &[(&str, &str)]| {
+        for (line, succeeds, expected) in steps {
+            let (has_succeeded, text) = run_in(home.path(), line, env);
+            assert!(has_succeeded == *succeeds && text.contains(expected), "{line}: {text}");
+        }
+    };
+    check(&[(&save, true, "saved"), ("context use prod", true, "switched")], &[]);
+    // A test server of the developer may run on this machine, so the context is named.
+    let prod = [("TERCET_CONTEXT", "prod")];
+    let url = "https://queue-lb/000000000000/dead";
+    check(
+        &[
+            ("queue create dead", true, "cluster: prod"),
+            (
+                &format!("queue create orders --dead-letter-queue {url} --dead-letter-after 3"),
+                true,
+                "",
+            ),
+            ("queue send arn:aws:sqs:us-east-1:000000000000:orders kept", true, "cluster: prod"),
+            ("queue purge orders", false, "[prod] Delete all messages of queue orders?"),
+            ("node remove 1", false, "[prod] Remove node 1?"),
+            (&format!("queue delete {url}"), false, "queue dead gets messages from orders."),
+            ("context protect prod", true, "protected"),
+            (&save, true, "saved"),
+            ("queue receive orders --ack", false, "repeat the command with --context prod"),
+            ("queue purge orders --yes", false, "is protected"),
+            ("queue peek orders", true, "kept"),
+            ("queue receive orders --ack --context prod", true, "kept"),
+            ("context protect prod --off", true, "not protected"),
+            ("queue delete dead --yes", true, "queue dead gets messages from orders."),
+        ],
+        &prod,
+    );
+    assert!(!run_in(home.path(), "queue list", &prod).1.contains("cluster: "));
+
+    std::os::unix::fs::symlink(cluster.path(), home.path().join("tercet-local")).expect("link");
+    check(
+        &[
+            ("queue list", false, "choose one with --context prod or --dir ./tercet-local"),
+            ("context use --none", true, "no context"),
+            ("queue create local", true, "cluster: ./tercet-local"),
+        ],
+        &[],
+    );
+}
