@@ -54,6 +54,7 @@ impl NodeMetadata {
 
     /// The metadata of a node that supports the latest feature level and has no data directory, as
     /// in tests and simulations.
+    #[cfg(feature = "simulation")]
     pub(crate) fn latest() -> Self {
         Self {
             level: Arc::default(),

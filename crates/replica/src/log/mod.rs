@@ -24,11 +24,14 @@ mod tests;
 
 #[cfg(test)]
 pub(crate) use engine::LogOp;
-pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition, ShardLogState};
+#[cfg(feature = "simulation")]
+pub(crate) use engine::ShardLogState;
+pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
 #[cfg(feature = "simulation")]
 pub(crate) use memory::{MemoryDisk, MemoryLog, RowsFile};
+#[cfg(feature = "simulation")]
 pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use segment::SegmentLog;
 pub(crate) use shard_log::{PurgeHold, RemoteLog, ShardLog};

@@ -44,8 +44,10 @@ pub use router::ForwardedCallHandler;
 pub(crate) use router::{ShardRouter, ShardRpc};
 pub use service::ReplicationService;
 pub(crate) use snapshot::{IncomingSnapshot, OfferDecision, SnapshotRecipient, send_snapshot};
+#[cfg(feature = "simulation")]
+pub(crate) use transport::ResponseStream;
+pub(crate) use transport::call;
 pub use transport::{ConnectionClass, PeerTraffic, Transport, TransportError};
-pub(crate) use transport::{ResponseStream, call};
 pub use vectored::VectoredMessage;
 
 /// The generated gRPC code.

@@ -65,6 +65,7 @@ pub(crate) struct Sender {
     pub stores_match: bool,
 }
 
+#[cfg(feature = "simulation")]
 impl Sender {
     /// A sender without authentication or identity, as in simulations.
     const ANONYMOUS: Self =
@@ -214,6 +215,7 @@ impl ShardRouter {
     }
 
     /// As [`Self::call_from`], for an anonymous sender.
+    #[cfg(feature = "simulation")]
     pub(crate) async fn call(&self, message: Bytes) -> Bytes {
         self.call_from(Sender::ANONYMOUS, message).await
     }
@@ -296,6 +298,7 @@ impl ShardRouter {
     }
 
     /// As [`Self::stream_from`], for an anonymous sender.
+    #[cfg(feature = "simulation")]
     pub(crate) async fn stream(
         self: &Arc<Self>,
         messages: BoxStream<'static, Bytes>,

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
+#[cfg(feature = "simulation")]
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{DB, Options};
 use tercet_machine::{
@@ -119,6 +120,7 @@ impl RocksRows {
 
     /// The rows and tombstones that scans have read in the memtables, plus those that this thread
     /// has passed in RocksDB.
+    #[cfg(feature = "simulation")]
     pub(crate) fn scanned_rows(&self) -> u64 {
         let counters = PerfContext::default();
         self.store.memtables.scanned_rows.load(Ordering::Relaxed)
@@ -127,11 +129,13 @@ impl RocksRows {
     }
 
     /// Writes the memtable to RocksDB, and waits for that.
+    #[cfg(feature = "simulation")]
     pub(crate) fn flush_memtable(&self) -> Result<(), StoreFailure> {
         self.flusher.flush()
     }
 
     /// Forgets the ranges that scans have found empty.
+    #[cfg(feature = "simulation")]
     pub(crate) fn forget_gaps(&self) {
         self.store.memtables.forget_gaps(|| {});
     }

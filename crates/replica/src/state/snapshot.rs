@@ -271,6 +271,7 @@ impl SnapshotWriter {
         Ok(Self { received: BTreeMap::new(), target: WriterTarget::Dir(bodies, OwnedDir(dir)) })
     }
 
+    #[cfg_attr(not(feature = "simulation"), expect(dead_code, reason = "for simulated disks"))]
     pub(super) const fn in_memory() -> Self {
         Self { received: BTreeMap::new(), target: WriterTarget::Memory(BTreeMap::new()) }
     }
