@@ -14,7 +14,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::leader::leader_call::LeaderCall;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::{
-    ForwardedCall, NODE_STATUS, decode_request, encode_answer, encode_error,
+    ForwardedCall, NODE_STATUS, decode_header, decode_request, encode_answer, encode_error,
 };
 use crate::service::parts::quotas::monitor::QUOTA_USAGE;
 use crate::service::state::{QueueService, WeakService};
@@ -58,8 +58,7 @@ impl ForwardedCalls {
         let stopping = || ServiceError::not_applied("the node is stopping");
         let service = self.0.upgrade().ok_or_else(stopping)?;
         let _in_flight = service.node().shutdown().track();
-        let call = ForwardedCall::decode_length_delimited(&mut request)
-            .map_err(ServiceError::not_applied)?;
+        let call = decode_header(&mut request)?;
         let traceparent = Some(call.traceparent.as_str());
         let span = tercet_proto::remote_span!(traceparent, "queue.forwarded", otel.kind = "server");
         run(&service, call, request).instrument(span).await

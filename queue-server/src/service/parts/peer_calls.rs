@@ -35,6 +35,15 @@ pub(in crate::service) fn encode_call(
     with_header(&header, request)
 }
 
+/// Takes the header off a call. One with an unknown field is refused, as in [`decode_request`].
+pub(in crate::service) fn decode_header(call: &mut Bytes) -> ServiceResult<ForwardedCall> {
+    let length = prost::decode_length_delimiter(&mut *call).map_err(ServiceError::not_applied)?;
+    if length > call.len() {
+        return Err(ServiceError::not_applied("the header of the call is incomplete"));
+    }
+    decode_request(call.split_to(length))
+}
+
 /// Decodes the request of a call. One with a field of a newer release is refused, because the
 /// caller would be told of a success without that field's effect.
 pub(in crate::service) fn decode_request<R: Message + Default>(bytes: Bytes) -> ServiceResult<R> {
@@ -171,7 +180,7 @@ mod tests {
     use crate::service::ServiceRefusal;
 
     #[test]
-    fn a_request_with_a_field_of_a_newer_release_is_refused() {
+    fn a_call_with_a_field_of_a_newer_release_is_refused() {
         #[derive(Clone, PartialEq, prost::Message)]
         struct Newer {
             #[prost(uint32, tag = "2")]
@@ -180,13 +189,16 @@ mod tests {
             added: u32,
         }
         for (added, is_accepted) in [(0, true), (1, false)] {
-            let bytes = Newer { shard: 3, added }.encode_to_vec();
-            let decoded = decode_request::<ForwardedCall>(bytes.into());
-            assert_eq!(
-                matches!(decoded, Err(ServiceError::Refused { .. })),
-                !is_accepted,
-                "{decoded:?}"
-            );
+            let newer = Newer { shard: 3, added };
+            let mut call = with_header(&newer, &newer);
+            for decoded in [decode_header(&mut call), decode_request(call)] {
+                let is_refused = matches!(decoded, Err(ServiceError::Refused { .. }));
+                assert_eq!(
+                    (decoded.is_ok(), is_refused),
+                    (is_accepted, !is_accepted),
+                    "{decoded:?}"
+                );
+            }
         }
     }
 

@@ -35,9 +35,7 @@ pub(in crate::service) async fn create_topic(
     if !is_topic_name(&call.topic) {
         return Err(Refusal::NameInvalid.into());
     }
-    ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
-    check_topic(call.attributes.as_ref())?;
-    requested_attributes(&call).check(&call.topic)?;
+    requested_attributes(&call)?.check(&call.topic)?;
     let Assignment { location, token } =
         service.router().place(NameKind::Topic, &call.topic, "").await?;
     // Fails early if the request id belongs to another shard.
@@ -51,7 +49,7 @@ pub(in crate::service) async fn create_topic_in(
 ) -> ServiceResult<CreateTopicReply> {
     let shard = leader.shard;
     let request = request_id(call.request, shard.id())?;
-    let attributes = requested_attributes(&call);
+    let attributes = requested_attributes(&call)?;
     let denied = denied_by(leader.service, NameKind::Topic, attributes.metadata.entries())?;
     let command =
         Command::Topic(TopicCommand::Create { name: call.topic.clone(), attributes, token });
@@ -137,14 +135,33 @@ pub(super) fn invalid_delivery_policy(reason: String) -> ServiceError {
         .because("the delivery policy is invalid: ".to_owned() + &{ reason })
 }
 
-fn requested_attributes(call: &CreateTopicRequest) -> Attributes {
+/// The leader checks them again, because the node that has forwarded the call may have a newer release.
+fn requested_attributes(call: &CreateTopicRequest) -> ServiceResult<Attributes> {
+    ensure_honoured(i32::from(call.filter()) == call.filter, "filter has an unknown value")?;
+    check_topic(call.attributes.as_ref())?;
     let changes = convert::topic_changes(call.attributes.clone().unwrap_or_default(), Vec::new());
     let filter = convert::filter_kind(call.filter());
-    Attributes { filter, ..Attributes::default() }.changed(changes)
+    Ok(Attributes { filter, ..Attributes::default() }.changed(changes))
 }
 
 /// Replaces the state machine's `TopicMissing` by the error that routing returns for an unknown
 /// topic, so that clients see one error number for both.
 pub(super) fn unify_topic_not_found(error: ServiceError) -> ServiceError {
     if error == Refusal::TopicMissing.into() { ServiceError::topic_not_found() } else { error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enum_value_of_a_newer_release_is_not_taken_for_the_default() {
+        for (filter, signature, is_accepted) in
+            [(1, Some(1), true), (99, None, false), (1, Some(99), false)]
+        {
+            let attributes = Some(TopicAttributes { signature, ..TopicAttributes::default() });
+            let call = CreateTopicRequest { filter, attributes, ..CreateTopicRequest::default() };
+            assert_eq!(requested_attributes(&call).is_ok(), is_accepted, "{call:?}");
+        }
+    }
 }
