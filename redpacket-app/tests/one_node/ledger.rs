@@ -278,6 +278,8 @@ async fn statements_and_journals_are_filtered_and_streamed() {
         StatementRequest { kinds: vec![StatementLineKind::Funded.into()], ..statement.clone() };
     let funded = ledger_client.statement(of_kind).await.expect("shown").into_inner().lines;
     assert_eq!(funded.iter().map(|line| line.amount_fen).collect::<Vec<_>>(), [1_000]);
+    let of_unknown_kind = StatementRequest { kinds: vec![99], ..statement.clone() };
+    ledger_client.statement(of_unknown_kind).await.expect_err("the filter is not ignored");
     let early = StatementRequest {
         before_ms: first.booked_ms,
         oldest_first: true,

@@ -93,7 +93,7 @@ fn decode_all(bytes: &Bytes) {
             fields::page_size(request.limit, limits::MAX_LEDGER_PAGE as usize),
         );
         assert!(
-            request.kinds().filter_map(|kind| decode::line_kind(kind).ok()).count()
+            request.kinds.iter().filter_map(|kind| decode::line_kind(*kind).ok()).count()
                 <= request.kinds.len()
         );
     }

@@ -78,11 +78,11 @@ pub(crate) fn batch_transfers(request: &BatchRequest) -> Decoded<Vec<(bool, Tran
     request.transfers.iter().map(decode_item).collect()
 }
 
-/// Refuses: `BadField`.
-pub(crate) fn line_kind(kind: wire::StatementLineKind) -> Decoded<EntryKind> {
+/// Takes the number of a kind, because the getter of a list leaves out unknown ones. Refuses: `BadField`.
+pub(crate) fn line_kind(kind: i32) -> Decoded<EntryKind> {
     EntryKind::ALL
         .into_iter()
-        .find(|entry_kind| wire_line_kind(*entry_kind) == kind)
+        .find(|entry_kind| i32::from(wire_line_kind(*entry_kind)) == kind)
         .ok_or(RequestError::BadField)
 }
 

@@ -126,7 +126,7 @@ pub(super) async fn statement(
         },
         from: optional_time(request.from_ms),
         before: optional_time(request.before_ms),
-        kinds: request.kinds().map(decode::line_kind).collect::<Result<_, _>>()?,
+        kinds: request.kinds.iter().copied().map(decode::line_kind).collect::<Result<_, _>>()?,
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
         limit: page_size(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
