@@ -111,6 +111,15 @@ impl Record {
         self
     }
 
+    /// Marks the values of all other fields as unknown: `-` in a table, and null in JSON.
+    pub(crate) fn unknown_except(mut self, names: &[&str]) -> Self {
+        for field in self.0.iter_mut().filter(|field| !names.contains(&field.name)) {
+            field.json = Value::Null;
+            field.text = text_of(&field.json);
+        }
+        self
+    }
+
     /// Adds a remark in parentheses to the text of the field `name`.
     pub(crate) fn with_remark(mut self, name: &str, remark: &str) -> Self {
         for field in self.0.iter_mut().filter(|field| field.name == name) {

@@ -133,7 +133,8 @@ impl ClusterView {
                 )
                 .with("version", status.version.as_str())
                 .with("problems", problems(view).join("; "));
-            with_details(record, &status)
+            let record = with_details(record, &status);
+            if is_up { record } else { record.unknown_except(&["node", "up", "problems"]) }
         };
         self.nodes.iter().map(record).collect()
     }
@@ -539,6 +540,7 @@ pub(crate) mod tests {
         assert_eq!(numbers(&nodes[0]), [0, 100, 1]);
         assert_eq!(numbers(&nodes[1]), [10, 100, 0]);
         assert_eq!(nodes[2].json()["problems"], "cannot be reached");
+        assert_eq!(["behind", "disk_free_bytes"].map(|field| nodes[2].text(field)), ["-", "-"]);
         assert_eq!(now.queue_records(Some(&before))[0].number("in_per_s"), 20);
         assert_eq!(now.queue_records(None)[0].json()["in_per_s"], Value::Null);
     }
