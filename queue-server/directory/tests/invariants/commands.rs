@@ -1,8 +1,23 @@
-//! Builds the commands of the tests.
+//! Builds and runs the commands of the tests.
 
-use tercet_machine::ShardId;
+use tercet_machine::{Host, LogIndex, MemoryStore, ShardId, TimestampMs};
 use tercet_queue_core::{EncryptedSecret, NameKind};
-use tercet_queue_directory::{AssignLocation, DirectoryCommand, Grant, KeyCommand};
+use tercet_queue_directory::{
+    AssignLocation, DirectoryCommand, DirectoryMachine, DirectoryReply, Grant, KeyCommand,
+};
+
+/// Applies a command at the time `index`, and checks that the rows hold the whole state afterwards.
+pub(crate) fn run(
+    store: &mut MemoryStore,
+    host: &mut Host<DirectoryMachine>,
+    index: u64,
+    command: &DirectoryCommand,
+) -> DirectoryReply {
+    let reply = tercet_recorder::run(store, host, LogIndex(index), TimestampMs(index), command);
+    let reloaded = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
+    assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
+    reply.expect("command is valid")
+}
 
 pub(crate) fn assign(name: &str, shards: &[u32], colocate_with: &str) -> DirectoryCommand {
     assign_command(NameKind::Queue, name, shards, colocate_with)

@@ -1,13 +1,13 @@
 //! Key pairs and their grants.
 
-use tercet_machine::{LogIndex, MemoryStore, ShardId, TimestampMs};
+use tercet_machine::{MemoryStore, ShardId, TimestampMs};
 use tercet_queue_core::EncryptedSecret;
 use tercet_queue_directory::{
     DirectoryCommand, DirectoryMachine, DirectoryReply, Grant, KeyCommand, KeyPair, KeyRefusal,
     Permission,
 };
 
-use crate::commands::{create, grant, secret};
+use crate::commands::{create, grant, run, secret};
 
 #[test]
 fn keys_can_be_created_changed_and_revoked_and_are_stored() {
@@ -33,17 +33,8 @@ fn keys_can_be_created_changed_and_revoked_and_are_stored() {
     let mut store = MemoryStore::default();
     let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
     for (index, (command, expected)) in (1..).zip(table) {
-        let reply = tercet_recorder::run(
-            &mut store,
-            &mut host,
-            LogIndex(index),
-            TimestampMs(index),
-            &command,
-        )
-        .expect("command is valid");
+        let reply = run(&mut store, &mut host, index, &command);
         assert_eq!(reply, DirectoryReply::KeyDone(expected), "{command:?}");
-        let reloaded = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
-        assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
         // Entry 10 is the rotation. The old secret stays valid for 10 ms after it.
         if index == 10 {
             let pair = host.machine().key_pair("AKIDa").expect("key exists");
@@ -72,14 +63,7 @@ fn grant_changes_only_the_given_patterns() {
         (change("A", 1), vec![("a", 4), ("A", 1)]),
     ];
     for (index, (command, expected)) in (1..).zip(table) {
-        let reply = tercet_recorder::run(
-            &mut store,
-            &mut host,
-            LogIndex(index),
-            TimestampMs(index),
-            &command,
-        )
-        .expect("command is valid");
+        let reply = run(&mut store, &mut host, index, &command);
         assert_eq!(reply, DirectoryReply::KeyDone(Ok(())), "{command:?}");
         let pair = host.machine().key_pair("AKIDa").expect("key exists");
         let grants = pair.grants.iter().map(|grant| (grant.pattern.as_str(), grant.permissions));

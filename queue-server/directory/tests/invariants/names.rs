@@ -1,10 +1,10 @@
 //! The assignment of names to shards, and to teams.
 
-use tercet_machine::{LogIndex, MemoryStore, ShardId, TimestampMs};
+use tercet_machine::{MemoryStore, ShardId};
 use tercet_queue_core::NameKind;
 use tercet_queue_directory::{DirectoryMachine, DirectoryRefusal, DirectoryReply, Teams};
 
-use crate::commands::{assign, assign_topic};
+use crate::commands::{assign, assign_topic, run};
 
 #[test]
 fn names_are_assigned_once_to_the_preferred_or_the_emptiest_shard() {
@@ -26,20 +26,11 @@ fn names_are_assigned_once_to_the_preferred_or_the_emptiest_shard() {
     let mut store = MemoryStore::default();
     let mut host = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("empty store");
     for (index, (command, expected)) in (1..).zip(table) {
-        let reply = tercet_recorder::run(
-            &mut store,
-            &mut host,
-            LogIndex(index),
-            TimestampMs(index),
-            &command,
-        )
-        .expect("command is valid");
+        let reply = run(&mut store, &mut host, index, &command);
         let DirectoryReply::Location(location) = reply else {
             panic!("unexpected reply to {command:?}")
         };
         assert_eq!(location.map(|assigned| assigned.location.shard.0), expected, "{command:?}");
-        let reloaded = store.host::<DirectoryMachine>(ShardId::DIRECTORY).expect("rows are valid");
-        assert_eq!(reloaded.machine(), host.machine(), "after {command:?}");
     }
     let spellings = |kind, name| host.machine().spellings(kind, name);
     assert_eq!(spellings(NameKind::Queue, "a"), ["A", "a"]);
