@@ -27,6 +27,9 @@ pub(crate) struct Simulate {
     /// Number of seeds.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
+    /// Run seeds for this many seconds in each simulation, instead of a number of them.
+    #[arg(long, conflicts_with = "seeds", value_parser = clap::value_parser!(u64).range(1..))]
+    secs: Option<u64>,
     /// The first seed [default: random].
     #[arg(long)]
     from: Option<u64>,
@@ -59,7 +62,10 @@ impl Simulate {
         for test in self.tests() {
             let mut command = Command::new(&program);
             command.args([test, "--exact", "--nocapture"]);
-            command.env("TERCET_SEEDS", self.seeds.to_string());
+            match self.secs {
+                Some(secs) => command.env("TERCET_SECS", secs.to_string()),
+                None => command.env("TERCET_SEEDS", self.seeds.to_string()),
+            };
             command.env("TERCET_JOBS", self.jobs.to_string());
             command.envs(self.from.map(|from| ("TERCET_FROM", from.to_string())));
             is_ok &= command.status().map_err(Error::on(&program))?.success();

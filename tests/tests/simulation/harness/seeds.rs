@@ -71,7 +71,7 @@ pub(crate) fn assert_repeatable(run: impl Fn(u64) -> Report) {
     assert_eq!(first.fingerprint, second.fingerprint, "{first}\n\n{second}");
 }
 
-/// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS`, they begin with 1, so
+/// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS` or `TERCET_SECS`, they begin with 1, so
 /// that a test run does not depend on luck, and none starts after `time_budget`.
 /// `subject` is the flag of `tercet-bench simulate`.
 pub(crate) fn check_seeds(
@@ -80,8 +80,10 @@ pub(crate) fn check_seeds(
     run: impl Fn(u64) -> Report + Sync,
 ) {
     let count = env_number("TERCET_SEEDS");
+    let secs = env_number("TERCET_SECS");
+    let time_budget = secs.map_or(time_budget, Duration::from_secs);
     let first_seed =
-        env_number("TERCET_FROM").unwrap_or_else(|| count.map_or(1, |_| rand::random()));
+        env_number("TERCET_FROM").unwrap_or_else(|| count.or(secs).map_or(1, |_| rand::random()));
     let started = Instant::now();
     let next_offset = AtomicU64::new(0);
     let totals = Mutex::new(Totals::default());
