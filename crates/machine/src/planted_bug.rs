@@ -56,6 +56,10 @@ pub enum ServerBug {
     BlamesConsumersForOutages,
     /// A shard raises its feature level as soon as its own members support it.
     UpgradesShardsAlone,
+    /// An upgraded cluster adds a node that has not told its release.
+    AdmitsUnknownReleases,
+    /// A node that still answers can be removed as lost, which leaves a shard with two voters.
+    TakesLiveNodesForLost,
 }
 
 #[cfg(feature = "simulation")]
@@ -68,7 +72,7 @@ thread_local! {
 
 impl ServerBug {
     /// Each of the bugs.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::KeepsRevokedKeys,
         Self::UsesNoRelays,
         Self::PromotesEarly,
@@ -92,6 +96,8 @@ impl ServerBug {
         Self::ForgetsMigratedQueues,
         Self::BlamesConsumersForOutages,
         Self::UpgradesShardsAlone,
+        Self::AdmitsUnknownReleases,
+        Self::TakesLiveNodesForLost,
     ];
 
     /// Gives this bug to all nodes on this thread.

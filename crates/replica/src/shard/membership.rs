@@ -205,7 +205,9 @@ impl MemberProgress {
             MemberChange::Demote { node } | MemberChange::Remove { node } => {
                 self.plan_remove(*node, MIN_REPLICAS)
             }
-            MemberChange::RemoveLost { node } if self.alive.contains(node) => {
+            MemberChange::RemoveLost { node }
+                if self.alive.contains(node) && !ServerBug::TakesLiveNodesForLost.is_planted() =>
+            {
                 Err(MemberError::Invalid(format!("node {node} still answers, so it is not lost")))
             }
             MemberChange::RemoveLost { node } => self.plan_remove(*node, MIN_REPLICAS - 1),
@@ -357,6 +359,7 @@ pub(super) async fn change<M: Machine>(
         if supported.is_none()
             && shard.0.id == ShardId::DIRECTORY
             && required > FeatureLevel::FIRST.0
+            && !ServerBug::AdmitsUnknownReleases.is_planted()
         {
             return Err(MemberError::UnknownRelease { node: *node });
         }

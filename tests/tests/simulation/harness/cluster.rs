@@ -49,7 +49,11 @@ impl Cluster {
     pub(crate) fn start(world: &Rc<World>, plan: ClusterPlan) -> Rc<Self> {
         let cluster = Rc::new(Self {
             world: Rc::clone(world),
-            nodes: plan.node_ids().map(|node| Node::new(world, &plan, node)).collect(),
+            nodes: plan
+                .node_ids()
+                .chain(plan.successor())
+                .map(|node| Node::new(world, &plan, node))
+                .collect(),
             plan,
             faults: RefCell::default(),
             joining: Cell::new(Joining::Outside),
@@ -72,8 +76,9 @@ impl Cluster {
 
     fn nodes_after(&self, stage: Joining) -> Vec<u64> {
         let outsider = self.plan.joining_node().filter(|_| self.joining.get() < stage);
-        self.plan
-            .node_ids()
+        self.nodes
+            .iter()
+            .map(|node| node.id)
             .filter(|node| Some(*node) != outsider && !self.lost.borrow().contains(node))
             .collect()
     }
@@ -171,13 +176,19 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.apply(&faults));
     }
 
+    /// A successor gets the host of node 1 when that is lost.
+    fn has_host(&self, node: u64) -> bool {
+        let is_lost = self.lost.borrow().contains(&1);
+        self.plan.successor().is_none_or(|successor| node != if is_lost { 1 } else { successor })
+    }
+
     /// Starts the nodes that may run and do not, again and again.
     async fn manage_services(self: Rc<Self>) {
         loop {
             let faults = self.faults();
             let wrong_clocks = self.nodes.iter().filter(|it| it.has_wrong_clock()).count();
             for node in &self.nodes {
-                if !node.is_running() && !faults.is_down(node.id) {
+                if !node.is_running() && !faults.is_down(node.id) && self.has_host(node.id) {
                     self.may_have_time_jumps
                         .update(|may| may || (wrong_clocks > 1 && node.has_wrong_clock()));
                     node.start(&self);

@@ -1,16 +1,19 @@
-//! The loss of a majority, and an operator who takes the steps of `tercet recover`.
+//! The loss of disks, and an operator who takes the steps of `tercet recover` or `tercet node replace`.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use tercet_admin::placement::{DIRECTORY, Placement, REPLICAS, ReplicaMove, ShardMembers};
 use tercet_admin::recovery::find_losses;
-use tercet_proto::admin::v1::{GiveUpNodesRequest, RecoverShardRequest};
+use tercet_proto::admin::v1::{GiveUpNodesRequest, RecoverShardRequest, RemoveMemberRequest};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::operator::{change_members, outcome};
-use super::server::node_id;
+use super::nemesis::Fault;
+use super::node::Stop;
+use super::operator::{add_node, change_members, outcome};
+use super::server::{SUCCESSOR, node_id};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_STEPS: usize = 200;
@@ -38,6 +41,36 @@ pub(crate) async fn recover(cluster: &Cluster, lost: &[u64]) -> Result<BTreeSet<
     }
     regrow(cluster, &names).await?;
     Ok(recovered)
+}
+
+/// Gives the host of node 1 an empty disk, on which its successor starts.
+pub(crate) fn lose_disk(cluster: &Cluster) {
+    cluster.inject(Fault::Down { nodes: vec![1], stop: Stop::PowerFailure });
+    cluster.lost.borrow_mut().insert(1);
+}
+
+/// Asks the leader of a shard to remove a node as lost. Returns `None` if that fails.
+pub(crate) async fn remove_lost(cluster: &Cluster, shard: u32, node: u64) -> Option<()> {
+    let (leader, _) = cluster.status().await.leader(shard)?;
+    let node = cluster.plan.server.name(node);
+    let request = RemoveMemberRequest { shard, node, lost: true, ..Default::default() };
+    let result = cluster.call(leader, &request).await;
+    cluster.world.log(format!("{request:?}: {}", outcome(&result)));
+    result.ok().map(drop)
+}
+
+/// Replaces node 1 by its successor, which can join only when their address is free in all shards.
+pub(crate) async fn replace_in_place(cluster: &Rc<Cluster>) -> Result<(), String> {
+    for shard in cluster.plan.shards().rev() {
+        let removed = cluster.world.wait_for(async || remove_lost(cluster, shard, 1).await).await;
+        removed.ok_or_else(|| format!("progress: shard {shard} keeps the lost node"))?;
+    }
+    let join = async || {
+        add_node(Rc::clone(cluster), SUCCESSOR).await;
+        Some(())
+    };
+    cluster.world.wait_for(join).await.ok_or("progress: the successor does not join")?;
+    regrow(cluster, &BTreeSet::new()).await
 }
 
 async fn regrow(cluster: &Cluster, lost: &BTreeSet<String>) -> Result<(), String> {

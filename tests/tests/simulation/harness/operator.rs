@@ -74,7 +74,7 @@ async fn accept_time(cluster: Rc<Cluster>) {
 }
 
 /// Adds a node to the directory, as `tercet node add` does once the node tells its status, and waits until it is ready.
-async fn add_node(cluster: Rc<Cluster>, node: u64) {
+pub(super) async fn add_node(cluster: Rc<Cluster>, node: u64) {
     let name = cluster.plan.server.name(node);
     pause(0..3_000).await;
     while cluster.call(node, &StatusRequest {}).await.is_err() {

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::nemesis::FaultKind;
-use super::server::Server;
+use super::server::{SUCCESSOR, Server};
 
 /// A way in which the members or the leaders change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +24,15 @@ pub(crate) enum Change {
     NodeReplacement,
     /// The nodes get a release with a higher feature level, one after the other.
     Upgrade,
+    /// All nodes have that release from the beginning, except the one that is to be added.
+    OutdatedNode,
+    /// Node 1 loses its disk, and [`SUCCESSOR`] starts on its host.
+    DiskLoss,
 }
 
 impl Change {
-    const ALL: [Self; 5] = [
+    /// Those that a seed may choose. The others need a scenario of their own.
+    const RANDOM: [Self; 5] = [
         Self::ReplicaMoves,
         Self::LeaderTransfers,
         Self::NodeAddition,
@@ -66,7 +71,7 @@ impl ClusterPlan {
             zone_latency: Duration::from_millis(*latencies_ms.choose(rng).expect("a latency")),
             units: rng.random_range(units),
             replicas: if nodes >= 5 && rng.random_bool(0.4) { 5 } else { 3 },
-            changes: Change::ALL.into_iter().filter(|_| rng.random_bool(0.4)).collect(),
+            changes: Change::RANDOM.into_iter().filter(|_| rng.random_bool(0.4)).collect(),
             faults: FaultKind::ALL.choose_multiple(rng, fault_count).copied().collect(),
             max_faults: rng.random_range(1..=4),
             fault_phase: Duration::from_secs(rng.random_range(3..=15)),
@@ -97,9 +102,15 @@ impl ClusterPlan {
         1..=self.nodes
     }
 
-    /// See [`Change::NodeAddition`].
+    /// See [`Change::DiskLoss`]. It is not among [`Self::node_ids`].
+    pub(super) fn successor(&self) -> Option<u64> {
+        self.has(Change::DiskLoss).then_some(SUCCESSOR)
+    }
+
+    /// The node that is not among the first members.
     pub(crate) fn joining_node(&self) -> Option<u64> {
-        (self.has(Change::NodeAddition) && self.nodes > self.replicas).then_some(self.nodes)
+        let has_addition = self.has(Change::NodeAddition) && self.nodes > self.replicas;
+        has_addition.then_some(self.nodes).or(self.successor())
     }
 
     pub(crate) const fn zone_of(&self, node: u64) -> u64 {

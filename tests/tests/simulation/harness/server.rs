@@ -16,6 +16,8 @@ const HTTP_PORT: u16 = 7201;
 pub(crate) const CLIENT_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 /// In the folder of a run. Without it, queue nodes have the published key.
 pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
+/// A node with the addresses of node 1.
+pub(crate) const SUCCESSOR: u64 = 101;
 /// The queue nodes that a payment node knows.
 pub(crate) const QUEUE_NODES_OF_APP: u64 = 3;
 
@@ -29,7 +31,8 @@ impl Server {
     /// Nodes without TLS accept each other only on loopback addresses.
     pub(crate) fn host(self, node: u64) -> IpAddr {
         let subnet = if self == Self::Queue { 0 } else { 2 };
-        Ipv4Addr::new(127, 0, subnet, u8::try_from(node).expect("a small id")).into()
+        let host = if node == SUCCESSOR { 1 } else { node };
+        Ipv4Addr::new(127, 0, subnet, u8::try_from(host).expect("a small id")).into()
     }
 
     pub(crate) fn grpc_address(self, node: u64) -> SocketAddr {
@@ -110,6 +113,7 @@ fn common_flags(plan: &ClusterPlan, node: u64, data_dir: &Path) -> Vec<String> {
         format!("--replicas={}", plan.replicas),
     ];
     for member in plan.node_ids().filter(|it| *it == node || plan.joining_node() != Some(*it)) {
+        let member = if server.host(member) == server.host(node) { node } else { member };
         flags.push(format!("--member={member}={}", server.grpc_address(member)));
     }
     if plan.zones > 1 {

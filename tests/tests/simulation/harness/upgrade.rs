@@ -2,22 +2,31 @@
 //! the beginning, and each other one gets it with its next start.
 //!
 //! No shard may use the new feature level while any node has the old release ("early upgrade"), and
-//! afterwards all must ("progress").
+//! afterwards all must ("progress"). Then no node with the old release may join ("outdated node").
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use tercet_machine::FeatureLevel;
+use tercet_admin::placement::{DIRECTORY, MembershipChange};
+use tercet_machine::{FeatureLevel, ServerBug};
 
 use super::cluster::Cluster;
+use super::nemesis::Fault;
 use super::node::{Node, Stop};
+use super::operator::{change_members, outcome};
 use super::plan::{Change, ClusterPlan};
-use super::world::{Phase, pause};
+use super::seeds::assert_reported;
+use super::server::Server;
+use super::world::{Phase, Report, Summary, pause, run_world};
 
 const OLD: FeatureLevel = FeatureLevel::LATEST;
 const NEW: FeatureLevel = FeatureLevel(OLD.0 + 1);
 
 /// The feature level of the release with which a node starts now.
 pub(super) fn next_release(plan: &ClusterPlan, node: &Node) -> FeatureLevel {
+    if plan.has(Change::OutdatedNode) && plan.joining_node() != Some(node.id) {
+        return NEW;
+    }
     if !plan.has(Change::Upgrade) {
         return OLD;
     }
@@ -45,6 +54,40 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
     }
 }
 
+/// Tries to add a node with the old release to an upgraded cluster, while it is down and while it runs.
+fn add_outdated_node(seed: u64, bug: Option<ServerBug>) -> Report {
+    const NODE: u64 = 4;
+    let changes = vec![Change::NodeAddition, Change::OutdatedNode];
+    let plan = ClusterPlan {
+        nodes: NODE,
+        changes,
+        ..ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO)
+    };
+    run_world(seed, format!("{plan:?}"), async move |world| {
+        bug.into_iter().for_each(ServerBug::plant);
+        let cluster = Cluster::start(&world, plan);
+        cluster.inject(Fault::Down { nodes: vec![NODE], stop: Stop::Kill });
+        let is_upgraded =
+            async || shards_at(&cluster, NEW).await.contains(&DIRECTORY).then_some(());
+        world.wait_for(is_upgraded).await.expect("the level rises");
+        for state in ["is down", "runs"] {
+            pause(4_000..6_000).await;
+            let (leader, _) = cluster.status().await.leader(DIRECTORY).expect("a leader");
+            let addition = MembershipChange::Add(&NODE.to_string());
+            let result = change_members(&cluster, leader, DIRECTORY, addition).await;
+            if !outcome(&result).contains("release") {
+                world.report(format!(
+                    "outdated node: add it while it {state}: {}",
+                    outcome(&result)
+                ));
+                break;
+            }
+            cluster.heal_all();
+        }
+        Summary::default()
+    })
+}
+
 fn old_node(cluster: &Cluster) -> Option<&Node> {
     let mut nodes = cluster.members().into_iter().map(|node| cluster.node(node));
     nodes.find(|node| node.release.get() == Some(OLD))
@@ -66,4 +109,17 @@ async fn shards_at(cluster: &Cluster, level: FeatureLevel) -> Vec<u32> {
     shards
         .filter(|shard| status.replicas(*shard).any(|(_, it)| it.feature_level == level.0))
         .collect()
+}
+
+#[test]
+fn a_node_with_the_old_release_cannot_join_after_the_upgrade() {
+    let report = add_outdated_node(1, None);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn a_node_that_joins_without_telling_its_release_is_detected() {
+    assert_reported(&["outdated node"], |seed| {
+        add_outdated_node(seed, Some(ServerBug::AdmitsUnknownReleases))
+    });
 }

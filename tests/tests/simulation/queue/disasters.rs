@@ -2,6 +2,8 @@
 //! shard is recovered, and the lost nodes return with their old data.
 //!
 //! Only what was acknowledged while the survivor was cut off may be lost, and only in a recovered shard.
+//!
+//! In a second scenario one node loses its disk, and is replaced on the same host. That must lose nothing.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,15 +19,16 @@ use tercet_proto::rpc::Rpc;
 use tokio::time::sleep;
 
 use crate::harness::cluster::Cluster;
-use crate::harness::disaster::recover;
+use crate::harness::disaster::{lose_disk, recover, remove_lost, replace_in_place};
 use crate::harness::nemesis::{Fault, Links};
 use crate::harness::node::Stop;
-use crate::harness::plan::ClusterPlan;
+use crate::harness::plan::{Change, ClusterPlan};
 use crate::harness::seeds::assert_reported;
 use crate::harness::server::{Server, node_id};
 use crate::harness::world::{Report, Summary, run_world};
 
 const SHARDS: u32 = 3;
+const QUIET: ClusterPlan = ClusterPlan::quiet(Server::Queue, SHARDS, Duration::ZERO);
 const SETTLE_TIME: Duration = Duration::from_secs(4);
 const ROUNDS: usize = 3;
 /// The queue that migrates to a shard shortly before that loses its majority.
@@ -249,14 +252,57 @@ impl Scenario {
         self.cluster.check_recovery().await;
         Ok(())
     }
+
+    async fn replace_disk(&self) -> Result<(), String> {
+        let cluster = &self.cluster;
+        self.work(false).await?;
+        for shard in cluster.plan.shards() {
+            if remove_lost(cluster, shard, 2).await.is_some() {
+                return Err(format!("live node: shard {shard} has removed it as lost"));
+            }
+        }
+        lose_disk(cluster);
+        sleep(SETTLE_TIME).await;
+        self.work(false).await?;
+
+        // The successor answers at the address of node 1, and must not count as that node.
+        cluster.inject(Fault::Down { nodes: vec![2], stop: Stop::Kill });
+        for queue in self.queues.keys() {
+            if self.send(queue, Vec::new()).await.is_ok() {
+                return Err(format!("false majority: {queue} takes a message"));
+            }
+        }
+        cluster.heal_all();
+        sleep(2 * SETTLE_TIME).await;
+
+        futures::try_join!(replace_in_place(cluster), self.work(false))?;
+        cluster.check_recovery().await;
+        // Now each majority needs the successor.
+        cluster.inject(Fault::Down { nodes: vec![3], stop: Stop::PowerFailure });
+        sleep(SETTLE_TIME).await;
+        self.work(false).await?;
+        self.check_arrivals(&BTreeSet::new()).await
+    }
+}
+
+fn run_disk_loss(seed: u64, bug: Option<ServerBug>) -> Report {
+    let plan = ClusterPlan { changes: vec![Change::DiskLoss], ..QUIET };
+    run_steps(seed, plan, bug, Scenario::replace_disk)
 }
 
 fn run_scenario(seed: u64, nodes: u64, bug: Option<ServerBug>) -> Report {
-    run_world(seed, format!("{nodes} nodes"), async move |world| {
+    run_steps(seed, ClusterPlan { nodes, ..QUIET }, bug, Scenario::run)
+}
+
+fn run_steps(
+    seed: u64,
+    plan: ClusterPlan,
+    bug: Option<ServerBug>,
+    steps: impl AsyncFnOnce(&Scenario) -> Result<(), String> + Send + 'static,
+) -> Report {
+    run_world(seed, format!("{plan:?}"), async move |world| {
         bug.into_iter().for_each(ServerBug::plant);
-        let plan =
-            ClusterPlan { nodes, ..ClusterPlan::quiet(Server::Queue, SHARDS, Duration::ZERO) };
-        let result = async { Scenario::start(Cluster::start(&world, plan)).await?.run().await };
+        let result = async { steps(&Scenario::start(Cluster::start(&world, plan)).await?).await };
         result.await.unwrap_or_else(|violation| world.report(violation));
         Summary::default()
     })
@@ -298,5 +344,20 @@ fn a_queue_that_its_target_forgets_is_detected() {
 fn a_lost_node_that_is_admitted_is_detected() {
     assert_reported(&["returned node"], |seed| {
         run_scenario(seed, 3, Some(ServerBug::AdmitsLostNodes))
+    });
+}
+
+#[test]
+fn a_node_with_an_empty_disk_is_replaced_on_its_host() {
+    for seed in 1..=3 {
+        let report = run_disk_loss(seed, None);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn a_live_node_that_is_removed_as_lost_is_detected() {
+    assert_reported(&["live node"], |seed| {
+        run_disk_loss(seed, Some(ServerBug::TakesLiveNodesForLost))
     });
 }
