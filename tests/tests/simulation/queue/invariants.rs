@@ -58,21 +58,21 @@ fn has_substitute(history: &History, sent: &Sent) -> bool {
     let others = history.sent.iter().filter(|other| other.unique_key == Some(key));
     others.filter(|other| other.number != sent.number).any(|other| {
         let is_of_other = |it: &&Delivery| it.queue == other.queue && it.number == other.number;
-        let deliveries: Vec<_> = history.deliveries.iter().filter(is_of_other).collect();
-        let is_finished = deliveries.iter().any(|it| it.deleted_from().is_some());
-        is_finished
-            && match key.mode {
+        let deliveries = history.deliveries.iter().filter(is_of_other);
+        deliveries.clone().filter(|it| it.deleted_from().is_some()).any(|finished| {
+            // A jump of the time may have let a retry store a second copy, which takes the key anew.
+            let mut of_copy = deliveries.clone().filter(|it| it.message_id == finished.message_id);
+            match key.mode {
                 // Its run has begun after the work was asked for.
-                UniqueMode::UntilDelivered => {
-                    deliveries.iter().all(|it| it.call.ended >= sent.call.began)
-                }
-                UniqueMode::UntilDeleted => deliveries.iter().all(|it| {
+                UniqueMode::UntilDelivered => of_copy.all(|it| it.call.ended >= sent.call.began),
+                UniqueMode::UntilDeleted => of_copy.all(|it| {
                     it.deleted_by(history.time_tolerance).is_none_or(|it| it >= sent.call.began)
                 }),
                 UniqueMode::Replace => {
                     other.number > sent.number || other.call.outcome == Outcome::Unknown
                 }
             }
+        })
     })
 }
 

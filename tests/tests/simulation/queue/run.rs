@@ -128,6 +128,8 @@ impl Run {
         let mut history = self.history.take();
         history.may_have_time_jumps = self.cluster.may_have_time_jumps();
         history.time_tolerance += self.cluster.possible_time_lag.get();
+        history.sent.iter().for_each(|sent| tracing::info!("{sent:?}"));
+        history.deliveries.iter().for_each(|delivery| tracing::info!("{delivery:?}"));
         invariants::check(&history).into_iter().for_each(|it| self.world.report(it));
         let count = |outcome| history.sent.iter().filter(|it| it.call.outcome == outcome).count();
         let counts = Counts {
