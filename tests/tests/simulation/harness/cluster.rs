@@ -178,8 +178,9 @@ impl Cluster {
 
     /// A successor gets the host of node 1 when that is lost.
     fn has_host(&self, node: u64) -> bool {
-        let is_lost = self.lost.borrow().contains(&1);
-        self.plan.successor().is_none_or(|successor| node != if is_lost { 1 } else { successor })
+        let Some(successor) = self.plan.successor() else { return true };
+        let node_without_host = if self.lost.borrow().contains(&1) { 1 } else { successor };
+        node != node_without_host
     }
 
     /// Starts the nodes that may run and do not, again and again.
