@@ -1,29 +1,26 @@
 # shellcheck shell=bash
-# Set-up for a Debian machine that has Rust, sourced by ./cluster/demo, ./tests/run and the comparisons with other systems.
+# What ./cluster/demo, ./tests/run and the other scripts share: steps, the check of this machine, and the installation of tools.
 #
-# Use:  source cluster/setup.sh; install_tools; install_rocksdb; build "the programs" "6 minutes" --bins; step "tests" COMMAND…
+# Use:  source cluster/setup.sh; install_tools; install_rocksdb; build "the programs" "5 minutes" build --bins; step "tests" COMMAND…
 # The caller has set -euo pipefail and runs in the root of the repository. This file sets the caller's traps.
+# It must run in the bash 3.2 of macOS.
 
+# The scripts keep their build apart from that of a plain cargo, because they link another RocksDB.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/tercet/target}"
 # This shortens a build from scratch. Set it to 1 if you edit between two runs.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 
-# Set to yes by a caller that needs them, before install_tools.
-needs_python=""
-needs_node=""
-needs_browser=""
-needs_packaging=""
-# Cleared by a caller that builds no server.
-needs_libclang=yes
-# Packages to install, and the purpose of each.
-packages=()
-purposes=()
 # The process groups of the running step, and of a step in the background.
 child=""
 background=""
 
+# shellcheck source=cluster/requirements.sh
+source cluster/requirements.sh
+
 log() { printf '%s\n' "$*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
+cores() { nproc 2>/dev/null || sysctl -n hw.ncpu; }
+rust_host() { rustc -vV | sed -n 's/^host: //p'; }
 has_conda() { has micromamba || has mamba || has conda; }
 
 # Prints an error and exits: fail [EXIT_CODE] TEXT
@@ -121,78 +118,6 @@ build() {
     log "    built in $((SECONDS - begin)) s"
 }
 
-# Adds packages to those to install: need PURPOSE PACKAGE…
-need() {
-    local purpose="$1"
-    shift
-    packages+=("$@")
-    purposes+=("$* ($purpose)")
-}
-
-# Prints the version of an installed libclang that has its headers.
-installed_libclang() {
-    local library version
-    for library in /usr/lib/llvm-*/lib/libclang*.so*; do
-        [[ -e "$library" ]] || continue
-        version="${library#/usr/lib/llvm-}"
-        version="${version%%/*}"
-        if compgen -G "/usr/lib/llvm-$version/lib/clang/*/include/stddef.h" >/dev/null; then
-            echo "$version"
-            return
-        fi
-    done
-}
-
-# Prints the libclang version to install: 14 if apt has it, else the newest.
-available_libclang() {
-    local versions
-    versions="$({ apt-cache pkgnames libclang1- 2>/dev/null || true; } | sed -n 's/^libclang1-\([0-9][0-9]*\)$/\1/p' | sort -n)"
-    if [[ -z "$versions" ]] || grep -qx 14 <<<"$versions"; then
-        echo 14
-    else
-        tail -n 1 <<<"$versions"
-    fi
-}
-
-find_missing_packages() {
-    local version
-    packages=()
-    purposes=()
-    if ! has cc || ! has c++; then
-        need "C++ compiler and linker" g++ libc6-dev
-    fi
-    has make || need "builds jemalloc" make
-    if [[ -n "$needs_libclang" && -z "${LIBCLANG_PATH:-}" && -z "$(installed_libclang)" ]]; then
-        version="$(available_libclang)"
-        need "reads RocksDB's C header" "libclang1-$version" "libclang-common-$version-dev"
-    fi
-    if [[ -n "$needs_python" ]] && ! tests/cmq/venv --fits; then
-        need "runs Tencent's SDK in the tests" python3 python3-venv
-    fi
-    if [[ -n "$needs_packaging" ]] && ! { has patchelf && has curl && [[ -x /sbin/ip ]]; }; then
-        need "builds the release and installs it in the tests" patchelf curl iproute2
-    fi
-    if [[ -n "$needs_browser" ]] && ! has chromium && ! has chromium-browser && ! has google-chrome; then
-        need "runs the web pages in the tests" chromium fonts-dejavu-core fonts-wqy-microhei
-    fi
-    if [[ -n "$needs_browser" ]] && ! has curl; then
-        need "runs the examples of the guides" curl
-    fi
-    if [[ -n "$needs_node" ]] && ! has node; then
-        need "runs the example shop" nodejs
-    fi
-    if [[ -n "$needs_browser" ]] && ! { has node && has npm; }; then
-        need "drives the browser and checks the web pages" nodejs npm
-    fi
-}
-
-# Prints the command that installs the missing packages, and exits with 2.
-print_install_command() {
-    log "$1; run this, then start again:"
-    log "  sudo apt-get update && sudo apt-get install -y --no-install-recommends ${packages[*]}"
-    exit 2
-}
-
 # Prefixes a command that needs root: as_root COMMAND…
 as_root() {
     if ((EUID == 0)); then
@@ -212,22 +137,28 @@ quietly() {
 }
 apt() { quietly as_root apt-get -qq -o DPkg::Lock::Timeout=300 "$@"; }
 
-# Installs the tools that the build needs. Exits with 2 if Rust is missing or this user may not install packages.
+# Checks this machine, and installs the missing packages if apt allows that without a password. Otherwise it prints all that
+# is to be done, and exits with 2.
 install_tools() {
     has cargo || PATH="$HOME/.cargo/bin:$PATH"
-    if ! has cargo; then
-        log "Rust is missing; run this, then start again:"
-        log "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y"
-        exit 2
+    check_rust
+    check_disk
+    check_packages
+
+    if [[ -z "$problems" && -n "$packages" ]] && can_install; then
+        log "==> installing$packages"
+        apt update || log "apt-get update failed; trying with the present package lists"
+        # shellcheck disable=SC2086 # It is a list of words.
+        apt install -y --no-install-recommends $packages || log "could not install the packages"
+        check_packages
     fi
-    find_missing_packages
-    ((${#packages[@]} == 0)) && return
-    can_install || print_install_command "missing: ${purposes[*]}"
-    apt update || log "apt-get update failed; trying with the present package lists"
-    # A fresh image has no package lists, so the names are known only now.
-    find_missing_packages
-    log "==> installing ${purposes[*]}"
-    apt install -y --no-install-recommends "${packages[@]}" || print_install_command "could not install the packages"
+    exit_if_unfit
+
+    [[ -z "$needs_libclang" ]] || use_libclang
+    if [[ -n "${RUSTFLAGS+set}${CARGO_ENCODED_RUSTFLAGS+set}" ]]; then
+        log "note: RUSTFLAGS is ignored, because it would replace the flags of .cargo/config.toml"
+        unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+    fi
 }
 
 # Installs a Debian package without starting its service: install_without_service PACKAGE
@@ -248,11 +179,23 @@ install_without_service() {
     ((code == 0)) || fail "$code" "could not install $package"
 }
 
+# Lets the later cargo commands of this script link a RocksDB from the cache, which cargo would otherwise compile.
+# The arguments are those of cluster/rocksdb.
 install_rocksdb() {
-    if has_conda; then
-        step "RocksDB, prebuilt" cluster/rocksdb
+    local output folder host
+    output="$(mktemp)"
+    step "RocksDB" cluster/rocksdb "$@" >"$output"
+    folder="$(<"$output")"
+    rm "$output"
+
+    export ROCKSDB_LIB_DIR="$folder/lib" ROCKSDB_INCLUDE_DIR="$folder/include"
+    if [[ -d "$folder/conda-meta" ]]; then
+        # The library needs a newer libstdc++ than Debian has. With an rpath, programs find both without LD_LIBRARY_PATH.
+        host="$(rust_host | tr 'a-z-' 'A-Z_')"
+        export "CARGO_TARGET_${host}_RUSTFLAGS=-Clink-arg=-Wl,-rpath,$folder/lib"
+        unset ROCKSDB_STATIC
     else
-        step "RocksDB, compiled once (about 7 minutes on 2 cores)" cluster/rocksdb
+        export ROCKSDB_STATIC=1
     fi
 }
 

@@ -40,7 +40,7 @@ compile_release() {
     # jemalloc does not start if the kernel's pages are larger than its own. They are 64 KiB on some arm64 machines.
     AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 \
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$rocksdb/lib" ROCKSDB_INCLUDE_DIR="$rocksdb/include" \
-        BINDGEN_EXTRA_CLANG_ARGS="--sysroot=$(sysroot "$1")" PATH="$toolchain/bin:$PATH" \
+        BINDGEN_EXTRA_CLANG_ARGS="--sysroot=$(sysroot "$1") $BINDGEN_EXTRA_CLANG_ARGS" PATH="$toolchain/bin:$PATH" \
         RUSTC_WORKSPACE_WRAPPER="" CARGO_PROFILE_RELEASE_DEBUG=false \
         env -u SOURCE_DATE_EPOCH "$toolchain/bin/cargo" build --release --locked --quiet \
         --package tercet --package redpacket-app --target "$target" --target-dir "$CARGO_TARGET_DIR/dist"

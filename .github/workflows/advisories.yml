@@ -20,8 +20,6 @@ jobs:
       - run: .github/install-micromamba
       # Unlike tests/run, this fails if the database is out of reach.
       - name: Check the advisories
-        env:
-          CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER: ""
         run: |
           source cluster/setup.sh
           "$(install_from_conda cargo-deny=0.19.0)/bin/cargo-deny" --locked check advisories

@@ -27,5 +27,5 @@ jobs:
           path: |
             ~/.cache/tercet
             ~/.cargo/registry
-          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'tests/run') }}
       - run: .ci/run

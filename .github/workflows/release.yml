@@ -26,9 +26,6 @@ jobs:
     # The image takes its C library from Debian. Dependabot does not update this digest.
     container:
       image: rust:1.94.0-bookworm@sha256:365468470075493dc4583f47387001854321c5a8583ea9604b297e67f01c5a4f
-    env:
-      # Otherwise rustup would install the newest stable Rust.
-      RUSTUP_TOOLCHAIN: 1.94.0
     outputs:
       # Any job could upload other files under the same name, but not under the same id.
       artifact-id: ${{ steps.dist.outputs.artifact-id }}
@@ -160,7 +157,6 @@ jobs:
       - name: Upload the crates
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
-          CARGO_BUILD_RUSTC_WORKSPACE_WRAPPER: ""
         run: cargo publish --locked --no-verify --package={tercet-tls,tercet-proto,tercet-client}
 
   site:
