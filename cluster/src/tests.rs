@@ -63,7 +63,6 @@ const SCRIPT_COMMAND_LINES: &str = "
     schedule delete jobs s
     cluster status --watch --context prod
     cluster health
-    cluster top --interval 5s --sort in --filter orders --once
     node list -o wide
     node add --standby
     node add --name a4 --address H:1

@@ -28,7 +28,6 @@ use crate::status;
 use crate::support_bundle;
 use crate::target::CommonOptions;
 use crate::time;
-use crate::top::{self, TopOptions};
 use crate::topic::{self, SubscriptionCommand, TopicCommand};
 use crate::units;
 
@@ -231,11 +230,6 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         confirmation: crate::output::Confirmation,
     },
-    /// Watch nodes and queues.
-    #[command(after_help = "Examples:
-  tercet cluster top --sort in --filter orders
-  tercet cluster top --once")]
-    Top(TopOptions),
 }
 
 /// Runs a command. Returns `false` if it ran but had a negative result, such as "not healthy". That
@@ -274,7 +268,6 @@ pub(crate) async fn run(
             release::release(options, dry_run, confirmation).await
         }
         TercetCommand::Cluster(ClusterCommand::Problems) => problems::run(options).await,
-        TercetCommand::Cluster(ClusterCommand::Top(top)) => top::top(options, top).await,
         TercetCommand::Node(command) => Box::pin(node::run(options, command)).await,
         TercetCommand::Shard(command) => Box::pin(node::run_shard(options, command)).await,
         TercetCommand::Key(command) => key::run(options, command).await,

@@ -6,7 +6,7 @@
 //!      ├──> message                          single messages: find, show, delete, retry, move
 //!      ├──> run                              Lambda handlers as consumers
 //!      ├──> definitions                      apply, export
-//!      ├──> status, problems, top, node      health, problems, nodes, shards
+//!      ├──> status, problems, node           health, problems, nodes, shards
 //!      ├──> bundle                           installation: cluster init, cluster bundle, install
 //!      ├──> backup, release, check           operation
 //!      ├──> key, cert, quota                 access
@@ -51,7 +51,6 @@ mod status;
 mod support_bundle;
 pub mod target;
 mod time;
-mod top;
 mod topic;
 pub mod units;
 mod warnings;

@@ -135,18 +135,6 @@ impl Record {
         Value::Object(fields.collect::<Map<_, _>>())
     }
 
-    /// The texts of the fields in tables of normal width, with their headers.
-    pub(crate) fn cells(&self) -> impl Iterator<Item = (String, String)> {
-        let shown = self.0.iter().filter(|field| !field.is_wide);
-        shown.map(|field| (header(field.name), printable(&field.text)))
-    }
-
-    /// The value of a numeric field, or 0 if there is no such field.
-    pub(crate) fn number(&self, name: &str) -> u64 {
-        let field = self.0.iter().find(|field| field.name == name);
-        field.and_then(|field| field.json.as_u64()).unwrap_or_default()
-    }
-
     /// The text of a field.
     pub fn text(&self, name: &str) -> &str {
         let field = self.0.iter().find(|field| field.name == name);

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::output::note;
 
 /// The last words of the commands that change nothing. Any other command counts as a change.
-const READING_COMMANDS: [&str; 21] = [
+const READING_COMMANDS: [&str; 20] = [
     "audit",
     "check-stop",
     "describe",
@@ -31,7 +31,6 @@ const READING_COMMANDS: [&str; 21] = [
     "status",
     "support-bundle",
     "tail",
-    "top",
     "verify",
 ];
 

@@ -1,5 +1,5 @@
 //! State of a cluster at one moment, from the statuses of all its nodes. `tercet cluster status`,
-//! `health` and `top`, `node list` and `shard list` print parts of it.
+//! `health`, `node list` and `shard list` print parts of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -536,12 +536,12 @@ pub(crate) mod tests {
         now.fetched_at = before.fetched_at + Duration::from_secs(2);
         let nodes = now.node_records(Some(&before));
         let fields = ["behind", "entries_per_s", "leads"];
-        let numbers = |record: &Record| fields.map(|field| record.number(field));
+        let numbers = |record: &Record| fields.map(|field| record.json()[field].clone());
         assert_eq!(numbers(&nodes[0]), [0, 100, 1]);
         assert_eq!(numbers(&nodes[1]), [10, 100, 0]);
         assert_eq!(nodes[2].json()["problems"], "cannot be reached");
         assert_eq!(["behind", "disk_free_bytes"].map(|field| nodes[2].text(field)), ["-", "-"]);
-        assert_eq!(now.queue_records(Some(&before))[0].number("in_per_s"), 20);
+        assert_eq!(now.queue_records(Some(&before))[0].json()["in_per_s"], 20);
         assert_eq!(now.queue_records(None)[0].json()["in_per_s"], Value::Null);
     }
 
