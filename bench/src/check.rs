@@ -7,6 +7,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use redpacket_demo::outage::{TestAccount, longest_outage};
+use redpacket_demo::users::SmallLoad;
 use serde_json::json;
 use tercet_cli::cluster_dir::{ClusterDir, DirOption, NodeKind};
 use tercet_cli::error::Error;
@@ -20,9 +22,7 @@ use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::outage::{TestAccount, longest_outage};
 use crate::queue_benchmark::{connect, create_queue};
-use crate::users::SmallLoad;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,5 +1,6 @@
 //! The verdicts of a measurement.
 
+use redpacket_demo::users::PaymentResults;
 use serde::Serialize;
 use tercet_cli::error::Error;
 
@@ -14,6 +15,12 @@ pub(crate) struct Goal {
 impl Goal {
     pub(crate) fn new(name: &str, is_met: bool, detail: String) -> Self {
         Self { name: name.to_owned(), is_met, detail }
+    }
+
+    /// The goal "accounting" of a load of payments. It is met if the check has found no error.
+    pub(crate) fn accounting(results: &PaymentResults) -> Self {
+        let detail = format!("{} {}", results.sent_text(), results.arrived_text());
+        Self::new("accounting", results.errors().is_empty(), detail)
     }
 
     /// The goal "accounting" of a run in which the check itself has failed.

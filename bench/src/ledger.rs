@@ -11,6 +11,7 @@ use redpacket_cli::app::{CallError, Endpoints, app_endpoints};
 use redpacket_client::{
     BatchingClient, FIRST_ATTEMPT_TIMEOUT, Id, IdGenerator, Transfer, book, book_batch,
 };
+use redpacket_demo::sets::Sets;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use tercet_cli::admin;
@@ -24,7 +25,6 @@ use tercet_proto::admin::v1::OutboxStatusRequest;
 use tokio::time::sleep;
 
 use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL};
-use crate::sets::Sets;
 use crate::settings::LoadSettings;
 
 /// The maximum number of accounts that are opened concurrently.

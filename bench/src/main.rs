@@ -2,37 +2,29 @@
 //!
 //! ```text
 //!  queue, ledger   throughput, latency and cost of messages and transfers
-//!  scenario        simulated phones with a load profile, a fault and a very popular red packet
 //!  overload        capped nodes get up to five times their capacity
 //!  growth          capacity and costs by the number of nodes
-//!  demo            payments on a local cluster while parts of it fail; every account is checked
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
 //!  backups         what scheduled backups cost a deep queue, and what the loss of all disks does
 //!  bystander       one team does its worst; the sends and timers of another are measured
 //!  fault, volume   the fault injector, for the scripts in cluster/chaos
-//!  simulate        seeds of the deterministic simulation
 //! ```
 
 mod backlog;
 mod backups;
 mod bystander;
 mod check;
-mod demo;
 mod faults;
 mod goal;
 mod ledger;
 mod limits;
-mod outage;
 mod peak;
 mod queue_benchmark;
-mod sets;
 mod settings;
-mod simulate;
 mod soak;
 mod temporary_cluster;
-mod users;
 
 use std::process::ExitCode;
 
@@ -40,7 +32,7 @@ use clap::{Parser, Subcommand};
 use tercet_cli::connection::CredentialFiles;
 use tercet_cli::error::Error;
 
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -69,14 +61,10 @@ enum BenchCommand {
     Queue(queue_benchmark::QueueBenchmark),
     /// Transfer money between accounts, then to a single account.
     Ledger(ledger::LedgerBenchmark),
-    /// Let simulated users send and open red packets at a rate that rises beyond the capacity.
-    Scenario(peak::Scenario),
     /// Cap the processor time of three nodes, and offer them up to five times their capacity.
     Overload(peak::Overload),
     /// Measure the capacity of clusters of several sizes, and what an operation costs in them.
     Growth(peak::Growth),
-    /// Show that payments survive failures: send red packets on a local cluster, stop parts of it.
-    Demo(demo::Demo),
     /// Check every message or payment while other programs break the cluster; see cluster/chaos.
     #[command(subcommand)]
     Check(check::Check),
@@ -92,8 +80,6 @@ enum BenchCommand {
     Fault(faults::FaultCommand),
     /// Manage the file system of its own that a node needs for disk faults. Needs root.
     Volume(faults::VolumeCommand),
-    /// Run seeds of the simulation of whole clusters; exit 0 only if every invariant held.
-    Simulate(simulate::Simulate),
 }
 
 fn main() -> ExitCode {
@@ -106,10 +92,8 @@ impl BenchCommand {
         match self {
             Self::Queue(benchmark) => Box::pin(benchmark.run()).await,
             Self::Ledger(benchmark) => Box::pin(benchmark.run()).await,
-            Self::Scenario(scenario) => Box::pin(scenario.run()).await,
             Self::Overload(overload) => Box::pin(overload.run()).await,
             Self::Growth(growth) => Box::pin(growth.run()).await,
-            Self::Demo(demo) => Box::pin(demo.run()).await,
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,
@@ -117,7 +101,6 @@ impl BenchCommand {
             Self::Bystander(benchmark) => Box::pin(benchmark.run()).await,
             Self::Fault(fault) => Box::pin(fault.run()).await,
             Self::Volume(volume) => volume.run(),
-            Self::Simulate(simulate) => simulate.run(),
         }
     }
 }
@@ -143,13 +126,6 @@ mod tests {
             ("ledger --dir D --across -o json", true),
             ("ledger --dir D --batch 8000 --transfers 10000000", true),
             ("ledger --dir D --transfers 1000000 --across", false),
-            (
-                "scenario --dir D --users 5000 --secs 120 --rate 300 --peak 10 --hot-requests 50000",
-                true,
-            ),
-            ("scenario --dir D --fault kill-queue --seed 1 -o json", true),
-            ("scenario --fault all", false),
-            ("scenario --mix sends --without-passwords --streams 0 --results D", true),
             ("overload app --cores 0.2 --capacity 1000 -o json", true),
             ("overload queue --cores 0.05", false),
             ("growth queue --nodes 6,12 --cost-nodes --cores 0", true),
@@ -158,7 +134,6 @@ mod tests {
             ("check messages --lease-secs 10", true),
             ("check messages --lease-secs 0", false),
             ("check payments --dir D --secs 20 --seed 7 -o json", true),
-            ("demo --keep --json F --dir D --secs 20 --seed 7", true),
             ("soak --secs 600 --rate 500 --faults kill,pause --queue-flag=--linger-ms=2", true),
             ("soak --faults --results D", true),
             ("soak --faults fire", false),
@@ -169,9 +144,6 @@ mod tests {
             ("fault hanging-disk 1 a2 --dir D", true),
             ("fault kill", false),
             ("volume create 1 --mib 512 --dir D", true),
-            ("simulate --seeds 1000 --from 7 --jobs 2", true),
-            ("simulate --recovery --seeds 1 --from 7", true),
-            ("simulate --recovery --app", false),
             ("", false),
         ] {
             let words = std::iter::once("tercet-bench").chain(line.split_whitespace());

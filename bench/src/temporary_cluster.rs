@@ -8,6 +8,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
+use redpacket_demo::{clean_up, default_parent};
 use tercet_cli::cluster_dir::ClusterDir;
 use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
@@ -16,7 +17,6 @@ use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_cli::output;
 use tercet_load::process::ProcessUsage;
 
-use crate::demo::clean_up;
 use crate::faults::{FILLER, NodeVolume};
 
 /// The unit of `st_blocks`.
@@ -30,12 +30,6 @@ pub(crate) struct TemporaryCluster {
     pub(crate) options: LocalClusterOptions,
     /// Gives each node a volume of this size.
     pub(crate) volume_mib: Option<u64>,
-}
-
-/// The default place of temporary clusters. It is `/var/tmp`, because `/tmp` is often in memory,
-/// where an fsync has no effect.
-pub(crate) fn default_parent() -> PathBuf {
-    std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
 }
 
 impl TemporaryCluster {

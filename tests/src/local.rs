@@ -92,6 +92,12 @@ impl LocalCluster {
         })
     }
 
+    /// Runs the demo in this cluster's directory.
+    #[must_use]
+    pub fn demo(&self, args: &[&str]) -> Output {
+        self.run_program("redpacket-demo", args, &[])
+    }
+
     /// Runs `tercet-bench` on this cluster.
     #[must_use]
     pub fn bench(&self, args: &[&str]) -> Output {

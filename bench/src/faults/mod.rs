@@ -1,16 +1,16 @@
-//! The fault injector. The demo, the scenario, the soak test and the backlog test call it, and the
-//! scripts in `cluster/chaos` reach it through `tercet-bench fault`.
+//! The fault injector. The soak test and the backlog test call it, and the scripts in
+//! `cluster/chaos` reach it through `tercet-bench fault`.
 //!
 //! A fault is injected, lasts as long as its user wants, and is healed. The user chooses the node,
 //! and checks what the cluster does meanwhile.
 
 mod command;
 mod volume;
-mod write_pause;
 
 use std::time::Duration;
 
 use clap::ValueEnum;
+use redpacket_demo::outage::stop_node;
 use rustix::process::Signal;
 use serde::Serialize;
 use tercet_cli::cluster_dir::ClusterDir;
@@ -21,7 +21,6 @@ use tokio::time::sleep;
 pub(crate) use self::command::{FaultCommand, VolumeCommand};
 pub(crate) use self::volume::{FILLER, NodeVolume};
 use self::volume::{FrozenVolume, FullVolume};
-pub(crate) use self::write_pause::pause_ledger_shard;
 
 /// The free space of a nearly full disk.
 const LOW_DISK_BYTES: u64 = 128 << 20;
@@ -103,11 +102,8 @@ impl Fault {
 }
 
 async fn stop(directory: &ClusterDir, node: &str, signal: Signal) -> Result<ActiveFault, Error> {
-    match local::kill_node(directory, node, signal).await {
-        // The disk may delay the end of the process. The next start waits for it.
-        Ok(()) | Err(Error::NodeStillExiting { .. }) => Ok(ActiveFault::Stopped),
-        Err(error) => Err(error),
-    }
+    stop_node(directory, node, signal).await?;
+    Ok(ActiveFault::Stopped)
 }
 
 impl ActiveFault {

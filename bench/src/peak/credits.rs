@@ -2,11 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use redpacket_demo::users::CreditWait;
 use tercet_load::plot::{self, Chart};
 
 use super::period::{Period, RequestKinds};
 use crate::goal::Goal;
-use crate::users::CreditWait;
 
 /// The backlog has drained if at most this share of it is left. New credits pass the queue all the time.
 const MAX_LEFT_SHARE: f64 = 0.05;

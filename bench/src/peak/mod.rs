@@ -1,8 +1,8 @@
 //! Measurements of a peak: what the servers answer when requests come at a given rate.
 //!
 //! ```text
-//!  scenario ─────────────────────────┬─> workload ─> phones: the app's HTTP API
-//!  overload, growth ─> testbed ──────┘     │         messages: SQS
+//!  overload, growth ─> testbed ────────> workload ─> phones: the app's HTTP API
+//!                       │                  │         messages: SQS
 //!                       └─> cpu_cap        └─> a period for each second ─> report
 //! ```
 
@@ -14,10 +14,8 @@ mod overload;
 mod period;
 mod phones;
 mod report;
-mod scenario;
 mod testbed;
 mod workload;
 
 pub(crate) use self::growth::Growth;
 pub(crate) use self::overload::Overload;
-pub(crate) use self::scenario::Scenario;

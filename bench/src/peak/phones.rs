@@ -7,6 +7,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use redpacket_client::phone::PhoneError;
+use redpacket_demo::sets::{Sets, queue_client};
+use redpacket_demo::users::{
+    Attempts, CreditWait, EventStreams, PaymentResults, SimulatedUsers, UserAction, UserSettings,
+};
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tercet_cli::output;
@@ -16,10 +20,6 @@ use tercet_load::tally::Outcome;
 use super::period::RequestKinds;
 use super::workload::{REPLY_TIMEOUT, Workload};
 use crate::goal::Goal;
-use crate::sets::{Sets, queue_client};
-use crate::users::{
-    Attempts, CreditWait, EventStreams, PaymentResults, SimulatedUsers, UserAction, UserSettings,
-};
 
 const USERS_PER_CHAT: usize = 50;
 /// Out of this many requests, one sends a packet, three open one, and the rest only read. Source:
@@ -62,7 +62,7 @@ enum RequestMix {
 /// The phones of all users.
 #[derive(Debug)]
 pub(super) struct Phones {
-    pub(super) users: Arc<SimulatedUsers>,
+    users: Arc<SimulatedUsers>,
     mix: RequestMix,
     streams: Mutex<EventStreams>,
     sets: Sets,
@@ -108,10 +108,7 @@ impl Phones {
     }
 
     /// Closes the streams, and compares every account with the replies.
-    pub(super) async fn check_accounts(
-        &self,
-        cluster: &ClusterFile,
-    ) -> Result<PaymentResults, Error> {
+    async fn check_accounts(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
         output::note("The load has ended. Checking every account");
         self.streams.lock().close();
         let results = self.users.check(cluster).await?;
@@ -175,7 +172,7 @@ impl Workload for Phones {
     }
 
     fn check<'a>(&'a self, cluster: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {
-        Box::pin(async { Ok(self.check_accounts(cluster).await?.goal()) })
+        Box::pin(async { Ok(Goal::accounting(&self.check_accounts(cluster).await?)) })
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use redpacket_demo::users::CreditWait;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile};
 use tercet_cli::error::Error;
 use tercet_load::engine::{Caller, Load, Rate, RunningLoad, Turn};
@@ -17,7 +18,6 @@ use tokio::time::sleep_until;
 use super::period::{Period, RequestKinds};
 use crate::goal::Goal;
 use crate::temporary_cluster::{NodeUsage, own_cpu_ms};
-use crate::users::CreditWait;
 
 /// A client waits this long for a reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);

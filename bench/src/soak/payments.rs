@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use redpacket_client::phone::PhoneError;
+use redpacket_demo::users::{Attempts, SimulatedUsers, UserAction, UserSettings};
 use serde_json::Value;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
@@ -17,7 +18,6 @@ use tokio::time::sleep;
 use super::goals::WorkloadTerms;
 use super::{Pace, Soak, Workload};
 use crate::goal::Goal;
-use crate::users::{Attempts, SimulatedUsers, UserAction, UserSettings};
 
 const USERS_PER_CHAT: usize = 20;
 /// One in this many requests sends a packet. The others open one, or read if none is left to open.

@@ -97,22 +97,31 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-telemetry",
         ],
     ),
+    (
+        "redpacket-demo",
+        &[
+            "redpacket-cli",
+            "redpacket-client",
+            "redpacket-ledger",
+            "redpacket-proto",
+            "tercet-cli",
+            "tercet-client",
+            "tercet-proto",
+        ],
+    ),
     ("tercet-load", &["tercet-client", "tercet-tls"]),
     (
         "tercet-bench",
         &[
             "redpacket-cli",
             "redpacket-client",
-            "redpacket-ledger",
+            "redpacket-demo",
             "redpacket-proto",
             "tercet-admin",
             "tercet-cli",
             "tercet-client",
             "tercet-load",
-            "tercet-machine",
             "tercet-proto",
-            "tercet-queue-core",
-            "tercet-replica",
         ],
     ),
 ];
@@ -167,18 +176,22 @@ fn crates_have_only_allowed_dependencies() {
     assert_no_violations(&check_allowed_dependencies(&crates()));
 }
 
+/// A plain `cargo build` unifies the features of the whole workspace.
 #[test]
-fn the_programs_are_built_without_the_simulation() {
+fn a_plain_build_has_no_simulation_and_no_test_clock() {
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["tree", "--offline", "--package=tercet", "--package=redpacket-app"])
+        .args(["tree", "--offline", "--workspace"])
         .args(["--edges=normal", "--prefix=none", "--format={lib} {f}"])
         .current_dir(tercet_tests::repository::root())
         .output()
         .expect("cargo starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let tree = String::from_utf8_lossy(&output.stdout);
-    let replica = tree.lines().find(|line| line.starts_with("tercet_replica "));
-    assert!(replica.is_some_and(|line| !line.contains("simulation")), "{replica:?}");
+    assert!(tree.lines().any(|line| line.starts_with("tercet_replica ")), "{tree}");
+    for line in tree.lines() {
+        assert!(!line.contains("simulation") && !line.contains("test-util"), "{line}");
+    }
 }
 
 #[test]

@@ -55,10 +55,9 @@ impl SourceFile {
         self.path.rsplit('/').skip(1).any(|part| part == name)
     }
 
-    /// Whether the file belongs to tests or benchmarks.
+    /// Whether the file belongs to tests.
     pub(crate) fn is_test(&self) -> bool {
         self.has_parent("tests")
-            || self.has_parent("benches")
             || self.stem() == "tests"
             || self.stem().ends_with("_tests")
     }
@@ -187,7 +186,6 @@ fn paths_are_matched_by_whole_names() {
         ("tests/tests/deploy.rs", true),
         ("ledger/src/hold/tests.rs", true),
         ("ledger/src/hold_tests.rs", true),
-        ("ledger/benches/apply.rs", true),
         ("ledger/src/contests.rs", false),
     ] {
         assert_eq!(SourceFile::new(path, "").is_test(), is_test, "{path}");

@@ -26,6 +26,7 @@ pub(crate) use self::launch::{check_format_version, tail as log_tail};
 use self::process::Process;
 pub(crate) use self::process::parse_signal;
 use self::ready::Probe;
+pub use self::ready::probe;
 pub use self::shop::start_shop;
 use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};

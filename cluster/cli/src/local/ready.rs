@@ -28,7 +28,7 @@ impl Probe {
     pub(super) async fn succeeds(self, entry: &NodeEntry) -> bool {
         match self {
             Self::Readiness => {
-                timeout(STATUS_TIMEOUT, is_ready(&entry.http)).await.unwrap_or(false)
+                timeout(STATUS_TIMEOUT, probe(&entry.http, "/readyz")).await.unwrap_or(false)
             }
             Self::Status => {
                 let views = admin::fetch_statuses(std::slice::from_ref(entry)).await;
@@ -84,12 +84,12 @@ pub(super) async fn wait_until_ready(
     }
 }
 
-/// Whether the probe responds with 200.
-async fn is_ready(address: &str) -> bool {
+/// Whether a node's HTTP address answers a GET of `path`, such as `/readyz`, with 200. It has no timeout.
+pub async fn probe(address: &str, path: &str) -> bool {
     let probe = async {
         let mut stream = connection::http(address).await?;
         let request =
-            format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+            format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut status_line = [0; 12];

@@ -1,4 +1,4 @@
-//! `tercet-bench demo`, which shows the payment app during faults. Payments wait in the queue while
+//! The demo, which shows the payment app during faults. Payments wait in the queue while
 //! a shard of the ledger accepts no writes, and each arrives exactly once afterwards.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -33,8 +33,7 @@ fn is_up(address: &str) -> bool {
 fn demo_credits_queued_payments_exactly_once() {
     let cluster = LocalCluster::empty();
     let file = cluster.path().join("demo.json");
-    let output =
-        cluster.bench(&["demo", "--keep", "--secs", "15", "--json", &file.to_string_lossy()]);
+    let output = cluster.demo(&["--keep", "--secs", "15", "--json", &file.to_string_lossy()]);
     let (text, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "the demo failed: {text}{stderr}");
@@ -77,8 +76,8 @@ fn demo_credits_queued_payments_exactly_once() {
 fn demo_refuses_a_running_cluster_and_removes_its_own() {
     let parent = temp_dir();
     // The first fault comes after a tenth of the time, long after this test has ended.
-    let mut demo = Command::new(binary("tercet-bench"))
-        .args(["demo", "--secs", "600", "--seed", "7"])
+    let mut demo = Command::new(binary("redpacket-demo"))
+        .args(["--secs", "600", "--seed", "7"])
         .env("TMPDIR", parent.path())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -91,7 +90,7 @@ fn demo_refuses_a_running_cluster_and_removes_its_own() {
     let nodes = std::fs::read(dir.join("cluster.json")).expect("the demo starts a cluster");
     let nodes: Value = serde_json::from_slice(&nodes).expect("parse cluster.json");
 
-    let refused = Command::new(binary("tercet-bench")).args(["demo", "--dir"]).arg(&dir).output();
+    let refused = Command::new(binary("redpacket-demo")).arg("--dir").arg(&dir).output();
     let running_after_refusal = count_running_nodes(&nodes);
     // The assertions come after the first demo has ended, so that a failure leaves no process.
     signal(demo.id(), Signal::TERM);

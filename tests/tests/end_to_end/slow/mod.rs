@@ -17,7 +17,6 @@ mod opentofu;
 mod pages;
 mod roles;
 mod routing;
-mod scenario;
 mod sets;
 mod site;
 mod small_volume;

@@ -1,15 +1,15 @@
-//! The outages of the demo and of the scenario: a leader is killed and restarted, or the writes of a
-//! ledger shard are paused.
+//! The outages of the demo: a leader is killed and restarted, or the writes of a ledger shard are
+//! paused.
 //!
 //! While a leader is down, test writes to its shard measure how long the shard is unavailable.
 
 use std::time::Duration;
 
-use clap::ValueEnum;
 use redpacket_cli::app::{Endpoints, app_endpoints};
 use redpacket_client::Id;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
+use rustix::process::Signal;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
@@ -17,9 +17,9 @@ use tercet_cli::local::{self, NodeSelector};
 use tercet_client::{Client, NewMessage, QueueAttributes};
 use tokio::time::{Instant, sleep};
 
-use crate::faults::{Fault, pause_ledger_shard};
 use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, SHARDS};
 use crate::sets::id_in_set;
+use crate::write_pause::pause_ledger_shard;
 
 /// A killed server is restarted after this.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 
 /// A part of a local cluster that fails for a few seconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
     /// The leader of the first queue shard is killed and restarted.
     KillQueue,
@@ -45,13 +45,6 @@ pub(crate) enum Outage {
     KillLedger,
     /// The last ledger shard accepts no writes, as during a backup.
     PauseLedger,
-}
-
-impl Outage {
-    /// The name on the command line.
-    pub(crate) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
 }
 
 /// The effect of a fault, measured when the fault is over.
@@ -75,7 +68,7 @@ pub(crate) async fn inject(
         Outage::KillQueue => {
             let queue = TestQueue::create(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::Leader).await?;
-            let kill = Fault::Kill.hold(directory, &node, RESTART_DELAY);
+            let kill = kill_and_restart(directory, &node);
             let (restarted, outage) = longest_outage(async || queue.write().await, kill).await;
             restarted?;
             queue.delete().await?;
@@ -84,7 +77,7 @@ pub(crate) async fn inject(
         Outage::KillLedger => {
             let account = TestAccount::open(cluster).await?;
             let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
-            let kill = Fault::Kill.hold(directory, &node, RESTART_DELAY);
+            let kill = kill_and_restart(directory, &node);
             let (restarted, outage) = longest_outage(async || account.write().await, kill).await;
             restarted?;
             Ok(OutageResult { node: Some(node), outage })
@@ -96,9 +89,25 @@ pub(crate) async fn inject(
     }
 }
 
+async fn kill_and_restart(directory: &ClusterDir, node: &str) -> Result<(), Error> {
+    stop_node(directory, node, Signal::KILL).await?;
+    sleep(RESTART_DELAY).await;
+    local::start_killed(directory, node).await?;
+    Ok(())
+}
+
+/// Sends a node a signal that ends it. Fails if the node is not running.
+pub async fn stop_node(directory: &ClusterDir, node: &str, signal: Signal) -> Result<(), Error> {
+    match local::kill_node(directory, node, signal).await {
+        // The disk may delay the end of the process. The next start waits for it.
+        Ok(()) | Err(Error::NodeStillExiting { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Repeats `write` until `fault_task` ends. Returns the task's output and the longest time in which
 /// no write succeeded.
-pub(crate) async fn longest_outage<T>(
+pub async fn longest_outage<T>(
     write: impl AsyncFn() -> bool,
     fault_task: impl Future<Output = T>,
 ) -> (T, Duration) {
@@ -148,14 +157,14 @@ impl TestQueue {
 }
 
 /// An account of the first ledger shard, for test writes.
-pub(crate) struct TestAccount {
+pub struct TestAccount {
     endpoints: Endpoints,
     account: Id,
 }
 
 impl TestAccount {
     /// Opens accounts until one is placed in the first shard. Fails if none is.
-    pub(crate) async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
+    pub async fn open(cluster: &ClusterFile) -> Result<Self, Error> {
         let endpoints = app_endpoints(cluster.addresses(NodeKind::App), 0)?;
         for _ in 0..MAX_PLACEMENT_ATTEMPTS {
             let account = id_in_set(0, &mut rand::rng());
@@ -173,7 +182,7 @@ impl TestAccount {
     }
 
     /// Credits one fen. Returns whether that succeeded.
-    pub(crate) async fn write(&self) -> bool {
+    pub async fn write(&self) -> bool {
         let (id, account): (Id, Id) = (rand::random(), self.account);
         let funded = self.endpoints.call(CALL_TIMEOUT, |channel| async move {
             let request = FundRequest {

@@ -2,14 +2,14 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use rand::Rng as _;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
 use tercet_cli::output;
-use tercet_load::engine::{Caller, Load, RunningLoad, Turn};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Attempts, PaymentResults, SimulatedUsers, UserSettings};
@@ -25,31 +25,28 @@ const SEND_ONE_IN: u32 = 5;
 
 /// Users that are sending and opening packets.
 #[derive(Debug)]
-pub(crate) struct SmallLoad {
+pub struct SmallLoad {
     users: Arc<SimulatedUsers>,
-    load: RunningLoad,
+    tasks: JoinSet<()>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-struct LeisurelyUsers {
-    users: Arc<SimulatedUsers>,
-}
+/// Performs one action after the other, with pauses, until the load is stopped.
+async fn keep_acting(users: Arc<SimulatedUsers>, is_stopped: Arc<AtomicBool>) {
+    while !is_stopped.load(Ordering::Relaxed) {
+        let pause_ms = users.rng().random_range(PAUSE_MS);
+        sleep(Duration::from_millis(pause_ms)).await;
 
-impl Caller for LeisurelyUsers {
-    fn call(&self, _: Turn) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            let pause_ms = self.users.rng().random_range(PAUSE_MS);
-            sleep(Duration::from_millis(pause_ms)).await;
-            let is_send = self.users.rng().random_ratio(1, SEND_ONE_IN);
-            let action = if is_send { self.users.send_action() } else { self.users.open_action() };
-            // Errors are expected during faults. The reference model records unknown outcomes.
-            let _ = self.users.perform(action).await;
-        })
+        let is_send = users.rng().random_ratio(1, SEND_ONE_IN);
+        let action = if is_send { users.send_action() } else { users.open_action() };
+        // Errors are expected during faults. The reference model records unknown outcomes.
+        let _ = users.perform(action).await;
     }
 }
 
 impl SmallLoad {
     /// Signs the users up, and lets them begin.
-    pub(crate) async fn start(cluster: &ClusterFile, seed: u64) -> Result<Self, Error> {
+    pub async fn start(cluster: &ClusterFile, seed: u64) -> Result<Self, Error> {
         let settings = UserSettings {
             chats: CHATS,
             users_per_chat: USERS_PER_CHAT,
@@ -65,13 +62,21 @@ impl SmallLoad {
             hex(&chat.id),
             hex(&chat.invitation)
         ));
-        let caller = Arc::new(LeisurelyUsers { users: Arc::clone(&users) });
-        Ok(Self { users, load: Load::Closed { in_flight: USERS, calls: None }.start(caller) })
+
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let mut tasks = JoinSet::new();
+        for _ in 0..USERS {
+            tasks.spawn(keep_acting(Arc::clone(&users), Arc::clone(&is_stopped)));
+        }
+        Ok(Self { users, tasks, is_stopped })
     }
 
     /// Ends the load, and checks all accounts. Fails if no audit is possible.
-    pub(crate) async fn finish(self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
-        self.load.stop().await;
+    pub async fn finish(self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
+        // Each action runs to its end, so that the reference model has its outcome.
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.tasks.join_all().await;
+
         output::note("The load has ended. Checking every account");
         self.users.check(cluster).await
     }

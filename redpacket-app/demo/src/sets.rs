@@ -10,8 +10,9 @@ use redpacket_client::phone::PhoneClient;
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
+use tercet_cli::local::probe;
 use tercet_client::Client;
-use tercet_load::http;
+use tokio::time::timeout;
 
 use crate::limits::CALL_TIMEOUT;
 
@@ -20,8 +21,9 @@ const COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The number of the app's sets.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sets {
-    pub(crate) count: NonZeroU16,
+pub struct Sets {
+    /// The sets have the numbers below this.
+    pub count: NonZeroU16,
 }
 
 /// A client of the HTTP API of all app nodes.
@@ -32,14 +34,14 @@ pub(crate) fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> 
 }
 
 /// A client of the app's queue cluster, for [`Sets::queued_credits`].
-pub(crate) fn queue_client(cluster: &ClusterFile) -> Result<Client, Error> {
+pub fn queue_client(cluster: &ClusterFile) -> Result<Client, Error> {
     let config = connection::client_config(cluster.addresses(NodeKind::Queue));
     Ok(Client::new(config).map_err(Error::call("queue"))?.with_timeout(COUNT_TIMEOUT))
 }
 
 impl Sets {
     /// Asks the app.
-    pub(crate) async fn of(cluster: &ClusterFile) -> Result<Self, Error> {
+    pub async fn of(cluster: &ClusterFile) -> Result<Self, Error> {
         let settings = phone_client(cluster)?.settings().await;
         let sets = settings.map_err(Error::call("read the app's settings"))?.sets;
         Ok(Self { count: NonZeroU16::new(sets).unwrap_or(NonZeroU16::MIN) })
@@ -47,15 +49,15 @@ impl Sets {
 
     /// For each set, the positions in the cluster's file of the nodes that serve it. A load balancer asks
     /// in the same way.
-    pub(crate) async fn nodes(self, cluster: &ClusterFile) -> Vec<Vec<usize>> {
+    pub async fn nodes(self, cluster: &ClusterFile) -> Vec<Vec<usize>> {
         let mut nodes_of_sets = Vec::new();
         for set in 0..self.count.get() {
             let path = format!("/readyz?set={set}");
             let mut nodes = Vec::new();
             for (position, node) in cluster.app.iter().enumerate() {
-                let response =
-                    http::get(&connection::connector(), &node.http, &path, CALL_TIMEOUT).await;
-                nodes.extend(response.is_ok_and(|it| it.status == 200).then_some(position));
+                if timeout(CALL_TIMEOUT, probe(&node.http, &path)).await == Ok(true) {
+                    nodes.push(position);
+                }
             }
             nodes_of_sets.push(nodes);
         }
@@ -63,7 +65,7 @@ impl Sets {
     }
 
     /// The credits that are in the queues of all sets, in any state. `None` if a queue does not answer.
-    pub(crate) async fn queued_credits(self, queues: &Client) -> Option<u64> {
+    pub async fn queued_credits(self, queues: &Client) -> Option<u64> {
         let names: Vec<_> = (0..self.count.get()).map(|set| format!("credits-{set}")).collect();
         let replies = try_join_all(names.iter().map(|name| queues.get_queue(name))).await.ok()?;
         let counters = replies.into_iter().filter_map(|reply| reply.counters);
@@ -71,7 +73,7 @@ impl Sets {
     }
 
     /// A random id. Consecutive values of `turn` select the sets in turn.
-    pub(crate) fn id(self, turn: usize, rng: &mut impl Rng) -> Id {
+    pub fn id(self, turn: usize, rng: &mut impl Rng) -> Id {
         id_in_set(u16::try_from(turn % usize::from(self.count.get())).unwrap_or(0), rng)
     }
 }

@@ -19,7 +19,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(4);
 
 /// Streams that stay open until this is closed or dropped.
 #[derive(Debug)]
-pub(crate) struct EventStreams {
+pub struct EventStreams {
     tasks: JoinSet<()>,
     counts: Arc<StreamCounts>,
 }
@@ -33,7 +33,7 @@ struct StreamCounts {
 
 impl EventStreams {
     /// Opens a stream for this percentage of the members of each chat.
-    pub(crate) async fn open(users: &Arc<SimulatedUsers>, percent: usize) -> Result<Self, Error> {
+    pub async fn open(users: &Arc<SimulatedUsers>, percent: usize) -> Result<Self, Error> {
         let counts = Arc::new(StreamCounts::default());
         let mut tasks = JoinSet::new();
         for chat in &users.chats {
@@ -58,11 +58,12 @@ impl EventStreams {
     }
 
     /// Events that have arrived on all streams.
-    pub(crate) fn events(&self) -> u64 {
+    pub fn events(&self) -> u64 {
         self.counts.events.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn close(&mut self) {
+    /// Ends all streams.
+    pub fn close(&mut self) {
         self.tasks.abort_all();
     }
 }

@@ -7,23 +7,22 @@ use redpacket_proto::admin::v1::AuditReply;
 use serde_json::{Value, json};
 
 use super::reference_model::{PaymentTotals, StatementDifferences};
-use crate::goal::Goal;
 use crate::limits::ERRORS_SHOWN;
 
 /// The totals of a payment load, and the results of checking the users' accounts.
 #[derive(Debug)]
-pub(crate) struct PaymentResults {
+pub struct PaymentResults {
     /// The numbers of users, packets and shares.
-    pub(crate) totals: PaymentTotals,
+    pub totals: PaymentTotals,
     /// Differences between their account statements and the reference model.
-    pub(crate) differences: StatementDifferences,
+    pub differences: StatementDifferences,
     /// The servers' own audit.
-    pub(crate) audit: AuditReply,
+    pub audit: AuditReply,
 }
 
 impl PaymentResults {
     /// Describes every statement difference and failed audit check. Empty if there is none.
-    pub(crate) fn errors(&self) -> Vec<String> {
+    pub fn errors(&self) -> Vec<String> {
         let failed_items = self.audit.items.iter().filter(|item| !item.ok);
         let mut errors: Vec<String> = self.differences.iter().cloned().collect();
         errors.extend(failed_items.map(|item| format!("audit: {}: {}", item.name, item.detail)));
@@ -33,14 +32,8 @@ impl PaymentResults {
         errors
     }
 
-    /// Met if there is no error.
-    pub(crate) fn goal(&self) -> Goal {
-        let detail = format!("{} {}", self.sent_text(), self.arrived_text());
-        Goal::new("accounting", self.errors().is_empty(), detail)
-    }
-
     /// A sentence with the numbers of packets and shares, and the amount paid out.
-    pub(crate) fn sent_text(&self) -> String {
+    pub fn sent_text(&self) -> String {
         format!(
             "{} red packets were sent and {} shares opened: {} yuan were paid out.",
             with_commas(self.totals.packets),
@@ -50,7 +43,7 @@ impl PaymentResults {
     }
 
     /// A sentence with the number of payments that went through the queue.
-    pub(crate) fn queued_text(&self) -> String {
+    pub fn queued_text(&self) -> String {
         format!(
             "{} payments could not be booked at once and went into the queue; {} phones showed \"waiting\".",
             with_commas(self.totals.queued),
@@ -59,7 +52,7 @@ impl PaymentResults {
     }
 
     /// A sentence that states that every payment arrived once, or else a list of the errors.
-    pub(crate) fn arrived_text(&self) -> String {
+    pub fn arrived_text(&self) -> String {
         let errors = self.errors();
         if errors.is_empty() {
             let wait = Duration::from_millis(self.differences.longest_wait_ms());
@@ -80,7 +73,7 @@ impl PaymentResults {
     }
 
     /// The results as JSON.
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         json!({
             "packets": self.totals.packets,
             "shares": self.totals.shares,
@@ -97,7 +90,7 @@ impl PaymentResults {
 }
 
 /// A duration with one decimal place.
-pub(crate) fn seconds(time: Duration) -> String {
+pub fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 

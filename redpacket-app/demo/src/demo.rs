@@ -22,22 +22,22 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::outage::{Outage, OutageResult, inject};
 use crate::sets::{Sets, queue_client};
-use crate::temporary_cluster::default_parent;
 use crate::users::{PaymentResults, SmallLoad, seconds};
 
 /// How often the credits in the queue are counted.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 /// The example shop. It is compiled in, so that the demo needs no checkout.
-const SHOP_SCRIPT: &str = include_str!("../../redpacket-app/shop.mjs");
+const SHOP_SCRIPT: &str = include_str!("../../shop.mjs");
 
 /// Show that payments survive failures: send red packets on a local cluster, stop parts of it.
 ///
 /// Exits with 0 only if payments went through the queue, and every payment arrived exactly once.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, clap::Parser)]
+#[command(version, max_term_width = 100)]
 #[command(after_help = "Examples:
-  tercet-bench demo --keep                      keep the cluster running, to try the app
-  tercet-bench demo --json demo.json --secs 30 --seed 7")]
-pub(crate) struct Demo {
+  ./cluster/demo --keep                      keep the cluster running, to try the app
+  ./cluster/demo --json demo.json --secs 30 --seed 7")]
+pub struct Demo {
     /// Leave the cluster running at the end, with an example shop. The shop needs Node.js.
     #[arg(long)]
     keep: bool,
@@ -70,7 +70,7 @@ struct DemoReport {
 
 impl Demo {
     /// Prints the results. Returns whether payments went through the queue and all arrived once.
-    pub(crate) async fn run(self) -> Result<bool, Error> {
+    pub async fn run(self) -> Result<bool, Error> {
         let seed = self.seed.unwrap_or_else(rand::random);
         let path = self.dir.clone().unwrap_or_else(|| temporary_dir(seed));
         let directory = ClusterDir::create(&DirOption { path })?;
@@ -98,13 +98,19 @@ impl Demo {
     }
 }
 
+/// The default place of temporary clusters. It is `/var/tmp`, because `/tmp` is often in memory,
+/// where an fsync has no effect.
+pub fn default_parent() -> PathBuf {
+    std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
+}
+
 /// A path for a temporary cluster.
 fn temporary_dir(seed: u64) -> PathBuf {
     default_parent().join(format!("tercet-demo-{}-{seed:016x}", std::process::id()))
 }
 
 /// Stops every server, and deletes the directory if it is temporary.
-pub(crate) async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
+pub async fn clean_up(directory: &ClusterDir, is_temporary: bool) {
     match local::stop_all(directory).await {
         Ok(_) | Err(Error::NoCluster { .. }) => {}
         Err(error) => output::note(&format!("error: {error}")),

@@ -26,7 +26,7 @@ const CONCURRENT_SIGN_UPS: usize = 12;
 
 impl SimulatedUsers {
     /// Signs up users with an opening balance, and creates their chats.
-    pub(crate) async fn sign_up(
+    pub async fn sign_up(
         cluster: &ClusterFile,
         settings: UserSettings,
     ) -> Result<Arc<Self>, Error> {
@@ -65,7 +65,7 @@ impl SimulatedUsers {
     }
 
     /// Creates a chat in the set of its owner, which is the first member. The others join it.
-    pub(crate) async fn create_chat(
+    async fn create_chat(
         &self,
         name: String,
         members: Vec<Id>,

@@ -31,7 +31,7 @@ struct ExpectedPosting {
 
 /// The expected postings of every user.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReferenceModel {
+pub(super) struct ReferenceModel {
     postings: BTreeMap<Id, BTreeMap<PostingKey, ExpectedPosting>>,
     /// The sender and the total in fen of each packet with a short lifetime.
     expiring: BTreeMap<Id, (Id, i64)>,
@@ -39,64 +39,65 @@ pub(crate) struct ReferenceModel {
 
 /// Totals over all users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PaymentTotals {
+pub struct PaymentTotals {
     /// Simulated users.
-    pub(crate) users: usize,
+    pub users: usize,
     /// Red packets sent.
-    pub(crate) packets: usize,
+    pub packets: usize,
     /// Shares opened.
-    pub(crate) shares: usize,
+    pub shares: usize,
     /// Value of the opened shares. Units: fen.
-    pub(crate) shares_fen: i64,
+    pub shares_fen: i64,
     /// Shares that were credited through the queue.
-    pub(crate) queued: usize,
+    pub queued: usize,
     /// Users that saw a share as "waiting" at least once.
-    pub(crate) waiting_users: usize,
+    pub waiting_users: usize,
 }
 
 /// Differences between statements and the model.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StatementDifferences {
+pub struct StatementDifferences {
     /// Postings that the statement lacks.
-    pub(crate) missing: Vec<String>,
+    pub missing: Vec<String>,
     /// Postings that the statement contains more than once.
-    pub(crate) duplicate: Vec<String>,
+    pub duplicate: Vec<String>,
     /// Wrong amounts, unexpected postings, and everything else.
-    pub(crate) other: Vec<String>,
+    pub other: Vec<String>,
     /// One for each queued credit.
-    pub(crate) waits: Vec<CreditWait>,
+    pub waits: Vec<CreditWait>,
 }
 
 /// The time between the opening of a share and its credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CreditWait {
+pub struct CreditWait {
     /// Milliseconds since the Unix epoch.
-    pub(crate) opened_ms: u64,
-    pub(crate) wait_ms: u64,
+    pub opened_ms: u64,
+    /// Milliseconds from the opening to the credit.
+    pub wait_ms: u64,
 }
 
 impl StatementDifferences {
     /// Adds the differences of another statement.
-    pub(crate) fn add(&mut self, other_statement: Self) {
+    pub(super) fn add(&mut self, other_statement: Self) {
         self.missing.extend(other_statement.missing);
         self.duplicate.extend(other_statement.duplicate);
         self.other.extend(other_statement.other);
         self.waits.extend(other_statement.waits);
     }
 
-    pub(crate) fn longest_wait_ms(&self) -> u64 {
+    pub(super) fn longest_wait_ms(&self) -> u64 {
         self.waits.iter().map(|wait| wait.wait_ms).max().unwrap_or(0)
     }
 
     /// All differences, the missing postings first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &String> {
+    pub fn iter(&self) -> impl Iterator<Item = &String> {
         self.missing.iter().chain(&self.duplicate).chain(&self.other)
     }
 }
 
 impl ReferenceModel {
     /// Records that a user was registered with an opening balance.
-    pub(crate) fn add_user(&mut self, user: Id, fen: i64) {
+    pub(super) fn add_user(&mut self, user: Id, fen: i64) {
         self.insert(
             user,
             (StatementLineKind::Funded, Id::default()),
@@ -105,7 +106,7 @@ impl ReferenceModel {
     }
 
     /// Records that a user sent a packet. `is_certain` is `false` if no reply came.
-    pub(crate) fn add_packet(&mut self, sender: Id, offer: &NewPacket, is_certain: bool) {
+    pub(super) fn add_packet(&mut self, sender: Id, offer: &NewPacket, is_certain: bool) {
         let posting = ExpectedPosting { is_certain, ..ExpectedPosting::certain(-offer.total_fen) };
         self.insert(
             sender,
@@ -115,20 +116,20 @@ impl ReferenceModel {
     }
 
     /// Records the id of a packet that was sent, if it has a short lifetime.
-    pub(crate) fn add_expiry(&mut self, sender: Id, offer: &NewPacket, packet: Id) {
+    pub(super) fn add_expiry(&mut self, sender: Id, offer: &NewPacket, packet: Id) {
         if offer.lifetime_ms > 0 {
             self.expiring.insert(packet, (sender, offer.total_fen));
         }
     }
 
     /// Whether a packet has a short lifetime.
-    pub(crate) fn has_expiry(&self, packet: Id) -> bool {
+    pub(super) fn has_expiry(&self, packet: Id) -> bool {
         self.expiring.contains_key(&packet)
     }
 
     /// Expects that each packet with a short lifetime has refunded what was not opened. Returns the
     /// number of refunds.
-    pub(crate) fn expect_refunds(&mut self) -> usize {
+    pub(super) fn expect_refunds(&mut self) -> usize {
         let mut remainders = self.expiring.clone();
         for ((kind, packet), posting) in self.postings.values().flatten() {
             if *kind == StatementLineKind::ShareReceived {
@@ -145,7 +146,7 @@ impl ReferenceModel {
     }
 
     /// Records that a user opened a share.
-    pub(crate) fn add_share(&mut self, user: Id, packet: Id, claim: &Claim) {
+    pub(super) fn add_share(&mut self, user: Id, packet: Id, claim: &Claim) {
         let posting = ExpectedPosting {
             opened_ms: claim.claimed_ms,
             is_queued: claim.credit == CreditState::Waiting,
@@ -159,12 +160,12 @@ impl ReferenceModel {
     }
 
     /// The simulated users.
-    pub(crate) fn users(&self) -> impl Iterator<Item = Id> {
+    pub(super) fn users(&self) -> impl Iterator<Item = Id> {
         self.postings.keys().copied()
     }
 
     /// The user's shares that were credited through the queue: the packet and the amount in fen.
-    pub(crate) fn queued_shares(&self, user: Id) -> impl Iterator<Item = (Id, i64)> {
+    pub(super) fn queued_shares(&self, user: Id) -> impl Iterator<Item = (Id, i64)> {
         let postings = self.postings.get(&user).into_iter().flatten();
         postings
             .filter(|(_, posting)| posting.is_queued)
@@ -172,7 +173,7 @@ impl ReferenceModel {
     }
 
     /// Adds up all postings.
-    pub(crate) fn totals(&self) -> PaymentTotals {
+    pub(super) fn totals(&self) -> PaymentTotals {
         let mut totals = PaymentTotals { users: self.postings.len(), ..PaymentTotals::default() };
         for user in self.postings.keys() {
             totals.waiting_users += usize::from(self.queued_shares(*user).next().is_some());
@@ -192,7 +193,7 @@ impl ReferenceModel {
     }
 
     /// Compares a user's statement, newest line first, with the expected postings.
-    pub(crate) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
+    pub(super) fn compare(&self, user: Id, statement: &[StatementLine]) -> StatementDifferences {
         let mut differences = StatementDifferences::default();
         let expected = self.postings.get(&user).cloned().unwrap_or_default();
         let (mut unmatched, mut refunds) = (expected.clone(), BTreeMap::new());

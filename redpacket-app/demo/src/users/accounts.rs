@@ -27,7 +27,7 @@ const STATEMENT_PAGE_LINES: u32 = 100;
 impl SimulatedUsers {
     /// Repeats the opens with an unknown outcome. Those that stay unknown are kept. Returns an error
     /// text for each that got no reply.
-    pub(crate) async fn repeat_unanswered_opens(&self) -> Vec<String> {
+    pub async fn repeat_unanswered_opens(&self) -> Vec<String> {
         let unanswered = self.unanswered.lock().clone();
         let repeats = stream::iter(unanswered)
             .map(|(user, packet)| self.repeat_open(user, packet))
@@ -56,13 +56,13 @@ impl SimulatedUsers {
 
     /// Makes [`Self::check`] expect the refund of each packet with a short lifetime. All opens must
     /// have ended. Returns the number of refunds.
-    pub(crate) fn expect_refunds(&self) -> usize {
+    pub fn expect_refunds(&self) -> usize {
         self.model.lock().expect_refunds()
     }
 
     /// Compares all account statements with the reference model, and runs the servers' audit. Waits
     /// a limited time for missing credits.
-    pub(crate) async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
+    pub async fn check(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
         let other = self.repeat_unanswered_opens().await;
         let mut differences = StatementDifferences { other, ..StatementDifferences::default() };
         let model = self.model.lock().clone();

@@ -25,17 +25,14 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use redpacket_client::Id;
-use redpacket_client::phone::{
-    NewPacket, PacketDetails, PacketKind, Page, PhoneClient, PhoneError, Session,
-};
+use redpacket_client::phone::{NewPacket, PacketKind, Page, PhoneClient, PhoneError, Session};
 
-pub(crate) use self::reference_model::CreditWait;
+pub use self::reference_model::CreditWait;
 use self::reference_model::ReferenceModel;
-#[cfg(test)]
-pub(crate) use self::reference_model::{PaymentTotals, StatementDifferences};
-pub(crate) use self::results::{PaymentResults, seconds};
-pub(crate) use self::small_load::SmallLoad;
-pub(crate) use self::streams::EventStreams;
+pub use self::reference_model::{PaymentTotals, StatementDifferences};
+pub use self::results::{PaymentResults, seconds};
+pub use self::small_load::SmallLoad;
+pub use self::streams::EventStreams;
 
 /// Packets that users look at; older ones are forgotten.
 const RECENT_PACKETS: usize = 400;
@@ -47,7 +44,8 @@ const GREETING: &str = "Good luck in the new year";
 
 /// What a user does.
 #[derive(Clone, Debug)]
-pub(crate) enum UserAction {
+#[expect(missing_docs, reason = "each variant explains its fields")]
+pub enum UserAction {
     /// Sends a packet to a chat. `openers` are the members that will open it.
     Send { sender: Id, packet: NewPacket, chat: Arc<SimulatedChat>, openers: Vec<Id> },
     /// Takes a share of a packet.
@@ -62,15 +60,15 @@ pub(crate) enum UserAction {
 
 /// A chat and its members. The first one is the owner.
 #[derive(Debug)]
-pub(crate) struct SimulatedChat {
+pub struct SimulatedChat {
     id: Id,
     invitation: Id,
-    pub(crate) members: Vec<Id>,
+    members: Vec<Id>,
 }
 
 impl SimulatedChat {
     /// A packet for this chat, with a new order id and shares of random size.
-    pub(crate) fn new_packet(&self, total_fen: i64, shares: u32) -> NewPacket {
+    fn new_packet(&self, total_fen: i64, shares: u32) -> NewPacket {
         NewPacket {
             order: rand::random(),
             kind: PacketKind::Lucky,
@@ -85,25 +83,32 @@ impl SimulatedChat {
 
 /// How many users there are, and how they behave.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct UserSettings {
-    pub(crate) chats: usize,
-    pub(crate) users_per_chat: usize,
-    pub(crate) attempts: Attempts,
-    pub(crate) has_pay_passwords: bool,
+pub struct UserSettings {
+    /// The number of chats. Each user is in one.
+    pub chats: usize,
+    /// The members of a chat, with its owner.
+    pub users_per_chat: usize,
+    /// How often the call of an action is sent.
+    pub attempts: Attempts,
+    /// Whether each user sets a payment password, and gives it with each packet.
+    pub has_pay_passwords: bool,
     /// Whether a phone calls a node of its own set, as behind a load balancer that routes by set.
-    pub(crate) is_routed: bool,
+    pub is_routed: bool,
     /// Seed of the choice of actions.
-    pub(crate) seed: u64,
+    pub seed: u64,
 }
 
 /// How often the call of an action is sent. Set-up and checks always repeat their calls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Attempts {
+pub enum Attempts {
     /// With the same ids, until the outcome is known.
     UntilKnown,
     /// Once, so that the servers get exactly the offered rate. An open with an unknown outcome is
     /// repeated after the load.
-    One { timeout: Duration },
+    One {
+        /// After this time the outcome is unknown.
+        timeout: Duration,
+    },
 }
 
 /// The phone of one user.
@@ -118,7 +123,7 @@ struct Phone {
 
 /// All users of a load, and the results of their calls.
 #[derive(Debug)]
-pub(crate) struct SimulatedUsers {
+pub struct SimulatedUsers {
     phones: HashMap<Id, Phone>,
     chats: Vec<Arc<SimulatedChat>>,
     attempts: Attempts,
@@ -135,13 +140,8 @@ pub(crate) struct SimulatedUsers {
 }
 
 impl SimulatedUsers {
-    /// The ids of all users.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = Id> {
-        self.chats.iter().flat_map(|chat| chat.members.iter().copied())
-    }
-
     /// The source of the random choices. Release it before an action is chosen.
-    pub(crate) fn rng(&self) -> MutexGuard<'_, StdRng> {
+    pub fn rng(&self) -> MutexGuard<'_, StdRng> {
         self.rng.lock()
     }
 
@@ -150,7 +150,7 @@ impl SimulatedUsers {
     }
 
     /// An action that sends a packet with a random amount and a random number of shares.
-    pub(crate) fn send_action(&self) -> UserAction {
+    pub fn send_action(&self) -> UserAction {
         let rng = &mut *self.rng();
         let chat = self.random_chat(rng);
         let shares: u32 = rng.random_range(2..=8);
@@ -171,7 +171,7 @@ impl SimulatedUsers {
 
     /// An action that opens the newest packet that a user has yet to open. Falls back to
     /// [`Self::read_action`].
-    pub(crate) fn open_action(&self) -> UserAction {
+    pub fn open_action(&self) -> UserAction {
         let next_open = self.unopened.lock().pop_back();
         match next_open {
             Some((user, packet)) => UserAction::Open { user, packet },
@@ -180,7 +180,7 @@ impl SimulatedUsers {
     }
 
     /// A read-only action: it reads a recent packet, or lists the packets that a user has opened.
-    pub(crate) fn read_action(&self) -> UserAction {
+    pub fn read_action(&self) -> UserAction {
         let rng = &mut *self.rng();
         let recent = self.recent.lock();
         if recent.is_empty() || rng.random_ratio(1, 10) {
@@ -197,7 +197,7 @@ impl SimulatedUsers {
     }
 
     /// Performs an action, and adds its result to the reference model.
-    pub(crate) async fn perform(&self, action: UserAction) -> Result<(), PhoneError> {
+    pub async fn perform(&self, action: UserAction) -> Result<(), PhoneError> {
         let phone = &self.phones[&action.user()];
         let client = self.client(phone);
         let session = &phone.session;
@@ -218,28 +218,8 @@ impl SimulatedUsers {
     }
 
     /// Makes an open the last of those that are still to be made.
-    pub(crate) fn postpone_open(&self, user: Id, packet: Id) {
+    pub fn postpone_open(&self, user: Id, packet: Id) {
         self.unopened.lock().push_front((user, packet));
-    }
-
-    /// Sends a packet that no action will choose, with repeats. Returns its id.
-    pub(crate) async fn send_packet(
-        &self,
-        sender: Id,
-        packet: &NewPacket,
-    ) -> Result<Id, PhoneError> {
-        let phone = &self.phones[&sender];
-        self.send(&phone.client, &phone.session, packet).await
-    }
-
-    /// Reads a packet with its claims, with repeats.
-    pub(crate) async fn read_packet(
-        &self,
-        user: Id,
-        packet: Id,
-    ) -> Result<PacketDetails, PhoneError> {
-        let phone = &self.phones[&user];
-        phone.client.packet(&phone.session, packet).await
     }
 
     /// The client of a user's actions.
