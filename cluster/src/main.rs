@@ -8,7 +8,7 @@ use clap::{Args as _, Command, FromArgMatches as _, Subcommand};
 use tercet_cli::output::{Output, note, out};
 use tercet_queue_server::{Config, DevOptions};
 
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

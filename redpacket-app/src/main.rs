@@ -7,7 +7,7 @@ use redpacket_app::Config;
 use rustix::fs::Mode;
 use tokio::signal::unix::{SignalKind, signal};
 
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -17,9 +17,7 @@ fn listen(kind: SignalKind) -> Result<Signal, Error> {
 /// Waits for SIGINT, SIGTERM or SIGHUP, and returns [`Error::Interrupted`]. SIGHUP stays ignored
 /// under nohup. Never returns if the handlers cannot be installed.
 pub async fn interruption() -> Error {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let hangup =
-        if ignores_hangup(&status) { Ok(None) } else { listen(SignalKind::hangup()).map(Some) };
+    let hangup = if ignores_hangup() { Ok(None) } else { listen(SignalKind::hangup()).map(Some) };
     let signals = (listen(SignalKind::interrupt()), listen(SignalKind::terminate()), hangup);
     let (Ok(mut interrupt), Ok(mut terminate), Ok(hangup)) = signals else {
         return std::future::pending().await;
@@ -38,28 +36,43 @@ pub async fn interruption() -> Error {
     Error::Interrupted
 }
 
-/// Whether a process with this `/proc/PID/status` ignores SIGHUP. That signal is the lowest bit of
-/// the mask `SigIgn`.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 == 1)
+/// Whether this process ignores SIGHUP, as it does under nohup.
+#[expect(unsafe_code, reason = "no safe function reads the action of a signal")]
+fn ignores_hangup() -> bool {
+    // SAFETY: all zeros are a valid `sigaction`. Without a new action, the call only writes the
+    // present one to it.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
-    #[test]
-    fn a_command_under_nohup_survives_its_terminal() {
-        let table = [
-            ("Name:\ttercet\nSigIgn:\t0000000000000001\nSigCgt:\t0000000000000000\n", true),
-            ("SigIgn:\t0000000000001007\n", true),
-            ("SigIgn:\t0000000000001006\nSigCgt:\t0000000000000001\n", false),
-            ("", false),
-        ];
-        for (status, expected) in table {
-            assert_eq!(ignores_hangup(status), expected, "{status:?}");
+    /// The test runs itself again under nohup, with this variable.
+    const UNDER_NOHUP: &str = "TERCET_TEST_UNDER_NOHUP";
+
+    #[tokio::test]
+    async fn a_command_under_nohup_survives_its_terminal() {
+        if std::env::var_os(UNDER_NOHUP).is_some() {
+            assert!(ignores_hangup());
+            let _hangups = listen(SignalKind::hangup()).expect("a handler");
+            assert!(!ignores_hangup());
+            return;
         }
+
+        let output = Command::new("nohup")
+            .arg(std::env::current_exe().expect("the path of this program"))
+            .arg("a_command_under_nohup_survives_its_terminal")
+            .env(UNDER_NOHUP, "1")
+            .output()
+            .expect("nohup runs");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("1 passed"), "{text}");
     }
 }

@@ -28,7 +28,8 @@ use tokio::time::{sleep, timeout};
 use crate::budget::client_key;
 use crate::limits::{
     ACCEPT_PAUSE, EXPECTED_CONNECTIONS, FULL_LOG_INTERVAL, MAX_CONNECTIONS_PER_NODE, MAX_STRANGERS,
-    MAX_STRANGERS_PER_ADDRESS, MIN_UNPROTECTED, STRANGER_BYTES, UNPROTECTED_DIVISOR,
+    MAX_STRANGERS_PER_ADDRESS, MIN_UNPROTECTED, OPEN_FILES_WITHOUT_HARD_LIMIT, STRANGER_BYTES,
+    UNPROTECTED_DIVISOR,
 };
 use crate::socket::{EvictionSignal, Socket};
 
@@ -391,12 +392,14 @@ impl ConnectionLimiter {
 /// Raises the limit of open files to the allowed maximum and returns it.
 fn raise_open_file_limit() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
+    let wanted = limit.maximum.unwrap_or(OPEN_FILES_WITHOUT_HARD_LIMIT);
+    if limit.current.is_some_and(|current| current < wanted) {
         // Without permission the limit stays as it is.
-        let _ =
-            setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
     }
+
     getrlimit(Resource::Nofile)
         .current
         .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Length of the system's accept queue. Linux shortens it to `net.core.somaxconn`.
 pub(crate) const LISTEN_BACKLOG: u32 = 32_768;
+/// macOS has no hard limit of open files, but may refuse a soft limit above this, its `OPEN_MAX`.
+pub(crate) const OPEN_FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 /// A server logs a warning if its limit of open files allows fewer connections.
 pub(crate) const EXPECTED_CONNECTIONS: usize = 16_000;
 /// The limit of connections, divided by this, is kept free of protected clients. It is the room for

@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
-use tercet_machine::{ServerBug, Tagged};
+use tercet_machine::Tagged;
 use tokio::time::Instant;
 
 use crate::limits::MAX_CLOCK_STEP_MS;
@@ -56,10 +56,29 @@ pub(crate) fn whole_ms(duration: Duration) -> u64 {
 }
 
 /// How long this machine has been suspended since its boot. The monotonic clock leaves that out.
+#[cfg(not(target_vendor = "apple"))]
 fn system_suspended_ms() -> u64 {
-    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
-    let awake = read(ClockId::Monotonic);
-    whole_ms(read(ClockId::Boottime).saturating_sub(awake))
+    let awake = read_clock(ClockId::Monotonic);
+    whole_ms(read_clock(ClockId::Boottime).saturating_sub(awake))
+}
+
+/// How long this machine has been suspended since the first call. On macOS the monotonic clock
+/// includes that time, and the clock of `Instant` leaves it out.
+#[cfg(target_vendor = "apple")]
+fn system_suspended_ms() -> u64 {
+    use std::sync::LazyLock;
+
+    static START: LazyLock<(std::time::Instant, Duration)> =
+        LazyLock::new(|| (std::time::Instant::now(), read_clock(ClockId::Monotonic)));
+
+    let (awake_start, monotonic_start) = *START;
+    let awake = awake_start.elapsed();
+    let passed = read_clock(ClockId::Monotonic) - monotonic_start;
+    whole_ms(passed.saturating_sub(awake))
+}
+
+fn read_clock(clock: ClockId) -> Duration {
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }
 
 /// Whether two times differ by more than a step that is followed.
@@ -150,7 +169,7 @@ impl ClusterClock {
             report: ClockReport { time_ms: system_ms, system_ms, ..ClockReport::default() },
             read_at: Instant::now(),
             suspended_ms: suspended_ms(),
-            follows_all_steps: ServerBug::FollowsClockSteps.is_planted(),
+            follows_all_steps: false,
             advance_ms: 0,
             disputed_offset_ms: 0,
             refusals: None,

@@ -27,6 +27,8 @@ const PATH_VARIABLES: [&str; 3] = ["TERCET_RESTORE", BACKUP_TARGET_VARIABLE, BAC
 const SHUTDOWN_DELAY_VARIABLE: &str = "TERCET_SHUTDOWN_DELAY_MS";
 /// The first file descriptor after standard input, output and error.
 const FIRST_INHERITED_FD: RawFd = 3;
+/// Lists the file descriptors of the process that reads it.
+const OPEN_FILES_DIR: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
 
 /// Starts a node and returns its process id. The node outlives this command.
 pub(super) fn launch(
@@ -111,7 +113,7 @@ pub(super) fn spawn(
     let stdout = File::options().create(true).append(true).open(log).map_err(Error::on(log))?;
     let stderr = stdout.try_clone().map_err(Error::on(log))?;
     let program = PathBuf::from(command.as_std().get_program());
-    close_inherited_on_exec().map_err(Error::on(Path::new("/proc/self/fd")))?;
+    close_inherited_on_exec().map_err(Error::on(Path::new(OPEN_FILES_DIR)))?;
     command
         .current_dir(directory.path())
         .stdin(Stdio::null())
@@ -125,7 +127,7 @@ pub(super) fn spawn(
 /// Marks all file descriptors of this process as close-on-exec. Otherwise a node that is started by
 /// `flock LOCK tercet dev up` would inherit the lock and hold it until it stops.
 fn close_inherited_on_exec() -> std::io::Result<()> {
-    for entry in fs::read_dir("/proc/self/fd")? {
+    for entry in fs::read_dir(OPEN_FILES_DIR)? {
         let number = entry?.file_name().to_str().and_then(|name| name.parse::<RawFd>().ok());
         if let Some(number) = number.filter(|number| *number >= FIRST_INHERITED_FD) {
             #[expect(unsafe_code, reason = "inherited descriptors are known by number only")]

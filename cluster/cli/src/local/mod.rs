@@ -11,6 +11,7 @@ mod balancer;
 mod launch;
 mod ports;
 mod process;
+mod process_table;
 mod ready;
 mod shop;
 

@@ -72,8 +72,7 @@ pub(super) async fn wait_until_ready(
             return Ok(());
         }
         // While its program is being loaded, a process can briefly appear to be missing.
-        let is_alive = process.is_running() || process.is_starting();
-        missed_polls = if is_alive { 0 } else { missed_polls + 1 };
+        missed_polls = if process.is_alive() { 0 } else { missed_polls + 1 };
         if missed_polls >= EXITED_AFTER_MISSED_POLLS {
             return Err(not_ready("has ended".to_owned()));
         }

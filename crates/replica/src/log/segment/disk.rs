@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
 use super::footer::{self, ShardFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -116,9 +117,14 @@ impl Segment {
 
     /// Drops `bytes` from `offset` on from the page cache, so that the next read comes from the
     /// disk. If `bytes` is `None`, the range ends with the file. The kernel can ignore this advice.
+    #[cfg(not(target_vendor = "apple"))]
     pub(super) fn drop_cache(&self, offset: u64, bytes: Option<NonZeroU64>) {
-        let _ = fadvise(&self.file, offset, bytes, Advice::DontNeed);
+        let _ = rustix::fs::fadvise(&self.file, offset, bytes, rustix::fs::Advice::DontNeed);
     }
+
+    /// macOS takes no such advice.
+    #[cfg(target_vendor = "apple")]
+    pub(super) fn drop_cache(&self, _offset: u64, _bytes: Option<NonZeroU64>) {}
 
     /// Syncs the writes of an earlier process, and drops the page cache. After a failed fsync the
     /// cache can have bytes that the disk does not have.
@@ -344,7 +350,8 @@ fn preallocate(path: &Path, bytes: u64) -> io::Result<()> {
     let file = File::create(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
         // Without support of the file system the file grows with its writes.
-        Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+        // The two errors differ only on macOS.
+        Err(error) if error == Errno::OPNOTSUPP || error == Errno::NOTSUP => Ok(()),
         other => Ok(other?),
     }
 }
