@@ -17,7 +17,6 @@ use crate::host_rows::HostKey;
 use crate::ids::{Destination, FeatureLevel, LogIndex, ShardId, TimestampMs};
 use crate::layout::DecodeError;
 use crate::outbox::{DeliveryReply, Inbox, Outbox, OutboxStatus, PendingRecord};
-use crate::planted_bug::{ServerBug, planted_in_machine};
 use crate::recovery::{RecoveryState, Resumption};
 use crate::rows::{RowSource, Rows, StoreFailure};
 use crate::session::{RequestStatus, SessionRefusal, SessionTable};
@@ -282,11 +281,38 @@ impl<M: Machine> Host<M> {
     fn resume(&mut self, context: &Context, copy_time: TimestampMs, rows: &mut Rows) {
         let Some(resumption) = self.recovery.pending.take() else { return };
         self.recovery.put(rows);
-        if resumption.is_behind && !ServerBug::KeepsIncarnation.is_planted() {
+        if resumption.is_behind {
             self.outbox.restart(context.now, rows);
         }
         self.machine.resume(context, Resumption { copy_time, ..resumption }, rows);
         self.post_records(rows);
+    }
+
+    fn apply_to_machine(
+        &mut self,
+        context: &Context,
+        command: M::Command,
+        rows: &mut Rows,
+    ) -> M::Reply {
+        #[cfg(feature = "simulation")]
+        if let Some(interceptor) = crate::interceptor::current::<M>() {
+            return interceptor.apply(&mut self.machine, context, command, rows);
+        }
+        self.machine.apply(context, command, rows)
+    }
+
+    fn deliver_to_machine(
+        &mut self,
+        context: &Context,
+        source: ShardId,
+        record: M::Record,
+        rows: &mut Rows,
+    ) -> Result<(), String> {
+        #[cfg(feature = "simulation")]
+        if let Some(interceptor) = crate::interceptor::current::<M>() {
+            return interceptor.deliver(&mut self.machine, context, source, record, rows);
+        }
+        self.machine.deliver(context, source, record, rows)
     }
 
     fn post_records(&mut self, rows: &mut Rows) {
@@ -396,10 +422,7 @@ impl<M: Machine> Host<M> {
                 self.apply_system(context, command, records, rows)
             }
             DecodedCommand::Machine(command) => {
-                let reply = match planted_in_machine::<M>() {
-                    None => self.machine.apply(context, command, rows),
-                    Some(bug) => bug.apply(&mut self.machine, context, command, rows),
-                };
+                let reply = self.apply_to_machine(context, command, rows);
                 if M::is_provisional(&reply) {
                     return Answer::Reply(reply.to_bytes());
                 }
@@ -521,7 +544,7 @@ impl<M: Machine> Host<M> {
         // A source begins with the first record that was not acknowledged. So this shard has applied
         // those before it in entries that are lost.
         let lost = first.saturating_sub(1).saturating_sub(applied);
-        if lost > 0 && self.recovery.is_recovered && !ServerBug::WaitsForLostRecords.is_planted() {
+        if lost > 0 && self.recovery.is_recovered {
             applied = applied.saturating_add(lost);
             self.recovery.lost_records = self.recovery.lost_records.saturating_add(lost);
             self.recovery.last_gap = context.now;
@@ -537,11 +560,7 @@ impl<M: Machine> Host<M> {
                 refused = Some(format!("record {expected} is missing"));
                 break;
             }
-            let delivered = match planted_in_machine::<M>() {
-                None => self.machine.deliver(context, source.shard, record, rows),
-                Some(bug) => bug.deliver(&mut self.machine, context, source.shard, record, rows),
-            };
-            if let Err(reason) = delivered {
+            if let Err(reason) = self.deliver_to_machine(context, source.shard, record, rows) {
                 refused = Some(reason);
                 break;
             }

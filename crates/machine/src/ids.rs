@@ -30,8 +30,8 @@ impl TimestampMs {
 /// The version of all formats: of data directories, backups, and the messages between
 /// nodes. A build refuses every other version before it reads or changes anything.
 ///
-/// Only development builds before 0.1.0 had other versions. Do not raise it, because every build must
-/// open the data of every release. Formats grow by [`FeatureLevel`]s.
+/// Until the first release is tagged, raise it with each change of a format or of what `apply` does;
+/// see `tests/data/README.md`. After that it stays, and formats grow by [`FeatureLevel`]s.
 pub const FORMAT_VERSION: u8 = 8;
 
 /// The first file that a node writes into its data directory.

@@ -30,13 +30,14 @@ mod hash_index;
 mod host;
 mod host_rows;
 mod ids;
+#[cfg(feature = "simulation")]
+mod interceptor;
 mod key;
 mod layout;
 pub mod limits;
 mod memory;
 mod outbox;
 pub mod placement;
-mod planted_bug;
 mod recovery;
 mod refusals;
 mod row_kinds;
@@ -55,13 +56,12 @@ pub use ids::{
     BodyRef, Destination, FORMAT_VERSION, FeatureLevel, IDENTITY_FILE, LogIndex, OutboxStream,
     ShardId, TimestampMs, format_version_of,
 };
+#[cfg(feature = "simulation")]
+pub use interceptor::{Interceptor, intercept};
 pub use key::{DenseKeyRange, Key, SortKey, key_hash, prefix_end};
 pub use layout::{DecodeError, Layout, Reader, Writer};
 pub use memory::MemoryStore;
 pub use outbox::{DeliveryReply, OutboxStatus, PendingRecord};
-#[cfg(feature = "simulation")]
-pub use planted_bug::plant_in_machine;
-pub use planted_bug::{MachineBug, ServerBug};
 pub use recovery::{RecoveryState, Resumption};
 pub use row_kinds::{key_with_name, read_name, scan_kind};
 pub use rows::{BodyChange, RowChange, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};

@@ -6,8 +6,7 @@ use core::fmt::{self, Debug, Formatter};
 use std::collections::BTreeMap;
 
 use tercet_machine::{
-    Key, Layout, LoadError, RowSource, Rows, ServerBug, Tagged, TimestampMs, key_with_name,
-    scan_kind,
+    Key, Layout, LoadError, RowSource, Rows, Tagged, TimestampMs, key_with_name, scan_kind,
 };
 use tercet_queue_core::limits::MAX_NAME_CHARS;
 use tercet_queue_core::{EncryptedSecret, is_pattern, matches_pattern};
@@ -386,7 +385,6 @@ impl KeyPairs {
                 }
                 return Ok(());
             }
-            KeyCommand::Revoke { .. } if ServerBug::KeepsRevokedKeys.is_planted() => return Ok(()),
             KeyCommand::Revoke { id } => {
                 self.0.remove(&id).ok_or(KeyRefusal::KeyMissing)?;
                 rows.delete(row_key(&id));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
-use tercet_machine::ServerBug;
 use tokio::sync::OnceCell;
 
 /// What a signature depends on.
@@ -34,11 +33,7 @@ impl SignatureCache {
         input: &SignatureInput,
         obtain: impl Future<Output = Option<Bytes>>,
     ) -> Option<Bytes> {
-        let mut key = input.clone();
-        if ServerBug::MixesUpSignatures.is_planted() {
-            key.hash.clear();
-        }
-        let cell = Arc::clone(self.0.lock().get_or_insert(key, Arc::default));
+        let cell = Arc::clone(self.0.lock().get_or_insert(input.clone(), Arc::default));
         cell.get_or_try_init(async || obtain.await.ok_or(())).await.ok().cloned()
     }
 }

@@ -16,7 +16,7 @@ use redpacket_packets::{
     CachedResult, ChatId, Credit, OpenPacket, PacketId, PacketPassphraseHash, PacketPhase, Refusal,
     Share, UserId,
 };
-use tercet_machine::{LoadError, RowSource, ServerBug};
+use tercet_machine::{LoadError, RowSource};
 use tercet_replica::View;
 
 use crate::access::load_shedding::RequestClass;
@@ -173,7 +173,7 @@ impl Set {
     /// The status of a credit in the user's wallet, from its progress in the packet's set. A credit
     /// that has not arrived is listed as pending, so that the user can spend it, except in a peak.
     async fn status_at_home(&self, credit: &Credit, progress: CreditProgress) -> CreditStatus {
-        if progress == CreditProgress::InWallet || ServerBug::SaysArrivedEarly.is_planted() {
+        if progress == CreditProgress::InWallet {
             return CreditStatus::Arrived;
         }
         let is_booked = progress == CreditProgress::LeftEscrow;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tercet_machine::{Command, RequestId, ServerBug, ShardId, SystemCommand};
+use tercet_machine::{Command, RequestId, ShardId, SystemCommand};
 use tokio::time::{sleep, timeout};
 
 use crate::limits::MAX_STORE_IDS;
@@ -43,9 +43,6 @@ impl RaftNode {
         let store_ids = &self.metadata.store_ids;
         if store_ids.given_up().union(nodes).count() > MAX_STORE_IDS {
             return Err(MemberError::Invalid(format!("at most {MAX_STORE_IDS} nodes can be lost")));
-        }
-        if ServerBug::AdmitsLostNodes.is_planted() {
-            return Ok(());
         }
         tracing::warn!(?nodes, "an operator has given up these nodes");
         store_ids.give_up(nodes).map_err(|error| MemberError::Unknown(error.to_string()))

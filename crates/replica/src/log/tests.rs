@@ -105,7 +105,7 @@ async fn segment_log_passes_the_suite_of_openraft() {
     Suite::test_all(OnDisk).await.expect("all tests pass");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_log_passes_the_suite_of_openraft() {
     Suite::test_all(InMemory).await.expect("all tests pass");
 }

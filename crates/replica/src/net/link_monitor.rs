@@ -25,7 +25,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, MaybeDone, join, maybe_done};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use tercet_machine::ServerBug;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
@@ -311,9 +310,6 @@ impl Prober {
     async fn find_other_route(&self, current: &Route) -> Option<Route> {
         let mut peers: Vec<(u64, String)> = self.links.peers().into_iter().collect();
         peers.retain(|(_, address)| *address != self.link.address);
-        if ServerBug::UsesNoRelays.is_planted() {
-            peers.clear();
-        }
         peers.sort_by_cached_key(|_| rng::random_u64());
         let relays = peers.into_iter().map(|(node, address)| Route::Relayed { node, address });
         let routes = [Route::Direct].into_iter().chain(relays.take(MAX_RELAYS));

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tercet_machine::{Command, FeatureLevel, Machine, RequestId, ServerBug, SystemCommand};
+use tercet_machine::{Command, FeatureLevel, Machine, RequestId, SystemCommand};
 
 use super::handle::RaftGroup;
 use super::peer_queries::hello_members;
@@ -44,7 +44,7 @@ async fn upgrade<M: Machine>(shard: &RaftGroup<M>, is_placed: bool) {
 /// The highest level that all nodes support. Returns `None` if one does not answer.
 async fn common_level<M: Machine>(shard: &RaftGroup<M>, is_placed: bool) -> Option<FeatureLevel> {
     let level = &shard.0.state.metadata.level;
-    if is_placed && !ServerBug::UpgradesShardsAlone.is_planted() {
+    if is_placed {
         return Some(level.current());
     }
     let hellos = hello_members(shard).await;

@@ -119,9 +119,6 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Waits until this replica has applied all that was acknowledged before the call.
     async fn catch_up_with_leader(&self, deadline: Duration) -> Result<(), ReadError> {
-        if tercet_machine::ServerBug::ReadsStale.is_planted() {
-            return Ok(());
-        }
         let mut request = ReadIndexRequest { shard: self };
         let index = ask_leader(self, &mut request, &mut Retries::within(deadline)).await?;
         self.wait_applied(index).await

@@ -18,7 +18,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError};
 use openraft::impls::BasicNode;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
-use tercet_machine::{FeatureLevel, Machine, ServerBug, ShardId};
+use tercet_machine::{FeatureLevel, Machine, ShardId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::RaftGroup;
@@ -29,8 +29,6 @@ use crate::raft_types::Config;
 /// A member counts as alive if it has answered the leader within this time.
 const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// See [`ServerBug::PromotesEarly`].
-const PLANTED_TOLERANCE_ENTRIES: u64 = 512;
 /// After this time the outcome of a change is unknown. A change takes up to two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -205,9 +203,7 @@ impl MemberProgress {
             MemberChange::Demote { node } | MemberChange::Remove { node } => {
                 self.plan_remove(*node, MIN_REPLICAS)
             }
-            MemberChange::RemoveLost { node }
-                if self.alive.contains(node) && !ServerBug::TakesLiveNodesForLost.is_planted() =>
-            {
+            MemberChange::RemoveLost { node } if self.alive.contains(node) => {
                 Err(MemberError::Invalid(format!("node {node} still answers, so it is not lost")))
             }
             MemberChange::RemoveLost { node } => self.plan_remove(*node, MIN_REPLICAS - 1),
@@ -359,7 +355,6 @@ pub(super) async fn change<M: Machine>(
         if supported.is_none()
             && shard.0.id == ShardId::DIRECTORY
             && required > FeatureLevel::FIRST.0
-            && !ServerBug::AdmitsUnknownReleases.is_planted()
         {
             return Err(MemberError::UnknownRelease { node: *node });
         }
@@ -399,13 +394,11 @@ async fn wait_until_caught_up<M: Machine>(
 ) -> Result<(), MemberError> {
     let at_start = member_progress(shard)?;
     let nodes = at_start.must_be_caught_up(change);
-    let tolerance =
-        if ServerBug::PromotesEarly.is_planted() { PLANTED_TOLERANCE_ENTRIES } else { 0 };
-    let index = at_start.last_index.saturating_sub(tolerance);
     let end = Instant::now() + shard.0.health.timers().catch_up_round();
     loop {
         let progress = member_progress(shard)?;
-        let result = nodes.iter().try_for_each(|node| progress.check_stored(*node, index));
+        let result =
+            nodes.iter().try_for_each(|node| progress.check_stored(*node, at_start.last_index));
         if result.is_ok() || Instant::now() >= end {
             return result;
         }

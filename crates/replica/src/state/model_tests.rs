@@ -136,8 +136,10 @@ fn reopen(store: TestStore, is_append_only: bool) -> TestStore {
     TestStore { dir, engine, rows }
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 24 } else { 4 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, ..ProptestConfig::default() })]
 
     #[test]
     fn rocksdb_and_memory_have_the_same_rows(

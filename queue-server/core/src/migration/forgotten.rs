@@ -12,7 +12,7 @@
 //!
 //! These records use stream 0, so they never wait behind those that are held.
 
-use tercet_machine::{Context, Destination, Layout as _, OutboxStream, Rows, ServerBug, ShardId};
+use tercet_machine::{Context, Destination, Layout as _, OutboxStream, Rows, ShardId};
 
 use crate::commands::directory_records::ToDirectory;
 use crate::commands::migration::MigrationMessage;
@@ -55,7 +55,6 @@ impl QueueMachine {
             migration.to == peer
                 && !migration.is_name_freed
                 && is_assigned_after(migration.target, last_known)
-                && !ServerBug::ForgetsMigratedQueues.is_planted()
         });
         for migration in forgotten {
             if let Some(handover) = migration.handover.clone() {

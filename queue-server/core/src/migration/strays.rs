@@ -17,7 +17,7 @@
 //!
 //! Invariant: the queue that was changed later stays. That time only grows, so the two never swap.
 
-use tercet_machine::{Context, Destination, Layout as _, Rows, ServerBug, ShardId, TimestampMs};
+use tercet_machine::{Context, Destination, Layout as _, Rows, ShardId, TimestampMs};
 
 use crate::commands::directory_records::FromDirectory;
 use crate::commands::migration::{Claim, MigrationMessage};
@@ -37,9 +37,6 @@ impl QueueMachine {
         rows: &mut Rows,
     ) {
         let Some(queue) = self.live_queue(id) else { return };
-        if ServerBug::KeepsStrayQueues.is_planted() {
-            return;
-        }
         let name = queue.definition.name.clone();
         let to = Destination { shard, stream: outbox_stream(&name) };
         let claim = MigrationMessage::Claim(Claim {

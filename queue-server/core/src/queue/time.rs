@@ -1,6 +1,6 @@
 //! The ages of messages, and what a queue does when the time of its shard jumps (see `time_jumps`).
 
-use tercet_machine::{Layout as _, Rows, ServerBug, TimestampMs};
+use tercet_machine::{Layout as _, Rows, TimestampMs};
 
 use crate::limits::{MAX_FORWARD_RETRY_MS, MAX_SUSPENSION_MS, RECENT_EXPIRY_MS};
 use crate::model::delay::SetBack;
@@ -37,7 +37,7 @@ impl Queue {
     /// Records that the leader has found the flow out of this queue suspended. A queue with a name keeps the
     /// retention that its owner has chosen.
     pub(crate) fn record_suspension(&mut self, now: TimestampMs) {
-        if self.kind != QueueKind::Named && !ServerBug::ExpiresSuspendedCopies.is_planted() {
+        if self.kind != QueueKind::Named {
             // The leader looks again at the next attempt.
             self.counters.suspended_until = now.plus(MAX_FORWARD_RETRY_MS);
         }

@@ -6,7 +6,7 @@
 //! When the time is set back, whatever waits for a time that was computed from the wrong one must
 //! not wait for the difference as well.
 
-use tercet_machine::{Layout as _, Rows, ServerBug, TimeEvent, TimestampMs};
+use tercet_machine::{Layout as _, Rows, TimeEvent, TimestampMs};
 
 use crate::model::delay::SetBack;
 use crate::model::redrive::RedriveJob;
@@ -17,7 +17,6 @@ use crate::storage::keys;
 impl QueueMachine {
     pub(crate) fn apply_time_event(&mut self, now: TimestampMs, event: TimeEvent, rows: &mut Rows) {
         self.row.held_before = match event {
-            TimeEvent::Jumped { .. } if ServerBug::HoldsNothing.is_planted() => return,
             TimeEvent::Jumped { to } => to,
             TimeEvent::Accepted { .. } => TimestampMs(0),
         };

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tercet_machine::{ServerBug, TimestampMs};
+use tercet_machine::TimestampMs;
 
 use crate::model::ids::QueueId;
 
@@ -38,9 +38,6 @@ impl<P: Ord + Clone> Turns<P> {
             .map(|(party, due)| (self.places.get(party).copied(), Reverse(*due), party))
             .collect();
         order.sort_unstable();
-        if ServerBug::TicksServeOneQueue.is_planted() {
-            order.sort_by_key(|(_, Reverse(due), _)| *due);
-        }
         order.into_iter().map(|(.., party)| party.clone()).collect()
     }
 

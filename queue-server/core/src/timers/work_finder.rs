@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use tercet_machine::{RowSource, ServerBug, StoreFailure, TimestampMs};
+use tercet_machine::{RowSource, StoreFailure, TimestampMs};
 
 use crate::collections::shares::{share_of, with_number_left};
 use crate::commands::command::Command;
@@ -128,9 +128,6 @@ impl<'a> WorkFinder<'a> {
     /// The part for the first of `parties`, which may together spend the budget up to `end`.
     fn share(&self, end: usize, parties: usize) -> usize {
         let left = end.saturating_sub(self.spent);
-        if ServerBug::TicksServeOneQueue.is_planted() {
-            return left;
-        }
         share_of(left, parties).max(MIN_TICK_SHARE).min(left)
     }
 

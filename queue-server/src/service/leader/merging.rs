@@ -17,7 +17,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tercet_machine::ServerBug;
 use tercet_proto::Message;
 use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::{NameKind, QueueId};
@@ -213,14 +212,11 @@ async fn run_group<C: Mergeable>(service: &QueueService, members: Vec<Member<C>>
             caller.closed().await;
         }
     };
-    let mut results = tokio::select! {
+    let results = tokio::select! {
         biased;
         results = ask_together(service, &mut group, &mut retries) => results,
         () = all_gone => return,
     };
-    if ServerBug::MixesUpMergedCalls.is_planted() {
-        results.reverse();
-    }
     let mut results = results.into_iter();
     for (mut call, caller) in group.calls.into_iter().zip(callers) {
         let result = match results.next().flatten() {

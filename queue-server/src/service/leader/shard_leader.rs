@@ -1,7 +1,7 @@
 //! What an operation can do on the leader of a shard: look up names, and propose commands.
 
 use futures::FutureExt as _;
-use tercet_machine::{Machine as _, RequestId, ServerBug, ShardId};
+use tercet_machine::{Machine as _, RequestId, ShardId};
 use tercet_proto::queue::v1 as wire;
 use tercet_queue_core::{Command, NameKind, QueueId, QueueMachine, Refusal, Reply};
 use tercet_replica::{Applied, Commit, PendingReply, RaftGroup};
@@ -83,10 +83,6 @@ impl ShardLeader<'_> {
 
     /// Encrypts the bodies of a command.
     async fn seal(self, command: Command) -> ServiceResult<Command> {
-        if ServerBug::LeaksPlaintext.is_planted() && matches!(command, Command::SendWithKey { .. })
-        {
-            return Ok(command);
-        }
         command.check_sizes()?;
         let sealer = self.service.node().data_keys.sealer().await?;
         Ok(command.sealed(|body| sealer.seal(body)))

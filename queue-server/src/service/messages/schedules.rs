@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tercet_machine::{RequestId, ServerBug, ShardId, TimestampMs};
+use tercet_machine::{RequestId, ShardId, TimestampMs};
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_MODE};
 use tercet_proto::queue::v1::{self as wire, *};
 use tercet_queue_core::IdempotencyKey;
@@ -251,9 +251,6 @@ pub(crate) async fn run_schedules(service: QueueService) {
             // Due times are whole seconds.
             wait_ms = wait_ms.min(1_000 - now.0 % 1_000);
             for (queue, name) in queues {
-                if ServerBug::SchedulesBlockEachOther.is_planted() && !tasks.is_empty() {
-                    break;
-                }
                 tasks.entry((shard.id(), queue)).or_insert_with(|| {
                     let runner = ScheduleRunner {
                         service: service.clone(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use tercet_machine::{ServerBug, TimestampMs};
+use tercet_machine::TimestampMs;
 use tercet_proto::queue::v1::QueueSample;
 use tercet_queue_core::{QueueId, QueueMachine, QueueStatus};
 use tercet_replica::{RaftGroup, ShardStatus, View};
@@ -226,8 +226,7 @@ impl QueueSamples {
     fn sample(&self, shard: &RaftGroup<QueueMachine>, at_s: u64) {
         let ids = |machine: &QueueMachine| machine.queue_names().map(|(id, _)| id).collect();
         let ids: Vec<QueueId> = shard.with_machine(ids).unwrap_or_default();
-        let is_shard_working =
-            is_working(&shard.status()) || ServerBug::BlamesConsumersForOutages.is_planted();
+        let is_shard_working = is_working(&shard.status());
         for id in ids {
             let read = |view: &View<'_, QueueMachine>| {
                 Some((

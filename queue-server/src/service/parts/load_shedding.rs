@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tercet_machine::ServerBug;
 use tercet_net::{Admission, RunningCall};
 
 use crate::service::Caller;
@@ -161,9 +160,7 @@ impl LoadShedder {
     /// HTTP/1: on a connection that carries many calls, held sends would take the places of deletes.
     pub(crate) async fn hold_refusal(&self, caller: &str) {
         let hold = self.by_caller.read().get(caller).map(|load| load.calls.hold_for_refusal());
-        if let Some(hold) =
-            hold.filter(|hold| !hold.is_zero() && !ServerBug::RefusesAtOnce.is_planted())
-        {
+        if let Some(hold) = hold.filter(|hold| !hold.is_zero()) {
             tokio::time::sleep(hold).await;
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::{ServerBug, ShardId};
+use tercet_machine::ShardId;
 use tercet_proto::admin::v1::ReachedLimit;
 use tercet_queue_core::Refusal;
 use tokio::time::Instant;
@@ -94,9 +94,6 @@ impl ReachedLimits {
         let Some(text) = of_server.map(|(_, text)| *text).or_else(|| chosen_limit(error)) else {
             return;
         };
-        if ServerBug::HidesLimits.is_planted() {
-            return;
-        }
         let key = Key { shard, text, is_chosen: of_server.is_none(), name: name() };
         let mut refused = self.refused.lock();
         match refused.get(&key) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_machine::{RowSource, ServerBug, StoreFailure, TimestampMs};
+use tercet_machine::{RowSource, StoreFailure, TimestampMs};
 use tercet_queue_core::limits::{MESSAGE_OVERHEAD_BYTES, SEAL_BYTES};
 use tercet_queue_core::{
     Command, Flow, MessageVolume, QueueMachine, RedriveOptions, TeamTurns, TickPolicy,
@@ -52,13 +52,11 @@ impl TickPolicy for TickTurns {
     }
 
     fn is_permitted(&self, flow: &Flow<'_>) -> bool {
-        ServerBug::FlowsOutliveRights.is_planted()
-            || Rights(self.directory.as_ref()).allow_flow(flow)
+        Rights(self.directory.as_ref()).allow_flow(flow)
     }
 
     fn may_redrive(&self, options: &RedriveOptions, source: &str, target: &str) -> bool {
-        ServerBug::FlowsOutliveRights.is_planted()
-            || Rights(self.directory.as_ref()).allow_redrive(options, source, target)
+        Rights(self.directory.as_ref()).allow_redrive(options, source, target)
     }
 
     fn is_metered(&self, source: &str, target: &str) -> bool {

@@ -18,10 +18,16 @@ mod ledger_workload;
 mod notices;
 mod packet_workload;
 mod plan;
+#[cfg(feature = "slow")]
 mod planted_bugs;
 mod probes;
+#[cfg(feature = "slow")]
 mod recoveries;
+#[cfg(feature = "slow")]
 mod redirections;
 mod run;
+#[cfg(feature = "slow")]
+mod scenarios;
 mod seeds;
+#[cfg(feature = "slow")]
 mod set_moves;

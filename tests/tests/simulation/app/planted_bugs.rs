@@ -1,4 +1,5 @@
-//! Tests of the simulation itself. Each plants a bug, and the expected invariants must report it.
+//! Tests of the simulation itself. Each plants a bug from outside the servers, and the expected
+//! invariants must report it. The bugs inside them are in `tests/mutants.patch`.
 
 use std::time::Duration;
 
@@ -8,16 +9,14 @@ use redpacket_ledger::{
 };
 use redpacket_packets::{Notice, OpenPacket, PacketsMachine, SetId};
 use tercet_machine::{
-    Context, Key, Layout as _, Machine as _, MachineBug, Rows, ServerBug, ShardId, Writer,
-    plant_in_machine,
+    Context, Interceptor, Key, Layout as _, Machine as _, Rows, ShardId, Writer, intercept,
 };
-use tercet_proto::admin::v1::PauseWritesRequest;
 use tokio::time::sleep;
 
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
-use crate::harness::nemesis::{Fault, Links, inject_faults};
+use crate::harness::nemesis::{Fault, inject_faults};
 use crate::harness::node::Stop;
 use crate::harness::seeds::assert_reported;
 
@@ -126,7 +125,7 @@ fn pretend_booking(machine: &LedgerMachine, context: &Context) -> Reply {
     Reply { at: context.now, first, body: ReplyBody::Batch(vec![Ok(Effect::Booked(first))]) }
 }
 
-impl MachineBug<LedgerMachine> for LedgerBug {
+impl Interceptor<LedgerMachine> for LedgerBug {
     fn apply(
         &self,
         machine: &mut LedgerMachine,
@@ -178,7 +177,7 @@ impl MachineBug<LedgerMachine> for LedgerBug {
     }
 }
 
-impl MachineBug<PacketsMachine> for PacketBug {
+impl Interceptor<PacketsMachine> for PacketBug {
     fn apply(
         &self,
         machine: &mut PacketsMachine,
@@ -223,7 +222,7 @@ macro_rules! detects {
         $(#[test]
         fn $name() {
             assert_reported(&$expected, |seed| {
-                run_plan(Plan::quiet(seed), || plant_in_machine($bug), inject_faults)
+                run_plan(Plan::quiet(seed), || intercept($bug), inject_faults)
             });
         })*
     };
@@ -246,29 +245,6 @@ detects! {
 }
 
 #[test]
-fn a_broken_link_that_is_not_relayed() {
-    let cut_link = async |cluster: &Cluster| {
-        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
-        cluster.inject(Fault::Links(Links::cut(vec![leader], vec![leader % 3 + 1])));
-    };
-    assert_reported(&["stall"], |seed| {
-        run_plan(Plan::quiet(seed), || ServerBug::UsesNoRelays.plant(), cut_link)
-    });
-}
-
-#[test]
-fn a_read_that_does_not_ask_the_leader() {
-    let cut_off = async |cluster: &Cluster| {
-        cluster.inject(Fault::Links(Links::cut(vec![3], vec![1, 2])));
-        sleep(Duration::from_secs(3)).await;
-        cluster.heal_all();
-    };
-    assert_reported(&["stale read"], |seed| {
-        run_plan(Plan::quiet(seed), || ServerBug::ReadsStale.plant(), cut_off)
-    });
-}
-
-#[test]
 fn synced_writes_that_all_disks_lose() {
     let lose_entries = async |cluster: &Cluster| {
         sleep(Duration::from_secs(3)).await;
@@ -278,20 +254,4 @@ fn synced_writes_that_all_disks_lose() {
         cluster.heal_all();
     };
     assert_reported(&["lost"], |seed| run_plan(Plan::quiet(seed), || (), lose_entries));
-}
-
-#[test]
-fn a_share_that_is_said_to_have_arrived_too_early() {
-    let stall_ledger = async |cluster: &Cluster| {
-        let shard = SetId(1).ledger_shard().0;
-        let (leader, _) = cluster.status().await.leader(shard).expect("a leader");
-        let pause = PauseWritesRequest { shard, timeout_ms: 3_000 };
-        cluster.call(leader, &pause).await.expect("a pause without faults");
-        sleep(Duration::from_secs(4)).await;
-    };
-    assert_reported(&["arrival"], |seed| {
-        run_plan(Plan::quiet(seed), || ServerBug::SaysArrivedEarly.plant(), stall_ledger)
-    });
-    let report = run_plan(Plan::quiet(1), || (), stall_ledger);
-    assert!(report.violations.is_empty(), "{report}");
 }

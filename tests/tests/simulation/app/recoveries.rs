@@ -14,7 +14,7 @@ use redpacket_packets::{PacketPhase, SetId};
 use redpacket_proto::admin::v1::audits_client::AuditsClient;
 use redpacket_proto::admin::v1::{AuditRequest, UnlockReply, UnlockRequest};
 use tercet_admin::placement::MembershipChange;
-use tercet_machine::{Context, Machine as _, MachineBug, Rows, ShardId, plant_in_machine};
+use tercet_machine::{Context, Interceptor, Machine as _, Rows, ShardId, intercept};
 use tokio::time::sleep;
 
 use super::accounts::account;
@@ -264,7 +264,7 @@ fn every_fen_is_accounted_for_after_a_set_has_lost_its_majority() {
 /// Books one fen too many for each lost payment.
 struct RepairsMiscount;
 
-impl MachineBug<LedgerMachine> for RepairsMiscount {
+impl Interceptor<LedgerMachine> for RepairsMiscount {
     fn apply(
         &self,
         machine: &mut LedgerMachine,
@@ -286,6 +286,6 @@ impl MachineBug<LedgerMachine> for RepairsMiscount {
 #[test]
 fn a_repair_with_a_wrong_amount_unlocks_nothing() {
     assert_reported(&["unlock: a set stays read-only"], |seed| {
-        run_disaster(seed, || plant_in_machine(RepairsMiscount))
+        run_disaster(seed, || intercept(RepairsMiscount))
     });
 }

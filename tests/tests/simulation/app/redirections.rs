@@ -15,7 +15,6 @@ use redpacket_proto::ledger::v1::{
     BatchRequest, BatchTransfer, FundRequest, ListSuspenseItemsRequest, RestrictAccountRequest,
     RetrySuspenseItemRequest, TransferRequest,
 };
-use tercet_machine::ServerBug;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
@@ -24,7 +23,7 @@ use super::plan::Plan;
 use crate::harness::admin::channel;
 use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links};
-use crate::harness::seeds::assert_reported;
+use crate::harness::seeds::assert_holds;
 use crate::harness::server::Server;
 use crate::harness::world::{Report, Summary, run_world};
 
@@ -148,9 +147,8 @@ impl Scenario {
     }
 }
 
-fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
+fn run_scenario(seed: u64) -> Report {
     run_world(seed, String::new(), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let plan = Plan::quiet(seed);
         let _queue = Cluster::start(&world, plan.queue);
         Scenario::start(Cluster::start(&world, plan.app)).await.run().await;
@@ -160,13 +158,5 @@ fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
 
 #[test]
 fn a_node_that_lags_does_not_say_that_a_redirected_share_has_arrived() {
-    for seed in 1..=2 {
-        let report = run_scenario(seed, None);
-        assert!(report.violations.is_empty(), "{report}");
-    }
-}
-
-#[test]
-fn a_redirected_share_that_is_said_to_have_arrived_is_detected() {
-    assert_reported(&["arrival"], |seed| run_scenario(seed, Some(ServerBug::SaysArrivedEarly)));
+    assert_holds(2, run_scenario);
 }

@@ -1,100 +1,32 @@
-//! The tests that run seeds of whole payment nodes.
+//! The tests that run random seeds of whole payment nodes.
 
 use std::time::Duration;
 
-use tercet_admin::placement::MembershipChange;
-use tercet_proto::admin::v1::TransferLeaderRequest;
-use tercet_replica::simulation::DiskFault;
-use tokio::time::sleep;
-
 use super::plan::Plan;
 use super::run::run_plan;
-use crate::harness::cluster::Cluster;
-use crate::harness::nemesis::{Fault, inject_faults};
-use crate::harness::operator::change_members;
-use crate::harness::seeds::{assert_repeatable, check_seeds};
-use crate::harness::server::node_id;
+use crate::harness::nemesis::inject_faults;
+use crate::harness::seeds::{assert_repeatable, check_seeds, check_small_seeds};
 use crate::harness::world::Report;
 
 const TIME_BUDGET: Duration = Duration::from_secs(20);
 
-fn run_seed(seed: u64) -> Report {
+pub(super) fn run_seed(seed: u64) -> Report {
     run_plan(Plan::random(seed), || (), inject_faults)
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_seed_repeats_exactly() {
     assert_repeatable(run_seed);
 }
 
-/// A partition has just made the link between the followers unstable, when their leader's port is blocked.
 #[test]
-fn a_leader_that_is_not_reached_is_replaced_right_after_another_fault() {
-    let report = run_seed(6259);
-    assert!(report.violations.is_empty(), "{report}");
+fn seeds_with_three_nodes() {
+    check_small_seeds(|seed| Plan::random(seed).app, run_seed);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn random_seeds() {
     check_seeds("--app", TIME_BUDGET, run_seed);
-}
-
-#[test]
-fn the_other_sets_are_ready_and_serve_when_the_machines_of_one_fall_silent() {
-    let unplug_set = async |cluster: &Cluster| {
-        let status = cluster.status().await;
-        let (_, leader) = status.leader(1).expect("a leader");
-        let nodes = leader.members.iter().map(|member| node_id(&member.node)).collect();
-        cluster.inject(Fault::Unplugged { nodes });
-    };
-    let mut plan = Plan::quiet(1);
-    plan.app.nodes = 7;
-    let report = run_plan(plan, || (), unplug_set);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-/// The node that has no replica of a shard, in a cluster of four.
-async fn outsider(cluster: &Cluster, shard: u32) -> u64 {
-    let status = cluster.status().await;
-    let members: Vec<u64> = status.replicas(shard).map(|(node, _)| node).collect();
-    cluster.plan.node_ids().find(|node| !members.contains(node)).expect("a fourth node")
-}
-
-fn plan_with_four_nodes(seed: u64) -> Plan {
-    let mut plan = Plan::quiet(seed);
-    plan.app.nodes = 4;
-    plan
-}
-
-#[test]
-fn a_node_with_half_a_set_is_not_made_its_leader() {
-    let move_half_a_set = async |cluster: &Cluster| {
-        let name = cluster.plan.server.name(outsider(cluster, 1).await);
-        let (leader, _) = cluster.status().await.leader(1).expect("a leader");
-        for change in [MembershipChange::Add(&name), MembershipChange::Promote(&name)] {
-            change_members(cluster, leader, 1, change).await.expect("a change without faults");
-        }
-        for _ in 0..5 {
-            sleep(Duration::from_millis(500)).await;
-            let (leader, _) = cluster.status().await.leader(1).expect("a leader");
-            let request = TransferLeaderRequest { shard: 1, to: String::new() };
-            let reply = cluster.call(leader, &request).await.expect("a transfer without faults");
-            assert_ne!(reply.leader, name);
-        }
-    };
-    let report = run_plan(plan_with_four_nodes(1), || (), move_half_a_set);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn calls_fail_quickly_while_a_majority_restarts_again_and_again() {
-    let fail_two_logs = async |cluster: &Cluster| {
-        for node in [1, 3] {
-            cluster.inject(Fault::Disk { node, fault: DiskFault::FailingLog });
-        }
-    };
-    for seed in 1..=3 {
-        let report = run_plan(plan_with_four_nodes(seed), || (), fail_two_logs);
-        assert!(report.violations.is_empty(), "{report}");
-    }
 }

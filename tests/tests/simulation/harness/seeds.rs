@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::json;
-use tercet_machine::ServerBug;
 
+use super::plan::ClusterPlan;
 use super::world::Report;
 
+/// The seeds of each simulation in the quick tests.
+const QUICK_SEEDS: usize = 2;
 /// How often a long run says how far it is.
 const RUNS_PER_PROGRESS_LINE: u64 = 100;
 
@@ -44,11 +46,12 @@ fn env_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
 }
 
-/// Plants the bug that `TERCET_BUG` names, to see how many seeds it takes to find it.
-pub(super) fn plant_requested_bug() {
-    let Ok(name) = std::env::var("TERCET_BUG") else { return };
-    let bug = ServerBug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
-    bug.unwrap_or_else(|| panic!("TERCET_BUG must be one of {:?}", ServerBug::ALL)).plant();
+/// Runs a scenario with the seeds from 1 to `count`, or to `TERCET_SEEDS`. None may have a violation.
+pub(crate) fn assert_holds(count: u64, run: impl Fn(u64) -> Report) {
+    for seed in 1..=env_number("TERCET_SEEDS").unwrap_or(count) {
+        let report = run(seed);
+        assert!(report.violations.is_empty(), "seed {seed}: {report}");
+    }
 }
 
 /// Runs seeds until one has a violation that begins with each of the `expected` texts.
@@ -71,9 +74,18 @@ pub(crate) fn assert_repeatable(run: impl Fn(u64) -> Report) {
     assert_eq!(first.fingerprint, second.fingerprint, "{first}\n\n{second}");
 }
 
+/// Runs the first few seeds that have a small cluster. None may have a violation.
+pub(crate) fn check_small_seeds(plan: impl Fn(u64) -> ClusterPlan, run: impl Fn(u64) -> Report) {
+    for seed in (1..).filter(|seed| plan(*seed).is_small()).take(QUICK_SEEDS) {
+        let report = run(seed);
+        assert!(report.violations.is_empty(), "seed {seed}: {report}");
+        assert!(report.counts.delivered > 0, "the workload of seed {seed} has done nothing");
+    }
+}
+
 /// Runs consecutive seeds, and panics if one fails. Without `TERCET_SEEDS` or `TERCET_SECS`, they begin with 1, so
-/// that a test run does not depend on luck, and none starts after `time_budget`.
-/// `subject` is the flag of `tercet-bench simulate`.
+/// that a test run does not depend on luck. None then starts after `time_budget`.
+/// `subject` is the flag of `tests/simulate`.
 pub(crate) fn check_seeds(
     subject: &str,
     time_budget: Duration,
@@ -99,10 +111,7 @@ pub(crate) fn check_seeds(
             totals.runs += 1;
             totals.add(report.counts);
             if !report.violations.is_empty() {
-                let bug = std::env::var("TERCET_BUG").map(|name| format!("TERCET_BUG={name} "));
-                let bug = bug.unwrap_or_default();
-                let command =
-                    format!("{bug}tercet-bench simulate {subject} --seeds 1 --from {seed}");
+                let command = format!("tests/simulate {subject} --seeds 1 --from {seed}");
                 eprintln!("seed {seed} has failed; repeat it: {command}\n{report}\n");
                 totals.failed_seeds.push(seed);
             }

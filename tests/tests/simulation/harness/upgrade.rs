@@ -8,14 +8,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tercet_admin::placement::{DIRECTORY, MembershipChange};
-use tercet_machine::{FeatureLevel, ServerBug};
+use tercet_machine::FeatureLevel;
 
 use super::cluster::Cluster;
 use super::nemesis::Fault;
 use super::node::{Node, Stop};
 use super::operator::{change_members, outcome};
 use super::plan::{Change, ClusterPlan};
-use super::seeds::assert_reported;
+use super::seeds::assert_holds;
 use super::server::Server;
 use super::world::{Phase, Report, Summary, pause, run_world};
 
@@ -55,7 +55,7 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
 }
 
 /// Tries to add a node with the old release to an upgraded cluster, while it is down and while it runs.
-fn add_outdated_node(seed: u64, bug: Option<ServerBug>) -> Report {
+fn add_outdated_node(seed: u64) -> Report {
     const NODE: u64 = 4;
     let changes = vec![Change::NodeAddition, Change::OutdatedNode];
     let plan = ClusterPlan {
@@ -64,7 +64,6 @@ fn add_outdated_node(seed: u64, bug: Option<ServerBug>) -> Report {
         ..ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO)
     };
     run_world(seed, format!("{plan:?}"), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let cluster = Cluster::start(&world, plan);
         cluster.inject(Fault::Down { nodes: vec![NODE], stop: Stop::Kill });
         let is_upgraded =
@@ -113,13 +112,5 @@ async fn shards_at(cluster: &Cluster, level: FeatureLevel) -> Vec<u32> {
 
 #[test]
 fn a_node_with_the_old_release_cannot_join_after_the_upgrade() {
-    let report = add_outdated_node(1, None);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn a_node_that_joins_without_telling_its_release_is_detected() {
-    assert_reported(&["outdated node"], |seed| {
-        add_outdated_node(seed, Some(ServerBug::AdmitsUnknownReleases))
-    });
+    assert_holds(1, add_outdated_node);
 }

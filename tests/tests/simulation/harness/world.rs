@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::node::Stop;
-use super::seeds::{Counts, plant_requested_bug};
+use super::seeds::Counts;
 use super::server::CLIENT_HOST;
 use super::system_calls::now;
 use super::thread::{simulate, take_panics};
@@ -192,7 +192,6 @@ pub(crate) fn run_world(
     let path = folder.path().to_owned();
     simulate(seed, async move || {
         tracing::info!("{plan}");
-        plant_requested_bug();
         let world = Rc::new(World::new(seed, path));
         // A panic is among the violations.
         let summary = world.clients.run(run(Rc::clone(&world))).await.unwrap_or_default();

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 use tercet_admin::placement::{DIRECTORY, ShardMembers};
-use tercet_machine::ServerBug;
 use tercet_proto::queue::v1::subscription::Endpoint;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::Rpc;
@@ -23,7 +22,7 @@ use crate::harness::disaster::{lose_disk, recover, remove_lost, replace_in_place
 use crate::harness::nemesis::{Fault, Links};
 use crate::harness::node::Stop;
 use crate::harness::plan::{Change, ClusterPlan};
-use crate::harness::seeds::assert_reported;
+use crate::harness::seeds::assert_holds;
 use crate::harness::server::{Server, node_id};
 use crate::harness::world::{Report, Summary, run_world};
 
@@ -285,23 +284,21 @@ impl Scenario {
     }
 }
 
-fn run_disk_loss(seed: u64, bug: Option<ServerBug>) -> Report {
+fn run_disk_loss(seed: u64) -> Report {
     let plan = ClusterPlan { changes: vec![Change::DiskLoss], ..QUIET };
-    run_steps(seed, plan, bug, Scenario::replace_disk)
+    run_steps(seed, plan, Scenario::replace_disk)
 }
 
-fn run_scenario(seed: u64, nodes: u64, bug: Option<ServerBug>) -> Report {
-    run_steps(seed, ClusterPlan { nodes, ..QUIET }, bug, Scenario::run)
+fn run_scenario(seed: u64, nodes: u64) -> Report {
+    run_steps(seed, ClusterPlan { nodes, ..QUIET }, Scenario::run)
 }
 
 fn run_steps(
     seed: u64,
     plan: ClusterPlan,
-    bug: Option<ServerBug>,
     steps: impl AsyncFnOnce(&Scenario) -> Result<(), String> + Send + 'static,
 ) -> Report {
     run_world(seed, format!("{plan:?}"), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let result = async { steps(&Scenario::start(Cluster::start(&world, plan)).await?).await };
         result.await.unwrap_or_else(|violation| world.report(violation));
         Summary::default()
@@ -310,54 +307,20 @@ fn run_steps(
 
 #[test]
 fn a_lost_majority_costs_only_its_shard() {
-    for seed in 1..=5 {
-        let report = run_scenario(seed, 3 + seed % 5, None);
-        assert!(report.violations.is_empty(), "{report}");
-    }
+    assert_holds(5, |seed| run_scenario(seed, 3 + seed % 5));
 }
 
 #[test]
-fn new_records_that_are_taken_for_lost_ones_are_detected() {
-    assert_reported(&["lost: "], |seed| run_scenario(seed, 6, Some(ServerBug::KeepsIncarnation)));
+fn a_recovered_shard_resumes_its_flows_and_migrations() {
+    assert_holds(1, |seed| run_scenario(seed, 6));
 }
 
 #[test]
-fn a_shard_that_waits_for_lost_records_is_detected() {
-    assert_reported(&["lost: "], |seed| {
-        run_scenario(seed, 6, Some(ServerBug::WaitsForLostRecords))
-    });
-}
-
-#[test]
-fn a_stray_queue_that_swallows_messages_is_detected() {
-    assert_reported(&["lost: "], |seed| run_scenario(seed, 6, Some(ServerBug::KeepsStrayQueues)));
-}
-
-#[test]
-fn a_queue_that_its_target_forgets_is_detected() {
-    assert_reported(&["forgotten queue: "], |seed| {
-        run_scenario(seed, 6, Some(ServerBug::ForgetsMigratedQueues))
-    });
-}
-
-#[test]
-fn a_lost_node_that_is_admitted_is_detected() {
-    assert_reported(&["returned node"], |seed| {
-        run_scenario(seed, 3, Some(ServerBug::AdmitsLostNodes))
-    });
+fn a_node_that_was_given_up_does_not_return() {
+    assert_holds(1, |seed| run_scenario(seed, 3));
 }
 
 #[test]
 fn a_node_with_an_empty_disk_is_replaced_on_its_host() {
-    for seed in 1..=3 {
-        let report = run_disk_loss(seed, None);
-        assert!(report.violations.is_empty(), "{report}");
-    }
-}
-
-#[test]
-fn a_live_node_that_is_removed_as_lost_is_detected() {
-    assert_reported(&["live node"], |seed| {
-        run_disk_loss(seed, Some(ServerBug::TakesLiveNodesForLost))
-    });
+    assert_holds(3, run_disk_loss);
 }

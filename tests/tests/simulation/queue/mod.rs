@@ -14,23 +14,31 @@
 mod balancer;
 mod bystander;
 mod costs;
+#[cfg(feature = "slow")]
 mod disasters;
 mod encryption;
 mod history;
 mod invariants;
 mod notifications;
+#[cfg(feature = "slow")]
 mod overload;
 mod plan;
+#[cfg(feature = "slow")]
 mod planted_bugs;
 mod probes;
+#[cfg(feature = "slow")]
 mod problems;
 mod queues;
 mod rights;
 mod run;
+#[cfg(feature = "slow")]
+mod scenarios;
 mod schedules;
 mod sdk;
 mod seeds;
 mod subscriber;
+#[cfg(feature = "slow")]
 mod suspensions;
+#[cfg(feature = "slow")]
 mod tenants;
 mod workload;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
-use tercet_machine::ServerBug;
 use tercet_replica::simulation::DiskFault;
 use tokio::time::{sleep, timeout};
 
@@ -49,9 +48,8 @@ async fn count_refusals(cluster: &Cluster) -> usize {
     refusals.get()
 }
 
-fn run(bug: Option<ServerBug>) -> Report {
+fn run() -> Report {
     run_world(1, String::new(), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let cluster = Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO));
         cluster.wait_until_healthy().await.expect("the cluster starts");
         let refusals = count_refusals(&cluster).await;
@@ -64,12 +62,6 @@ fn run(bug: Option<ServerBug>) -> Report {
 
 #[test]
 fn refusals_keep_their_pace() {
-    let report = run(None);
+    let report = run();
     assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn a_node_that_refuses_at_once_is_detected() {
-    let report = run(Some(ServerBug::RefusesAtOnce));
-    assert!(report.violations.iter().any(|it| it.starts_with("pace")), "{report}");
 }

@@ -97,6 +97,16 @@ impl Plan {
         }
     }
 
+    /// Three nodes without faults, in three zones so that a tick takes some time.
+    pub(crate) fn with_hog(seed: u64, hog: Hog) -> Self {
+        let mut plan =
+            Self { hogs: vec![hog], shrinks_limits: true, ..Self::quiet(seed, Feature::Fifo) };
+        plan.cluster.zones = 3;
+        plan.cluster.zone_latency = Duration::from_millis(15);
+        plan.cluster.fault_phase = Duration::ZERO;
+        plan
+    }
+
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }

@@ -1,12 +1,11 @@
-//! Tests of the simulation itself. Each plants a bug, and the expected invariant must report it.
+//! Tests of the simulation itself. Each plants a bug from outside the servers, and the expected
+//! invariant must report it. The bugs inside them are in `tests/mutants.patch`.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{
-    Context, Machine as _, MachineBug, Rows, ServerBug, ShardId, plant_in_machine,
-};
+use tercet_machine::{Context, Interceptor, Machine as _, Rows, ShardId, intercept};
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::{
     Attributes, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, SettleAction,
@@ -19,9 +18,8 @@ use super::bystander::Hog;
 use super::plan::{Feature, Plan};
 use super::run::run_plan;
 use crate::harness::cluster::Cluster;
-use crate::harness::nemesis::{DAY_MS, Fault, Links, inject_faults};
+use crate::harness::nemesis::{Fault, Links, inject_faults};
 use crate::harness::node::Stop;
-use crate::harness::plan::Change;
 use crate::harness::seeds::assert_reported;
 use crate::harness::server::Server;
 use crate::harness::world::{EXPECTED_PANIC, Report};
@@ -200,7 +198,7 @@ fn extra_command(bug: Bug, command: &Command) -> Option<Command> {
     }
 }
 
-impl MachineBug<QueueMachine> for Bug {
+impl Interceptor<QueueMachine> for Bug {
     fn apply(
         &self,
         machine: &mut QueueMachine,
@@ -255,7 +253,7 @@ impl MachineBug<QueueMachine> for Bug {
 }
 
 fn run_with_bug(bug: Bug, plan: Plan) -> Report {
-    run_plan(plan, move || plant_in_machine(bug), inject_faults)
+    run_plan(plan, move || intercept(bug), inject_faults)
 }
 
 fn assert_detected(bug: Bug, feature: Feature, expected: &str) {
@@ -321,127 +319,10 @@ fn copies_and_dead_letters_that_do_not_flow_to_another_shard() {
     });
 }
 
-/// Three zones, so that a tick takes some time.
-fn plan_with(seed: u64, hog: Hog) -> Plan {
-    let mut plan =
-        Plan { hogs: vec![hog], shrinks_limits: true, ..Plan::quiet(seed, Feature::Fifo) };
-    plan.cluster.zones = 3;
-    plan.cluster.zone_latency = Duration::from_millis(15);
-    plan.cluster.fault_phase = Duration::ZERO;
-    plan
-}
-
 #[test]
 fn a_tenant_in_backoff_that_stops_its_queue() {
     assert_reported(&["bystander's timer: a delay in hog-backoff"], |seed| {
-        run_with_bug(Bug::CountsWaitingAsInFlight, plan_with(seed, Hog::Backoff))
-    });
-}
-
-#[test]
-fn timers_that_wait_for_those_of_another_team() {
-    assert_reported(&["bystander's timer"], |seed| {
-        let plant = || ServerBug::TicksServeOneQueue.plant();
-        run_plan(plan_with(seed, Hog::Midnight), plant, inject_faults)
-    });
-}
-
-#[test]
-fn a_schedule_that_waits_for_those_of_another_team() {
-    assert_reported(&["bystander's timer: a schedule"], |seed| {
-        let plant = || ServerBug::SchedulesBlockEachOther.plant();
-        run_plan(plan_with(seed, Hog::Schedules), plant, inject_faults)
-    });
-}
-
-#[test]
-fn a_limit_that_health_does_not_report() {
-    assert_reported(&["hidden limit"], |seed| {
-        let plan = Plan { shrinks_limits: true, ..Plan::quiet(seed, Feature::Hoarding) };
-        run_plan(plan, || ServerBug::HidesLimits.plant(), inject_faults)
-    });
-}
-
-#[test]
-fn a_body_that_is_stored_in_clear() {
-    assert_reported(&["plaintext"], |seed| {
-        let plant = || ServerBug::LeaksPlaintext.plant();
-        run_plan(Plan::quiet(seed, Feature::Hoarding), plant, inject_faults)
-    });
-}
-
-#[test]
-fn a_subscription_that_outlives_the_right_of_its_creator() {
-    assert_reported(&["ended right"], |seed| {
-        let plant = || ServerBug::FlowsOutliveRights.plant();
-        run_plan(Plan::quiet(seed, Feature::Revocations), plant, inject_faults)
-    });
-}
-
-#[test]
-fn a_notification_with_the_signature_of_another() {
-    assert_reported(&["signature"], |seed| {
-        let plant = || ServerBug::MixesUpSignatures.plant();
-        run_plan(Plan::quiet(seed, Feature::Topics), plant, inject_faults)
-    });
-}
-
-#[test]
-fn a_merged_call_with_the_reply_to_another() {
-    let plan = |seed| Plan { has_crowd: true, ..Plan::quiet(seed, Feature::DeadLetters) };
-    assert_reported(&["message id"], |seed| {
-        run_plan(plan(seed), || ServerBug::MixesUpMergedCalls.plant(), inject_faults)
-    });
-    let report = run_plan(plan(1), || (), inject_faults);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-/// The fault comes after some seconds of work, and stays.
-fn assert_detected_with(bug: ServerBug, fault: &Fault, expected: &[&str]) {
-    assert_reported(expected, |seed| {
-        let fault = fault.clone();
-        let nemesis = async move |cluster: &Cluster| {
-            sleep(Duration::from_secs(3)).await;
-            cluster.inject(fault);
-        };
-        run_plan(Plan::quiet(seed, Feature::Hoarding), move || bug.plant(), nemesis)
-    });
-}
-
-#[test]
-fn a_broken_link_that_is_not_relayed() {
-    let fault = Fault::Links(Links::cut(vec![1], vec![2]));
-    assert_detected_with(ServerBug::UsesNoRelays, &fault, &["stall", "unready"]);
-}
-
-#[test]
-fn a_revoked_key_that_stays() {
-    assert_detected_with(ServerBug::KeepsRevokedKeys, &Fault::Paused { node: 3 }, &["revoked key"]);
-}
-
-#[test]
-fn a_cluster_that_follows_a_bad_time_server() {
-    let fault = Fault::Clocks { nodes: vec![1, 2, 3], offset_ms: 30 * DAY_MS };
-    assert_detected_with(ServerBug::FollowsClockSteps, &fault, &["lost: hoard"]);
-}
-
-#[test]
-fn messages_that_expire_after_a_late_start() {
-    let fault = Fault::LateStart { offset_ms: 30 * DAY_MS };
-    assert_detected_with(ServerBug::HoldsNothing, &fault, &["lost: hoard"]);
-}
-
-#[test]
-fn a_replica_that_is_promoted_early() {
-    assert_reported(&["promotion"], |seed| {
-        let mut plan = Plan { shrinks_limits: true, ..Plan::quiet(seed, Feature::LargeMessages) };
-        plan.cluster.nodes = 4;
-        plan.cluster.changes = vec![Change::ReplicaMoves];
-        let throttle = async |cluster: &Cluster| {
-            cluster.inject(Fault::Links(Links::throttled(vec![1, 2, 3], vec![4])));
-            sleep(Duration::from_secs(10)).await;
-        };
-        run_plan(plan, || ServerBug::PromotesEarly.plant(), throttle)
+        run_with_bug(Bug::CountsWaitingAsInFlight, Plan::with_hog(seed, Hog::Backoff))
     });
 }
 
@@ -463,7 +344,7 @@ thread_local! {
 
 struct Panics;
 
-impl MachineBug<QueueMachine> for Panics {
+impl Interceptor<QueueMachine> for Panics {
     fn apply(
         &self,
         machine: &mut QueueMachine,
@@ -493,7 +374,7 @@ fn nothing_is_lost_while_replicas_are_halted() {
             cluster.heal_all();
             cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
         };
-        let report = run_plan(plan, || plant_in_machine(Panics), nemesis);
+        let report = run_plan(plan, || intercept(Panics), nemesis);
         assert!(report.violations.is_empty(), "{report}");
     }
 }
@@ -516,17 +397,5 @@ fn a_panic_of_a_node() {
     let cause_panic = async |cluster: &Cluster| cluster.node(1).disk.panic_on_next_write();
     assert_reported(&["panic"], |seed| {
         run_plan(Plan::quiet(seed, Feature::Fifo), || (), cause_panic)
-    });
-}
-
-#[test]
-fn a_shard_that_is_upgraded_before_the_cluster() {
-    assert_reported(&["early upgrade"], |seed| {
-        let mut plan = Plan::quiet(seed, Feature::Fifo);
-        plan.cluster.nodes = 6;
-        plan.cluster.units = 2;
-        plan.cluster.changes = vec![Change::Upgrade];
-        plan.cluster.fault_phase = Duration::from_secs(2);
-        run_plan(plan, || ServerBug::UpgradesShardsAlone.plant(), inject_faults)
     });
 }

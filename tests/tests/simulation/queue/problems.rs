@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tercet_admin::problem_list::ProblemKind;
-use tercet_machine::ServerBug;
 use tercet_proto::admin::v1::ListProblemsRequest;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::Rpc;
@@ -16,7 +15,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::Fault;
 use crate::harness::node::Stop;
 use crate::harness::plan::ClusterPlan;
-use crate::harness::seeds::assert_reported;
+use crate::harness::seeds::assert_holds;
 use crate::harness::server::Server;
 use crate::harness::world::{Report, Summary, pause, run_world};
 
@@ -106,9 +105,8 @@ impl Scenario {
     }
 }
 
-fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
+fn run_scenario(seed: u64) -> Report {
     run_world(seed, String::new(), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let cluster = Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 1, Duration::ZERO));
         Scenario { cluster, last_poll: Instant::now() }.run().await;
         Summary::default()
@@ -117,13 +115,5 @@ fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
 
 #[test]
 fn a_failover_neither_raises_a_problem_nor_ends_one() {
-    let report = run_scenario(1, None);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn consumers_that_are_blamed_for_an_outage_are_detected() {
-    assert_reported(&["false alarm"], |seed| {
-        run_scenario(seed, Some(ServerBug::BlamesConsumersForOutages))
-    });
+    assert_holds(1, run_scenario);
 }

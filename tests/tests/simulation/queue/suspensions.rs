@@ -4,7 +4,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tercet_machine::ServerBug;
 use tercet_proto::admin::v1::{CreateKeyRequest, GrantKeyRequest, KeyGrant};
 use tercet_proto::credentials::Credentials;
 use tercet_proto::queue::v1::subscription::Endpoint;
@@ -15,7 +14,7 @@ use tokio::time::sleep;
 use crate::harness::admin::call_as;
 use crate::harness::cluster::Cluster;
 use crate::harness::plan::ClusterPlan;
-use crate::harness::seeds::assert_reported;
+use crate::harness::seeds::assert_holds;
 use crate::harness::server::{CLIENT_HOST, Server};
 use crate::harness::world::{Report, Summary, run_world};
 
@@ -158,9 +157,8 @@ impl Scenario {
     }
 }
 
-fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
+fn run_scenario(seed: u64) -> Report {
     run_world(seed, String::new(), async move |world| {
-        bug.into_iter().for_each(ServerBug::plant);
         let cluster = Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 2, Duration::ZERO));
         Scenario::start(cluster).await.run().await;
         Summary::default()
@@ -169,20 +167,5 @@ fn run_scenario(seed: u64, bug: Option<ServerBug>) -> Report {
 
 #[test]
 fn suspended_flows_lose_nothing_and_resume() {
-    let report = run_scenario(1, None);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn copies_that_expire_during_a_suspension_are_detected() {
-    assert_reported(&["lost: the copy for a queue", "lost: the copy for a URL"], |seed| {
-        run_scenario(seed, Some(ServerBug::ExpiresSuspendedCopies))
-    });
-}
-
-#[test]
-fn a_redrive_that_outlives_the_right_of_its_creator_is_detected() {
-    assert_reported(&["ended right"], |seed| {
-        run_scenario(seed, Some(ServerBug::FlowsOutliveRights))
-    });
+    assert_holds(1, run_scenario);
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_machine::{Context, Machine as _, MachineBug, Rows, plant_in_machine};
+use tercet_machine::{Context, Interceptor, Machine as _, Rows, intercept};
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::Rpc;
 use tercet_queue_core::{Command, QueueMachine, Reply, TopicCommand};
@@ -124,7 +124,7 @@ impl Scenario {
 /// A redrive takes the messages of all tenants.
 struct IgnoresTenant;
 
-impl MachineBug<QueueMachine> for IgnoresTenant {
+impl Interceptor<QueueMachine> for IgnoresTenant {
     fn apply(
         &self,
         machine: &mut QueueMachine,
@@ -141,7 +141,7 @@ impl MachineBug<QueueMachine> for IgnoresTenant {
 
 fn run_scenario(seed: u64, bug: Option<IgnoresTenant>) -> Report {
     run_world(seed, String::new(), async move |world| {
-        bug.into_iter().for_each(plant_in_machine);
+        bug.into_iter().for_each(intercept);
         let cluster = Cluster::start(&world, ClusterPlan::quiet(Server::Queue, 2, Duration::ZERO));
         Scenario(cluster).run().await;
         Summary::default()
