@@ -53,7 +53,7 @@ check_disk() {
     ((needed_mb > min_free_mb)) || needed_mb=$min_free_mb
     if ((free_mb < needed_mb)); then
         add_problem "The disk of $folder has $free_mb MB free, and this command needs $needed_mb MB." \
-            "Free some space, or set CARGO_TARGET_DIR to a folder on another disk."
+            "Free some space, or build on another disk: CARGO_TARGET_DIR=FOLDER $0"
     fi
 }
 
@@ -124,17 +124,18 @@ use_libclang() {
 }
 
 # macOS has the command c++ even without a compiler, and Linux has it even without the C library's headers.
-has_cpp_compiler() { has cc && "${CXX:-c++}" -std=c++20 -E -x c++ - <<<"#include <concepts>" >/dev/null 2>&1; }
+# shellcheck disable=SC2086 # CXX may have several words.
+has_cpp_compiler() { has cc && ${CXX:-c++} -std=c++20 -E -x c++ - <<<"#include <concepts>" >/dev/null 2>&1; }
 has_browser() { has chromium || has chromium-browser || has google-chrome; }
 
 check_packages() {
     missing_tools="" other_commands="" packages=""
 
     if ! has_cpp_compiler; then
-        need "a compiler for C++20, which also links" "g++ libc6-dev" gcc-c++ gcc ""
-        [[ "$(package_manager)" != brew ]] || other_commands+="  xcode-select --install"$'\n'
+        need "a C++20 compiler and linker" "g++ libc6-dev" gcc-c++ gcc ""
+        [[ "$(uname -s)" != Darwin ]] || other_commands+="  xcode-select --install"$'\n'
     fi
-    has make || need "make, which builds jemalloc" make make make make
+    has make || need "make, which builds C libraries" make make make make
     if [[ -n "$needs_libclang" ]] && ! find_libclang >/dev/null; then
         need "libclang, which reads RocksDB's header; if you have it, set LIBCLANG_PATH to its folder" libclang-dev clang-devel clang llvm
     fi
@@ -156,6 +157,7 @@ check_packages() {
         has curl || need "curl, which the tests use" curl curl curl curl
     fi
     if [[ -n "$needs_packaging" ]]; then
+        has xz || need "xz, which unpacks the kept data" xz-utils xz xz xz
         has patchelf || need "patchelf, which builds the release" patchelf patchelf patchelf patchelf
         PATH="$PATH:/sbin:/usr/sbin" has ip || need "ip, with which tests make their own networks" iproute2 iproute iproute2 ""
     fi

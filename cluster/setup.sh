@@ -5,7 +5,7 @@
 # The caller has set -euo pipefail and runs in the root of the repository. This file sets the caller's traps.
 # It must run in the bash 3.2 of macOS.
 
-# The scripts keep their build apart from that of a plain cargo, because they link another RocksDB.
+# By default the scripts keep their build apart from that of a plain cargo, because they link another RocksDB.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/tercet/target}"
 # This shortens a build from scratch. Set it to 1 if you edit between two runs.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
@@ -137,6 +137,19 @@ quietly() {
 }
 apt() { quietly as_root apt-get -qq -o DPkg::Lock::Timeout=300 "$@"; }
 
+# Several checkouts may share the target folder. Cargo compares only the times of files, so it would take what it has built
+# from a newer checkout for a build of this one.
+claim_target_folder() {
+    local owner="$CARGO_TARGET_DIR/checkout"
+    [[ "$(cat "$owner" 2>/dev/null)" != "$(pwd -P)" ]] || return 0
+
+    if [[ -e "$CARGO_TARGET_DIR/CACHEDIR.TAG" || -e "$owner" ]]; then
+        find . -name target -prune -o \( -name '*.rs' -o -name '*.proto' \) -exec touch {} +
+    fi
+    mkdir -p "$CARGO_TARGET_DIR"
+    pwd -P >"$owner"
+}
+
 # Checks this machine, and installs the missing packages if apt allows that without a password. Otherwise it prints all that
 # is to be done, and exits with 2.
 install_tools() {
@@ -154,6 +167,7 @@ install_tools() {
     fi
     exit_if_unfit
 
+    claim_target_folder
     [[ -z "$needs_libclang" ]] || use_libclang
     if [[ -n "${RUSTFLAGS+set}${CARGO_ENCODED_RUSTFLAGS+set}" ]]; then
         log "note: RUSTFLAGS is ignored, because it would replace the flags of .cargo/config.toml"
@@ -180,11 +194,10 @@ install_without_service() {
 }
 
 # Lets the later cargo commands of this script link a RocksDB from the cache, which cargo would otherwise compile.
-# The arguments are those of cluster/rocksdb.
 install_rocksdb() {
     local output folder host
     output="$(mktemp)"
-    step "RocksDB" cluster/rocksdb "$@" >"$output"
+    step "RocksDB" cluster/rocksdb >"$output"
     folder="$(<"$output")"
     rm "$output"
 

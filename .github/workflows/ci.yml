@@ -22,6 +22,8 @@ jobs:
         with:
           persist-credentials: false
       - run: .github/install-micromamba
+      # Only this version makes the lints fail.
+      - run: rustup default "$(sed -n 's/^LINTED_RUST=//p' tests/run)"
       - uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: |

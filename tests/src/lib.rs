@@ -2,6 +2,7 @@
 //! No shipped crate depends on this one.
 
 pub mod local;
+mod programs;
 pub mod raw_grpc;
 pub mod repository;
 pub mod single_node;

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tercet_client::{Client, ClientConfig};
+
+pub use crate::programs::binary;
 
 /// The timeout of each wait. It is generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -233,16 +235,6 @@ pub fn server(program: &str) -> Command {
 pub fn temp_dir() -> TempDir {
     let dir = tempfile::Builder::new().prefix("tercet-test-").tempdir_in("/var/tmp");
     dir.expect("create a temporary directory")
-}
-
-/// The path of a binary of this workspace, from the same build as the running test.
-#[must_use]
-pub fn binary(name: &str) -> PathBuf {
-    let test_binary = std::env::current_exe().expect("path of the test binary");
-    let path =
-        test_binary.ancestors().nth(2).expect("test binaries are in PROFILE/deps").join(name);
-    assert!(path.exists(), "{} is not built; run ./tests/run", path.display());
-    path
 }
 
 /// Sends a signal to a process.

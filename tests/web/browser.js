@@ -30,7 +30,7 @@ export function launchBrowser() {
   const executablePath = ["chromium", "chromium-browser", "google-chrome"]
     .flatMap((name) => folders.map((folder) => join(folder, name)))
     .find((path) => existsSync(path));
-  assert.ok(executablePath, "Chromium is missing; run: sudo apt-get install chromium");
+  assert.ok(executablePath, "Chromium is missing; ./tests/run says how to install it");
   const rules = "MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*";
   // Without a graphics card, emulating one takes more processor time than drawing directly.
   const args = [`--host-resolver-rules=${rules}`, "--disable-gpu", "--disable-software-rasterizer"];

@@ -3,6 +3,10 @@
 //! A server starts its tasks and opens its sockets here. In a release each function is tokio's own.
 //! With the feature `simulation`, code that runs in a simulated process gets simulated ones.
 
+// rustdoc does not get the flags of .cargo/config.toml.
+#[cfg(all(feature = "simulation", not(any(tokio_unstable, doc, doctest))))]
+compile_error!("the tests need `--cfg tokio_unstable`; unset RUSTFLAGS, or add that flag to it");
+
 mod blocking;
 mod fair_pool;
 #[cfg(feature = "simulation")]

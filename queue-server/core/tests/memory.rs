@@ -278,16 +278,17 @@ fn check(what: &str, count: usize, bytes: usize, max_bytes: usize) {
 }
 
 fn main() {
+    // This takes a minute, so without the feature this program has no test.
+    if !cfg!(feature = "slow") {
+        return;
+    }
+
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
     // nextest first asks for the names of the tests, and for those of the ignored ones.
     if has_argument("--list") {
         if !has_argument("--ignored") {
             writeln!(std::io::stdout(), "measure_memory: test").expect("stdout is open");
         }
-        return;
-    }
-    // `just test` and `./tests/run` pass `--skip measure_memory`, because this takes a minute.
-    if has_argument("--skip") && has_argument("measure_memory") {
         return;
     }
     if has_argument("groups") {

@@ -86,6 +86,7 @@ async fn read_until_closed(address: String, behavior: ClientBehavior) -> String 
     String::from_utf8_lossy(&received).into_owned()
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_are_disconnected() {
     let node = tokio::task::spawn_blocking(|| Node::start(&["--open-registration"]))
@@ -139,6 +140,7 @@ fn incomplete_call(address: &str, method: &str) -> http::Request<tonic::body::Bo
     call.body(tonic::body::Body::new(body)).expect("a request")
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incomplete_requests_use_limited_memory() {
     let (node, channel) = start(&["--open-registration"]).await;
@@ -268,6 +270,7 @@ async fn idle_connections_do_not_block_others() {
     drop(connections);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn broken_and_oversized_requests_are_refused() {
     let node = Node::start(&["--open-registration"]);

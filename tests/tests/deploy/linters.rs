@@ -10,9 +10,11 @@ use super::support::lint;
 const SCRIPTS: &[&str] = &[
     ".ci/run",
     ".github/install-micromamba",
+    "cluster/cargo",
     "cluster/demo",
     "bench/peers/ledgers",
     "bench/peers/run",
+    "cluster/requirements.sh",
     "cluster/rocksdb",
     "cluster/setup.sh",
     "deploy/release",
@@ -22,7 +24,10 @@ const SCRIPTS: &[&str] = &[
     "tests/fuzz/run",
     "tests/cmq/venv",
     "tests/deploy/install-guide",
+    "tests/macos",
     "tests/run",
+    "tests/simulate",
+    "tests/smoke-test",
     "tests/sqs/tofu/install",
     "tests/sqs/tofu/run",
 ];

@@ -49,6 +49,7 @@ fn start_with_schedule(flags: &[&str], target: &str, env: &[(&str, &str)]) -> Lo
     cluster
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
     let folder = temp_dir();
@@ -114,6 +115,7 @@ async fn a_bucket_that_hangs_or_is_away_harms_no_client() {
     client.send("q", vec![message("while it is away", "")]).await.expect("send");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn old_backups_expire_although_the_target_takes_no_new_one() {
     let folder = temp_dir();
@@ -173,6 +175,7 @@ fn back_up_alone(cluster: &LocalCluster, kind: &str, args: &[&str]) -> Result<Va
     header.filter(|_| output.status.success()).ok_or_else(|| output_text(&output))
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_backup_of_one_server_needs_a_key_and_keeps_the_copy_of_the_other() {
     let folder = temp_dir();
@@ -208,6 +211,7 @@ async fn receives(client: &Client, queue: &str) -> Option<u64> {
     Some(client.get_queue(queue).await.ok()?.counters?.received)
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_pushes_nothing_and_its_app_consumes_nothing_until_the_release() {
     const APP_QUEUES: [&str; 2] = ["credits-0", "packet-paid-1"];
@@ -279,6 +283,7 @@ async fn a_restored_cluster_pushes_nothing_and_its_app_consumes_nothing_until_th
     restored.run_ok_with_env(&["dev", "up"], &[("TERCET_RESTORE", "s3://away/a@1")]);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_backup_says_which_shard_it_lacks_and_restores_its_earlier_copy() {
     let folder = temp_dir();
@@ -375,6 +380,7 @@ async fn drain(client: &Client, queue: &str) -> [Vec<u32>; 2] {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_queue_is_restored_under_another_name() {
     let folder = temp_dir();

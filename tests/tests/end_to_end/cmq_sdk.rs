@@ -194,6 +194,7 @@ fn topics_deliver_to_queues() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn acknowledged_sends_survive_a_leader_failover() {
     let cluster = LocalCluster::start();

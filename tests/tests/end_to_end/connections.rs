@@ -92,6 +92,7 @@ async fn send(node: &Node) -> Answer {
     HttpClient::connect(&node.http).await.call(&request).await
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_serves_15000_long_polls_from_one_address_and_sends_besides() {
     const POLLS: usize = 15_000;
@@ -138,6 +139,7 @@ async fn a_follower_serves_15000_long_polls_from_one_address_and_sends_besides()
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn each_protocol_serves_many_polls_from_one_address_while_strangers_fill_the_node() {
     const POLLS: usize = 1_100;
@@ -193,6 +195,7 @@ fn start_with_file_limit(limit: usize, args: &[&str]) -> LocalCluster {
     cluster
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_leave_descriptors_to_the_log_under_a_low_limit() {
     const LIMIT: usize = 256;
@@ -244,6 +247,7 @@ fn kill(nodes: &[Node]) {
     nodes.iter().for_each(|node| signal(node.pid, Signal::KILL));
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_fails_readiness_first_and_then_answers_polls_as_empty() {
     for stops_leader in [true, false] {
@@ -284,6 +288,7 @@ async fn a_stopping_node_fails_readiness_first_and_then_answers_polls_as_empty()
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_app_node_fails_readiness_first_and_then_ends_event_streams() {
     let cluster = start_with_shutdown_delay(&["--app"]);

@@ -28,16 +28,19 @@ fn run_in_browser(script: &str) {
     assert!(output.status.success(), "{}", output_text(&output));
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn an_operator_manages_queues_topics_and_keys_in_a_browser() {
     run_in_browser("console.js");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn an_operator_finds_and_frees_a_poison_message_in_a_browser() {
     run_in_browser("on-call.js");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_person_signs_in_through_a_provider_of_openid_connect() {
     install("tests/web/install");

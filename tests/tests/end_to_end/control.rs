@@ -20,11 +20,13 @@ use crate::sqs::{ClientProcess, TIMEOUT, install, nodes, program, start_load_bal
 
 const QUEUE: &str = "orders";
 
+#[cfg(feature = "slow")]
 #[test]
 fn boto3_controls_delivery_with_tags_and_attributes() {
     run(&mut program(&install("tests/sqs/venv"), "test_control.py"), &[], TIMEOUT);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn limits_hold_and_a_schedule_sends_once_while_leaders_are_killed() {
     let python = install("tests/sqs/venv");

@@ -227,6 +227,7 @@ const DEFAULT_PORTS_SCRIPT: &str = r#"
     "$0" queue receive orders -n 2 --ack --raw
 "#;
 
+#[cfg(feature = "slow")]
 #[test]
 fn the_command_finds_the_server_on_its_default_ports() {
     let directory = temp_dir();
@@ -323,6 +324,7 @@ fn the_documented_file_is_applied_exported_and_seen_through_sqs() {
     assert!(output_text(&failed).contains("cannot create queue q") && !failed.status.success());
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn the_sqs_endpoint_of_a_local_cluster_survives_each_node_and_ends_with_the_cluster() {
     let cluster = LocalCluster::empty();

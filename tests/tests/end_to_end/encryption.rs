@@ -73,6 +73,7 @@ fn store_marks(cluster: &LocalCluster) {
     });
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn no_file_has_a_body_and_all_stays_readable_when_both_keys_are_rotated() {
     let (cluster, outside) = (LocalCluster::empty(), temp_dir());

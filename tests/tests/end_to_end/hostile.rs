@@ -163,6 +163,7 @@ async fn send_invalid_grpc(node: &SingleNode) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn incomplete_requests_and_clients_that_never_read_time_out() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
@@ -245,6 +246,7 @@ async fn send_without_reading(address: &str, request: &[u8]) -> String {
     String::new()
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_and_request_floods_leave_room_for_other_clients() {
     raise_open_file_limit();

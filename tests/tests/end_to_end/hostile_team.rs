@@ -175,6 +175,7 @@ async fn stall_pushes(node: &SingleNode, client: &mut RawClient) -> (TcpListener
     (listener, pushes)
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn one_team_does_its_worst_with_every_call_and_no_call_of_another_fails() {
     raise_open_file_limit();

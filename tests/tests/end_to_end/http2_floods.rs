@@ -110,6 +110,7 @@ async fn fill_queue(node: &SingleNode) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() {
     let node = SingleNode::keyless(&[]).wait_until_ready();
@@ -191,6 +192,7 @@ async fn burst_of_resets_is_tolerated_and_endless_frames_close_the_connection() 
     assert_serving(&node, initial_memory).await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_responses_use_bounded_memory_and_their_messages_return() {
     let node = SingleNode::keyless(&[]).wait_until_ready();

@@ -74,6 +74,7 @@ async fn assert_refused(folder: &Path, line: &str, data: &str) {
     assert_eq!(checksums(&folder.join(data)), before, "{line}");
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test]
 async fn data_directories_of_an_earlier_build_are_refused_and_stay_unchanged() {
     let folder = data_of_an_earlier_build().await;
@@ -84,6 +85,7 @@ async fn data_directories_of_an_earlier_build_are_refused_and_stay_unchanged() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test]
 async fn a_backup_of_an_earlier_build_is_refused() {
     let folder = data_of_an_earlier_build().await;
@@ -99,6 +101,7 @@ async fn a_backup_of_an_earlier_build_is_refused() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test]
 async fn a_local_cluster_of_an_earlier_build_is_refused_and_stays_unchanged() {
     let folder = data_of_an_earlier_build().await;

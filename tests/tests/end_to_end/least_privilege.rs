@@ -175,6 +175,7 @@ async fn a_create_that_changes_nothing_needs_only_read() {
     assert_ne!(reader.sqs("CreateQueue", other).await.status, 200);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn flows_wait_while_their_creator_lacks_the_right_and_lose_nothing() {
     let node = start_with(&["queue create inbox", "queue create ticks"]);
@@ -212,6 +213,7 @@ fn flows_wait_while_their_creator_lacks_the_right_and_lose_nothing() {
     assert_eq!(read_json(&node, "queue inflows inbox"), json!([]));
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_redrive_to_the_sources_waits_while_its_creator_lacks_the_right() {
     let node = start_with(&[

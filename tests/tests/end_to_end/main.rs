@@ -1,53 +1,47 @@
 //! End-to-end tests with real server processes.
+#![cfg_attr(
+    not(feature = "slow"),
+    allow(dead_code, unused_imports, reason = "the slow tests use the rest")
+)]
 
 mod backups;
 mod batching_client;
 mod chaos_scripts;
 mod checked_load;
+#[cfg(feature = "clients")]
 mod cmq_sdk;
+#[cfg(feature = "clients")]
 mod cmq_tcp;
 mod connections;
 mod console;
 mod consume;
 mod contexts;
 mod control;
-mod counters;
 mod dead_letters;
-mod degradation;
 mod dev_server;
 mod encryption;
 mod every_call;
 mod failing_disk;
-mod failover;
 mod fixtures;
-mod forged_messages;
 mod hostile;
 mod hostile_team;
 mod http2_floods;
-mod idle;
-mod journal;
 mod kept_data;
 mod killed_leader;
-mod lambda;
 mod least_privilege;
 mod long_polling;
-mod lost_majority;
-mod merchant_payments;
-mod message_history;
 mod metrics;
 mod on_call;
 mod operations;
 mod ordering;
 mod parameters;
 mod permissions;
+#[cfg(feature = "clients")]
 mod phone;
 mod placement;
 mod polling_clients;
 mod problems;
-mod queue_migrations;
-mod recovered_set;
 mod restart;
-mod sick_nodes;
 mod signed_calls;
 #[cfg(feature = "slow")]
 mod slow;
@@ -57,7 +51,6 @@ mod teams;
 mod test_clock;
 mod tls_and_keys;
 mod topics;
-mod traces;
 mod traffic;
 mod unauthenticated;
 mod upgrades;

@@ -277,6 +277,7 @@ fn limits_and_schedules_are_applied_and_exported_and_pauses_stay() {
     assert_eq!(operator.json("schedule list"), json!([]));
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn tail_shows_every_message_that_a_waiting_consumer_takes() {
     const COUNT: usize = 20;

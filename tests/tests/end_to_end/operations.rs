@@ -50,6 +50,7 @@ pub(crate) async fn run_blocking(cluster: &Arc<LocalCluster>, args: &'static [&'
     tokio::task::spawn_blocking(move || cluster.run_ok(args)).await.expect("run tercet");
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_replacing_and_restarting_nodes_under_load_loses_nothing() {
     let cluster = Arc::new(LocalCluster::start());
@@ -109,6 +110,7 @@ fn restart(cluster: &LocalCluster, node: &str) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn commands_that_would_lose_a_majority_or_a_replica_are_refused() {
     let cluster = LocalCluster::start();
@@ -167,6 +169,7 @@ async fn wait_for_line(lines: &mut Lines<BufReader<ChildStdout>>, prefix: &str) 
     timeout(TIMEOUT, line_found).await.unwrap_or_else(|_| panic!("no line starts with {prefix:?}"));
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn status_watch_follows_the_cluster_until_interrupted() {
     let cluster = Arc::new(LocalCluster::start());
@@ -247,6 +250,7 @@ async fn check_topic_commands(cluster: &LocalCluster, client: &Client) {
     assert_eq!(cluster.run_ok(&["subscription", "list", "news"]), "");
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_topic_and_cluster_commands_work() {
     let cluster = LocalCluster::start();
@@ -307,6 +311,7 @@ async fn queue_topic_and_cluster_commands_work() {
     );
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn low_disk_space_refuses_sends_but_allows_receives() {
     let cluster = LocalCluster::start();

@@ -216,6 +216,7 @@ fn key_id(key: &Credentials) -> String {
     debug.split('"').nth(1).expect("quoted id").to_owned()
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn each_method_checks_its_permission_and_changes_are_audited() {
     let node = SingleNode::with_keys(&["--log", "json"]).wait_until_ready();

@@ -119,6 +119,7 @@ async fn check_transactional_queue(client: &Client, grpc: &str) {
     assert!(results.len() == 4 && results.iter().all(|result| result.refusal == 0), "{results:?}");
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn five_nodes_keep_three_replicas_per_shard_and_each_serves_all_queues() {
     let cluster = Arc::new(LocalCluster::start());
@@ -212,6 +213,7 @@ fn wait_for_placement(
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_node_replaces_a_dead_node_automatically() {
     let env = [("TERCET_REPLACE_AFTER_S", "2")];
@@ -253,6 +255,7 @@ async fn standby_node_replaces_a_dead_node_automatically() {
     });
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_are_added_under_load_take_busy_queues_and_survive_a_zone() {
     let cluster = Arc::new(LocalCluster::empty());
@@ -308,6 +311,7 @@ async fn shards_are_added_under_load_take_busy_queues_and_survive_a_zone() {
     });
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     let cluster = LocalCluster::empty();
@@ -317,6 +321,7 @@ fn a_cluster_grows_past_sixteen_shards_and_warns_if_a_zone_has_a_majority() {
     assert!(health.contains("queue shard 17: zone z1 holds a majority"), "{health}");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_change_of_the_nodes_that_gives_a_zone_a_majority_has_to_be_forced() {
     let cluster = LocalCluster::empty();
@@ -344,6 +349,7 @@ fn fill(mut writer: UnixStream) {
     writer.set_nonblocking(false).expect("set the mode");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_move_says_that_one_of_its_new_members_has_died() {
     let cluster = LocalCluster::empty();

@@ -117,6 +117,8 @@ impl Observer {
                 && problems.iter().all(|it| series.concat().contains(text(it, "reason")));
             if listed(&printed) == expected && listed(&console) == expected && is_scraped {
                 assert_eq!(output.status.code(), Some((!expected.is_empty()).into()));
+                // Only `tests/run --all` installs promtool.
+                #[cfg(feature = "slow")]
                 check_alerts("Tercet", &series, problems);
                 return printed.as_array().expect("a list").clone();
             }
@@ -262,6 +264,7 @@ fn the_messages_of_a_paused_tenant_do_not_expire_in_silence() {
     observer.expect(&[]);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
     let server = DevServer::start(&["--keys"]);
@@ -355,6 +358,7 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn certificates_of_both_servers_and_lost_nodes_are_listed_until_they_are_repaired() {
     let cluster = LocalCluster::empty();

@@ -58,6 +58,7 @@ async fn wait_for_max_retention(client: &Client) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn app_restores_the_maximum_retention_of_paid_packets_at_start() {
     let cluster = LocalCluster::start_with_app();
@@ -92,6 +93,7 @@ fn second_process_on_a_data_directory_is_refused() {
     assert!(node.http_get("/readyz").is_some_and(|page| page.contains(" 200 ")), "{}", node.log());
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn the_number_of_shards_counts_only_in_a_new_cluster() {
     let cluster = LocalCluster::start();
@@ -105,6 +107,7 @@ fn the_number_of_shards_counts_only_in_a_new_cluster() {
     assert_eq!(status["placement"].as_array().map(Vec::len), Some(2), "{status}");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn health_fails_while_a_node_is_down() {
     let cluster = LocalCluster::start();

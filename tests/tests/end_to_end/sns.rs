@@ -36,11 +36,13 @@ fn python_with_moto(file: &str) -> Command {
     command
 }
 
+#[cfg(feature = "clients")]
 #[test]
 fn boto3_uses_all_of_sns_and_loses_no_message() {
     run(&mut python_with_moto("test_sns.py"), &[], TIMEOUT);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn http_subscribers_need_no_key_where_keys_are_checked() {
     let mut client = python_with_moto("test_sns.py");
@@ -48,11 +50,13 @@ fn http_subscribers_need_no_key_where_keys_are_checked() {
     run(&mut client, &["--keys"], TIMEOUT);
 }
 
+#[cfg(feature = "clients")]
 #[test]
 fn the_extended_client_keeps_large_bodies_in_s3() {
     run(&mut python_with_moto("test_extended_client.py"), &[], TIMEOUT);
 }
 
+#[cfg(feature = "clients")]
 #[test]
 fn the_javascript_sdk_uses_filters_batches_and_fifo_topics() {
     install("tests/web/install");

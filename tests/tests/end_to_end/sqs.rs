@@ -201,6 +201,7 @@ async fn relay(mut client: TcpStream, mut node: TcpStream, sends: Arc<AtomicU64>
     }
 }
 
+#[cfg(feature = "clients")]
 #[test]
 fn boto3_uses_every_action_with_both_protocols() {
     let python = install("tests/sqs/venv");
@@ -229,6 +230,7 @@ fn boto3_uses_every_action_with_both_protocols() {
     query.finish();
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn sdks_lose_and_duplicate_nothing_when_nodes_are_killed_and_replies_are_lost() {
     let python = install("tests/sqs/venv");
@@ -298,6 +300,7 @@ fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_rolling_restart_behind_the_documented_haproxy_ends_no_celery_worker() {
     // The default of the server, which a local cluster turns off.

@@ -11,11 +11,13 @@ fn run_case(case: &str, server_args: &[&str]) {
     run(program(&install("tests/sqs/venv"), "test_dev.py").arg(case), server_args, TIMEOUT);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn everything_that_becomes_due_happens_during_an_advance() {
     run_case("Clock", &["--keys", "--queue", "declared"]);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn chaos_does_what_sqs_may_do_and_repeats() {
     run_case("Chaos", &["--chaos", "7"]);

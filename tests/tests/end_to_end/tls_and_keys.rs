@@ -142,6 +142,7 @@ fn has_current_certificate(node: &Value) -> bool {
         && (is_app || node["certificate_renewed"].as_u64() > Some(0))
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_cluster_survives_failover_and_certificate_renewal() {
     let cluster = LocalCluster::empty();

@@ -38,6 +38,7 @@ fn wait_for_level(cluster: &LocalCluster, level: u64) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() {
     let cluster = LocalCluster::start();
@@ -63,6 +64,7 @@ fn rolling_upgrade_under_load_raises_the_feature_level_and_blocks_a_downgrade() 
     load.stop_and_check();
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn an_older_release_gets_neither_a_place_in_an_upgraded_cluster_nor_its_backup() {
     let cluster = LocalCluster::empty();

@@ -12,6 +12,7 @@ mod limits;
 mod pure_crates;
 mod repository;
 mod rust_source;
+mod scripts;
 
 /// Panics if there are violations, and lists one per line.
 #[track_caller]

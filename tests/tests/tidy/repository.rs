@@ -57,9 +57,7 @@ impl SourceFile {
 
     /// Whether the file belongs to tests.
     pub(crate) fn is_test(&self) -> bool {
-        self.has_parent("tests")
-            || self.stem() == "tests"
-            || self.stem().ends_with("_tests")
+        self.has_parent("tests") || self.stem() == "tests" || self.stem().ends_with("_tests")
     }
 
     pub(crate) fn violation(&self, line: usize, problem: &str) -> String {

@@ -6,6 +6,10 @@
 //!  rows       changes of a batch                    copies    shards restored from copies
 //!  added_fields   formats that grow
 //! ```
+#![cfg_attr(
+    not(feature = "slow"),
+    allow(dead_code, unused_imports, reason = "the slow tests use the rest")
+)]
 #![expect(
     clippy::arithmetic_side_effects,
     clippy::indexing_slicing,

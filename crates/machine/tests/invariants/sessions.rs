@@ -141,6 +141,7 @@ fn replies_of_one_entry_share_a_row_until_the_last_leaves_the_window() {
     assert_eq!(reply(&add(&mut host, session, window)).sum, window);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn a_session_that_retains_many_reply_rows_does_not_evict_other_sessions() {
     let mut host = TestHost::new();
@@ -197,6 +198,7 @@ fn open_many(host: &mut TestHost, owner: u64, ids: std::ops::Range<u64>) -> Answ
     answers.into_iter().flatten().next_back().expect("each command has an answer")
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn one_caller_gets_at_most_half_of_the_sessions() {
     let (mut host, max) = (TestHost::new(), MAX_SESSIONS as u64);
@@ -282,6 +284,7 @@ fn reused_request_id_is_refused() {
     assert_eq!(reply(&add(&mut host, session, 3)).sum, 3, "nothing else was applied");
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn replies_of_one_caller_do_not_evict_sessions_of_other_callers() {
     let mut host = TestHost::new();

@@ -81,6 +81,7 @@ fn check_bodies(cluster: &LoopbackCluster, node: u64, numbers: std::ops::RangeIn
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_without_room_deletes_the_partial_snapshot_and_takes_a_later_one() {
     const GIB: u64 = 1 << 30;
@@ -221,6 +222,7 @@ async fn damaged_body_is_quarantined_until_a_peer_repairs_it() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn body_damaged_on_all_nodes_stops_a_replica() {
     let mut cluster = LoopbackCluster::start(1).await;

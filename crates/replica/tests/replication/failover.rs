@@ -45,6 +45,7 @@ fn report_median(what: &str, mut gaps: Vec<Duration>) -> Duration {
     median
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_killed_leader_is_replaced_without_a_timeout() {
     let mut cluster = LoopbackCluster::start(1).await;
@@ -62,6 +63,7 @@ async fn real_killed_leader_is_replaced_without_a_timeout() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_paused_leader_is_replaced_after_the_election_timeout() {
     let cluster = LoopbackCluster::start(1).await;

@@ -75,6 +75,7 @@ async fn panic_in_apply_halts_only_its_shard() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_panicking_replica_resumes_from_a_snapshot() {
     let cluster = start().await;

@@ -1,10 +1,15 @@
 //! Tests of replication with a small state machine (`register`). They run on real nodes in this
 //! process (`loopback`), or on simulated nodes with faults. Each of the other modules tests one
 //! subject.
+#![cfg_attr(
+    not(feature = "slow"),
+    allow(dead_code, unused_imports, reason = "the slow tests use the rest")
+)]
 
 mod batching;
 mod catch_up;
 mod clock;
+#[cfg(feature = "slow")]
 mod damaged_files;
 mod disk_faults;
 mod export;
@@ -13,6 +18,7 @@ mod fixed_releases;
 mod halted_shards;
 mod idle;
 mod loopback;
+#[cfg(feature = "slow")]
 mod lost_data_dir;
 mod non_member;
 mod outbox;

@@ -140,6 +140,7 @@ async fn units_are_placed_in_zones_and_reach_each_other() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_shard_starts_without_its_first_leader_which_joins_later() {
     let (mut cluster, added) = (LoopbackCluster::start_with_directory(4, 1).await, ShardId(3));
@@ -155,6 +156,7 @@ async fn a_new_shard_starts_without_its_first_leader_which_joins_later() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_moves_away_from_all_its_first_members_and_back() {
     let mut cluster = LoopbackCluster::start_with_directory(6, 1).await;
@@ -192,6 +194,7 @@ async fn a_shard_moves_away_from_all_its_first_members_and_back() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_members_make_no_calls_while_idle_and_share_their_lookups() {
     const NODES: u64 = 9;

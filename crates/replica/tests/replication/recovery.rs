@@ -144,6 +144,7 @@ async fn recovered_shard_keeps_its_data_and_accepts_new_members() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_lost_members_are_rejected_and_change_nothing() {
     let mut cluster = cluster_after_majority_loss().await;

@@ -115,6 +115,7 @@ async fn measure_outage(
     Some(outage)
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(start_paused = true)]
 async fn kill_during_a_replacement_costs_the_downtime_and_one_election() {
     for steps_done in 0..=3 {

@@ -71,6 +71,7 @@ fn read_body(
         .expect("the replica is readable")
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scrub_finds_and_repairs_an_unread_body() {
     let mut cluster = start_scrubbing_cluster().await;

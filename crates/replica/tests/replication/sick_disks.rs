@@ -62,6 +62,7 @@ async fn stop(cluster: &Cluster) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(start_paused = true)]
 async fn sick_leader_hands_over_and_does_not_lead_again_until_it_recovers() {
     for (what, inject_fault) in FAULTS {
@@ -101,6 +102,7 @@ async fn sick_leader_hands_over_and_does_not_lead_again_until_it_recovers() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(start_paused = true)]
 async fn leader_stays_and_all_nodes_are_ready_if_all_disks_have_the_same_fault() {
     for (what, inject_fault) in FAULTS {

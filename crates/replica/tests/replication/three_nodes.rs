@@ -90,6 +90,7 @@ async fn follower_redirects_or_forwards_to_the_leader() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_survives_a_restart_of_all_nodes() {
     let mut cluster = LoopbackCluster::start(2).await;
@@ -161,6 +162,7 @@ async fn retry_after_a_leader_change_gets_the_cached_reply() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_in_flight_share_entries_and_fsyncs() {
     const WRITES_PER_CLIENT: u64 = 200;

@@ -72,6 +72,7 @@ fn is_refused_for_its_level<T: std::fmt::Debug>(proposed: &Result<T, ProposeErro
     matches!(proposed, Err(ProposeError::NotApplied(text)) if text.contains("feature level 2"))
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_under_load_loses_nothing_and_raises_the_feature_level() {
     let mut cluster = start(OLD).await;
@@ -244,6 +245,7 @@ async fn halted_shard_does_not_prevent_a_restart() {
     cluster.stop_all().await;
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_shards_wait_for_the_last_node_and_then_take_new_commands_at_once() {
     let mut cluster = LoopbackCluster::start_with_directory(6, 2).await;

@@ -7,6 +7,7 @@ use tercet_queue_core::{Attributes, Command, LeasedMessage};
 
 use crate::test_shard::{TestShard, message};
 
+#[cfg(feature = "slow")]
 #[test]
 fn million_ready_messages_are_one_range_and_one_run() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
@@ -34,6 +35,7 @@ fn million_ready_messages_are_one_range_and_one_run() {
     assert_eq!(test.status(queue).memory.ranges, 1);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn acks_in_any_order_leave_no_rows_behind() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());

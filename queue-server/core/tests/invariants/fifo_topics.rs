@@ -311,8 +311,10 @@ fn dedup_command(test: &TestShard, kind: u8, bits: u8) -> Option<Command> {
     })
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 100 } else { 8 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn publishes_read_only_prefetched_rows_in_any_batch(

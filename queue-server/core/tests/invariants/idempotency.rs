@@ -67,6 +67,7 @@ fn key_lasts_five_minutes_whatever_the_deduplication_window() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn ten_ticks_delete_the_keys_of_a_second() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());

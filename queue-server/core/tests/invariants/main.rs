@@ -1,6 +1,10 @@
 //! Tests of the queue state machine: each command with its refusals, the binary formats, and random
 //! histories that are compared with a simple reference model. They use only commands, replies,
 //! reads and rows.
+#![cfg_attr(
+    not(feature = "slow"),
+    allow(dead_code, unused_imports, reason = "the slow tests use the rest")
+)]
 
 mod backlog;
 mod backoff;

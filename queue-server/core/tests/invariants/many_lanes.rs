@@ -78,6 +78,7 @@ fn tick_in_steps(test: &mut TestShard) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn purge_drops_all_lanes_at_once_and_spares_later_messages() {
     let table: [(MessageOf, MessageOf); 3] =
@@ -100,6 +101,7 @@ fn purge_drops_all_lanes_at_once_and_spares_later_messages() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn deleted_queue_is_erased_in_steps() {
     for make in [in_group, of_tenant, delayed_in_group] {
@@ -111,6 +113,7 @@ fn deleted_queue_is_erased_in_steps() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn tenants_and_message_groups_take_turns_in_the_order_of_their_arrival() {
     for make in [in_group, of_tenant] {
@@ -125,6 +128,7 @@ fn tenants_and_message_groups_take_turns_in_the_order_of_their_arrival() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn rewind_takes_rounds_and_turning_it_off_takes_steps() {
     let (mut test, queue) =
@@ -158,6 +162,7 @@ fn rewind_takes_rounds_and_turning_it_off_takes_steps() {
     assert_eq!((status.counts.rewindable, status.counts.stale, status.memory.lanes), (1, 0, 1));
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn message_groups_resume_in_steps_after_a_migration() {
     let (mut local, queue) = TestShard::with_queue(Attributes::default());

@@ -175,6 +175,7 @@ fn refused_move_changes_nothing() {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn messages_in_transit_are_limited() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());

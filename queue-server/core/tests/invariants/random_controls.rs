@@ -434,8 +434,10 @@ fn a_message_without_attempts_shares_its_key_until_it_has_moved() {
     simulation.finish();
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 100 } else { 4 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn controls_hold_in_random_histories(first in changes(), steps in steps()) {

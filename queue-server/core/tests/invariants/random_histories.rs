@@ -677,8 +677,10 @@ pub(crate) fn replay_in_batches(commands: &[(TimestampMs, Command)], batch: usiz
     store
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 80 } else { 4 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_histories_agree_with_the_reference_model(steps in steps(), starts_near_page_end in any::<bool>()) {

@@ -242,8 +242,10 @@ impl Simulation {
     }
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 300 } else { 8 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn queue_in_use_loses_and_duplicates_nothing_during_a_migration(steps in steps()) {

@@ -99,6 +99,7 @@ fn broken_transactions() -> [TransactionPolicy; 4] {
         .map(|(first_check_s, max_checks)| TransactionPolicy { first_check_s, max_checks })
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn create_refusals_are_checked_in_order() {
     let (mut test, _) = TestShard::with_queue(Attributes::default());
@@ -247,6 +248,7 @@ fn at_limit_in_flight() -> (TestShard, QueueId) {
     (test, queue)
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn receive_refusals_are_checked_in_order() {
     let (mut test, queue) = at_limit_in_flight();

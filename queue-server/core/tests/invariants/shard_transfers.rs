@@ -710,8 +710,10 @@ fn unreported_acceptances(from: &TestShard, to: &TestShard) -> u64 {
     waiting_streams(from, to.shard).into_iter().map(count).sum()
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 80 } else { 8 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn transfers_lose_and_duplicate_nothing_when_deliveries_are_lost_or_repeated(steps in steps()) {

@@ -29,6 +29,7 @@ fn fail(test: &mut TestShard, queue: QueueId, batches: u64, delay_ms: u64) {
     }
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn messages_in_backoff_are_not_in_flight() {
     let (mut test, queue) = TestShard::with_queue(Attributes::default());
@@ -69,6 +70,7 @@ fn blocked_dead_letters_expire() {
     assert_eq!((test.machine().blocked(), test.status(queue).dead_letter_blocked), (vec![], None));
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn purge_and_deletion_remove_parked_messages() {
     for is_deleted in [false, true] {

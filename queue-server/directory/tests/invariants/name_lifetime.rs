@@ -408,8 +408,10 @@ fn a_redirect_is_removed_although_its_shard_reports_after_the_name_was_freed() {
     }
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 256 } else { 16 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_live_queue_is_in_one_shard_and_is_found_whatever_is_delayed(

@@ -65,7 +65,11 @@ fn key_commands(id: &str, number: u8, now: TimestampMs) -> [KeyCommand; 7] {
     ]
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 256 } else { 16 };
+
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
+
     #[test]
     fn a_refusal_changes_nothing_and_the_state_is_a_function_of_the_rows(
         steps in prop::collection::vec((any::<prop::sample::Index>(), 0..4_usize, 0..4_u8), 1..200),

@@ -490,8 +490,10 @@ fn steps() -> impl Strategy<Value = PairStep> {
     ]
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 64 } else { 8 };
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
 
     #[test]
     fn no_money_is_lost_or_created_between_shards(steps in prop::collection::vec(steps(), 1..40)) {

@@ -477,8 +477,10 @@ fn commands_records_and_rows_have_golden_bytes() {
     assert_eq!(actual, GOLDEN);
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 256 } else { 32 };
+
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Places, pays, closes and refunds orders at random over two shards with delayed delivery.
     /// Each order must be paid at most once, and no money may be lost.

@@ -159,7 +159,11 @@ fn a_held_shard_says_what_would_expire() {
     }
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 256 } else { 32 };
+
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
+
     /// Each transfer is from `HERE` or to it. The payers of `THERE` get their money back.
     #[test]
     fn lost_transfers_are_accounted_for(transfers in prop::collection::vec((any::<bool>(), 1..10_i64), 0..10)) {

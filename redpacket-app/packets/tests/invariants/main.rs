@@ -1,4 +1,8 @@
 //! Tests of the invariants of red packets.
+#![cfg_attr(
+    not(feature = "slow"),
+    allow(dead_code, unused_imports, reason = "the slow tests use the rest")
+)]
 
 mod audits;
 mod chats;

@@ -10,6 +10,7 @@ use redpacket_packets::{
 
 use crate::shard::{CHAT, SENDER, TestShard, account, exclusive, lucky, open, terms};
 
+#[cfg(feature = "slow")]
 #[test]
 fn exactly_one_hundred_of_fifty_thousand_opens_get_a_share() {
     let mut shard = TestShard::with_users(500);

@@ -92,8 +92,10 @@ fn entries(commands: &[(u64, Command)], per_entry: usize) -> Vec<(LogIndex, Byte
     entries
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 192 } else { 16 };
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
 
     #[test]
     fn replies_match_the_model_and_every_audit_is_clean(commands in commands()) {

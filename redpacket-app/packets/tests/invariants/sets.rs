@@ -337,8 +337,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+const CASES: u32 = if cfg!(feature = "slow") { 96 } else { 8 };
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(CASES))]
 
     #[test]
     fn homes_agree_with_packets_and_chats_however_notices_are_delayed(

@@ -1,26 +1,39 @@
-//! The suites that mostly test our own tools, the packages or the guides, those that take minutes,
+//! The suites that mostly test our own tools, the packages or the guides, those that wait long,
 //! and the measurement that needs jemalloc. Only `./tests/run --all` builds them.
 
 mod backups;
 mod chaos_scripts;
 mod client_memory;
 mod costly_calls;
+mod counters;
+mod degradation;
 mod demo;
+mod failover;
+mod forged_messages;
+mod idle;
 mod install_guide;
+mod journal;
 mod kept_data;
 mod lambda;
+mod lost_majority;
 mod lost_shards;
 mod memory;
+mod merchant_payments;
+mod message_history;
 mod moving;
 mod object_store;
 mod opentofu;
 mod pages;
+mod queue_migrations;
+mod recovered_set;
 mod roles;
 mod routing;
 mod sets;
+mod sick_nodes;
 mod site;
 mod small_volume;
 mod soak;
+mod traces;
 
 use std::process::Command;
 

@@ -114,6 +114,7 @@ fn describe<M: Machine<Command: Debug>>(entry: &KeptEntry) -> String {
     commands.collect::<Vec<_>>().join("\n")
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn the_queue_reproduces_its_logs() {
     check::<QueueMachine>("queue", |command, coverage| match command {
@@ -132,6 +133,7 @@ fn the_directory_reproduces_its_logs() {
     });
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn the_ledger_reproduces_its_logs() {
     check::<LedgerMachine>("ledger", |command, coverage| match command {
@@ -149,16 +151,4 @@ fn the_packets_reproduce_their_logs() {
 #[test]
 fn the_usernames_reproduce_their_logs() {
     check::<redpacket_packets::directory::DirectoryMachine>("usernames", |_, _| {});
-}
-
-#[test]
-fn the_example_of_a_next_release_fits_the_code() {
-    let mut patch = std::process::Command::new("patch");
-    patch.args(["--dry-run", "--force", "-p1", "-i", "tests/data/next-release.patch"]);
-    match patch.current_dir(tercet_tests::repository::root()).output() {
-        Ok(output) => {
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-        }
-        Err(_) => tercet_tests::skipped::report_skip("patch is not installed"),
-    }
 }

@@ -30,7 +30,6 @@ use tonic::{Request, Response, Status};
 use crate::fixtures::{id, in_set, phone_client, register};
 use crate::topics::WebhookReceiver;
 
-#[cfg(feature = "slow")]
 mod operations;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -271,7 +270,7 @@ impl<'a> Shop<'a> {
     /// The event in a webhook request, if the example of docs/payments/webhooks.md accepts it with
     /// this merchant's secret. The example uses the library `standardwebhooks`.
     fn verified_event(&self, webhook_request: &str) -> Option<Value> {
-        let page = include_str!("../../../docs/payments/webhooks.md");
+        let page = include_str!("../../../../docs/payments/webhooks.md");
         let example = page.split("```js\n").nth(1).and_then(|rest| rest.split("```").next());
         let (headers, body) = parse_request(webhook_request);
         let arguments = json!([body, headers, self.webhook_secret]);

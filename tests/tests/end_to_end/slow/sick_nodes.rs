@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tercet_tests::local::{LocalCluster, binary, output_text};
 
+use super::traces::http_get;
 use crate::chaos_scripts::{CANNOT_INJECT, run_script};
-use crate::traces::http_get;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
