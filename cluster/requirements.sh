@@ -14,7 +14,8 @@ needs_disk_gb=4
 # Lines for the user: what is wrong with Rust and the disk, which tools are missing, and commands beside the package manager's.
 problems=""
 missing_tools=""
-other_commands=""
+commands_before=""
+commands_after=""
 # The packages that have the missing tools, separated by spaces.
 packages=""
 
@@ -30,7 +31,7 @@ is_older_rust() { (($(cut -d. -f2 <<<"$1") < $(cut -d. -f2 <<<"$2"))); }
 check_rust() {
     local required found cure="curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y"
     required="$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
-    ! has rustup || cure="rustup update stable && rustup default stable"
+    ! has rustup || cure="rustup update stable && rustup override set stable"
 
     if ! has cargo || ! found="$(rust_version)"; then
         add_problem "Rust is missing; Tercet needs $required or later. Run:" "$cure"
@@ -99,7 +100,7 @@ libclang_folders() {
 # Prints the path of libclang. Fails if there is none.
 find_libclang() {
     local folder library
-    if [[ -f "${LIBCLANG_PATH:-}" ]]; then
+    if [[ -f "${LIBCLANG_PATH:-}" && "${LIBCLANG_PATH##*/}" == libclang* ]]; then
         echo "$LIBCLANG_PATH"
         return
     fi
@@ -129,11 +130,12 @@ has_cpp_compiler() { has cc && ${CXX:-c++} -std=c++20 -E -x c++ - <<<"#include <
 has_browser() { has chromium || has chromium-browser || has google-chrome; }
 
 check_packages() {
-    missing_tools="" other_commands="" packages=""
+    missing_tools="" commands_before="" commands_after="" packages=""
 
     if ! has_cpp_compiler; then
-        need "a C++20 compiler and linker" "g++ libc6-dev" gcc-c++ gcc ""
-        [[ "$(uname -s)" != Darwin ]] || other_commands+="  xcode-select --install"$'\n'
+        need "a C++20 compiler and linker${CXX:+; CXX names $CXX}" "g++ libc6-dev" gcc-c++ gcc ""
+        # Homebrew itself needs these tools.
+        [[ "$(uname -s)" != Darwin ]] || commands_before+="  xcode-select --install"$'\n'
     fi
     has make || need "make, which builds C libraries" make make make make
     if [[ -n "$needs_libclang" ]] && ! find_libclang >/dev/null; then
@@ -142,7 +144,7 @@ check_packages() {
 
     if [[ -n "$needs_python" ]] && ! tests/cmq/venv --fits; then
         need "Python 3.11 to 3.13 with venv, which runs the SDKs in the tests" "python3 python3-venv" python3.13 pyenv python@3.13
-        [[ "$(package_manager)" != pacman ]] || other_commands+="  pyenv install 3.13"$'\n'
+        [[ "$(package_manager)" != pacman ]] || commands_after+="  pyenv install 3.13"$'\n'
     fi
     if [[ -n "$needs_browser" ]]; then
         has_browser || need "Chromium, which runs the web pages in the tests" "chromium fonts-dejavu-core fonts-wqy-microhei" \
@@ -187,8 +189,9 @@ exit_if_unfit() {
             log ", use the package manager of your system."
         else
             log ", run:"
+            printf '%s' "$commands_before" >&2
             [[ -z "$packages" ]] || log "  $(install_command)"
-            printf '%s' "$other_commands" >&2
+            printf '%s' "$commands_after" >&2
         fi
     fi
     log $'\nThen start this command again.'

@@ -6,7 +6,9 @@
 # It must run in the bash 3.2 of macOS.
 
 # By default the scripts keep their build apart from that of a plain cargo, because they link another RocksDB.
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:?HOME is not set}/.cache/tercet/target}"
+: "${HOME:?set it to a folder in which the scripts may keep their cache}"
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$HOME/.cache/tercet/target}"
+[[ "$CARGO_TARGET_DIR" == /* ]] || CARGO_TARGET_DIR="$PWD/$CARGO_TARGET_DIR"
 # This shortens a build from scratch. Set it to 1 if you edit between two runs.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 
@@ -32,6 +34,13 @@ fail() {
     fi
     log "error: $*"
     exit "$code"
+}
+
+# If an argument asks for help, prints the comment at the top of a script, and exits: print_help_if_asked SCRIPT ARGUMENT…
+print_help_if_asked() {
+    [[ " ${*:2} " == *" --help "* || " ${*:2} " == *" -h "* ]] || return 0
+    sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$1"
+    exit 0
 }
 
 # Stops the running steps and everything that they started.
@@ -91,13 +100,17 @@ finish_background() {
 }
 
 # Runs cargo and shows one line with its progress: build WHAT USUAL_TIME CARGO_ARGUMENT…
+# Sets $executables to cargo's line of JSON for each program and test, and $programs to the folder of the programs. That
+# folder depends on the user's settings of cargo, and another one may have the programs of an earlier build.
 build() {
-    local what="$1" usual="$2" begin=$SECONDS code=0 output shown=0 every=30 line
+    local what="$1" usual="$2" begin=$SECONDS code=0 output messages shown=0 every=30 line
     shift 2
     output="$(mktemp)"
+    messages="$(mktemp)"
     [[ -t 2 ]] && every=1
     log "==> building $what (from scratch this takes about $usual on 2 cores; the last crates take longest)"
-    CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 start cargo "$@" --locked 2>"$output"
+    CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=100 \
+        start cargo "$@" --locked --message-format json-render-diagnostics >"$messages" 2>"$output"
     while kill -0 "$child" 2>/dev/null; do
         sleep 1
         ((SECONDS - begin - shown >= every)) || continue
@@ -109,6 +122,12 @@ build() {
     wait "$child" || code=$?
     child=""
     [[ -t 2 ]] && printf '\r\033[K' >&2
+
+    executables="$(grep '"executable":"' "$messages" || true)"
+    # shellcheck disable=SC2034 # The caller reads it.
+    programs="$(sed -n 's|.*"executable":"\([^"]*\)/tercet".*|\1|p' <<<"$executables")"
+    rm -f "$messages"
+
     if ((code != 0)); then
         tr '\r' '\n' <"$output" | grep -avE '^ *(Compiling|Building|Checking|Downloaded|Downloading) |^ *$' >&2 || true
         rm -f "$output"
@@ -138,17 +157,27 @@ quietly() {
 apt() { quietly as_root apt-get -qq -o DPkg::Lock::Timeout=300 "$@"; }
 
 # Several checkouts may share the target folder. Cargo compares only the times of files, so it would take what it has built
-# from a newer checkout for a build of this one.
+# from a newer checkout for a build of this one. The script has a shared lock on the folder until it ends.
 claim_target_folder() {
-    local owner="$CARGO_TARGET_DIR/checkout"
-    [[ "$(cat "$owner" 2>/dev/null)" != "$(pwd -P)" ]] || return 0
+    local owner="$CARGO_TARGET_DIR/checkout" advice="build in another folder: CARGO_TARGET_DIR=FOLDER $0" is_used=""
+    [[ ! -d "$CARGO_TARGET_DIR" ]] || is_used=yes
+    mkdir -p "$CARGO_TARGET_DIR" || fail 2 "cannot create $CARGO_TARGET_DIR; $advice"
+    exec 8>>"$owner"
+    lock_target_folder --shared
+    [[ "$(<"$owner")" != "$(pwd -P)" ]] || return 0
 
-    if [[ -e "$CARGO_TARGET_DIR/CACHEDIR.TAG" || -e "$owner" ]]; then
-        find . -name target -prune -o \( -name '*.rs' -o -name '*.proto' \) -exec touch {} +
+    lock_target_folder --exclusive --nonblock ||
+        fail 2 "a script of the checkout $(<"$owner") is using $CARGO_TARGET_DIR; wait until it ends, or $advice"
+    if [[ -n "$is_used" ]]; then
+        find . -name target -prune -o \( -name '*.rs' -o -name '*.proto' \) -exec touch {} + 2>/dev/null ||
+            fail 2 "another checkout has built in $CARGO_TARGET_DIR, and this one is read-only; $advice"
     fi
-    mkdir -p "$CARGO_TARGET_DIR"
     pwd -P >"$owner"
+    lock_target_folder --shared
 }
+
+# macOS has no flock.
+lock_target_folder() { ! has flock || flock "$@" 8; }
 
 # Checks this machine, and installs the missing packages if apt allows that without a password. Otherwise it prints all that
 # is to be done, and exits with 2.

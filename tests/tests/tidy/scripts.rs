@@ -11,9 +11,9 @@ use tercet_tests::local::output_text;
 use tercet_tests::repository::root;
 
 /// What every machine has.
-const BASIC_TOOLS: [&str; 15] = [
-    "awk", "bash", "cat", "cut", "df", "dirname", "du", "env", "find", "grep", "mkdir", "sed",
-    "touch", "tr", "uname",
+const BASIC_TOOLS: [&str; 16] = [
+    "awk", "bash", "cat", "cut", "df", "dirname", "du", "env", "find", "flock", "grep", "mkdir",
+    "sed", "touch", "tr", "uname",
 ];
 /// The exit code of a script if something must be done by hand.
 const EXIT_NOT_READY: i32 = 2;
@@ -153,12 +153,38 @@ fn sources_count_as_changed_after_another_checkout_has_used_the_target_folder() 
 }
 
 #[test]
+fn a_target_folder_that_another_checkout_is_using_is_refused() {
+    let machine = Machine::new();
+    let target = machine.path(".cache/tercet/target");
+    fs::create_dir_all(&target).expect("create the folder");
+    fs::write(target.join("checkout"), "/another/checkout\n").expect("name its owner");
+    let owner = File::open(target.join("checkout")).expect("open the file");
+    owner.lock_shared().expect("lock it");
+
+    let script = "source cluster/setup.sh; claim_target_folder";
+    machine.assert_advises(script, &["/another/checkout is using", "CARGO_TARGET_DIR="]);
+}
+
+#[test]
+fn help_and_unknown_options_are_answered_before_anything_else() {
+    let machine = Machine::new();
+    for script in ["cluster/demo", "tests/run", "tests/simulate"] {
+        let help = machine.run(&root(), &format!("{script} --help"));
+        let text = output_text(&help);
+        assert!(help.status.success() && text.contains(script), "{text}");
+
+        machine.assert_advises(&format!("{script} --kep"), &["unknown option --kep"]);
+    }
+}
+
+#[test]
 fn the_patches_fit_the_code() {
     for patch in ["tests/mutants.patch", "tests/data/next-release.patch"] {
         let mut command = Command::new("patch");
         command.args(["--dry-run", "--force", "-p1", "-i", patch]).current_dir(root());
         let output = command.output().expect("the program patch is installed");
-        assert!(output.status.success(), "{patch}: {}", output_text(&output));
+        let text = output_text(&output);
+        assert!(output.status.success(), "{text}renew {patch} as tests/README.md describes");
     }
 }
 
