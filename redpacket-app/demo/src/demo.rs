@@ -86,16 +86,24 @@ impl Demo {
         let (report, pages) = result?;
         output::out(&format!("\n{}", report.text()));
         if is_kept {
-            let dir = directory.path().display();
-            output::out(&format!(
-                "\n{pages}\nThe cluster keeps running. Stop it with: tercet dev down --dir {dir}"
-            ));
+            output::out(&format!("\n{pages}\n{}", how_to_stop(&directory, self.dir.is_none())));
         }
         if let Some(path) = &self.json {
             fs::write(path, format!("{:#}\n", report.json())).map_err(Error::on(path))?;
         }
         Ok(report.is_ok())
     }
+}
+
+/// Says how to stop a cluster that is kept. The program `tercet` is beside this one, and seldom on the PATH.
+fn how_to_stop(directory: &ClusterDir, is_temporary: bool) -> String {
+    let tercet = std::env::current_exe().unwrap_or_default().with_file_name("tercet");
+    let dir = directory.path().display();
+    let removal = if is_temporary { format!(" && rm -r '{dir}'") } else { String::new() };
+    format!(
+        "The cluster keeps running. Stop it with:\n  '{}' dev down --dir '{dir}'{removal}",
+        tercet.display()
+    )
 }
 
 /// The default place of temporary clusters. It is `/var/tmp`, because `/tmp` is often in memory,
