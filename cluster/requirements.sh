@@ -118,6 +118,7 @@ find_libclang() {
 }
 
 # Tells bindgen where libclang is. If that lacks its own headers, such as stddef.h, those of the C compiler serve.
+# shellcheck disable=SC2089,SC2090 # bindgen splits the variable as a shell does.
 use_libclang() {
     LIBCLANG_PATH="$(find_libclang)"
     BINDGEN_EXTRA_CLANG_ARGS="${BINDGEN_EXTRA_CLANG_ARGS:-} -idirafter '$(cc -print-file-name=include)'"
