@@ -17,6 +17,8 @@ mod costs;
 #[cfg(feature = "slow")]
 mod disasters;
 mod encryption;
+#[cfg(feature = "slow")]
+mod halts;
 mod history;
 mod invariants;
 mod notifications;

@@ -1,7 +1,6 @@
 //! Tests of the simulation itself. Each plants a bug from outside the servers, and the expected
 //! invariant must report it. The bugs inside them are in `tests/mutants.patch`.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,6 @@ use tercet_queue_core::{
     Attributes, Command, NewMessage, QueueId, QueueMachine, Refusal, Reply, SettleAction,
     TopicCommand, UniqueMode,
 };
-use tercet_runtime::simulation::Process;
 use tokio::time::sleep;
 
 use super::bystander::Hog;
@@ -21,8 +19,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::nemesis::{Fault, Links, inject_faults};
 use crate::harness::node::Stop;
 use crate::harness::seeds::assert_reported;
-use crate::harness::server::Server;
-use crate::harness::world::{EXPECTED_PANIC, Report};
+use crate::harness::world::Report;
 
 /// A bug that affects only some commands hits every nth log entry.
 const TRIGGER_INTERVAL: u64 = 3;
@@ -335,48 +332,6 @@ fn a_call_that_hangs() {
     assert_reported(&["slow failure"], |seed| {
         run_plan(Plan::quiet(seed, Feature::Migrations), || (), pause_in_secret)
     });
-}
-
-thread_local! {
-    /// The nodes on which [`Panics`] does.
-    static PANICKING_NODES: Cell<&'static [u64]> = const { Cell::new(&[]) };
-}
-
-struct Panics;
-
-impl Interceptor<QueueMachine> for Panics {
-    fn apply(
-        &self,
-        machine: &mut QueueMachine,
-        context: &Context,
-        command: Command,
-        rows: &mut Rows,
-    ) -> Reply {
-        let host = Process::current().map(|process| process.host().address());
-        let mut hosts = PANICKING_NODES.get().iter().map(|node| Server::Queue.host(*node));
-        let is_affected = hosts.any(|it| Some(it) == host);
-        assert!(!is_affected || !context.index.0.is_multiple_of(20), "{EXPECTED_PANIC}");
-        machine.apply(context, command, rows)
-    }
-}
-
-/// A panic in `apply` halts a replica. Once the nodes start with a fix, all invariants must hold.
-#[test]
-fn nothing_is_lost_while_replicas_are_halted() {
-    let cases: [&[u64]; 2] = [&[1, 2, 3], &[2]];
-    for (seed, nodes) in (1..).zip(cases) {
-        let mut plan = Plan::quiet(seed, Feature::Fifo);
-        plan.cluster.faults = Plan::random(seed).cluster.faults;
-        let nemesis = async move |cluster: &Cluster| {
-            PANICKING_NODES.set(nodes);
-            inject_faults(cluster).await;
-            PANICKING_NODES.set(&[]);
-            cluster.heal_all();
-            cluster.nodes().iter().for_each(|node| node.stop(Stop::Kill));
-        };
-        let report = run_plan(plan, || intercept(Panics), nemesis);
-        assert!(report.violations.is_empty(), "{report}");
-    }
 }
 
 #[test]
