@@ -46,9 +46,10 @@ fn env_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
 }
 
-/// Runs a scenario with the seeds from 1 to `count`, or to `TERCET_SEEDS`. None may have a violation.
+/// Runs a scenario with the seeds from 1 to `count`, or only with `TERCET_FROM`. None may have a violation.
 pub(crate) fn assert_holds(count: u64, run: impl Fn(u64) -> Report) {
-    for seed in 1..=env_number("TERCET_SEEDS").unwrap_or(count) {
+    let seeds = env_number("TERCET_FROM").map_or(1..=count, |seed| seed..=seed);
+    for seed in seeds {
         let report = run(seed);
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
     }
