@@ -507,6 +507,9 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Watches the last applied index. A receiver does not see every value.
+    ///
+    /// A receiver also wakes when this leader regains its majority. So a task that works only while
+    /// [`Self::is_leader`] holds can wait for this alone.
     #[must_use]
     pub fn applied_index(&self) -> watch::Receiver<u64> {
         self.0.state.applied_index.subscribe()

@@ -37,6 +37,8 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
                 return;
             }
         }
+
+        let was_cut_off = leadership.is_cut_off();
         let mut wake_at = next_tick;
         if is_leader {
             leadership.check_quorum(raft, *leader_since.get_or_insert(now));
@@ -47,6 +49,11 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
             leader_since = None;
             leadership.set_cut_off(false);
         }
+        if was_cut_off && !leadership.is_cut_off() {
+            // Unlike an election, this writes no entry that would wake the leader's tasks.
+            shard.0.state.applied_index.send_modify(|_| {});
+        }
+
         let has_stopped = tokio::select! {
             () = sleep_until(wake_at) => false,
             changed = metrics.changed() => changed.is_err(),

@@ -21,6 +21,8 @@ pub(crate) mod allocations;
 pub(crate) mod cluster;
 pub(crate) mod connectivity;
 pub(crate) mod disaster;
+#[cfg(feature = "slow")]
+mod formation;
 pub(crate) mod http_client;
 pub(crate) mod liveness;
 pub(crate) mod nemesis;
