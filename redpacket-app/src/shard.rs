@@ -200,19 +200,27 @@ impl<M: AppMachine> Shard<M> {
                 Err(error) => Failure::from(error),
             };
             may_have_happened |= matches!(failure, Failure::Unknown(_));
-            if time_left <= COMMAND_RETRY_DELAY
-                || self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
-                || (self.raft.is_read_only() && !M::is_repair(command))
-            {
+
+            let is_hopeless = self.raft.unavailable_for() >= SET_LEADER_TIMEOUT
+                || (self.raft.is_read_only() && !M::is_repair(command));
+            if is_hopeless || !self.wait_for_retry(deadline).await {
                 return Err(if may_have_happened { after_commit(failure) } else { failure });
             }
+        }
+    }
+
+    /// Waits until the retry budget allows another attempt. Returns false if no time is left for
+    /// one, because it would only turn "not applied" into "unknown".
+    async fn wait_for_retry(&self, deadline: Instant) -> bool {
+        while Instant::now() + COMMAND_RETRY_DELAY < deadline {
             sleep(COMMAND_RETRY_DELAY).await;
-            while !self.retry_budget.withdraw(Instant::now())
-                && Instant::now() + COMMAND_RETRY_DELAY < deadline
-            {
-                sleep(COMMAND_RETRY_DELAY).await;
+
+            let now = Instant::now();
+            if now + COMMAND_RETRY_DELAY < deadline && self.retry_budget.withdraw(now) {
+                return true;
             }
         }
+        false
     }
 
     /// Reads a state that includes everything acknowledged before this call. Errors: `NotApplied`.

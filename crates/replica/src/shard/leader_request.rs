@@ -26,6 +26,8 @@ use crate::net::{ConnectionClass, Request, Transport, TransportError, call};
 /// The first and the longest pause between two attempts.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// No retry begins with less time left. It would only turn "not applied" into "unknown".
+const MIN_RETRY_TIME: Duration = Duration::from_millis(10);
 
 /// A request that the leader of a shard must answer. See [`crate::RaftNode::ask_leader`].
 pub trait LeaderRequest: Send + Sync {
@@ -166,7 +168,7 @@ impl Retries {
     }
 
     /// Pauses before a retry that the caller makes itself, for example in another shard. Returns
-    /// `false` at once if no time is left for one.
+    /// `false` if no time is left for one.
     pub async fn pause(&mut self) -> bool {
         self.pause_until(std::future::pending()).await
     }
@@ -178,13 +180,16 @@ impl Retries {
         if self.deadline.is_none_or(|deadline| Instant::now() + pause >= deadline) {
             return false;
         }
+
         self.next_pause = tokio::select! {
             biased;
             () = leader_change => MIN_PAUSE,
             () = sleep(pause) => MAX_PAUSE.min(pause * 2),
         };
+
+        // On a busy machine a pause can end much later than planned.
         self.attempt_began_at = Instant::now();
-        true
+        self.time_left_at(self.attempt_began_at) >= MIN_RETRY_TIME
     }
 
     fn time_left_at(&self, now: Instant) -> Duration {

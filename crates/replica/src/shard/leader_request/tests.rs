@@ -212,6 +212,21 @@ async fn retries_end_just_before_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_retry_follows_a_pause_that_has_outlasted_the_deadline() {
+    let script = Script::new(&[Fate::Answer("not leader"), Fate::Broken]);
+    let mut request = Probe::default();
+    let mut retries = Retries::within(TIME_LIMIT);
+
+    let (result, ()) = tokio::join!(
+        ask_leader(&script, &mut request, &mut retries),
+        tokio::time::advance(TIME_LIMIT)
+    );
+
+    assert_eq!(result, Err("not leader".to_owned()));
+    assert!(!retries.is_in_doubt());
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_retries_there_is_one_attempt() {
     let script = Script::new(&[Fate::Unreachable, Fate::Answer("done")]);
     let result = ask_leader(&script, &mut Probe::default(), &mut Retries::none()).await;
