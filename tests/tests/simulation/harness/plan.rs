@@ -94,11 +94,6 @@ impl ClusterPlan {
         }
     }
 
-    /// Whether a run takes only seconds in a build without optimisation.
-    pub(crate) fn is_small(&self) -> bool {
-        self.nodes == 3 && self.shards().count() <= 5 && self.fault_phase <= Duration::from_secs(6)
-    }
-
     pub(crate) fn has(&self, change: Change) -> bool {
         self.changes.contains(&change)
     }

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::plan::ClusterPlan;
 use super::world::Report;
 
 /// The seeds of each simulation in the quick tests.
-const QUICK_SEEDS: usize = 2;
+const QUICK_SEEDS: u64 = 2;
 /// How often a long run says how far it is.
 const RUNS_PER_PROGRESS_LINE: u64 = 100;
 
@@ -75,9 +74,9 @@ pub(crate) fn assert_repeatable(run: impl Fn(u64) -> Report) {
     assert_eq!(first.fingerprint, second.fingerprint, "{first}\n\n{second}");
 }
 
-/// Runs the first few seeds that have a small cluster. None may have a violation.
-pub(crate) fn check_small_seeds(plan: impl Fn(u64) -> ClusterPlan, run: impl Fn(u64) -> Report) {
-    for seed in (1..).filter(|seed| plan(*seed).is_small()).take(QUICK_SEEDS) {
+/// Runs the first few seeds. None may have a violation.
+pub(crate) fn check_first_seeds(run: impl Fn(u64) -> Report) {
+    for seed in 1..=QUICK_SEEDS {
         let report = run(seed);
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
         assert!(report.counts.delivered > 0, "the workload of seed {seed} has done nothing");

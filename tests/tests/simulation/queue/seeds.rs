@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::plan::Plan;
 use super::run::run_plan;
 use crate::harness::nemesis::inject_faults;
-use crate::harness::seeds::{assert_repeatable, check_seeds, check_small_seeds};
+use crate::harness::seeds::{assert_repeatable, check_first_seeds, check_seeds};
 use crate::harness::world::Report;
 
 const TIME_BUDGET: Duration = Duration::from_secs(40);
@@ -21,8 +21,8 @@ fn a_seed_repeats_exactly() {
 }
 
 #[test]
-fn seeds_with_three_nodes() {
-    check_small_seeds(|seed| Plan::random(seed).cluster, run_seed);
+fn first_seeds() {
+    check_first_seeds(run_seed);
 }
 
 #[cfg(feature = "slow")]
