@@ -332,7 +332,8 @@ fn store_or_check_address(
 fn temporary_parent() -> PathBuf {
     let free_bytes = rustix::fs::statvfs(MEMORY_DIR).map(|stat| stat.f_bavail * stat.f_frsize);
     let has_enough_space = free_bytes.is_ok_and(|bytes| bytes >= MIN_MEMORY_FREE_BYTES);
-    if has_enough_space { MEMORY_DIR.into() } else { std::env::temp_dir() }
+    let is_writable = rustix::fs::access(MEMORY_DIR, rustix::fs::Access::WRITE_OK).is_ok();
+    if has_enough_space && is_writable { MEMORY_DIR.into() } else { std::env::temp_dir() }
 }
 
 /// A directory that is deleted when this value is dropped. It is locked while its process lives,
