@@ -32,6 +32,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 60
+LOG_TAIL_LINES = 15
 BLOCK = re.compile(
     r"(?P<marker><!-- not run: \w[^>]*-->\s+)?(?:as\s`(?P<file>[\w.-]+\.\w+)`:\s+)?"
     r"^(?P<indent> *)```(?P<language>[\w,]*)\n(?P<text>.*?)^ *```",
@@ -188,6 +189,15 @@ def blocks_of(page):
     return [block for block in BLOCK.finditer(page) if is_wanted(block) and not block["marker"]]
 
 
+def node_logs(state):
+    """The last lines of each node's log. A client's error seldom says why a cluster has failed it."""
+    lines = []
+    for log in sorted(Path(state).glob("work/*/*.log")):
+        lines.append(f"--- {log.name}")
+        lines += log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
+    return "\n".join(lines)
+
+
 def succeeds(path):
     """Follows a page in a process group of its own, and then ends all that the page has started."""
     began = time.monotonic()
@@ -198,11 +208,12 @@ def succeeds(path):
             reader.wait(3 * DEADLINE_S)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(reader.pid, signal.SIGTERM)
+        logs_before_stop = node_logs(state)
         for file in Path(state).glob("work/*/cluster.json"):
             down = [os.environ["TERCET_PROGRAM"], "dev", "down", "--dir", file.parent]
             subprocess.run(down, stdout=log, stderr=log)
         log.seek(0)
-        result = "ok" if reader.wait() == 0 else f"FAILED\n{log.read()}"
+        result = "ok" if reader.wait() == 0 else f"FAILED\n{logs_before_stop}\n{log.read()}"
     print(f"{path}, {time.monotonic() - began:.1f} s: {result}", file=sys.stderr)
     return result == "ok"
 
