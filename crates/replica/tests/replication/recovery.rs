@@ -138,6 +138,9 @@ async fn recovered_shard_keeps_its_data_and_accepts_new_members() {
         cluster.restart(node).await.expect("the node restarts");
     }
     for id in [FIRST, SECOND] {
+        // Of two voters each is needed, so the leader had no majority during the restart.
+        let read = cluster.shard(SURVIVOR, id).read_via_leader(DEADLINE, |_| ()).await;
+        read.expect("the leader has a majority again");
         cluster.propose(id, &write(5, 1)).await.expect("the shard stays writable");
         cluster.converge(id).await;
     }
