@@ -1,5 +1,6 @@
 //! A single-node cluster with the real service, for tests of the protocols.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +16,15 @@ use crate::serve::replica_config;
 use crate::service::LOCAL_CLUSTER_KEY;
 use crate::tls_listeners::TlsListeners;
 
+thread_local! {
+    /// The nodes' folders outlive the test's runtime, whose end closes the databases. Without its
+    /// folder, a database blocks the flush thread of all tests for a second.
+    static DATA_DIRS: RefCell<Vec<TempDir>> = RefCell::default();
+}
+
 pub(crate) struct TestNode {
     pub(crate) service: QueueService,
     pub(crate) config: Config,
-    _data: TempDir,
 }
 
 impl TestNode {
@@ -30,6 +36,8 @@ impl TestNode {
     fn starting_with_shards(shards: u32) -> (Self, Config) {
         let data = tempfile::tempdir().expect("a temporary folder can be made");
         let folder = data.path().display().to_string();
+        DATA_DIRS.with_borrow_mut(|dirs| dirs.push(data));
+
         let flags = ["--node", "1", "--member", "1=127.0.0.1:1", "--data", &folder];
         let addresses = [("--grpc", 1), ("--http", 2), ("--tcp", 3)]
             .map(|(flag, port)| format!("{flag}=127.0.0.1:{port}"));
@@ -47,7 +55,7 @@ impl TestNode {
             LOCAL_CLUSTER_KEY.clone(),
             tercet_backup::BackupKeys::default(),
         ));
-        (Self { service: QueueService::new(node), config: config.clone(), _data: data }, config)
+        (Self { service: QueueService::new(node), config: config.clone() }, config)
     }
 
     /// Starts a node and waits until it serves. It needs a runtime with several threads.

@@ -33,9 +33,10 @@ pub(super) const DENSE: DenseKeyRange =
 
 /// The log and the rows of one replica. Entry n has body n.
 pub(super) struct TestStore {
-    pub(super) dir: TempDir,
     pub(super) engine: Arc<SegmentLog>,
     pub(super) rows: RocksRows,
+    /// This is dropped last, because the database flushes when it closes.
+    pub(super) dir: TempDir,
 }
 
 pub(super) fn id(index: u64) -> LogId {

@@ -95,7 +95,6 @@ pub(crate) struct PauseGuard(
 
 /// Three nodes, some of which may be down.
 pub(crate) struct LoopbackCluster {
-    directory: TempDir,
     /// The feature level that each node supports from its next start on.
     supported_levels: BTreeMap<u64, FeatureLevel>,
     members: BTreeMap<u64, String>,
@@ -109,6 +108,9 @@ pub(crate) struct LoopbackCluster {
     pub nodes: BTreeMap<u64, RunningNode>,
     /// This comes after `nodes`, so that it is dropped after them.
     threads: NodeThreads,
+    /// This is dropped last. A database that closes without its folder blocks the flush thread of
+    /// all tests for a second.
+    directory: TempDir,
 }
 
 /// Polls until `poll` returns a value. Panics after [`DEADLINE`].
