@@ -228,7 +228,9 @@ async fn incomplete_requests_and_clients_that_never_read_time_out() {
     }
     let address = http.clone();
     tasks.spawn(async move {
-        send_without_reading(&address, b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await
+        // The timeout begins when the buffers are full. A large file fills them with little CPU.
+        let request = b"GET /console/vendor/uplot.js HTTP/1.1\r\nhost: localhost\r\n\r\n";
+        send_without_reading(&address, request).await
     });
     while let Some(result) = tasks.join_next().await {
         result.expect("the connection is closed in time");
@@ -238,7 +240,11 @@ async fn incomplete_requests_and_clients_that_never_read_time_out() {
 
 /// Sends requests without reading responses until the node closes the connection.
 async fn send_without_reading(address: &str, request: &[u8]) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("connect");
+    // A buffer that grows would take further responses, and so start the timeout again.
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_recv_buffer_size(64 * 1024).expect("set the size of the buffer");
+    let mut stream = socket.connect(address.parse().expect("an address")).await.expect("connect");
+
     let requests = request.repeat(1_000);
     let closed =
         timeout(TIMEOUT, async { while stream.write_all(&requests).await.is_ok() {} }).await;
