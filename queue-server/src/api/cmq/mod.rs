@@ -31,9 +31,6 @@ const MAX_CHECKS: u32 = 128;
 /// queues that were added meanwhile.
 const CHECKS_WAIT: Duration = Duration::from_secs(5);
 const CHECK_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a receive keeps running after its client has disconnected: the client may repeat the
-/// request on another connection.
-const DISCONNECT_GRACE: Duration = Duration::from_millis(250);
 
 /// CMQ's view of the queue service.
 #[derive(Clone)]
@@ -179,16 +176,13 @@ impl Cmq {
             ..ReceiveRequest::default()
         };
         let time_limit = Duration::from_secs(wait_s.unwrap_or(MAX_POLL_S)) + RESPONSE_TIMEOUT;
-        let disconnected = async {
-            client.wait_for_disconnect().await;
-            sleep(DISCONNECT_GRACE).await;
-        };
         tokio::select! {
+            biased;
             received = self.service.call(caller, call) => match received {
                 Ok(reply) => Ok(reply.messages),
                 Err(error) => Err(error_of(&error, NameKind::Queue)),
             },
-            () = disconnected => Ok(Vec::new()),
+            () = client.wait_for_disconnect() => Ok(Vec::new()),
             () = sleep(time_limit) => Err(codes::UNKNOWN.into()),
         }
     }

@@ -17,8 +17,8 @@ use crate::service::{Caller, RequiredPermission, ServiceOperation, choose_spelli
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action {
     pub(super) name: &'static str,
-    /// Whether the action changes state, so that a replayed request must not run again.
-    pub(super) is_change: bool,
+    /// Whether the action changes state.
+    is_change: bool,
     /// The permission that the action needs.
     permission: Permission,
     /// The parameter that names the queue or topic on which the permission is needed. If it is
@@ -32,7 +32,7 @@ pub(super) struct ActionCall<'a> {
     pub(super) cmq: &'a Cmq,
     pub(super) caller: &'a Caller,
     /// Derived from the signature, so that a repeated send or publish is stored once. Empty if the
-    /// request is unsigned or only reads.
+    /// request is unsigned, or has a small nonce.
     pub(super) idempotency_key: &'a str,
     pub(super) client: DisconnectSignal,
 }
@@ -110,6 +110,11 @@ impl Action {
     pub(super) fn named(name: &str) -> CmqResult<Self> {
         let action = ACTIONS.iter().find(|action| action.name.eq_ignore_ascii_case(name));
         action.copied().ok_or_else(|| codes::ACTION.about(name))
+    }
+
+    /// Whether the action changes a queue, a topic or a subscription. A replay of it must not run.
+    pub(super) const fn is_administrative_change(self) -> bool {
+        self.is_change && !matches!(self.permission, Permission::Send | Permission::Receive)
     }
 
     /// Whether the action may wait for messages.

@@ -2,7 +2,7 @@
 //! SDK.
 //!
 //! ```text
-//!  request ─> body ─> form ─> action ─> key, signature, time, permission ─> replay cache ─> rate limit
+//!  request ─> body ─> form ─> action ─> key, signature, time, permission ─> replay check ─> rate limit
 //!                                                                                              │
 //!  JSON, always with HTTP 200 <─────────────────────────────────────────── Action::execute <───┘
 //! ```
@@ -12,7 +12,7 @@ mod form;
 mod message_actions;
 mod params;
 mod queue_actions;
-mod replay_cache;
+mod replays;
 mod responses;
 mod signature;
 #[cfg(test)]
@@ -33,13 +33,13 @@ use bytes::Bytes;
 use tercet_net::{BodyError, Budget, BudgetPermit, ChargedBody, charge_response};
 use tercet_proto::traces;
 use tercet_replica::ClusterClock;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tracing::{Instrument as _, Span};
 
 use self::actions::Action;
 use self::form::Parameter;
 use self::params::Params;
-use self::replay_cache::{MAX_CLOCK_SKEW_S, Replay, ReplayCache, RequestKey};
+use self::replays::{MAX_CLOCK_SKEW_S, SeenSignatures, Signature};
 use self::responses::Fields;
 use self::signature::Signed;
 pub(crate) use self::signature::is_valid_hmac;
@@ -55,7 +55,7 @@ use crate::service::{CallClass, Caller, DEV_CALLER, KeyRing, Origin};
 pub(crate) struct CmqHttp {
     cmq: Cmq,
     keys: Arc<KeyRing>,
-    replay_cache: Arc<ReplayCache>,
+    seen_signatures: SeenSignatures,
     buffers: BodyBuffers,
     budgets: ApiBudgets,
 }
@@ -66,9 +66,8 @@ struct SignedCall {
     pairs: Vec<Parameter>,
     caller: Caller,
     body_bytes: usize,
-    /// The request's key in the replay cache. `None` for a request that is not cached, such as a
-    /// read.
-    request_key: Option<RequestKey>,
+    /// Makes a repeated send or publish store nothing.
+    idempotency_key: Option<String>,
 }
 
 impl CmqHttp {
@@ -76,7 +75,7 @@ impl CmqHttp {
         Self {
             cmq,
             keys,
-            replay_cache: Arc::default(),
+            seen_signatures: SeenSignatures::default(),
             buffers: BodyBuffers::new(MAX_ENCODED_BYTES),
             budgets: ApiBudgets::new(),
         }
@@ -91,7 +90,7 @@ impl CmqHttp {
     }
 
     /// Parses and authenticates a request. Checks the method, form, action, size, key, signature
-    /// and time, in this order.
+    /// and time, in this order, and last that it is no replay.
     fn authenticate(&self, parts: &Parts, body: &[u8]) -> CmqResult<SignedCall> {
         CmqError::ensure(
             matches!(parts.method, Method::GET | Method::POST),
@@ -107,9 +106,10 @@ impl CmqHttp {
         let (origin, body_bytes) = (origin_of(parts, "cmq-http"), body_bytes + head_bytes(parts));
         if self.keys.accepts_any_key() {
             let caller = Caller::keyless(DEV_CALLER, origin);
-            return Ok(SignedCall { action, pairs, caller, body_bytes, request_key: None });
+            return Ok(SignedCall { action, pairs, caller, body_bytes, idempotency_key: None });
         }
-        let (caller, request_key) =
+
+        let (caller, signature) =
             self.check_signature(parts, &pairs, origin).inspect_err(|error| {
                 self.keys.log_failure(
                     origin,
@@ -117,8 +117,13 @@ impl CmqHttp {
                     &error.text,
                 );
             })?;
-        let request_key = action.is_change.then_some(request_key);
-        Ok(SignedCall { action, pairs, caller, body_bytes, request_key })
+        if action.is_administrative_change() {
+            let now_s = self.clock().earliest_signature_time_s();
+            self.seen_signatures.insert(caller.name(), signature, now_s)?;
+        }
+
+        let idempotency_key = params.text("Nonce").and_then(|it| signature.idempotency_key(it));
+        Ok(SignedCall { action, pairs, caller, body_bytes, idempotency_key })
     }
 
     fn check_signature(
@@ -126,7 +131,7 @@ impl CmqHttp {
         parts: &Parts,
         pairs: &[Parameter],
         origin: Origin,
-    ) -> CmqResult<(Caller, RequestKey)> {
+    ) -> CmqResult<(Caller, Signature)> {
         let params = Params::new(pairs);
         let id = params.required("SecretId")?;
         params.required("Signature")?;
@@ -142,68 +147,37 @@ impl CmqHttp {
         params.required("Timestamp")?;
         let timestamp = params.number("Timestamp", &(0..=u64::MAX))?.unwrap_or_default();
         self.clock().check_signature_time(timestamp, |now_s| check_time(timestamp, now_s))?;
-        Ok((caller, RequestKey::new(id, &signature.unwrap_or_default(), timestamp)))
+        Ok((caller, Signature::new(&signature.unwrap_or_default(), timestamp)))
     }
 
-    /// Runs a call to completion even if its connection closes, because the client may repeat the
-    /// request to get the response.
-    async fn run(&self, call: SignedCall, request_id: String) -> Bytes {
-        let SignedCall { action, pairs, caller, body_bytes, request_key } = call;
-        let encode_error = |error: CmqError| encode(Err(error), &request_id);
-        let idempotency_key =
-            request_key.as_ref().map(RequestKey::idempotency_key).unwrap_or_default();
-        let pending =
-            match self.replay_cache.begin(request_key, self.clock().earliest_signature_time_s()) {
-                Replay::First(pending) => pending,
-                Replay::InProgress(receiver) => {
-                    drop(pairs);
-                    // Its headers and its connection's buffer stay in memory while it waits.
-                    let Some(_permit) = self.budgets.requests(&caller).hold(body_bytes) else {
-                        return encode_error(codes::UNKNOWN.into());
-                    };
-                    let response = wait_for_response(receiver).await;
-                    return response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()));
-                }
-                Replay::Answered(Some(response)) => return response,
-                Replay::Answered(None) => {
-                    return encode_error(codes::SIGNATURE.because(ALREADY_ANSWERED));
-                }
-                Replay::TooMany => {
-                    return encode_error(codes::THROTTLED.because("too many signed requests"));
-                }
-            };
-        // Only new requests are throttled, because that error means that nothing was applied.
+    /// Runs a call to completion even if its connection closes, because it may have several steps.
+    /// Only a receive ends then.
+    async fn run(&self, call: SignedCall) -> CmqResult<Fields> {
+        let SignedCall { action, pairs, caller, body_bytes, idempotency_key } = call;
         let class = CallClass::of_action(action.name);
         let running = match self.cmq.admit(&caller, class, action.is_long_poll()) {
             Ok(running) => running,
             Err(error) => {
-                let response = encode_error(error);
-                pending.end(&response);
                 drop(pairs);
                 self.cmq.service.load_shedder().hold_refusal(caller.name()).await;
-                return response;
+                return Err(error);
             }
         };
-        let permit = match self.charge(&caller, body_bytes) {
-            Ok(permit) => (permit, running),
-            Err(error) => {
-                let response = encode_error(error);
-                pending.end(&response);
-                return response;
-            }
+        let permit = self.charge(&caller, body_bytes)?;
+
+        let (reply, replied) = oneshot::channel();
+        let (_connection, client) = DisconnectSignal::new();
+        let cmq = self.cmq.clone();
+        let task = async move {
+            let key = idempotency_key.unwrap_or_default();
+            let outcome = action.execute(&cmq, &caller, pairs, &key, client).await;
+            drop((permit, running));
+            // Fails if the client is gone.
+            let _ = reply.send(outcome);
         };
-        let receiver = pending.subscribe();
-        let (connection, client) = DisconnectSignal::new();
-        let (cmq, id, span) = (self.cmq.clone(), request_id.clone(), Span::current());
-        tercet_runtime::spawn(async move {
-            let call = action.execute(&cmq, &caller, pairs, &idempotency_key, client);
-            let outcome = call.instrument(span).await;
-            drop(permit);
-            pending.end(&encode(outcome, &id));
-        });
-        let response = wait_for_response(receiver).await;
-        drop(connection);
-        response.unwrap_or_else(|| encode_error(codes::UNKNOWN.into()))
+        tercet_runtime::spawn(task.instrument(Span::current()));
+
+        replied.await.map_err(|_| codes::UNKNOWN)?
     }
 
     fn clock(&self) -> &ClusterClock {
@@ -218,16 +192,11 @@ impl CmqHttp {
     }
 }
 
-/// A response that is charged to `budget`. If the budget is exhausted, the client gets an error,
-/// and the replay cache keeps the response.
+/// A response that is charged to `budget`. If the budget is exhausted, the client gets an error.
 fn response_body(response: Bytes, budget: &Budget, request_id: &str) -> Bytes {
     charge_response(response, budget)
         .unwrap_or_else(|| encode(Err(codes::UNKNOWN.into()), request_id))
 }
-
-/// The error text for a repeated request if its response is not in the cache.
-const ALREADY_ANSWERED: &str =
-    "the request was answered before, or its outcome is unknown; sign it again";
 
 /// Refuses a request that was signed too long ago, or by a clock that differs too much.
 fn check_time(timestamp_s: u64, now_s: u64) -> CmqResult<()> {
@@ -238,12 +207,6 @@ fn check_time(timestamp_s: u64, now_s: u64) -> CmqResult<()> {
         now_s.abs_diff(timestamp_s) <= MAX_CLOCK_SKEW_S,
         codes::SIGNATURE.because(&cause),
     )
-}
-
-/// Waits for the response to a running request. Returns `None` if the request ends without a
-/// response.
-async fn wait_for_response(mut receiver: watch::Receiver<Option<Bytes>>) -> Option<Bytes> {
-    receiver.wait_for(Option::is_some).await.ok().and_then(|response| response.clone())
 }
 
 fn encode(outcome: CmqResult<Fields>, request_id: &str) -> Bytes {
@@ -270,7 +233,7 @@ async fn serve(State(api): State<Arc<CmqHttp>>, request: Request) -> Response {
             let traceparent = traces::header(&parts.headers);
             let span = tercet_proto::remote_span!(traceparent, "cmq.call", otel.kind = "server");
             let budget = api.budgets.responses(&call.caller);
-            let response = api.run(call, request_id.clone()).instrument(span).await;
+            let response = encode(api.run(call).instrument(span).await, &request_id);
             response_body(response, &budget, &request_id)
         }
         // These errors are too small to count against a budget.

@@ -28,7 +28,7 @@ const HOST: &str = "127.0.0.1:8080";
 
 struct Api {
     router: axum::Router,
-    /// The same queues with another replay cache, as at another node.
+    /// The same queues at another node.
     other_router: axum::Router,
     _node: TestNode,
 }
@@ -120,7 +120,7 @@ fn now_s() -> u64 {
 
 /// A nonce that no other request has, and the time.
 fn nonce_and_timestamp() -> String {
-    static NONCE: AtomicU64 = AtomicU64::new(1);
+    static NONCE: AtomicU64 = AtomicU64::new(1 << 40);
     format!("Nonce={}&Timestamp={}", NONCE.fetch_add(1, Ordering::Relaxed), now_s())
 }
 
@@ -577,8 +577,7 @@ async fn a_signed_request_is_applied_once_and_only_within_the_clock_skew() {
         let pairs = format!("Action=SendMessage&queueName=q&msgBody=x&SecretId=AKIDx&{pairs}");
         signed("POST", "/", &pairs)
     };
-    // PHP's nonces end at 65,535.
-    for (nonce, messages) in [(7, 1), (1_u64 << 40, 2)] {
+    for (nonce, messages) in [((1 << 32) + 1, 1), (u64::MAX, 2)] {
         let body = send(&format!("Nonce={nonce}&Timestamp={}", now_s()));
         let (one, two) = (api.send("POST", "/", &body).await, api.send("POST", "/", &body).await);
         assert_eq!((&one["code"], &one), (&json!(0), &two));
@@ -614,21 +613,50 @@ async fn a_publish_that_is_repeated_at_another_node_is_applied_once() {
     assert_eq!(api.send("POST", "/", &body).await, first, "the message id is the same");
 }
 
-/// Each transaction check counts towards `maxQueryCount`, so a repeat must not take another one.
+/// The body of a signed POST with a given nonce.
+fn with_nonce(pairs: &str, nonce: u64) -> String {
+    signed("POST", "/", &format!("{pairs}&SecretId=AKIDx&Nonce={nonce}&Timestamp={}", now_s()))
+}
+
+/// The nonces of npm's SDK end at 10,000, those of PHP's at 65,535, and those of Java's at 2^31.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_poll_for_transaction_checks_gets_the_first_response() {
+async fn two_requests_that_draw_the_same_nonce_are_both_run() {
     let api = Api::start().await;
-    let create = "Action=CreateQueue&queueName=t&transaction=1&firstQueryInterval=1";
-    api.check(&[(create, json!({}))]).await;
-    let sent = api.call("AKIDx", "Action=SendMessage&queueName=t&msgBody=x&transaction=1").await;
-    let id = sent["msgId"].as_str().expect("a text");
-    let pairs = "Action=QueryTransaction&queueName=t&SecretId=AKIDx";
-    let body = signed("POST", "/", &format!("{pairs}&{}", nonce_and_timestamp()));
-    let first = api.send("POST", "/", &body).await;
-    assert_eq!(first["msgList"][0]["msgId"], id, "{first}");
-    let commit = format!("Action=ConfirmTransaction&queueName=t&state=1&msgId.1={id}");
-    api.check(&[(commit.as_str(), json!({}))]).await;
-    assert_eq!(api.send("POST", "/", &body).await, first);
+    api.check(&[
+        ("Action=CreateQueue&queueName=q", json!({})),
+        ("Action=CreateTopic&topicName=t", json!({})),
+        ("Action=Subscribe&topicName=t&subscriptionName=s&protocol=queue&endpoint=q", json!({})),
+    ])
+    .await;
+
+    for (pairs, nonce) in [
+        ("Action=SendMessage&queueName=q&msgBody=x", 7),
+        ("Action=SendMessage&queueName=q&msgBody=x", 1 << 32),
+        ("Action=PublishMessage&topicName=t&msgBody=x", 7),
+        ("Action=ReceiveMessage&queueName=q", 7),
+        ("Action=ReceiveMessage&queueName=q", 1 << 40),
+    ] {
+        let body = with_nonce(pairs, nonce);
+        let first = api.send("POST", "/", &body).await;
+        let second = api.send("POST", "/", &body).await;
+        assert!(first["code"] == 0 && second["code"] == 0, "{body}: {first} {second}");
+        assert_ne!(first["msgId"], second["msgId"], "{body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replayed_purge_drops_nothing_and_reports_no_success() {
+    let api = Api::start().await;
+    api.check(&[("Action=CreateQueue&queueName=q", json!({}))]).await;
+
+    for nonce in [7, 1 << 40] {
+        let purge = with_nonce("Action=ClearQueue&queueName=q", nonce);
+        assert_eq!(api.send("POST", "/", &purge).await["code"], 0);
+        api.check(&[("Action=SendMessage&queueName=q&msgBody=x", json!({}))]).await;
+
+        assert_eq!(api.send("POST", "/", &purge).await["code"], 6000);
+        assert_eq!(api.visible("q").await, 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
