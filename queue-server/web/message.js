@@ -24,7 +24,6 @@ const BAD_EVENTS = new Set([
   "dead-lettered",
   "expired",
   "purged",
-  "half-expired",
   "rolled-back",
   "stalled",
 ]);

@@ -67,7 +67,7 @@ export function Settings({ details }) {
     [
       "Transactions",
       transaction &&
-        `up to ${transaction.max_checks} checks, the first after ${transaction.first_check_s} s`,
+        `first check after ${transaction.first_check_s} s, slowest after ${transaction.max_checks} checks`,
     ],
     ["Single tenants", tenantLines(attributes.tenants).join("; ")],
     [
@@ -223,7 +223,7 @@ export function EditQueueDialog({ queue, attributes: latest, fields, onClose }) 
           value=${attributes.transaction?.first_check_s}
         />
         <${NumberField}
-          label="Transaction checks"
+          label="Checks at doubling intervals"
           name="max_checks"
           value=${attributes.transaction?.max_checks}
         />

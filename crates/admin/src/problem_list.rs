@@ -35,6 +35,8 @@ pub enum ProblemKind {
     Suspended,
     /// The endpoint of a subscription takes no messages.
     SubscriptionFailing,
+    /// Half messages wait long for a commit or a rollback.
+    UndecidedTransactions,
     /// A failing message holds its message group back.
     BlockedGroup,
     /// Messages are ready, and nobody receives them.
@@ -57,7 +59,7 @@ pub enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds, the most urgent first.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Unavailable,
         Self::MessagesExpiring,
         Self::MessagesExpired,
@@ -66,6 +68,7 @@ impl ProblemKind {
         Self::NotDelivered,
         Self::Suspended,
         Self::SubscriptionFailing,
+        Self::UndecidedTransactions,
         Self::BlockedGroup,
         Self::NoConsumer,
         Self::TenantFlood,
@@ -89,6 +92,7 @@ impl ProblemKind {
             Self::NotDelivered => "not_delivered",
             Self::Suspended => "suspended",
             Self::SubscriptionFailing => "subscription_failing",
+            Self::UndecidedTransactions => "undecided_transactions",
             Self::BlockedGroup => "blocked_group",
             Self::NoConsumer => "no_consumer",
             Self::TenantFlood => "tenant_flood",

@@ -401,8 +401,8 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::EndpointQueueMissing
         | Refusal::RedriveTargetMissing
         | Refusal::ScheduleMissing
-        | Refusal::MessageMissing
-        | Refusal::HalfUnknown => Code::NotFound,
+        | Refusal::MessageMissing => Code::NotFound,
+        Refusal::DecisionUnknown => Code::Unknown,
         Refusal::QueueExists | Refusal::TopicExists | Refusal::SubscriptionExists => {
             Code::AlreadyExists
         }
@@ -424,7 +424,8 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::MessageUncommitted
         | Refusal::TopicChanged
         | Refusal::MetadataChanged
-        | Refusal::HalfSettled
+        | Refusal::AlreadyRolledBack
+        | Refusal::AlreadyCommitted
         | Refusal::RewindOff
         | Refusal::RewindPositionChanged
         | Refusal::NotTransactional

@@ -266,6 +266,7 @@ fn new_message(StoredMessage { message, due_ms }: StoredMessage, now_ms: u64) ->
         group: message.group,
         dedup_id: String::new(),
         half: false,
+        first_check_s: None,
         attributes,
     }
 }

@@ -1,4 +1,4 @@
-//! `tercet message`: finds, shows, deletes, retries and moves single messages. A message is named by
+//! `tercet message`: finds, shows and changes single messages. A message is named by
 //! the `MessageId` that SQS clients see. All messages of a tenant are deleted or moved by a redrive.
 
 mod records;
@@ -82,6 +82,18 @@ pub(crate) enum MessageCommand {
         #[arg(long, value_name = "QUEUE")]
         to: String,
     },
+    /// Commit undecided half messages in place of their producer, so that they are delivered. Exits with 1
+    /// if any is refused.
+    #[command(
+        after_help = "Example: tercet message search orders --state half -n 0 --ids | tercet message commit orders -"
+    )]
+    Commit(Selection),
+    /// Roll undecided half messages back in place of their producer, so that they are never delivered.
+    /// Exits with 1 if any is refused.
+    #[command(
+        after_help = "Example: tercet message rollback orders bb1a05ba-0100-4c1e-9f3a-000100000007"
+    )]
+    Rollback(Selection),
 }
 
 /// Messages of one queue.
@@ -111,6 +123,8 @@ pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Res
         }
         MessageCommand::Retry(selection) => (selection, MessageChange::Retry, String::new()),
         MessageCommand::Move { selection, to, .. } => (selection, MessageChange::Move, to),
+        MessageCommand::Commit(selection) => (selection, MessageChange::Commit, String::new()),
+        MessageCommand::Rollback(selection) => (selection, MessageChange::Rollback, String::new()),
     };
     let ids = read_ids(&selection.ids, std::io::stdin())?;
     let request = ChangeMessagesRequest {
@@ -170,6 +184,8 @@ fn result_record(change: MessageChange, result: &MessageResult) -> Record {
     let text = match (result.refusal, change, result.moved_to.as_str()) {
         (1.., ..) => format!("refused: {}", result.text),
         (0, MessageChange::Delete, _) => "deleted".to_owned(),
+        (0, MessageChange::Commit, _) => "committed".to_owned(),
+        (0, MessageChange::Rollback, _) => "rolled back".to_owned(),
         (0, _, "") => "visible".to_owned(),
         (0, _, queue) => format!("moved to {queue}"),
     };

@@ -179,7 +179,10 @@ pub(super) fn with_attributes(record: Record, attributes: &QueueAttributes) -> R
         format!("{} after {} {unit}", policy.queue, policy.max_times)
     });
     let transactions = attributes.transaction.map(|policy| {
-        format!("up to {} checks, the first after {}s", policy.max_checks, policy.first_check_s)
+        format!(
+            "first check after {}s, slowest after {} checks",
+            policy.first_check_s, policy.max_checks
+        )
     });
     let mut metadata = attributes.metadata.clone();
     metadata.retain(|key, _| !key.starts_with(SPELLING_PREFIX));

@@ -331,6 +331,7 @@ fn queue_record(queue: &GetQueueReply) -> Record {
     for (name, value) in [
         ("arriving", counters.arriving),
         ("half", counters.half),
+        ("conflicting_decisions", counters.conflicting_decisions),
         ("rewindable", counters.rewindable),
     ] {
         record = record.with(name, value).shown_if(name, value > 0);

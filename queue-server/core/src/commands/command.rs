@@ -126,8 +126,9 @@ pub enum Command {
         /// nothing to restore.
         positions: Vec<u64>,
     },
-    /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `HalfUnknown` or
-    /// `HalfSettled` for each id. Repeating a decision succeeds as long as the queue remembers it.
+    /// Commits half messages, or rolls them back. Reply: `Settled`, with success, `DecisionUnknown`,
+    /// `AlreadyCommitted` or `AlreadyRolledBack` for each id.
+    /// Repeating a decision succeeds as long as the queue remembers it.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`.
     #[bilrost(tag(12), message)]
@@ -423,6 +424,9 @@ pub struct NewMessage {
     pub unique_mode: UniqueMode,
     /// Set if the body is sealed: the size that counts towards the limit of the queue.
     pub sealed_size: Option<u32>,
+    /// The time from the send of a half message to its first check. The default is that of the
+    /// queue. Units: seconds.
+    pub first_check_s: Option<u32>,
 }
 
 impl NewMessage {
@@ -463,6 +467,7 @@ impl Default for NewMessage {
             unique_key: String::new(),
             unique_mode: UniqueMode::default(),
             sealed_size: None,
+            first_check_s: None,
         }
     }
 }

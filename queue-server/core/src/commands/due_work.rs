@@ -14,7 +14,7 @@ use crate::limits::{
 };
 use crate::model::address::BlockedReason;
 use crate::model::delay::DelayKey;
-use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
+use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::storage::keys;
 
 /// One item of a tick.
@@ -62,14 +62,6 @@ pub enum DueWork {
         queue: QueueId,
         /// The end and the number of each pack, in order.
         packs: Vec<(TimestampMs, u64)>,
-    },
-    /// A half message has outlived the retention, or its last transaction check was not answered.
-    #[bilrost(tag(6), message)]
-    HalfMessage {
-        /// The queue.
-        queue: QueueId,
-        /// The message.
-        id: MessageId,
     },
     /// As `Expire`, for acked messages that are retained for a rewind.
     #[bilrost(tag(7), message)]
@@ -273,7 +265,6 @@ impl DueWork {
             Self::Delay { .. }
             | Self::DedupPacks { .. }
             | Self::Erase { .. }
-            | Self::HalfMessage { .. }
             | Self::Events { .. }
             | Self::Redrive { .. }
             | Self::ResumeLanes { .. }

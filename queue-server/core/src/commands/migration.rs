@@ -152,9 +152,9 @@ pub(crate) enum MigratedState {
         attempts: DeliveryAttempts,
         length_ms: u32,
     },
-    /// An uncommitted transactional message. `next` is when it is checked next or rolled back.
+    /// An uncommitted transactional message. `next` is when it is checked next.
     #[bilrost(tag(4), message)]
-    Half { next: TimestampMs, checks: u32, has_exhausted_checks: bool },
+    Half { next: TimestampMs, checks: u32, first_check: TimestampMs },
     #[bilrost(tag(5), message)]
     Parked { attempts: DeliveryAttempts, parking: Parking },
 }

@@ -17,6 +17,7 @@ use crate::model::message::{self, MessageRow};
 use crate::model::refusal::Refusal;
 use crate::model::reply::Reply;
 use crate::model::work_outcome::WorkOutcome;
+use crate::parts::half_messages::TransactionOutcome;
 use crate::parts::in_flight::Lease;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
@@ -206,6 +207,7 @@ impl Queue {
             Found::Half => {
                 self.remove_half(row.id, rows);
                 self.discard(row.id, rows);
+                self.remember_outcome(TransactionOutcome { id: row.id, is_commit: false }, rows);
             }
         }
         self.count_deletion(now, row.id, rows);

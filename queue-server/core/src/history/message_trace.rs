@@ -220,7 +220,6 @@ fn state_after(state: TracedState, event: &QueueEvent) -> TracedState {
             | Kind::Purged
             | Kind::Expired
             | Kind::RolledBack
-            | Kind::HalfExpired
             | Kind::Acked,
             _,
         ) => TracedState::Gone,

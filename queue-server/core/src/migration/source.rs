@@ -447,7 +447,7 @@ impl Queue {
                 MigratedState::Half {
                     next: half.deadline,
                     checks: half.checks,
-                    has_exhausted_checks: half.has_exhausted_checks,
+                    first_check: half.first_check,
                 }
             }
             MigratingMessage::Unleased { seq, .. } => {

@@ -437,7 +437,7 @@ impl Queue {
                 self.add_delayed(&row, rows);
                 0
             }
-            MigratedState::Half { next, checks, has_exhausted_checks } => {
+            MigratedState::Half { next, checks, first_check } => {
                 rows.put(keys::half(self.id, id), row.to_bytes());
                 self.claim_unique_key(&row, HolderPlace::Half, rows);
                 let lane = self.get_or_create_lane_for(&row);
@@ -446,7 +446,7 @@ impl Queue {
                     sent: row.sent,
                     deadline: next,
                     checks,
-                    has_exhausted_checks,
+                    first_check: first_check.min(next),
                     lane,
                 };
                 self.put_half(id, half, rows);

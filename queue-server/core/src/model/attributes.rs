@@ -152,10 +152,10 @@ attributes! {
 /// When undecided half messages are checked with their producers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct TransactionPolicy {
-    /// Time from the send to the first check; it doubles after each check, up to an hour. Units:
+    /// Time from the send to the first check; later intervals double, up to an hour. Units:
     /// seconds.
     pub first_check_s: u32,
-    /// Number of checks. The message is rolled back if the last one is not answered either.
+    /// The interval doubles this many times. Then the checks go on at that pace.
     pub max_checks: u32,
 }
 

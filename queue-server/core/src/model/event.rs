@@ -52,8 +52,6 @@ pub enum EventKind {
     RolledBack = 18,
     /// It was checked with its producer. Detail: the number of checks so far.
     Checked = 19,
-    /// Rolled back because no transaction check was answered.
-    HalfExpired = 20,
     /// Sent again, and not stored twice. The event is recorded for the original message.
     Duplicate = 21,
     /// Could not move to its dead-letter queue. Detail: when it is tried again.

@@ -40,8 +40,8 @@ tercet_machine::refusals! {
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
     NotTransactional = 37, "the queue has no transaction policy";
     TooManyHalfMessages = 38, "too many half messages are waiting for a commit or rollback";
-    HalfUnknown = 39, "no half message with this id was sent to this queue";
-    HalfSettled = 40, "the half message was already committed or rolled back, or has expired";
+    DecisionUnknown = 39, "it is unknown whether this message was committed or rolled back: it is not undecided, and the queue remembers only its latest decisions";
+    AlreadyRolledBack = 40, "the half message was already rolled back, and will never be delivered: if its transaction has committed, send it again";
     RewindOff = 41, "the queue retains no acked messages, so it cannot be rewound";
     RewindPositionChanged = 42, "the queue changed while the rewind was prepared: try again";
     LeaseExpired = 43, "the visibility timeout has ended, and the message is still in the queue";
@@ -104,6 +104,7 @@ tercet_machine::refusals! {
     TargetFull = 108, "the target queue is full";
     TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
     OverrideOutOfRange = 110, "overrides have the ranges of their attributes, and the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";
+    AlreadyCommitted = 111, "the half message was already committed, so it cannot be rolled back";
 }
 
 impl Refusal {

@@ -6,7 +6,7 @@ macro_rules! totals {
         /// Totals since a queue was created. Units: messages.
         ///
         /// Invariant: `sent + arrived + rewound` = visible + leased + delayed + half + `acked` +
-        /// `expired` + `purged` + `dead_lettered` + `half_rolled_back` + `half_expired` +
+        /// `expired` + `purged` + `dead_lettered` + `half_rolled_back` +
         /// `forwarded` + `given_up` + `redriven`. For a queue that is being migrated here, messages
         /// that have not arrived yet are missing from the right side of the equation. Retained
         /// messages are not migrated, and count as acked.
@@ -49,8 +49,8 @@ totals! {
     half_committed,
     /// Half messages that were rolled back.
     half_rolled_back,
-    /// Half messages that were rolled back because no transaction check was answered.
-    half_expired,
+    /// Commits that came after a rollback, and rollbacks after a commit. They were refused.
+    conflicting_decisions,
     /// Acked messages that a rewind made visible again.
     rewound,
     /// Moved to the queue of their subscription's endpoint.

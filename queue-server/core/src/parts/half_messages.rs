@@ -4,9 +4,9 @@
 //! messages were committed or rolled back.
 //!
 //! ```text
-//!             open ──check──> open ... ──last check──> exhausted ──no answer──> rolled back
-//!   send ──────┘  └──commit──> appended to the queue       │
-//!                 └──roll back──> gone <───────────────────┘
+//!   send ──> undecided ──commit─────> appended to the queue
+//!             ^     │ └──roll back──> gone
+//!             └check┘
 //! ```
 //!
 //! This state is in memory because `TakeTransactionChecks` does not name its messages, so their
@@ -24,12 +24,12 @@ use crate::model::ids::MessageId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Message)]
 pub(crate) struct HalfMessage {
     pub(crate) sent: TimestampMs,
-    /// When the next check is due; after the last one, when the message is rolled back.
+    /// When the next check is due.
     pub(crate) deadline: TimestampMs,
     /// Checks so far.
     pub(crate) checks: u32,
-    /// Whether the maximum number of checks was made.
-    pub(crate) has_exhausted_checks: bool,
+    /// When the first check is or was due. Its producer should have decided by then.
+    pub(crate) first_check: TimestampMs,
     /// The lane (see `lanes`) to which the message is appended if it is committed.
     pub(crate) lane: u32,
 }
@@ -49,13 +49,8 @@ impl Tagged for TransactionOutcome {}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HalfMessages {
     by_id: BTreeMap<MessageId, HalfMessage>,
-    /// The messages by send time. This index is needed because the ids in a migrated queue come
-    /// from several shards, and do not sort by send time.
-    by_sent: BTreeSet<(TimestampMs, MessageId)>,
-    /// The messages that have checks left, by the time of their next check.
-    open: BTreeSet<(TimestampMs, MessageId)>,
-    /// The messages that have no check left, by the time at which they are rolled back.
-    exhausted: BTreeSet<(TimestampMs, MessageId)>,
+    /// The messages by the time of their next check.
+    by_deadline: BTreeSet<(TimestampMs, MessageId)>,
     /// The most recent outcomes, by their number.
     outcomes: BTreeMap<u64, TransactionOutcome>,
     /// For each message in `outcomes`, whether it was committed.
@@ -82,64 +77,29 @@ impl HalfMessages {
     /// Adds or replaces a half message.
     pub(crate) fn put(&mut self, id: MessageId, half: HalfMessage) {
         self.remove(id);
-        let checks = if half.has_exhausted_checks { &mut self.exhausted } else { &mut self.open };
-        checks.insert((half.deadline, id));
-        self.by_sent.insert((half.sent, id));
+        self.by_deadline.insert((half.deadline, id));
         self.by_id.insert(id, half);
     }
 
     pub(crate) fn remove(&mut self, id: MessageId) -> Option<HalfMessage> {
         let half = self.by_id.remove(&id)?;
-        self.by_sent.remove(&(half.sent, id));
-        self.open.remove(&(half.deadline, id));
-        self.exhausted.remove(&(half.deadline, id));
+        self.by_deadline.remove(&(half.deadline, id));
         Some(half)
     }
 
     /// When the next check is due.
     pub(crate) fn next_check(&self) -> Option<TimestampMs> {
-        self.open.first().map(|(deadline, _)| *deadline)
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// Messages with a check due at `now`, in the order in which they became due.
     pub(crate) fn due_checks(&self, now: TimestampMs) -> impl Iterator<Item = MessageId> {
-        self.open.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+        self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    /// When the oldest half message was sent.
-    pub(crate) fn oldest(&self) -> Option<TimestampMs> {
-        self.by_sent.first().map(|(sent, _)| *sent)
-    }
-
-    /// When the next half message is rolled back because it was not decided. `expiry` gives the end
-    /// of the retention for a time of sending.
-    pub(crate) fn next_expiry(
-        &self,
-        expiry: impl Fn(TimestampMs) -> TimestampMs,
-    ) -> Option<TimestampMs> {
-        let oldest = self.oldest().map(expiry);
-        oldest.into_iter().chain(self.exhausted.first().map(|(deadline, _)| *deadline)).min()
-    }
-
-    /// Messages that are rolled back at `now`: first those without an answer to their last check,
-    /// then those that have outlived the retention.
-    pub(crate) fn expired(
-        &self,
-        expiry: impl Fn(TimestampMs) -> TimestampMs,
-        now: TimestampMs,
-    ) -> impl Iterator<Item = MessageId> {
-        let is_unanswered =
-            move |half: &HalfMessage| half.has_exhausted_checks && half.deadline <= now;
-        let unanswered = self
-            .exhausted
-            .iter()
-            .take_while(move |(deadline, _)| *deadline <= now)
-            .map(|(_, id)| *id);
-        let past_retention = self.by_sent.iter().take_while(move |(sent, _)| expiry(*sent) <= now);
-        let is_listed_as_unanswered =
-            move |id: &MessageId| self.get(*id).is_some_and(is_unanswered);
-        unanswered
-            .chain(past_retention.map(|(_, id)| *id).filter(move |id| !is_listed_as_unanswered(id)))
+    /// The number of messages whose first check was due at least `overdue_ms` before `now`.
+    pub(crate) fn count_overdue(&self, now: TimestampMs, overdue_ms: u64) -> u64 {
+        self.by_id.values().filter(|half| half.first_check.plus(overdue_ms) <= now).count() as u64
     }
 
     /// Whether a half message was committed, if its outcome is remembered.

@@ -187,7 +187,7 @@ impl Queue {
         rows.keep_body(id.body(), message.body);
         if message.is_half {
             self.claim_unique_key(&row, HolderPlace::Half, rows);
-            self.add_half_message(&row, rows);
+            self.add_half_message(&row, message.first_check_s, rows);
             return 0;
         }
         self.remove_replaced(&row, sent, rows);

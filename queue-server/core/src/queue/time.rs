@@ -83,7 +83,7 @@ impl Queue {
     }
 
     pub(crate) fn has_held_work(&self) -> bool {
-        let oldest = [self.lanes.oldest(), self.retained.oldest(), self.half_messages.oldest()];
+        let oldest = [self.lanes.oldest(), self.retained.oldest()];
         !self.definition.is_deleted
             && (oldest.into_iter().flatten().any(|time| time < self.counters.held_before)
                 || self.schedules.iter().any(|schedule| schedule.is_held))
@@ -121,7 +121,8 @@ impl Queue {
         let half_messages = self.half_messages.iter_from(MessageId(0));
         for (id, half) in half_messages.map(|(id, half)| (id, *half)).collect::<Vec<_>>() {
             let deadline = half.deadline.min(set_back.correct(half.deadline).max(now));
-            self.put_half(id, HalfMessage { deadline, ..half }, rows);
+            let first_check = half.first_check.min(deadline);
+            self.put_half(id, HalfMessage { deadline, first_check, ..half }, rows);
         }
         if self.definition.attributes.next_override_end().is_some() {
             let overrides = self.definition.attributes.overrides.iter_mut();

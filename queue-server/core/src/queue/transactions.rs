@@ -2,42 +2,52 @@
 //! producer commits it or rolls it back. While it is undecided, the queue issues *checks*: requests
 //! to the producer to decide. `half_messages` holds the state in memory.
 //!
-//! A half message has no position in the queue until it is committed. It counts as expired as soon
-//! as the timestamp of a log entry reaches its deadline, even if no tick has rolled it back yet.
+//! A half message has no position in the queue until it is committed.
+//!
+//! Invariant: time never decides a half message. Its transaction may have committed, so it outlasts
+//! all checks and the retention.
 
 use tercet_machine::{Context, Layout, Rows, TimestampMs};
 
 use crate::limits::MAX_CHECK_INTERVAL_MS;
+use crate::model::attributes::TransactionPolicy;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::MessageId;
 use crate::model::message::{self, MessageRow};
 use crate::model::refusal::Refusal;
 use crate::model::reply::{Reply, TransactionCheck};
-use crate::model::work_outcome::WorkOutcome;
 use crate::parts::half_messages::{HalfMessage, TransactionOutcome};
 use crate::queue::state::Queue;
 use crate::storage::keys;
 
-/// The time until the next check, after `checks` checks were made. It doubles with each check.
-/// Units: milliseconds.
-fn check_interval_ms(first_check_s: u32, checks: u32) -> u64 {
-    let first_ms = u64::from(first_check_s).saturating_mul(1_000);
-    let factor = 1_u64.checked_shl(checks).unwrap_or(u64::MAX);
+/// The time until the next check, after `checks` checks were made. It doubles with each of the first
+/// `max_checks`. Units: milliseconds.
+fn check_interval_ms(policy: TransactionPolicy, checks: u32) -> u64 {
+    let first_ms = u64::from(policy.first_check_s).saturating_mul(1_000);
+    let factor = 1_u64.checked_shl(checks.min(policy.max_checks)).unwrap_or(u64::MAX);
     first_ms.saturating_mul(factor).min(MAX_CHECK_INTERVAL_MS)
 }
 
 impl Queue {
-    /// Stores a new half message. Invariant: the queue has a transaction policy.
-    pub(crate) fn add_half_message(&mut self, row: &MessageRow, rows: &mut Rows) {
-        let first_check_s =
-            self.definition.attributes.transaction.map_or(0, |policy| policy.first_check_s);
-        let deadline = row.sent.plus(check_interval_ms(first_check_s, 0));
+    /// Stores a new half message. Its own `first_check_s` takes precedence over that of the queue.
+    ///
+    /// Invariant: the queue has a transaction policy.
+    pub(crate) fn add_half_message(
+        &mut self,
+        row: &MessageRow,
+        first_check_s: Option<u32>,
+        rows: &mut Rows,
+    ) {
+        let default_s = self.definition.attributes.transaction.map_or(0, |it| it.first_check_s);
+        let first_check_s = first_check_s.unwrap_or(default_s);
+        let deadline = row.sent.plus(u64::from(first_check_s).saturating_mul(1_000));
+
         rows.put(keys::half(self.id, row.id), row.to_bytes());
         let lane = self.get_or_create_lane_for(row);
         self.lanes.reserve(lane);
-        let half =
-            HalfMessage { sent: row.sent, deadline, checks: 0, has_exhausted_checks: false, lane };
+        let half = HalfMessage { sent: row.sent, deadline, checks: 0, first_check: deadline, lane };
         self.put_half(row.id, half, rows);
+
         self.counters.totals.half_sent = self.counters.totals.half_sent.saturating_add(1);
         self.record_event(NewEvent::new(row.sent, row.id, EventKind::HalfSent, deadline.0), rows);
     }
@@ -55,18 +65,12 @@ impl Queue {
         }
     }
 
-    fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
+    pub(crate) fn remember_outcome(&mut self, outcome: TransactionOutcome, rows: &mut Rows) {
         let (number, evicted) = self.half_messages.add_outcome(outcome);
         rows.put(keys::transaction_outcome(self.id, number), outcome.to_bytes());
         if let Some(number) = evicted {
             rows.delete(keys::transaction_outcome(self.id, number));
         }
-    }
-
-    fn is_half_expired(&self, half: &HalfMessage, now: TimestampMs) -> bool {
-        let is_past_retention = self.expiry(half.sent) <= now;
-        let is_unanswered = half.has_exhausted_checks && half.deadline <= now;
-        !self.is_restored() && (is_past_retention || is_unanswered)
     }
 
     /// Commits half messages, or rolls them back. See [`crate::Command::Confirm`].
@@ -91,17 +95,10 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let TransactionOutcome { id, is_commit } = outcome;
         if let Some(was_committed) = self.half_messages.outcome(id) {
-            return Refusal::HalfSettled.unless(was_committed == is_commit);
+            return self.repeat_decision(was_committed, is_commit);
         }
-        let count = self.count_of(context.shard, id);
-        let was_sent = count.is_some_and(|count| count < self.counters.next_message);
-        // `was_sent` is false for a migrated half message, because another shard
-        // assigned its id. So look the message up, too.
-        let half = self.half_messages.get(id).copied();
-        Refusal::HalfUnknown.unless(was_sent || half.is_some())?;
-        let half = half.ok_or(Refusal::HalfSettled)?;
-        Refusal::HalfSettled.unless(!self.is_half_expired(&half, context.now))?;
-        let row = message::read(&keys::half(self.id, id), rows).ok_or(Refusal::HalfSettled)?;
+        let row = message::read(&keys::half(self.id, id), rows).ok_or(Refusal::DecisionUnknown)?;
+
         let totals = &mut self.counters.totals;
         if is_commit {
             totals.half_committed = totals.half_committed.saturating_add(1);
@@ -114,9 +111,25 @@ impl Queue {
             self.discard(id, rows);
             self.record_event(NewEvent::new(context.now, id, EventKind::RolledBack, 0), rows);
         }
+
         self.remove_half(id, rows);
         self.remember_outcome(outcome, rows);
         Ok(())
+    }
+
+    /// A decision can be repeated, but not changed. Refuses: `AlreadyCommitted`, `AlreadyRolledBack`.
+    const fn repeat_decision(
+        &mut self,
+        was_committed: bool,
+        is_commit: bool,
+    ) -> Result<(), Refusal> {
+        if was_committed == is_commit {
+            return Ok(());
+        }
+
+        let totals = &mut self.counters.totals;
+        totals.conflicting_decisions = totals.conflicting_decisions.saturating_add(1);
+        Err(if was_committed { Refusal::AlreadyCommitted } else { Refusal::AlreadyRolledBack })
     }
 
     /// Returns up to `count` checks that are due, and schedules the next check of each message.
@@ -131,16 +144,11 @@ impl Queue {
         let due: Vec<MessageId> = self.half_messages.due_checks(now).take(count).collect();
         let mut checks = Vec::with_capacity(due.len());
         for id in due {
-            let half = self.half_messages.get(id).copied();
-            let Some(half) = half.filter(|half| !self.is_half_expired(half, now)) else { continue };
+            let Some(half) = self.half_messages.get(id).copied() else { continue };
             let count = half.checks.saturating_add(1);
-            let deadline = now.plus(check_interval_ms(policy.first_check_s, count));
-            let has_exhausted_checks = count >= policy.max_checks;
-            self.put_half(
-                id,
-                HalfMessage { deadline, checks: count, has_exhausted_checks, ..half },
-                rows,
-            );
+            let deadline = now.plus(check_interval_ms(policy, count));
+            self.put_half(id, HalfMessage { deadline, checks: count, ..half }, rows);
+
             self.record_event(NewEvent::new(now, id, EventKind::Checked, u64::from(count)), rows);
             checks.push(TransactionCheck {
                 id,
@@ -150,32 +158,6 @@ impl Queue {
             });
         }
         Ok(if checks.is_empty() { Reply::Empty } else { Reply::TransactionChecks { checks } })
-    }
-
-    /// Rolls back a half message that has outlived the retention, or had no answer to its last
-    /// check.
-    pub(crate) fn expire_half(
-        &mut self,
-        id: MessageId,
-        now: TimestampMs,
-        rows: &mut Rows,
-    ) -> WorkOutcome {
-        let half = self.half_messages.get(id).copied();
-        let Some(half) = half.filter(|half| self.is_half_expired(half, now)) else {
-            return WorkOutcome::NotDue;
-        };
-        let is_unanswered = half.has_exhausted_checks && half.deadline <= now;
-        self.remove_half(id, rows);
-        self.remember_outcome(TransactionOutcome { id, is_commit: false }, rows);
-        self.discard(id, rows);
-        if is_unanswered {
-            self.counters.totals.half_expired = self.counters.totals.half_expired.saturating_add(1);
-        } else {
-            self.count_expired(1, now);
-        }
-        let kind = if is_unanswered { EventKind::HalfExpired } else { EventKind::Expired };
-        self.record_event(NewEvent::new(now, id, kind, 0), rows);
-        WorkOutcome::Done
     }
 
     /// Drops all half messages. Returns their number.

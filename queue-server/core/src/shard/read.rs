@@ -425,6 +425,13 @@ impl QueueMachine {
         Ok(oldest)
     }
 
+    /// The number of half messages of `queue` that are still undecided `overdue_ms` after their first
+    /// check was due, whether or not a producer has taken that check.
+    #[must_use]
+    pub fn overdue_half_messages(&self, queue: QueueId, now: TimestampMs, overdue_ms: u64) -> u64 {
+        self.live_queue(queue).map_or(0, |queue| queue.half_messages.count_overdue(now, overdue_ms))
+    }
+
     /// When the next transaction check of `queue` is due.
     #[must_use]
     pub fn next_transaction_check(&self, queue: QueueId) -> Option<TimestampMs> {

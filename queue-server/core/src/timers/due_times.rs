@@ -28,7 +28,6 @@ pub(super) enum WorkKind {
     DedupPacks,
     Erase,
     Events,
-    HalfMessages,
     Leases,
     Wake,
     Delays,
@@ -76,12 +75,6 @@ impl Queue {
             (WorkKind::ResumeLanes, self.lanes.has_lanes_to_resume().then_some(AT_ONCE)),
             (WorkKind::CorrectDelays, delays.correction().map(|_| AT_ONCE)),
             (WorkKind::EndSubscription, self.subscription_end()),
-            (
-                WorkKind::HalfMessages,
-                self.half_messages
-                    .next_expiry(|sent| self.expiry(sent))
-                    .filter(|_| !self.is_restored()),
-            ),
             (WorkKind::Leases, self.leases.first_deadline()),
             (WorkKind::Wake, parked.next_due()),
             // A message must not overtake one whose due time is still wrong.

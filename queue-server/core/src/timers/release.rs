@@ -3,7 +3,6 @@
 
 use tercet_machine::{RowSource, Rows, StoreFailure, TimeEvent, TimestampMs};
 
-use crate::model::ids::MessageId;
 use crate::model::queue_kind::QueueKind;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
@@ -11,23 +10,6 @@ use crate::timers::work_finder::last_match;
 
 /// The most lanes of a queue in which old messages are counted.
 const MAX_COUNTED_LANES: usize = 1_000;
-
-impl Queue {
-    /// Whether its shard is held after a restore.
-    pub(crate) const fn is_restored(&self) -> bool {
-        self.counters.held_before.0 == u64::MAX
-    }
-
-    /// The half messages that only the hold keeps from expiring.
-    fn count_overdue_half_messages(&self, now: TimestampMs) -> usize {
-        let retention_ms = self.definition.attributes.retention_ms();
-        let overdue = self.half_messages.iter_from(MessageId(0)).filter(|(_, half)| {
-            half.sent.plus(retention_ms) <= now
-                || (half.has_exhausted_checks && half.deadline <= now)
-        });
-        overdue.count()
-    }
-}
 
 impl QueueMachine {
     /// The age of the backup has caused a jump of the time, too. One release ends both holds.
@@ -56,10 +38,6 @@ impl QueueMachine {
             if old > 0 {
                 let (bound, all) = (if is_exact { "" } else { "at least " }, queue.count());
                 lines.push(format!("{name}: {bound}{old} of {all} messages would {fate}"));
-            }
-            let undecided = queue.count_overdue_half_messages(now);
-            if undecided > 0 {
-                lines.push(format!("{name}: {undecided} half messages would be rolled back"));
             }
             let pushed = queue.count().saturating_sub(old);
             if matches!(queue.kind, QueueKind::Pushed { .. }) && pushed > 0 {

@@ -139,9 +139,6 @@ impl QueueMachine {
             (DueWork::DedupPacks { queue, packs }, _) => {
                 self.change_any(queue, rows, |it, rows| it.end_dedup_packs(&packs, now, rows))
             }
-            (DueWork::HalfMessage { queue, id }, _) => {
-                self.change_any(queue, rows, |it, rows| it.expire_half(id, now, rows))
-            }
             (DueWork::Events { queue, from, to }, _) => self
                 .change_any(queue, rows, |it, rows| it.events.erase(queue, (from, to), now, rows)),
             (DueWork::Erase { queue }, _) => self.change_any(queue, rows, Queue::erase_batch),

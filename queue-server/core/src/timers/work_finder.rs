@@ -271,13 +271,6 @@ impl<'a> WorkFinder<'a> {
                 let (from, to) = queue.events.list_due(rows, id, now)?;
                 vec![DueWork::Events { queue: id, from, to }]
             }
-            WorkKind::HalfMessages => {
-                let expired = queue.half_messages.expired(|sent| queue.expiry(sent), now);
-                expired
-                    .take(count)
-                    .map(|half| DueWork::HalfMessage { queue: id, id: half })
-                    .collect()
-            }
             WorkKind::Leases => {
                 let due = queue.leases.list_due(now, count).into_iter();
                 due.map(|(delivery, seq)| DueWork::Lease { queue: id, delivery, seq }).collect()

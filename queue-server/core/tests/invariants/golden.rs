@@ -160,7 +160,6 @@ fn format_of_further_commands_is_stable() {
         ..AttributeChanges::default()
     };
     let items = vec![
-        DueWork::HalfMessage { queue, id },
         DueWork::ExpireRetained { queue, seq: 7 },
         DueWork::Events { queue, from: 3, to: 9 },
         DueWork::DeadLetter { queue, seq: 8, body: None },
@@ -197,7 +196,7 @@ fn format_of_further_commands_is_stable() {
         ),
         (
             Command::Tick { items },
-            "292f050b190904020481fffefefe0201061d04040204070108210604020403040901062504040204080106450404020409",
+            "292205061d04040204070108210604020403040901062504040204080106450404020409",
         ),
     ]);
 }
@@ -459,7 +458,7 @@ fn format_of_further_rows_is_stable() {
         ("20 07000010 00000002000000010000000000000005", ""),
         ("20 07000010 00000003000000010000000000000004", ""),
         ("20 07000010 00000003000000010000000000000006", ""),
-        ("21 00000001 0700001000000002", "0480cf94febb300498c495febb3004010401"),
+        ("21 00000001 0700001000000002", "0480cf94febb300498c495febb3004010488f694febb30"),
         ("22 00000001 0000000000000000", "0483fffefefe80fffe05"),
         ("23 00000001", "04070c80cf94febb30"),
         ("24 00000001 0000000000000000", "09020401"),

@@ -78,7 +78,7 @@ fn committed_message_is_ordered_by_its_commit() {
 
 #[test]
 fn half_message_keeps_its_lane_until_it_is_decided() {
-    let ends: [Ending; 5] = [
+    let ends: [Ending; 3] = [
         ("rolled back", |test, queue, ids| decide(test, queue, ids, false)),
         ("committed", |test, queue, ids| {
             decide(test, queue, ids, true);
@@ -86,16 +86,6 @@ fn half_message_keeps_its_lane_until_it_is_decided() {
         }),
         ("purged", |test, queue, _| {
             test.run(&Command::Purge { queue });
-        }),
-        ("unanswered", |test, queue, _| {
-            test.advance_ms(5_000);
-            test.run(&Command::TakeTransactionChecks { queue, count: 9 });
-            test.advance_ms(10_000);
-            test.tick();
-        }),
-        ("too old", |test, _, _| {
-            test.advance_ms(60_000);
-            test.tick();
         }),
     ];
     for (what, end) in ends {
@@ -191,7 +181,7 @@ fn rolled_back_message_still_counts_for_deduplication() {
     );
     assert_eq!(test.status(queue).counts.half, 0, "a rolled back message does not return");
     let reply = test.run(&Command::Confirm { queue, ids: ids.clone(), is_commit: true });
-    assert_eq!(reply, Reply::Settled { results: vec![Some(Refusal::HalfSettled)] });
+    assert_eq!(reply, Reply::Settled { results: vec![Some(Refusal::AlreadyRolledBack)] });
     test.advance_ms(10_000);
     assert_ne!(test.send_messages(queue, transaction()), ids);
 }

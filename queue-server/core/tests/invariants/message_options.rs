@@ -78,7 +78,7 @@ fn key_until_deleted_is_taken_until_its_message_leaves() {
         (&rewindable, &visible, ack, false),
         (&failing, &visible, fail, false),
         (&plain, &visible, minute, false),
-        (&transactional, &half, minute, false),
+        (&transactional, &half, minute, true),
         (&transactional, &half, roll_back, false),
         (&plain, &visible, purge, false),
         (&plain, &delayed, purge, false),

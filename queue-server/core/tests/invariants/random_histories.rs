@@ -636,7 +636,7 @@ fn check_conservation(status: &tercet_queue_core::QueueStatus) {
     let stored = counts.visible + counts.leased + counts.delayed + counts.half;
     let gone = totals.acked + totals.expired + totals.purged + totals.given_up;
     let moved = totals.dead_lettered + totals.forwarded + totals.redriven;
-    let undone = totals.half_rolled_back + totals.half_expired;
+    let undone = totals.half_rolled_back;
     assert_eq!(
         totals.sent + totals.arrived + totals.rewound,
         stored + gone + moved + undone,

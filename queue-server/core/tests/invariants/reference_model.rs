@@ -41,7 +41,6 @@ pub(crate) enum State {
     Half {
         next: TimestampMs,
         check_count: u32,
-        is_exhausted: bool,
     },
     /// Acked, and retained for a rewind.
     Retained,
@@ -291,11 +290,6 @@ impl Queue {
         policy.is_some_and(|policy| now >= message.enqueued.plus(u64::from(policy.limit) * 1_000))
     }
 
-    fn is_half_expired(&self, message: &Message, now: TimestampMs) -> bool {
-        let State::Half { next, is_exhausted, .. } = message.state else { return false };
-        self.is_past_retention(message, now) || (is_exhausted && next <= now)
-    }
-
     fn is_too_old_for_rewind(&self, message: &Message, now: TimestampMs) -> bool {
         now >= message.enqueued.plus(u64::from(self.attributes.rewind_s) * 1_000)
     }
@@ -510,7 +504,7 @@ impl Model {
             queue.totals.half_sent += 1;
             let first_s = queue.attributes.transaction.map_or(0, |policy| policy.first_check_s);
             let next = now.plus(u64::from(first_s) * 1_000);
-            (0, State::Half { next, check_count: 0, is_exhausted: false }, &[EventKind::HalfSent])
+            (0, State::Half { next, check_count: 0 }, &[EventKind::HalfSent])
         } else if due.is_none() {
             (queue.next_seq(&lane_key), State::Visible, &[EventKind::Sent])
         } else {
@@ -716,17 +710,20 @@ impl Model {
     ) -> Result<(), Refusal> {
         let queue = &mut self.queues[at];
         if let Some(was_committed) = queue.decided.get(&id) {
-            return if *was_committed == is_commit { Ok(()) } else { Err(Refusal::HalfSettled) };
-        }
-        let (origin_queue, count) = (id.0 >> 36 & 0xf_ffff, id.0 & 0xf_ffff_ffff);
-        if origin_queue != u64::from(queue.id.0) || count == 0 || count > queue.sent {
-            return Err(Refusal::HalfUnknown);
+            if *was_committed == is_commit {
+                return Ok(());
+            }
+            queue.totals.conflicting_decisions += 1;
+            return Err(if is_commit {
+                Refusal::AlreadyRolledBack
+            } else {
+                Refusal::AlreadyCommitted
+            });
         }
         let is_wanted =
             |message: &Message| message.id == id && matches!(message.state, State::Half { .. });
         let found = queue.messages.iter().position(is_wanted);
-        let found = found.filter(|found| !queue.is_half_expired(&queue.messages[*found], now));
-        let found = found.ok_or(Refusal::HalfSettled)?;
+        let found = found.ok_or(Refusal::DecisionUnknown)?;
         queue.decided.insert(id, is_commit);
         let kind = if is_commit {
             queue.totals.half_committed += 1;
@@ -751,7 +748,7 @@ impl Model {
         };
         let mut due: Vec<(TimestampMs, MessageId)> = Vec::new();
         for message in &queue.messages {
-            if let State::Half { next, is_exhausted: false, .. } = message.state
+            if let State::Half { next, .. } = message.state
                 && next <= now
             {
                 due.push((next, message.id));
@@ -763,16 +760,13 @@ impl Model {
             let Some(found) = queue.messages.iter().position(|message| message.id == id) else {
                 continue;
             };
-            if queue.is_past_retention(&queue.messages[found], now) {
-                continue;
-            }
             let message = &mut queue.messages[found];
             let State::Half { check_count, .. } = message.state else { continue };
             let check_count = check_count + 1;
-            let wait_ms = (u64::from(policy.first_check_s) * 1_000) << check_count;
+            let wait_ms =
+                (u64::from(policy.first_check_s) * 1_000) << check_count.min(policy.max_checks);
             let next = now.plus(wait_ms.min(MAX_CHECK_INTERVAL_MS));
-            message.state =
-                State::Half { next, check_count, is_exhausted: check_count >= policy.max_checks };
+            message.state = State::Half { next, check_count };
             checks.push(TransactionCheck { id, sent: message.sent, check_count, next });
         }
         let queue = queue.id;

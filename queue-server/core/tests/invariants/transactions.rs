@@ -2,7 +2,6 @@
 //! undecided, *transaction checks* request a decision from the producer. They are repeated at
 //! growing intervals.
 
-use tercet_machine::{Machine as _, SystemCommand};
 use tercet_queue_core::limits::{
     MAX_CHECK_INTERVAL_MS, MAX_HALF_MESSAGES_PER_QUEUE, MAX_TRANSACTION_OUTCOMES,
 };
@@ -11,7 +10,6 @@ use tercet_queue_core::{
     Reply, TransactionCheck, TransactionPolicy,
 };
 
-use crate::recovery::restore;
 use crate::test_shard::{START, TestShard, message};
 
 /// The values of `is_commit`.
@@ -82,7 +80,7 @@ fn half_message_is_visible_after_its_commit() {
 
 #[test]
 fn decision_can_be_repeated_but_not_changed() {
-    use Refusal::{HalfSettled, HalfUnknown};
+    use Refusal::{AlreadyCommitted, AlreadyRolledBack, DecisionUnknown};
     let (mut test, queue) = transactional_queue(5, 3);
     let ids = send_half_messages(&mut test, queue, &["a", "b"]);
     let plain = test.send(queue, &[("plain", 0)])[0];
@@ -93,15 +91,16 @@ fn decision_can_be_repeated_but_not_changed() {
     let table: [Row<'_>; 6] = [
         (&[ids[0], ids[0]], COMMIT, &[None, None]),
         (&[ids[0]], COMMIT, &[None]),
-        (&[ids[0]], ROLL_BACK, &[Some(HalfSettled)]),
+        (&[ids[0]], ROLL_BACK, &[Some(AlreadyCommitted)]),
         (&[ids[1]], ROLL_BACK, &[None]),
-        (&[ids[1], plain], COMMIT, &[Some(HalfSettled), Some(HalfSettled)]),
-        (&[foreign, future, MessageId(0)], COMMIT, &[Some(HalfUnknown); 3]),
+        (&[ids[1], plain], COMMIT, &[Some(AlreadyRolledBack), Some(DecisionUnknown)]),
+        (&[foreign, future, MessageId(0)], COMMIT, &[Some(DecisionUnknown); 3]),
     ];
     for (ids, is_commit, results) in table {
         assert_eq!(confirm(&mut test, queue, ids, is_commit), results, "{ids:?} {is_commit}");
     }
     assert_eq!(test.receive_bodies(queue, 9, 1_000), ["plain", "a"]);
+    assert_eq!(test.status(queue).totals.conflicting_decisions, 2);
 }
 
 #[test]
@@ -125,7 +124,7 @@ fn queue_remembers_a_limited_number_of_decisions() {
     );
     assert_eq!(
         confirm(&mut test, queue, &all_ids[..1], ROLL_BACK),
-        [Some(Refusal::HalfSettled)],
+        [Some(Refusal::DecisionUnknown)],
         "the decision is forgotten"
     );
     let rows = test.store.rows().filter(|(key, _)| key.first() == Some(&0x22)).count();
@@ -164,45 +163,45 @@ fn transaction_checks_are_repeated_in_doubling_intervals() {
         take_checks(&mut test, queue, 9),
         [transaction_check(ids[0], 3, START.plus(75_000))]
     );
-    assert_eq!(test.machine().next_transaction_check(queue), None, "that was the last check");
-    test.advance_ms(39_999);
+    test.advance_ms(40_000);
     assert_eq!(
-        (take_checks(&mut test, queue, 9), test.tick(), test.status(queue).counts.half),
-        (vec![], 0, 1)
+        take_checks(&mut test, queue, 9),
+        [transaction_check(ids[0], 4, START.plus(115_000))],
+        "the interval doubles max_checks times"
     );
-    test.advance_ms(1);
-    assert_eq!(
-        confirm(&mut test, queue, &ids[..1], COMMIT),
-        [Some(Refusal::HalfSettled)],
-        "the time of the entry decides, not the tick"
-    );
-    assert_eq!(test.tick(), 1);
-    let status = test.status(queue);
-    assert_eq!((status.counts.half, status.totals.half_expired), (0, 1));
-    assert_eq!(confirm(&mut test, queue, &ids[..1], ROLL_BACK), [None], "the same outcome");
-    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["b"]);
 }
 
 #[test]
-fn no_half_message_expires_while_a_restored_shard_is_held() {
+fn undecided_message_outlasts_all_checks_and_the_retention() {
     let (mut test, queue) = transactional_queue(5, 1);
-    let ids = send_half_messages(&mut test, queue, &["decided", "unanswered", "unchecked"]);
-    test.advance_ms(5_000);
-    assert_eq!(take_checks(&mut test, queue, 2).len(), 2, "these were their last checks");
-    let copy = test.store.clone();
-    test.advance_ms(u64::from(Attributes::default().retention_s) * 1_000);
-    restore(&mut test, copy);
-    assert_eq!(test.machine().due(&test.store, test.now).expect("rows can be read"), None);
-    assert_eq!(test.status(queue).counts.half, 3);
-    assert_eq!(confirm(&mut test, queue, &ids[..1], COMMIT), [None]);
-    assert_eq!(
-        test.machine().describe_release(&test.store, test.now).expect("rows can be read"),
-        ["queue `orders`: 2 half messages would be rolled back"]
-    );
-    test.run_system(SystemCommand::Release {});
+    let ids = send_half_messages(&mut test, queue, &["a"]);
+    let retention_ms = u64::from(Attributes::default().retention_s) * 1_000;
+    for _ in 0..3 {
+        test.advance_ms(retention_ms);
+        assert_eq!(test.machine().next_due(), None);
+        assert_eq!(take_checks(&mut test, queue, 9).len(), 1);
+    }
+
+    assert_eq!(confirm(&mut test, queue, &ids, COMMIT), [None]);
+    test.advance_ms(retention_ms - 1);
     test.tick();
-    assert_eq!(test.status(queue).counts.half, 0);
-    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["decided"]);
+    assert_eq!(test.receive_bodies(queue, 9, 1_000), ["a"], "the retention begins at the commit");
+}
+
+#[test]
+fn message_is_neither_checked_nor_overdue_within_its_own_interval() {
+    let (mut test, queue) = transactional_queue(5, 3);
+    let slow = NewMessage { is_half: true, first_check_s: Some(60), ..message("slow", 0) };
+    test.send_messages(queue, vec![slow]);
+
+    test.advance_ms(59_999);
+    assert_eq!(take_checks(&mut test, queue, 9), []);
+    assert_eq!(test.machine().overdue_half_messages(queue, test.now, 0), 0);
+
+    test.advance_ms(1);
+    assert_eq!(take_checks(&mut test, queue, 9).len(), 1);
+    assert_eq!(test.machine().overdue_half_messages(queue, test.now, 0), 1);
+    assert_eq!(test.machine().overdue_half_messages(queue, test.now, 1), 0);
 }
 
 #[test]
@@ -218,18 +217,8 @@ fn interval_between_transaction_checks_is_limited() {
 }
 
 #[test]
-fn retention_purge_and_deletion_drop_half_messages() {
-    let transaction = Some(TransactionPolicy { first_check_s: 1, max_checks: 1 });
-    let attributes = Attributes { transaction, retention_s: 60, ..Attributes::default() };
-    let (mut test, queue) = TestShard::with_queue(attributes);
-    let ids = send_half_messages(&mut test, queue, &["a", "b"]);
-    test.advance_ms(59_999);
-    assert_eq!((test.machine().next_due(), test.tick()), (Some(START.plus(60_000)), 0));
-    test.advance_ms(1);
-    assert_eq!(test.tick(), 2);
-    assert_eq!((test.status(queue).totals.expired, test.store.bodies().count()), (2, 0));
-    assert_eq!(confirm(&mut test, queue, &ids, COMMIT), [Some(Refusal::HalfSettled); 2]);
-
+fn purge_and_deletion_drop_half_messages() {
+    let (mut test, queue) = transactional_queue(1, 1);
     send_half_messages(&mut test, queue, &["c", "d"]);
     assert_eq!(test.run(&Command::Purge { queue }), Reply::Purged { messages: 2 });
     assert_eq!((test.status(queue).counts.half, test.store.bodies().count()), (0, 0));

@@ -103,8 +103,10 @@ fn refusal_error(number: u32) -> CmqError {
         Refusal::StaleReceipt => codes::STALE_HANDLE.into(),
         Refusal::TransactionOutOfRange => codes::OUT_OF_RANGE.about("firstQueryInterval"),
         Refusal::NotTransactional => codes::NOT_TRANSACTIONAL.into(),
-        Refusal::HalfUnknown => codes::MESSAGE_ID.into(),
-        Refusal::HalfSettled => codes::NOT_ALLOWED.into(),
+        Refusal::DecisionUnknown => codes::UNKNOWN.because(&refusal.to_string()),
+        Refusal::AlreadyRolledBack | Refusal::AlreadyCommitted => {
+            codes::NOT_ALLOWED.because(&refusal.to_string())
+        }
         Refusal::RewindOff => codes::NOT_REWINDABLE.into(),
         Refusal::TopicMissing => codes::TOPIC_MISSING.into(),
         Refusal::TopicExists => codes::TOPIC_EXISTS.into(),

@@ -38,8 +38,8 @@ pub(crate) const REWIND_S: RangeInclusive<u64> = 0..=1_296_000;
 pub(crate) const RECEIVE_COUNT: RangeInclusive<u64> = 1..=1_000;
 /// `maxTimeToLive` of a dead-letter policy, seconds.
 pub(crate) const TIME_TO_LIVE_S: RangeInclusive<u64> = 300..=43_200;
-/// `firstQueryInterval` of a transaction queue, seconds.
-pub(crate) const QUERY_INTERVAL_S: RangeInclusive<u64> = 1..=43_200;
+/// `firstQueryInterval` of a transaction queue or a half message, seconds.
+pub(crate) const QUERY_INTERVAL_S: RangeInclusive<u64> = 1..=3_600;
 /// `maxQueryCount` of a transaction queue.
 pub(crate) const QUERY_COUNT: RangeInclusive<u64> = 1..=1_000;
 /// `msgRetentionSeconds` of a topic.

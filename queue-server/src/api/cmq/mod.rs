@@ -46,6 +46,8 @@ pub(crate) struct OutgoingMessages {
     pub(crate) bodies: Vec<Bytes>,
     pub(crate) delay_s: u32,
     pub(crate) is_half: bool,
+    /// Only for half messages. `None` selects the queue's default.
+    pub(crate) first_check_s: Option<u32>,
 }
 
 /// New messages for a topic.
@@ -144,12 +146,13 @@ impl Cmq {
         messages: OutgoingMessages,
         idempotency_key: &str,
     ) -> CmqResult<Vec<u64>> {
-        let OutgoingMessages { queue, bodies, delay_s, is_half } = messages;
+        let OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s } = messages;
         check_queue_name(&queue)?;
         let message = |body| NewMessage {
             body,
             delay_ms: (delay_s > 0).then(|| u64::from(delay_s) * 1_000),
             half: is_half,
+            first_check_s,
             ..NewMessage::default()
         };
         let messages = bodies.into_iter().map(message).collect();

@@ -12,7 +12,7 @@ use super::actions::ActionCall;
 use super::responses::{self, Fields};
 use crate::api::cmq::{
     CmqCode, CmqError, CmqResult, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S, OutgoingMessages,
-    ReceiveParams, check_bodies, check_queue_name, codes,
+    QUERY_INTERVAL_S, ReceiveParams, check_bodies, check_queue_name, codes,
 };
 
 impl ActionCall<'_> {
@@ -31,12 +31,17 @@ impl ActionCall<'_> {
 
     async fn send(&self, queue: &str, bodies: &[&str]) -> CmqResult<Vec<u64>> {
         let is_half = self.params.flag("transaction")?.unwrap_or(false);
-        self.params.refuse("firstQueryInterval", "is an attribute of the queue")?;
+        if !is_half {
+            self.params.refuse("firstQueryInterval", "needs transaction=1")?;
+        }
+        let first_check_s = self.params.number_u32("firstQueryInterval", &QUERY_INTERVAL_S)?;
+
         let bodies = checked_bodies(bodies)?;
         let delay = u64::try_from(self.params.signed("delaySeconds")?.unwrap_or(0));
         let delay = delay.ok().filter(|delay| *delay <= MAX_DELAY_S);
         let delay_s = delay.and_then(|delay| u32::try_from(delay).ok()).ok_or(codes::DELAY)?;
-        let messages = OutgoingMessages { queue: queue.to_owned(), bodies, delay_s, is_half };
+        let messages =
+            OutgoingMessages { queue: queue.to_owned(), bodies, delay_s, is_half, first_check_s };
         self.cmq.send(self.caller, messages, self.idempotency_key).await
     }
 

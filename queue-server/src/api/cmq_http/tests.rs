@@ -14,12 +14,13 @@ use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
 use sha1::Sha1;
 use tercet_net::Budget;
+use tercet_queue_core::Refusal;
 use tercet_queue_directory::Grant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::actions::ACTIONS;
 use super::{CmqHttp, MAX_HTTP_LONG_POLL_BYTES, response_body};
-use crate::api::cmq::Cmq;
+use crate::api::cmq::{Cmq, codes};
 use crate::api::http::HttpConnection;
 use crate::service::test_node::TestNode;
 use crate::service::{KeyRing, pair};
@@ -283,7 +284,8 @@ async fn transactions_are_committed_and_traced() {
     .await;
     let sent = api.call("AKIDx", "Action=SendMessage&queueName=t&msgBody=x&transaction=1").await;
     let id = sent["msgId"].as_str().expect("a text").to_owned();
-    let unknown = json!({ "code": 4490, "message": "(10770)message id is invalid", "msgId": "7" });
+    let unknown = codes::UNKNOWN.because(&Refusal::DecisionUnknown.to_string());
+    let unknown = json!({ "code": 6000, "message": unknown.message(), "msgId": "7" });
     api.check(&[
         (
             "Action=ConfirmTransaction&queueName=t&state=2&msgId.1=7",

@@ -11,8 +11,8 @@ use super::wire::{self, Envelope};
 use super::{cmd, result};
 use crate::api::cmq::{
     Cmq, CmqError, CmqResult, DisconnectSignal, MAX_BATCH, MAX_DELAY_S, MAX_POLL_S,
-    OutgoingMessages, ReceiveParams, TopicMessages, check_bodies, check_routing_key, check_tags,
-    codes, key_error,
+    OutgoingMessages, QUERY_INTERVAL_S, ReceiveParams, TopicMessages, check_bodies,
+    check_routing_key, check_tags, codes, key_error,
 };
 use crate::service::{CallClass, Caller, RequiredPermission};
 
@@ -20,6 +20,8 @@ use crate::service::{CallClass, Caller, RequiredPermission};
 const STATE_COMMIT: i32 = 1;
 const STATE_ROLLBACK: i32 = 2;
 const STATE_FAILED: i32 = 3;
+/// What Tencent's Java SDK sends unless the program calls `setFirstCheckInterval`.
+const UNSET_QUERY_INTERVAL: u32 = 5_000;
 
 /// What the calls of a connection share.
 #[derive(Clone)]
@@ -102,17 +104,21 @@ impl ClientCalls {
     async fn send(&self, request: &Envelope) -> CmqResult<Envelope> {
         let send = request.send.as_ref().ok_or_else(missing_payload)?;
         let bodies = vec![send.body.clone().unwrap_or_default()];
-        let is_half = is_half(send.is_transaction, send.first_query_interval)?;
+        let is_half = is_half(send.is_transaction)?;
+        let first_check_s = if is_half { first_check_s(send.first_query_interval)? } else { None };
         let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
-        self.send_messages(request, OutgoingMessages { queue, bodies, delay_s, is_half }).await
+        let messages = OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s };
+        self.send_messages(request, messages).await
     }
 
     async fn batch_send(&self, request: &Envelope) -> CmqResult<Envelope> {
         let send = request.batch_send.as_ref().ok_or_else(missing_payload)?;
         let bodies = send.body.clone();
-        let is_half = is_half(send.is_transaction, send.first_query_interval)?;
+        let is_half = is_half(send.is_transaction)?;
+        let first_check_s = if is_half { first_check_s(send.first_query_interval)? } else { None };
         let (queue, delay_s) = (send.queue_name.clone(), delay_s(send.delay_seconds)?);
-        self.send_messages(request, OutgoingMessages { queue, bodies, delay_s, is_half }).await
+        let messages = OutgoingMessages { queue, bodies, delay_s, is_half, first_check_s };
+        self.send_messages(request, messages).await
     }
 
     async fn send_messages(
@@ -248,14 +254,19 @@ fn delay_s(delay: Option<u32>) -> CmqResult<u32> {
         .ok_or(codes::DELAY.into())
 }
 
-/// Whether a send is part of a transaction. `first_check_s` is validated but not used, because the
-/// queue's policy schedules the transaction checks.
-fn is_half(is_transaction: Option<i32>, first_check_s: Option<i32>) -> CmqResult<bool> {
+/// Whether a send is part of a transaction.
+fn is_half(is_transaction: Option<i32>) -> CmqResult<bool> {
     CmqError::ensure(is_transaction <= Some(1), codes::OUT_OF_RANGE.about("isTransaction"))?;
-    let is_half = is_transaction == Some(1);
-    let is_valid = !is_half || first_check_s.unwrap_or(0) >= 0;
-    CmqError::ensure(is_valid, codes::OUT_OF_RANGE.about("firstQueryInterval"))?;
-    Ok(is_half)
+    Ok(is_transaction == Some(1))
+}
+
+/// The time to the first check of a half message, if its producer has chosen one.
+fn first_check_s(first_query_interval: Option<i32>) -> CmqResult<Option<u32>> {
+    match u32::try_from(first_query_interval.unwrap_or(0)) {
+        Ok(0 | UNSET_QUERY_INTERVAL) => Ok(None),
+        Ok(seconds) if QUERY_INTERVAL_S.contains(&seconds.into()) => Ok(Some(seconds)),
+        _ => Err(codes::OUT_OF_RANGE.about("firstQueryInterval")),
+    }
 }
 
 fn check_batch(bodies: &[Bytes]) -> CmqResult<()> {
@@ -310,5 +321,23 @@ fn confirm_result(item: &wire::ConfirmItem, error: Option<CmqError>) -> wire::Co
         state,
         err_code: code,
         err_msg: error.map(|error| error.message()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_check_interval_of_a_message_is_honoured_or_refused() {
+        for (given, expected) in [
+            (None, Some(None)),
+            (Some(5_000), Some(None)),
+            (Some(60), Some(Some(60))),
+            (Some(3_601), None),
+            (Some(-1), None),
+        ] {
+            assert_eq!(first_check_s(given).ok(), expected, "{given:?}");
+        }
     }
 }

@@ -132,6 +132,11 @@ fn add_queues(page: &mut MetricsPage, queues: &[QueueSample]) {
     counter("queue_messages_expired", "Messages older than the retention", |queue| {
         queue.totals.expired
     });
+    counter(
+        "queue_conflicting_decisions",
+        "Commits of half messages that were rolled back, and rollbacks of committed ones",
+        |queue| queue.totals.conflicting_decisions,
+    );
     counter("queue_sent_bytes", "Size of the bodies sent", |queue| queue.totals.sent_bytes);
     add_requests(page, "queue_", queues);
 }

@@ -155,7 +155,6 @@ const fn kind_name(kind: EventKind) -> &'static str {
         EventKind::Committed => "committed",
         EventKind::RolledBack => "rolled-back",
         EventKind::Checked => "checked",
-        EventKind::HalfExpired => "half-expired",
         EventKind::Duplicate => "duplicate",
         EventKind::DeadLetterBlocked => "stalled",
         EventKind::Deleted => "deleted",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tercet_proto::queue::v1::{self as wire, MessageState, PeekedMessage};
-use tercet_queue_core::limits::PRIORITY_DEFAULT;
+use tercet_queue_core::limits::{MAX_FIRST_CHECK_S, MIN_FIRST_CHECK_S, PRIORITY_DEFAULT};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, BlockedReason, DeadLetterCount, DeadLetterPolicy,
     DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
@@ -66,6 +66,14 @@ pub(crate) fn new_message(
             "a half message may be rolled back, so it cannot replace".into(),
         ));
     }
+    if let Some(seconds) = message.first_check_s
+        && !(message.half && (MIN_FIRST_CHECK_S..=MAX_FIRST_CHECK_S).contains(&seconds))
+    {
+        return Err(InvalidControl(format!(
+            "first_check_s is {seconds}; give {MIN_FIRST_CHECK_S} to {MAX_FIRST_CHECK_S}, and only for a half message"
+        )));
+    }
+
     let headers = message.headers.into_iter().map(|(name, value)| Header { name, value });
     let (body, attribute_bytes) = stored_body(message.body, message.attributes);
     Ok(NewMessage {
@@ -82,6 +90,7 @@ pub(crate) fn new_message(
         unique_key,
         unique_mode: unique_mode.unwrap_or_default(),
         sealed_size: None,
+        first_check_s: message.first_check_s,
     })
 }
 
@@ -226,7 +235,7 @@ pub(crate) const fn counters(counts: &MessageCounts, totals: &QueueTotals) -> wi
         arrived: totals.arrived,
         half: counts.half,
         rolled_back: totals.half_rolled_back,
-        half_expired: totals.half_expired,
+        conflicting_decisions: totals.conflicting_decisions,
         rewindable: counts.rewindable,
         rewound: totals.rewound,
         redriven: totals.redriven,

@@ -1,5 +1,5 @@
-//! Deletes, retries and moves messages by their ids. Each message is a command of its own, so that
-//! messages move in the order in which they were given.
+//! Deletes, retries, moves, commits and rolls back messages by their ids. Each message is a command
+//! of its own, so that messages move in the order in which they were given.
 
 use std::time::Duration;
 
@@ -31,6 +31,12 @@ pub(in crate::service) const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A message changes its place at most twice: when it is committed or due, and with a migration.
 const MAX_LOOKUPS: usize = 3;
 
+/// What a call does with each of its messages.
+enum Change {
+    Apply(MessageAction),
+    Decide { is_commit: bool },
+}
+
 pub(in crate::service) async fn change_messages(
     service: &QueueService,
     mut call: ChangeMessagesRequest,
@@ -58,18 +64,30 @@ pub(in crate::service) async fn change_messages_in(
 ) -> ServiceResult<ChangeMessagesReply> {
     let service = leader.service;
     let (queue, _) = leader.resolve_ids(&call.queue, None).await?;
-    let action = match (call.change(), address_of(service, &call.target).await?) {
-        (MessageChange::Delete, _) => MessageAction::Delete,
-        (MessageChange::Retry, _) => MessageAction::Retry,
-        (MessageChange::Move, Some(to)) if to.shard.is_some() => MessageAction::Move(to),
+    let change = match (call.change(), address_of(service, &call.target).await?) {
+        (MessageChange::Delete, _) => Change::Apply(MessageAction::Delete),
+        (MessageChange::Retry, _) => Change::Apply(MessageAction::Retry),
+        (MessageChange::Move, Some(to)) if to.shard.is_some() => {
+            Change::Apply(MessageAction::Move(to))
+        }
         (MessageChange::Move, _) => return Err(Refusal::RedriveTargetMissing.into()),
+        (MessageChange::Commit, _) => Change::Decide { is_commit: true },
+        (MessageChange::Rollback, _) => Change::Decide { is_commit: false },
         (MessageChange::Unspecified, _) => return Err(ServiceRefusal::ValueMissing.into()),
     };
+
     let mut results = Vec::new();
     let change_all = async {
         for id in call.ids.iter().cloned() {
-            let changed = change_one(leader, queue, &id, &action, call.scope.as_ref());
-            results.push(match changed.await {
+            let changed = match &change {
+                Change::Apply(action) => {
+                    change_one(leader, queue, &id, action, call.scope.as_ref()).await
+                }
+                Change::Decide { is_commit } => {
+                    decide_one(leader, queue, &id, *is_commit).await.map(|()| String::new())
+                }
+            };
+            results.push(match changed {
                 Ok(moved_to) => MessageResult { id, moved_to, ..MessageResult::default() },
                 Err(ServiceError::Refused { number, text }) => {
                     MessageResult { id, refusal: number.into(), text, moved_to: String::new() }
@@ -95,15 +113,13 @@ async fn change_one(
 ) -> ServiceResult<String> {
     let shard = leader.shard;
     let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
-    let texts = wait_texts(leader, queue);
-    // The message of another cluster, or from before a restore, may have had the same number.
-    let is_meant = |found: &PreparedChange| {
-        parse_uuid(text).is_none() || texts.message_id(id, found.sent).eq_ignore_ascii_case(text)
-    };
     for _ in 0..MAX_LOOKUPS {
         let found = shard
             .read(|view| view.machine.prepare_change(view.rows, (shard.id(), queue), id, action));
-        let Some(found) = flatten(found.await)?.filter(is_meant) else { break };
+        let Some(found) = flatten(found.await)?.filter(|it| is_meant(leader, queue, text, it))
+        else {
+            break;
+        };
         let target = found.target.unwrap_or_default();
         if !target.is_empty() && !is_in_scope(scope, &target) {
             return Err(denial(Permission::Send, &target));
@@ -121,6 +137,40 @@ async fn change_one(
         machine.attributes(queue).is_some() && machine.incoming_migration(queue).is_none()
     })?;
     Err(if is_settled { Refusal::MessageMissing } else { Refusal::QueueMigrating }.into())
+}
+
+/// Commits a half message or rolls it back. Refuses: `MessageMissing`, and as `Command::Confirm`.
+async fn decide_one(
+    leader: ShardLeader<'_>,
+    queue: QueueId,
+    text: &str,
+    is_commit: bool,
+) -> ServiceResult<()> {
+    let shard = leader.shard;
+    let id = MessageId(parse_message_id(text).map_err(|_| Refusal::MessageMissing)?);
+    let found = shard.read(|view| {
+        view.machine.prepare_change(view.rows, (shard.id(), queue), id, &MessageAction::Delete)
+    });
+    // If the message is gone, the queue may still remember its decision.
+    if flatten(found.await)?.is_some_and(|found| !is_meant(leader, queue, text, &found)) {
+        return Err(Refusal::MessageMissing.into());
+    }
+
+    let command = Command::Confirm { queue, ids: vec![id], is_commit };
+    match leader.propose(RequestId::NONE, &command).await?.reply {
+        Reply::Settled { results } => match results[..] {
+            [Some(refusal)] => Err(refusal.into()),
+            _ => Ok(()),
+        },
+        other => Err(other.into()),
+    }
+}
+
+/// Whether the id `text` names the message that was found. The message of another cluster, or from
+/// before a restore, may have had the same number.
+fn is_meant(leader: ShardLeader<'_>, queue: QueueId, text: &str, found: &PreparedChange) -> bool {
+    let (Some(_), Ok(id)) = (parse_uuid(text), parse_message_id(text)) else { return true };
+    wait_texts(leader, queue).message_id(MessageId(id), found.sent).eq_ignore_ascii_case(text)
 }
 
 /// Waits until another shard has answered for a message. Refuses: `TargetFull`.

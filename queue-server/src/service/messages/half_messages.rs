@@ -35,6 +35,16 @@ pub(in crate::service) async fn confirm_half_in(
         Reply::Settled { results } => results,
         other => return Err(other.into()),
     };
+
+    // The producer's database and the queue disagree, and CMQ's Java SDK never reads this reply.
+    for (id, result) in call.ids.iter().zip(&results) {
+        if let Some(refusal @ (Refusal::AlreadyRolledBack | Refusal::AlreadyCommitted)) = result {
+            tracing::warn!(queue = call.queue, id, %refusal, "conflicting decisions");
+            // One line for each call, so that a batch cannot flood the log.
+            break;
+        }
+    }
+
     let result = |(id, refusal): (&u64, Option<Refusal>)| HalfResult {
         id: *id,
         refusal: refusal.map_or(0, |refusal| refusal.number().into()),
@@ -64,7 +74,7 @@ pub(in crate::service) async fn take_transaction_checks_in(
     let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
     let status = shard.with_machine(|machine| machine.status(queue))?;
-    // A check counts towards its message's `max_checks` as soon as it is taken, so only as many
+    // The next check of a message is scheduled as soon as this one is taken, so only as many
     // are taken as fit into the reply.
     let messages_per_reply =
         status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));

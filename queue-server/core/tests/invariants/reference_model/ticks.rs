@@ -4,8 +4,7 @@
 use tercet_machine::TimestampMs;
 use tercet_queue_core::limits::{DEAD_LETTER_RETRY_MS, LANE_NUMBER_BITS, MIN_DEAD_LETTER_RETRY_MS};
 use tercet_queue_core::{
-    DeadLetterCount, DelayKey, DeliveryAttempts, DeliveryNumber, DueWork, EventKind, MessageId,
-    QueueId,
+    DeadLetterCount, DelayKey, DeliveryAttempts, DeliveryNumber, DueWork, EventKind, QueueId,
 };
 
 use super::{Message, Model, Queue, Role, State};
@@ -52,7 +51,6 @@ impl Model {
                 }
             }
             DueWork::Expire { queue, seq } => self.expire(*queue, *seq, now),
-            DueWork::HalfMessage { queue, id } => self.expire_half_message(*queue, *id, now),
             DueWork::DeadLetter { queue, seq, .. } => self.try_dead_letter(*queue, *seq, now),
             DueWork::ExpireRetained { queue, seq } => {
                 let Some(queue) = self.live(*queue) else { return };
@@ -113,27 +111,6 @@ impl Model {
         for message in expired {
             self.log(id, message.id, &[EventKind::Expired]);
         }
-    }
-
-    fn expire_half_message(&mut self, id: QueueId, message: MessageId, now: TimestampMs) {
-        let Some(queue) = self.live(id) else { return };
-        let found = queue
-            .messages
-            .iter()
-            .position(|candidate| candidate.id == message && queue.is_half_expired(candidate, now));
-        let Some(found) = found else { return };
-        let candidate = queue.remove(found);
-        let is_unanswered =
-            matches!(candidate.state, State::Half { next, is_exhausted: true, .. } if next <= now);
-        queue.decided.insert(message, false);
-        let total =
-            if is_unanswered { &mut queue.totals.half_expired } else { &mut queue.totals.expired };
-        *total += 1;
-        self.log(
-            id,
-            message,
-            &[if is_unanswered { EventKind::HalfExpired } else { EventKind::Expired }],
-        );
     }
 
     /// Ends a lease, or without `delivery` the wait of a parked message.
@@ -334,7 +311,7 @@ impl Model {
                         || (is_forwarded && queue.forward_backoff.1 <= now)
                 }
                 State::DeadLetter => queue.dead_letter_retry_at <= now,
-                State::Half { .. } => queue.is_half_expired(message, now),
+                State::Half { .. } => false,
                 State::Retained => queue.is_too_old_for_rewind(message, now),
                 State::Leased { until, .. }
                 | State::Parked { until }

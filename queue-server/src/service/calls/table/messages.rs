@@ -321,6 +321,10 @@ impl LeaderCall for ConfirmHalfRequest {
         Some((NameKind::Queue, &self.queue))
     }
 
+    fn is_idempotent(&self) -> bool {
+        true
+    }
+
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
         half_messages::confirm_half_in(leader, self).boxed()
     }

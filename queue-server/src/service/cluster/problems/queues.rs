@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tercet_admin::problem_list::ProblemKind;
 use tercet_machine::TimestampMs;
 use tercet_proto::admin::v1::Problem;
-use tercet_queue_core::limits::MAX_RETENTION_S;
+use tercet_queue_core::limits::{MAX_HALF_MESSAGES_PER_QUEUE, MAX_RETENTION_S};
 use tercet_queue_core::{
     QueueId, QueueMachine, QueueTotals, ReachedLimit, RedriveJob, RedriveState, TenantLoad,
 };
@@ -29,6 +29,8 @@ const RETENTION_PARTS: u64 = 4;
 /// A tenant floods a queue with this many visible messages, if they are this share of all.
 const MIN_FLOOD_MESSAGES: u64 = 1_000;
 const MIN_FLOOD_PERCENT: u64 = 80;
+/// Half messages are a problem at any age if they use more than this share of their limit.
+const MAX_HALF_PERCENT: u64 = 25;
 
 /// What the rules need to know of a queue.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +48,10 @@ struct QueueFacts {
     /// Those with the most messages. They are read only if a rule may need them.
     tenants: Vec<TenantLoad>,
     blocked_groups: u64,
+    half_messages: u64,
+    max_half_messages: u64,
+    /// The half messages that are undecided [`PATIENCE_S`] after their first check was due.
+    overdue_half_messages: u64,
     /// The schedules that are late, each with its lateness.
     late_schedules: Vec<(String, u64)>,
     trend: Trend,
@@ -120,6 +126,9 @@ impl QueueFacts {
             paused_tenants,
             tenants: inspection.map(|it| it.tenants).unwrap_or_default(),
             blocked_groups: machine.blocked_group_count(id),
+            half_messages: status.counts.half,
+            max_half_messages: attributes.max_messages.min(MAX_HALF_MESSAGES_PER_QUEUE),
+            overdue_half_messages: machine.overdue_half_messages(id, now, PATIENCE_S * 1_000),
             late_schedules: late_schedules.collect(),
             trend: node.samples.trend(&status, waited_s),
             redrive: redrive.map(|job| (job.clone(), seconds_between(job.started, now))),
@@ -140,6 +149,7 @@ impl QueueFacts {
             self.expiring(),
             self.expired(),
             self.blocked_redrive(),
+            self.undecided_transactions(),
             self.late_schedule(),
             self.paused_tenant(),
         ]
@@ -219,6 +229,27 @@ impl QueueFacts {
         Some(Problem {
             command: command("queue redrive status", &[&self.name], &[]),
             ..self.problem(ProblemKind::NotDelivered, "a redrive is blocked", details, advice)
+        })
+    }
+
+    fn undecided_transactions(&self) -> Option<Problem> {
+        let are_many = self.half_messages * 100 > self.max_half_messages * MAX_HALF_PERCENT;
+        if self.overdue_half_messages == 0 && !are_many {
+            return None;
+        }
+
+        let details = format!(
+            "It has {}, {} of them overdue. At {} it refuses further ones.",
+            plural(self.half_messages, "half message"),
+            self.overdue_half_messages,
+            self.max_half_messages
+        );
+        let advice = "Check that a producer answers the transaction checks. Or decide yourself, with \
+                      `tercet message commit` and `tercet message rollback`.";
+        let kind = ProblemKind::UndecidedTransactions;
+        Some(Problem {
+            command: command("message search", &[&self.name], &[("state", "half")]),
+            ..self.problem(kind, "transactions are undecided", details, advice)
         })
     }
 
@@ -360,7 +391,14 @@ mod tests {
     #[test]
     fn a_queue_is_listed_with_the_cause_of_its_backlog() {
         type Change = fn(&mut QueueFacts);
-        let table: [(Change, &[&str], &str); 17] = [
+        let table: [(Change, &[&str], &str); 20] = [
+            (|it| it.half_messages = 25, &["backlog"], ""),
+            (|it| it.half_messages = 26, &["undecided_transactions", "backlog"], "At 100"),
+            (
+                |it| it.overdue_half_messages = 1,
+                &["undecided_transactions", "backlog"],
+                "1 of them",
+            ),
             (|_| {}, &["backlog"], "would drain in about 100 minutes"),
             (|it| it.trend.shrunk = 100, &["backlog"], "will drain in about 5 hours"),
             (|it| it.trend.growth = 7, &["backlog"], "has grown by 7"),
@@ -390,6 +428,7 @@ mod tests {
         for (change, kinds, text) in table {
             let mut queue = QueueFacts {
                 visible: 6_000,
+                max_half_messages: 100,
                 waited_s: MIN_WORK_S,
                 retention_s: 4 * DAY_S,
                 trend: Trend { span_s: 300, consumed: 300, ..Trend::default() },
