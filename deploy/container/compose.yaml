@@ -5,7 +5,8 @@
 #   docker compose run --rm -T admin tercet key create --grant 'orders=send,receive' > shop.key
 #   docker compose run --rm -T admin cat /admin/ca/ca.crt > ca.crt
 #
-# Each of https://localhost:7201, 7202 and 7203 serves all queues. Clients need ca.crt and shop.key.
+# Each of https://localhost:7201, 7202 and 7203 serves all queues to SQS, and each of localhost:7001, 7002 and 7003
+# to gRPC. Clients need ca.crt and shop.key.
 name: tercet
 
 x-container: &container
@@ -34,7 +35,7 @@ x-node: &node
     - >-
       exec tercet server --node $$NODE --data data --shards 2
       --member 1=queue1:7101 --member 2=queue2:7102 --member 3=queue3:7103
-      --grpc 0.0.0.0:710$$NODE --http 0.0.0.0:720$$NODE
+      --grpc 0.0.0.0:710$$NODE --http 0.0.0.0:720$$NODE --public-grpc 0.0.0.0:700$$NODE
       --tls /etc/tercet/tls --tls-open http --operator-certificates --cluster-key /etc/tercet/cluster.key
 
 services:
@@ -69,17 +70,17 @@ services:
   queue1:
     <<: *node
     environment: {NODE: "1"}
-    ports: ["127.0.0.1:7201:7201"]
+    ports: ["127.0.0.1:7201:7201", "127.0.0.1:7001:7001"]
     volumes: ["queue1:/var/lib/tercet", "keys1:/etc/tercet:ro"]
   queue2:
     <<: *node
     environment: {NODE: "2"}
-    ports: ["127.0.0.1:7202:7202"]
+    ports: ["127.0.0.1:7202:7202", "127.0.0.1:7002:7002"]
     volumes: ["queue2:/var/lib/tercet", "keys2:/etc/tercet:ro"]
   queue3:
     <<: *node
     environment: {NODE: "3"}
-    ports: ["127.0.0.1:7203:7203"]
+    ports: ["127.0.0.1:7203:7203", "127.0.0.1:7003:7003"]
     volumes: ["queue3:/var/lib/tercet", "keys3:/etc/tercet:ro"]
 
   # The operator's command, with the operator's certificate.

@@ -36,6 +36,10 @@ pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
 /// Trailer: the shard that holds the queue.
 pub const SHARD: &str = "tercet-shard";
 
+/// Header of a request, with any value: the client can reach each node, so a follower may name the
+/// leader instead of forwarding a message call. The public address ignores it.
+pub const FOLLOWS_REDIRECTS: &str = "tercet-follows-redirects";
+
 /// The start of the error numbers that concern sessions. Lower numbers come from a state machine.
 pub const SESSION_REFUSALS: u16 = 10_000;
 /// The start of the error numbers of the API layer: limits, names and key pairs.

@@ -10,7 +10,8 @@ use crate::credentials::Credentials;
 /// Settings of a [`crate::Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// gRPC addresses of some nodes (`host:port` or a URL). One reachable node is enough.
+    /// The cluster's public gRPC address, or the addresses of some nodes (`host:port` or a URL). With
+    /// those of nodes, the client finds the leaders and calls them directly.
     pub nodes: Vec<String>,
     /// Timeout of a call, including its retries. For a receive it starts when the wait ends.
     pub call_timeout: Duration,

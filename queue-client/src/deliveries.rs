@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 
 use crate::client::{Client, millis};
 use crate::error::Error;
-use crate::node::{Node, reply_before};
+use crate::node::{Node, new_request, reply_before};
 use crate::retry_loop::{CallTarget, RetryableCall};
 
 /// Grants that wait to be sent.
@@ -178,7 +178,8 @@ async fn open_stream(
     grants.try_send(request.clone()).map_err(closed)?;
     // Without a deadline: the stream lasts as long as it is read.
     let mut client = node.stream_client();
-    let replies = reply_before(client.consume(ReceiverStream::new(requests)), until).await?;
+    let replies =
+        reply_before(client.consume(new_request(ReceiverStream::new(requests))), until).await?;
     let credits = Mutex::new(Credits { at_server: request.credits, withheld: 0 });
     Ok(Deliveries { grants, replies: replies.into_inner(), credits })
 }

@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::limits::{MAX_CALL_BYTES, MAX_FIELDS, STREAM_BACKLOG};
+use crate::node::new_request;
 
 /// An open stream.
 #[derive(Debug)]
@@ -32,7 +33,8 @@ impl MultiplexedStream {
     /// Opens the stream. If that fails, no call has been sent.
     pub(crate) async fn open(mut client: QueueClient<Authorized>) -> Result<Self, Status> {
         let (calls, backlog) = mpsc::channel(STREAM_BACKLOG);
-        let replies = client.exchange(ReceiverStream::new(backlog)).await?.into_inner();
+        let replies =
+            client.exchange(new_request(ReceiverStream::new(backlog))).await?.into_inner();
         let pending = Arc::new(PendingCalls::default());
         tokio::spawn(read_replies(replies, Arc::clone(&pending)));
         Ok(Self { calls, pending })

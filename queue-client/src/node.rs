@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tercet_proto::credentials::{Authorized, CallCredentials};
 use tercet_proto::limits::{MAX_FRAME_BYTES, MAX_WIRE_BYTES};
-use tercet_proto::outcome::{self, Hint};
+use tercet_proto::outcome::{self, FOLLOWS_REDIRECTS, Hint};
 use tercet_proto::queue::v1::exchange_reply::Outcome as Reply;
 use tercet_proto::queue::v1::exchange_request::Call;
 use tercet_proto::queue::v1::queue_client::QueueClient;
@@ -14,6 +14,7 @@ use tercet_proto::rpc;
 use tercet_tls::Connector;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
+use tonic::metadata::MetadataValue;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
@@ -76,7 +77,7 @@ impl Node {
         message: Bytes,
         until: Instant,
     ) -> Result<Bytes, Status> {
-        let mut request = Request::new(message);
+        let mut request = new_request(message);
         request.set_timeout(until.saturating_duration_since(Instant::now()));
         reply_before(rpc::call_encoded(self.channel.clone(), path, request), until).await
     }
@@ -112,6 +113,13 @@ impl Node {
         *slot = Some(Arc::clone(&stream));
         Ok(stream)
     }
+}
+
+/// A request for which a follower names the leader, which saves a hop for the later ones.
+pub(crate) fn new_request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(FOLLOWS_REDIRECTS, MetadataValue::from_static("yes"));
+    request
 }
 
 /// Waits for the reply to a call. If `until` passes first, the outcome is unknown.

@@ -38,10 +38,14 @@ pub struct Config {
     /// Folder for the data of this node.
     #[arg(long)]
     pub data: PathBuf,
-    /// Address for gRPC: clients, operators and the other nodes.
+    /// Address for gRPC within the cluster: the other nodes, and operators.
     /// Default: this node's address among the members.
     #[arg(long)]
     pub grpc: SocketAddr,
+    /// Address for the gRPC calls of applications, usually behind a load balancer. They need a key
+    /// pair or a role, and no certificate. Default: none.
+    #[arg(long)]
+    pub public_grpc: Option<SocketAddr>,
     /// Address for HTTP: the APIs of SQS and CMQ, health, readiness, metrics and the console.
     /// Metrics need the bearer token in TERCET_METRICS_TOKEN.
     /// Default: the gRPC address, with a port that is 100 higher.
@@ -77,7 +81,8 @@ pub struct Config {
     #[arg(long)]
     pub keyless: bool,
     /// Serve HTTP and CMQ's TCP protocol without TLS on addresses that other machines can reach,
-    /// for a trusted network or behind a proxy with TLS. gRPC still uses TLS there.
+    /// for a trusted network or behind a proxy with TLS. With --proxy this also holds for
+    /// --public-grpc, which then accepts only the proxies. --grpc always uses TLS there.
     #[arg(long)]
     pub plain: bool,
     /// Folder with the certificates ca.crt, tls.crt and tls.key. All listeners and all calls
@@ -247,6 +252,9 @@ impl Config {
         let mut listeners =
             vec![listener("--grpc", self.grpc, false), listener("--http", self.http, true)];
         listeners.extend(self.tcp.map(|tcp| listener("--tcp", tcp, true)));
+        if let Some(address) = self.public_grpc {
+            listeners.push(listener("--public-grpc", address, self.has_tls_proxy()));
+        }
         let flags = ListenerFlags {
             has_tls: self.tls.is_some(),
             is_plain: self.plain,
@@ -256,6 +264,12 @@ impl Config {
         check_listeners(&listeners, &flags)
             .err()
             .or_else(|| lacks_key.then(|| NO_CLUSTER_KEY.to_owned()))
+    }
+
+    /// Whether the TLS of clients ends at named proxies. A gRPC call carries its secret, so `--plain`
+    /// alone does not free `--public-grpc` from TLS.
+    pub(crate) const fn has_tls_proxy(&self) -> bool {
+        self.plain && !self.proxies.is_empty()
     }
 
     /// The given flags that are for local clusters only.
@@ -283,8 +297,11 @@ impl Config {
     /// All configured addresses of the nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<String> {
-        let own =
-            [self.grpc, self.http].into_iter().chain(self.tcp).map(|address| address.to_string());
+        let own = [self.grpc, self.http]
+            .into_iter()
+            .chain(self.tcp)
+            .chain(self.public_grpc)
+            .map(|address| address.to_string());
         own.chain(self.members().into_values()).collect()
     }
 
@@ -351,6 +368,24 @@ mod tests {
             "k",
         ];
         Config::try_parse_from(required_flags.iter().chain(args)).expect("the flags are valid")
+    }
+
+    #[test]
+    fn public_grpc_needs_tls_at_the_node_or_at_a_named_proxy() {
+        for (flags, is_valid) in [
+            ("", false),
+            ("--plain", false),
+            ("--proxy 10.0.0.9", false),
+            ("--tls d --keyless", false),
+            ("--tls d", true),
+            ("--plain --proxy 10.0.0.9", true),
+        ] {
+            let line = format!(
+                "--grpc 127.0.0.1:1 --member 1=127.0.0.1:1 --public-grpc 10.0.0.1:4 {flags}"
+            );
+            let config = config(&line.split_whitespace().collect::<Vec<_>>());
+            assert_eq!(config.validation_error().is_none(), is_valid, "{flags}");
+        }
     }
 
     #[test]

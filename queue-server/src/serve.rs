@@ -19,8 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::api::{
-    CallAuthentication, Chaos, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS, Sqs,
-    http_router, serve_grpc, serve_tcp,
+    Audience, CallAuthentication, Chaos, Cmq, CmqHttp, Console, Guard, HttpApi, MAX_CONNECTIONS,
+    Sqs, http_router, serve_grpc, serve_tcp,
 };
 use crate::backups::start_scheduler;
 use crate::config::Config;
@@ -123,8 +123,12 @@ fn run_until(
         }
         let bind =
             |address| tercet_net::listen(address).map_err(io(format!("listening on {address}")));
-        let (grpc, http) = (bind(config.grpc)?, bind(config.http)?);
-        let listeners = Listeners { grpc, http, tcp: config.tcp.map(bind).transpose()? };
+        let listeners = Listeners {
+            grpc: bind(config.grpc)?,
+            public_grpc: config.public_grpc.map(bind).transpose()?,
+            http: bind(config.http)?,
+            tcp: config.tcp.map(bind).transpose()?,
+        };
         serve(config, listeners, DevHooks::default(), Box::new(|_| stop)).await
     })
 }
@@ -132,6 +136,7 @@ fn run_until(
 /// The sockets of a node.
 pub(crate) struct Listeners {
     pub(crate) grpc: TcpListener,
+    pub(crate) public_grpc: Option<TcpListener>,
     pub(crate) http: TcpListener,
     pub(crate) tcp: Option<TcpListener>,
 }
@@ -163,7 +168,7 @@ pub(crate) async fn serve(
         .map_err(|it| RunError::Config(format!("--push-ca {it}")))?;
     let metrics_access =
         MetricsAccess::from_env(config.keyless || config.local_key).map_err(RunError::Config)?;
-    let Listeners { grpc, http, tcp } = listeners;
+    let Listeners { grpc, public_grpc, http, tcp } = listeners;
     let replica = open_replica(&config, &tls_listeners, &backup_keys).await?;
     let reserved = tercet_replica::limits::reserved_descriptors(replica_count(&replica, &config)?);
     let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, reserved);
@@ -189,9 +194,7 @@ pub(crate) async fn serve(
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
         .with_operator_certificates(config.operator_certificates);
-    let grpc = (grpc, limiter.clone());
-    let grpc_server =
-        tercet_runtime::spawn(serve_grpc(service.clone(), authentication, grpc, stopped.clone()));
+    let grpc_server = start_grpc(&service, authentication, grpc, public_grpc, &limiter, &stopped);
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
@@ -249,10 +252,40 @@ pub(crate) async fn serve(
     replica.stop().await;
     stop.send_replace(true);
     match tokio::time::timeout(STOP_GRACE, grpc_server).await {
-        Ok(Ok(result)) => result.map_err(RunError::Server),
+        Ok(result) => result.map_err(RunError::Server),
         // Streams that clients keep open end with the process.
-        Ok(Err(_)) | Err(_) => Ok(()),
+        Err(_) => Ok(()),
     }
+}
+
+/// Starts a gRPC server on each listener. The returned future waits for their ends.
+fn start_grpc(
+    service: &QueueService,
+    authentication: CallAuthentication,
+    cluster_listener: TcpListener,
+    public_listener: Option<TcpListener>,
+    limiter: &ConnectionLimiter,
+    stopped: &watch::Receiver<bool>,
+) -> impl Future<Output = Result<(), String>> + use<> {
+    // A caller has one budget of memory for both addresses.
+    let authentication = Arc::new(authentication);
+    let mut listeners = vec![(Audience::Cluster, cluster_listener)];
+    if let Some(listener) = public_listener {
+        listeners.push((Audience::Public, listener));
+    }
+
+    let mut servers = Vec::new();
+    for (audience, listener) in listeners {
+        servers.push(tercet_runtime::spawn(serve_grpc(
+            service.clone(),
+            audience,
+            Arc::clone(&authentication),
+            listener,
+            limiter.clone(),
+            stopped.clone(),
+        )));
+    }
+    futures::future::join_all(servers).map(|results| results.into_iter().flatten().collect())
 }
 
 /// Keeps the warnings about issuers in the status of the node up to date, until it stops.

@@ -1,4 +1,4 @@
-//! The TLS settings of a node: its certificate, and an acceptor for each of its three listeners.
+//! The TLS settings of a node: its certificate, and an acceptor for each of its listeners.
 
 use tercet_net::{Acceptor, Protocol, TlsError, TlsIdentity};
 
@@ -8,6 +8,7 @@ use crate::config::{Config, OpenListener};
 pub(crate) struct TlsListeners {
     pub(crate) identity: TlsIdentity,
     pub(crate) grpc: Acceptor,
+    pub(crate) public_grpc: Acceptor,
     pub(crate) http: Acceptor,
     pub(crate) tcp: Acceptor,
 }
@@ -28,7 +29,15 @@ impl TlsListeners {
                 with_tls(name, protocol, listener)
             }
         };
+
+        let public_grpc = if config.has_tls_proxy() {
+            Acceptor::new("public-grpc", None, Protocol::Grpc, true).only_behind(&config.proxies)
+        } else {
+            identity.acceptor("public-grpc", Protocol::Grpc, true).behind(&config.proxies)
+        };
+
         Ok(Self {
+            public_grpc,
             grpc: with_tls("grpc", Protocol::Grpc, OpenListener::Grpc).behind(&config.proxies),
             http: with_tls_unless_plain("http", Protocol::Http, OpenListener::Http)
                 .behind(&config.proxies),

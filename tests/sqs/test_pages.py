@@ -40,7 +40,7 @@ BLOCK = re.compile(
 )
 UUID = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 # The ports of `tercet dev`, and those of `tercet dev up --app --base-port 7100`.
-PORTS = [*range(7100, 7116), 7301, 9324]
+PORTS = [*range(7100, 7120), 7301, 7443, 9324]
 # A reader leaves `tercet dev` running in another terminal, until the next server takes its place.
 PRELUDE = """
 tercet() {

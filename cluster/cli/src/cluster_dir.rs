@@ -44,6 +44,9 @@ pub struct NodeEntry {
     /// Address for CMQ's TCP protocol, on queue nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<String>,
+    /// Address for the gRPC calls of applications, on the queue nodes of a local cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_grpc: Option<String>,
 }
 
 impl NodeEntry {
@@ -70,6 +73,9 @@ pub struct ClusterFile {
     /// The port on loopback at which a local cluster serves SQS, whichever nodes are up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs_port: Option<u16>,
+    /// The same for gRPC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grpc_port: Option<u16>,
     /// The first number of queue shards, if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_shards: Option<u32>,
@@ -284,6 +290,7 @@ pub(crate) mod tests {
             grpc: format!("127.0.0.1:{port}"),
             http: format!("127.0.0.1:{}", port + 1),
             tcp: tcp.map(|port| format!("127.0.0.1:{port}")),
+            public_grpc: None,
         };
         ClusterFile {
             queue: vec![node("1", 100, Some(102))],

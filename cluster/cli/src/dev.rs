@@ -123,6 +123,9 @@ pub(crate) async fn run(options: &CommonOptions, command: DevCommand) -> Result<
             if let Some(url) = sqs_endpoint(&directory, &cluster).filter(|_| output != Output::Json)
             {
                 output::out(&format!("\nSQS and SNS, at any node that is up: {url}"));
+                if let Some(address) = grpc_endpoint(&cluster) {
+                    output::out(&format!("gRPC, at any node that is up: {address}"));
+                }
                 if !directory.operator_key().exists() {
                     output::out(
                         "Sign with the key pair AKIDlocal and its secret local, in any region.",
@@ -192,6 +195,10 @@ fn sqs_endpoint(directory: &ClusterDir, cluster: &ClusterFile) -> Option<String>
     cluster.sqs_port.map(|port| format!("{}://127.0.0.1:{port}", scheme(directory)))
 }
 
+fn grpc_endpoint(cluster: &ClusterFile) -> Option<String> {
+    cluster.grpc_port.map(|port| format!("127.0.0.1:{port}"))
+}
+
 fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {
     let scheme = scheme(directory);
     let record = |(kind, entry): (NodeKind, &crate::cluster_dir::NodeEntry)| {
@@ -208,6 +215,11 @@ fn node_records(directory: &ClusterDir, cluster: &ClusterFile) -> Vec<Record> {
             .with("tcp", entry.tcp.clone())
             .wide()
             .with("sqs", sqs_endpoint(directory, cluster).filter(|_| kind == NodeKind::Queue))
+            .wide()
+            .with(
+                "grpc_endpoint",
+                if kind == NodeKind::Queue { grpc_endpoint(cluster) } else { None },
+            )
             .wide()
     };
     cluster.nodes().map(record).collect()

@@ -1,6 +1,7 @@
 //! Accepts connections: performs the TLS handshake, or rejects the connection and logs the reason.
 
 use std::io::Error as IoError;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::limits::{DRAIN_TIMEOUT, HTTP_TLS_BUFFER_BYTES, LOG_INTERVAL, MAX_DRAIN_BYTES};
+use crate::listeners::is_loopback;
 use crate::peer_stream::PeerStream;
 use crate::proxies::{ProxyNetwork, TrustedProxies};
 use crate::socket::Socket;
@@ -22,6 +24,7 @@ pub struct Acceptor {
     name: &'static str,
     tls: Option<ServerTls>,
     proxies: TrustedProxies,
+    is_only_for_proxies: bool,
     refused: Arc<AtomicU64>,
     logged_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -50,13 +53,31 @@ impl Acceptor {
             allows_anonymous,
         });
         let proxies = TrustedProxies::default();
-        Self { name, tls, proxies, refused: Arc::default(), logged_at: Arc::default() }
+        Self {
+            name,
+            tls,
+            proxies,
+            is_only_for_proxies: false,
+            refused: Arc::default(),
+            logged_at: Arc::default(),
+        }
     }
 
     /// Lets the proxies in these networks name their clients.
     #[must_use]
     pub fn behind(self, proxies: &[ProxyNetwork]) -> Self {
         Self { proxies: TrustedProxies::new(proxies), ..self }
+    }
+
+    /// As [`Self::behind`], and rejects all other peers beyond loopback. It is for a listener whose
+    /// TLS ends at the proxies.
+    #[must_use]
+    pub fn only_behind(self, proxies: &[ProxyNetwork]) -> Self {
+        Self { is_only_for_proxies: true, ..self.behind(proxies) }
+    }
+
+    fn admits(&self, peer: IpAddr) -> bool {
+        !self.is_only_for_proxies || is_loopback(peer) || self.proxies.contains(peer)
     }
 
     /// Whether connections are not encrypted.
@@ -80,6 +101,13 @@ impl Acceptor {
     /// Performs the handshake. Returns `None` if the connection was rejected.
     pub async fn open(&self, stream: impl Into<Socket>) -> Option<PeerStream> {
         let (mut stream, proxies): (Socket, _) = (stream.into(), self.proxies.clone());
+        if let Some(peer) = stream.peer_address()
+            && !self.admits(peer.ip())
+        {
+            self.record_rejection(Some(peer), "without TLS, only a --proxy may connect");
+            return None;
+        }
+
         if let Err(error) = proxies.read_header(&mut stream).await {
             if error.kind() == std::io::ErrorKind::InvalidData {
                 self.record_rejection(stream.peer_address(), &error.to_string());
@@ -142,4 +170,19 @@ async fn drain(mut stream: Socket) {
     };
     // After the timeout the connection is closed anyway.
     let _ = timeout(DRAIN_TIMEOUT, read).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_whose_tls_ends_at_proxies_admits_only_them_and_loopback() {
+        let proxies = ["10.0.0.0/24".parse().expect("a network")];
+        let acceptor = Acceptor::new("test", None, Protocol::Grpc, true).only_behind(&proxies);
+
+        for (peer, is_admitted) in [("10.0.0.7", true), ("::1", true), ("10.0.1.7", false)] {
+            assert_eq!(acceptor.admits(peer.parse().expect("an address")), is_admitted, "{peer}");
+        }
+    }
 }

@@ -63,3 +63,8 @@ pub(crate) const MAX_DECODING_BYTES: usize = 32 * 1024 * 1024;
 
 const _: () = assert!(MAX_STRANGERS_PER_ADDRESS < MAX_STRANGERS);
 const _: () = assert!(EXPECTED_CONNECTIONS - EXPECTED_CONNECTIONS / UNPROTECTED_DIVISOR >= 15_000);
+
+/// How often gRPC's health follows the readiness of a node that is ready.
+pub(crate) const READY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while it is not, so that clients return soon.
+pub(crate) const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(200);

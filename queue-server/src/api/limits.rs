@@ -41,6 +41,8 @@ pub(crate) const GRPC_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
 /// gRPC: interval and timeout of keep-alive pings.
 pub(crate) const GRPC_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// gRPC: the timeout at the public address. A worker in Node.js answers no ping while it computes.
+pub(crate) const PUBLIC_GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// gRPC: concurrent calls on one connection, or on one Exchange stream; further ones wait at the
 /// client.
 pub(crate) const MAX_GRPC_STREAMS: u32 = 1_024;

@@ -226,7 +226,8 @@ pub(crate) async fn run(options: DevOptions, init: DevInit) -> Result<(), RunErr
     let config =
         Config { is_dev: true, shutdown_delay_ms: 0, cors: options.cors.clone(), ..config };
     let hooks = DevHooks { http_opened: Some(http_opened), routes, chaos };
-    serve(config, Listeners { grpc, http, tcp: Some(tcp) }, hooks, Box::new(until_signal)).await
+    let listeners = Listeners { grpc, public_grpc: None, http, tcp: Some(tcp) };
+    serve(config, listeners, hooks, Box::new(until_signal)).await
 }
 
 /// The addresses for clients.

@@ -204,6 +204,16 @@ impl ServiceError {
         }
     }
 
+    /// The error for a client that cannot reach the leader itself.
+    pub(crate) fn without_leader(mut self) -> Self {
+        match &mut self {
+            Self::NotLeader { leader } => *leader = None,
+            Self::NotApplied { hint, .. } | Self::Unknown { hint, .. } => hint.leader = None,
+            Self::Refused { .. } | Self::Migrated { .. } | Self::RateLimited { .. } => {}
+        }
+        self
+    }
+
     /// Whether the call was refused, was not applied, or may have been applied. The outcome is
     /// written to the gRPC trailers and to the audit log.
     pub(crate) fn outcome(&self) -> Outcome {

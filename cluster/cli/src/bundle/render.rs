@@ -23,6 +23,9 @@ pub(super) const QUEUE_KEY_FILE: &str = "app-queue.key";
 /// The public certificate of the payment site, with its key.
 pub(super) const SITE_CERTIFICATE_FILE: &str = "site.pem";
 pub(super) const HAPROXY_TEMPLATE: &str = include_str!("haproxy.cfg");
+const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
+/// That of a queue node. The load balancer has another, because it may run on the same host.
+const PUBLIC_GRPC_PORT: u16 = 7001;
 /// No node sees the certificate of a load balancer, so none can warn of its end. It outlives those of the
 /// nodes, also if an operator skips the load balancer once. Apple's systems accept at most 825 days.
 const LOAD_BALANCER_DAYS: u32 = 820;
@@ -109,6 +112,9 @@ impl Renderer<'_> {
             ("tls", server.folder.into()),
             ("member", tier.nodes.iter().map(member).collect::<Table>().into()),
         ]));
+        if server.kind == NodeKind::Queue {
+            fixed.insert("public-grpc".to_owned(), format!("0.0.0.0:{PUBLIC_GRPC_PORT}").into());
+        }
         fixed.extend(node.zone.clone().map(|zone| ("zone".to_owned(), zone.into())));
         let (mut settings, given) = match server.kind {
             NodeKind::Queue => (self.queue_defaults(), &self.settings.queue),
@@ -188,8 +194,17 @@ impl Renderer<'_> {
             let name = node_name(server.kind, *number).dns();
             format!("  server node{number} {host}:{} verifyhost {name}", server.http_port)
         });
+        let mut config = HAPROXY_TEMPLATE.to_owned() + &lines(servers);
+
+        if server.kind == NodeKind::Queue {
+            config += HAPROXY_GRPC_TEMPLATE;
+            config += &lines(tier.nodes.iter().map(|Node { number, host, .. }| {
+                format!("  server node{number} {host}:{PUBLIC_GRPC_PORT} track tercet/node{number}")
+            }));
+        }
+
         Ok(Files::from([
-            (HAPROXY_FILE.to_owned(), HAPROXY_TEMPLATE.to_owned() + &lines(servers)),
+            (HAPROXY_FILE.to_owned(), config),
             ("tercet.pem".to_owned(), certificate),
             ("tercet-ca.crt".to_owned(), self.authority.trusted().to_owned()),
         ]))

@@ -1,6 +1,6 @@
-//! The endpoint of a local cluster for SQS and SNS. An AWS SDK knows only one address, so a process
+//! The endpoints of a local cluster for SQS and gRPC. A client knows only one address, so a process
 //! stands in for the load balancer of a real cluster: it passes each connection on to a node that is
-//! ready. When that node dies, the connection ends, and the SDK's retry gets another one.
+//! ready. When that node dies, the connection ends, and the client's retry gets another one.
 //!
 //! It listens on loopback only. It ends with `dev down`, or by itself when no node runs any more.
 
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::launch::{binary, spawn, tail};
 use super::process::Process;
 use super::ready::Probe;
-use crate::cluster_dir::{ClusterDir, ClusterFile, NodeKind, binary_name};
+use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
 use crate::limits::{POLL_INTERVAL, READY_TIMEOUT};
 use crate::output::{note, out};
@@ -32,6 +32,9 @@ const LISTENING: &str = "listening";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// It ends after this many checks in a row without one. A node that is starting can be missed once.
 const MAX_IDLE_CHECKS: u32 = 3;
+
+/// Selects the address of a node to which an endpoint leads.
+type Backend = fn(&NodeEntry) -> Option<&String>;
 
 fn pid_file(directory: &ClusterDir) -> PathBuf {
     directory.path().join("balancer.pid")
@@ -63,7 +66,7 @@ pub(super) async fn start(directory: &ClusterDir, cluster: &ClusterFile) -> Resu
         sleep(POLL_INTERVAL).await;
     }
     Err(Error::Other(format!(
-        "the endpoint for SQS has not started; choose another port with: tercet dev up --sqs-port PORT\n{}",
+        "the endpoints have not started; choose other ports with: tercet dev up --sqs-port PORT --grpc-port PORT\n{}",
         tail(&log)
     )))
 }
@@ -78,12 +81,19 @@ pub(super) async fn stop(directory: &ClusterDir) {
 
 /// Is the balancer, for as long as the cluster has a running node.
 pub(crate) async fn serve(directory: &ClusterDir) -> Result<(), Error> {
-    let port = directory.cluster()?.sqs_port;
-    let port = port.ok_or_else(|| Error::Other("the cluster has no --sqs-port".to_owned()))?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-    let listener = listener.map_err(Error::on(Path::new(&format!("port {port}"))))?;
+    let cluster = directory.cluster()?;
+    let endpoints: [(Option<u16>, Backend); 2] = [
+        (cluster.sqs_port, |node| Some(&node.http)),
+        (cluster.grpc_port, |node| node.public_grpc.as_ref()),
+    ];
+    for (port, backend) in endpoints {
+        let Some(port) = port else { continue };
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+        let listener = listener.map_err(Error::on(Path::new(&format!("port {port}"))))?;
+        tokio::spawn(accept(listener, directory.clone(), backend));
+    }
     out(LISTENING);
-    tokio::spawn(accept(listener, directory.clone()));
+
     let mut idle_checks = 0;
     while idle_checks < MAX_IDLE_CHECKS {
         sleep(CHECK_INTERVAL).await;
@@ -93,10 +103,10 @@ pub(crate) async fn serve(directory: &ClusterDir) -> Result<(), Error> {
     Ok(())
 }
 
-async fn accept(listener: TcpListener, directory: ClusterDir) {
+async fn accept(listener: TcpListener, directory: ClusterDir, backend: Backend) {
     loop {
         match listener.accept().await {
-            Ok((client, _)) => drop(tokio::spawn(forward(client, directory.clone()))),
+            Ok((client, _)) => drop(tokio::spawn(forward(client, directory.clone(), backend))),
             Err(error) => {
                 note(&format!("no connection can be accepted: {error}"));
                 sleep(CHECK_INTERVAL).await;
@@ -106,20 +116,21 @@ async fn accept(listener: TcpListener, directory: ClusterDir) {
 }
 
 /// Any failure closes the connection of the client, which then retries.
-async fn forward(mut client: TcpStream, directory: ClusterDir) {
+async fn forward(mut client: TcpStream, directory: ClusterDir, backend: Backend) {
     // The file is read each time, because nodes are added and removed.
     let Ok(cluster) = directory.cluster() else { return };
-    let Some(mut node) = connect(&cluster).await else { return };
+    let Some(mut node) = connect(&cluster, backend).await else { return };
     let _ = client.set_nodelay(true).and(node.set_nodelay(true));
     let _ = copy_bidirectional(&mut client, &mut node).await;
 }
 
 /// Connects to the first node that says that it is ready. A suspended one would accept the connection and
 /// never answer. During an election none is ready; then any node takes the call, and waits for a leader.
-async fn connect(cluster: &ClusterFile) -> Option<TcpStream> {
+async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<TcpStream> {
     let mut probes = FuturesUnordered::new();
     for node in &cluster.queue {
-        probes.push(async move { (&node.http, Probe::Readiness.succeeds(node).await) });
+        let Some(address) = backend(node) else { continue };
+        probes.push(async move { (address, Probe::Readiness.succeeds(node).await) });
     }
     let mut unready = Vec::new();
     while let Some((address, is_ready)) = probes.next().await {

@@ -166,6 +166,9 @@ fn arguments(
     if let Some(tcp) = &entry.tcp {
         add("--tcp", tcp);
     }
+    if let Some(address) = &entry.public_grpc {
+        add("--public-grpc", address);
+    }
     for member in cluster.of(kind) {
         add("--member", &format!("{}={}", member.number(), member.grpc));
     }

@@ -36,8 +36,8 @@ use crate::limits::{
     DEFAULT_NODES, FIRST_SHARD, KILL_TIMEOUT, MAX_NODES, POLL_INTERVAL, READY_TIMEOUT, SHARDS,
 };
 
-/// gRPC, HTTP, and the TCP protocol of CMQ (Tencent's queue API).
-const PORTS_PER_QUEUE_NODE: usize = 3;
+/// gRPC, HTTP, the TCP protocol of CMQ (Tencent's queue API), and public gRPC.
+const PORTS_PER_QUEUE_NODE: usize = 4;
 /// gRPC and HTTP.
 const PORTS_PER_APP_NODE: usize = 2;
 
@@ -54,6 +54,10 @@ pub struct LocalClusterOptions {
     /// starts [default: a free port, or the one after those of the nodes].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub sqs_port: Option<u16>,
+    /// Port of the endpoint for gRPC, which leads to a node that is up. It is kept for later starts
+    /// [default: a free port, or the one after all others].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub grpc_port: Option<u16>,
     /// Start app nodes as well: wallets and red packets.
     #[arg(long)]
     pub app: bool,
@@ -179,30 +183,41 @@ fn add_missing_nodes(
     let queue_ports = if is_new { PORTS_PER_QUEUE_NODE * count(nodes) } else { 0 };
     let app_ports = if adds_app { PORTS_PER_APP_NODE * count(app_nodes) } else { 0 };
     let needs_sqs_port = is_new && options.sqs_port.is_none();
-    let mut ports =
-        ports::find(options.base_port, queue_ports + app_ports + usize::from(needs_sqs_port))?;
+    let needs_grpc_port = is_new && options.grpc_port.is_none();
+    let endpoint_ports = usize::from(needs_sqs_port) + usize::from(needs_grpc_port);
+    let mut ports = ports::find(options.base_port, queue_ports + app_ports + endpoint_ports)?;
+
+    cluster.grpc_port =
+        if needs_grpc_port { ports.pop() } else { options.grpc_port.or(cluster.grpc_port) };
     cluster.sqs_port =
         if needs_sqs_port { ports.pop() } else { options.sqs_port.or(cluster.sqs_port) };
     let mut ports = ports.into_iter();
-    let mut address = || ports.next().map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
-    let mut node = |node: String, kind: NodeKind| NodeEntry {
-        node,
-        pid: 0,
-        grpc: address(),
-        http: address(),
-        tcp: (kind == NodeKind::Queue).then(&mut address),
-    };
+
     if is_new {
         (cluster.queue_shards, cluster.zones) = (options.queue_shards, options.zones);
         cluster.queue =
-            (1..=nodes).map(|number| node(number.to_string(), NodeKind::Queue)).collect();
+            (1..=nodes).map(|number| new_node(number.to_string(), &mut ports)).collect();
     }
     if adds_app {
         cluster.sets = options.sets;
         cluster.app =
-            (1..=app_nodes).map(|number| node(format!("a{number}"), NodeKind::App)).collect();
+            (1..=app_nodes).map(|number| new_node(format!("a{number}"), &mut ports)).collect();
     }
     Ok(())
+}
+
+/// A node that has not started yet. It takes as many of `ports` as its kind needs.
+fn new_node(name: String, ports: impl Iterator<Item = u16>) -> NodeEntry {
+    let mut addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let is_queue = NodeEntry::kind_of(&name) == NodeKind::Queue;
+    NodeEntry {
+        node: name,
+        pid: 0,
+        grpc: addresses.next().unwrap_or_default(),
+        http: addresses.next().unwrap_or_default(),
+        tcp: if is_queue { addresses.next() } else { None },
+        public_grpc: if is_queue { addresses.next() } else { None },
+    }
 }
 
 async fn start_all(directory: &ClusterDir, cluster: &mut ClusterFile) -> Result<(), Error> {
@@ -380,12 +395,7 @@ pub(crate) async fn start_new_node(
             number = former + number.saturating_sub(former).next_multiple_of(zones);
         }
         let node = format!("{prefix}{number}");
-        let mut ports = ports::find(None, PORTS_PER_QUEUE_NODE)?
-            .into_iter()
-            .map(|port| format!("127.0.0.1:{port}"));
-        let mut address = || ports.next().unwrap_or_default();
-        let (grpc, http, tcp) = (address(), address(), (kind == NodeKind::Queue).then(address));
-        let mut entry = NodeEntry { node, pid: 0, grpc, http, tcp };
+        let mut entry = new_node(node, ports::find(None, PORTS_PER_QUEUE_NODE)?.into_iter());
         cluster.of_mut(kind).push(entry.clone());
         entry.pid = launch::launch(directory, &cluster, kind, &entry)?;
         cluster.set_pid(&entry.node, entry.pid);

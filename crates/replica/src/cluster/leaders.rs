@@ -14,7 +14,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_machine::limits::MAX_SHARDS;
-use tercet_machine::{Answer, Command, FeatureLevel, Layout as _, Machine, RequestId, ShardId};
+use tercet_machine::{
+    Answer, Command, FeatureLevel, Layout as _, Machine, RequestId, ShardId, SystemCommand,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -335,6 +337,20 @@ impl RaftNode {
         retries: &mut Retries,
     ) -> Result<R::Reply, R::Error> {
         ask_leader(&self.shards.any_shard(id), request, retries).await
+    }
+
+    /// Opens a client session in any shard, for the caller `owner`. A session deduplicates retried
+    /// requests. Returns its id for [`RequestId`]. `deadline` includes the wait for a leader.
+    pub async fn open_session(
+        &self,
+        shard: ShardId,
+        owner: u64,
+        deadline: Duration,
+    ) -> Result<u64, ProposeError> {
+        // 0 means "no session".
+        let id = crate::rng::random_u64().max(1);
+        let command = Command::System(SystemCommand::OpenSession { id, owner });
+        decode_reply(self.shards.propose(shard, RequestId::NONE, command, deadline).await?)
     }
 
     /// The leader of any shard, which may be this node. It may be out of date until a request to

@@ -33,7 +33,6 @@ use crate::limits::{BACKGROUND_LINGER, DEFERRED_LINGER, MAX_OUTBOX_DELIVERY_BYTE
 use crate::log::ShardLog;
 use crate::net::Transport;
 use crate::raft_types::{Config, LogId};
-use crate::rng;
 use crate::state::{self, ApplyLoop, ChangeListener};
 use crate::ticker::Ticker;
 
@@ -198,15 +197,6 @@ impl<M: Machine> RaftGroup<M> {
     /// Refuses a command that some node might not be able to apply.
     pub(super) fn check_feature_level(&self, command: &M::Command) -> Result<(), ProposeError> {
         self.0.state.metadata.level.check::<M>(command)
-    }
-
-    /// Opens a client session, which deduplicates retried requests, for the caller `owner`. Returns
-    /// the session's id for [`RequestId`].
-    pub async fn open_session(&self, owner: u64) -> Result<u64, ProposeError> {
-        // 0 means "no session".
-        let open = SystemCommand::OpenSession { id: rng::random_u64().max(1), owner };
-        let (answer, _) = self.submit(RequestId::NONE, Command::System(open)).await?;
-        decode_reply(answer)
     }
 
     pub(super) fn decode_answer(

@@ -144,7 +144,11 @@ async fn retry_after_a_leader_change_gets_the_cached_reply() {
     let mut cluster = LoopbackCluster::start(1).await;
     let leader = cluster.leader(SHARD).await;
     let shard = cluster.shard(leader, SHARD).clone();
-    let session = shard.open_session(5).await.expect("a session");
+    let session = cluster.nodes[&leader]
+        .replica
+        .open_session(SHARD, 5, Duration::from_secs(10))
+        .await
+        .expect("a session");
     let request = RequestId { session, sequence: 1, owner: 5, digest: 1 };
     let first = shard.propose(request, &write(9, 1)).await.expect("the proposal is applied");
     drop(shard);

@@ -1,7 +1,7 @@
 {{/* The enabled servers as YAML: the values of each, its name, ports, labels and nodes. A node has its
 present id, the ids that it replaces, its host, and all the names in its certificate. */}}
 {{- define "tercet.servers" -}}
-{{- $ports := dict "queue" (dict "grpc" 7101 "http" 7201 "tcp" 7301) "app" (dict "grpc" 7401 "http" 7501) }}
+{{- $ports := dict "queue" (dict "grpc" 7101 "public-grpc" 7001 "http" 7201 "tcp" 7301) "app" (dict "grpc" 7401 "http" 7501) }}
 {{- $servers := dict }}
 {{- range $kind := ternary (list "queue" "app") (list "queue") (eq .Values.app.enabled true) }}
   {{- $server := deepCopy (get $.Values $kind) }}

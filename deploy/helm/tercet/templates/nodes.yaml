@@ -84,7 +84,7 @@ spec:
             - --data=/var/lib/tercet/{{ $kind }}
             {{- range $listener, $port := $server.ports }}
             {{- /* `kubectl port-forward` connects to the pod's loopback address. */}}
-            - --{{ $listener }}={{ eq $listener "http" | ternary "0.0.0.0" "$(POD_IP)" }}:{{ $port }}
+            - --{{ $listener }}={{ has $listener (list "http" "public-grpc") | ternary "0.0.0.0" "$(POD_IP)" }}:{{ $port }}
             {{- end }}
             {{- range $server.nodes }}
             - --member={{ .id }}={{ .host }}:{{ $server.ports.grpc }}

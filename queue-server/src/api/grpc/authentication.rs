@@ -17,11 +17,12 @@ use tercet_net::{
 };
 use tercet_proto::credentials::Credentials;
 use tercet_proto::limits::MAX_WIRE_BYTES;
-use tercet_proto::traces;
+use tercet_proto::{outcome, traces};
 use tonic::{Request, Status};
 use tracing::Instrument as _;
 
 use super::response_buffer;
+use super::routing::{Audience, Routing};
 use super::services::{ADMIN_SERVICES, GrpcServices};
 use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
@@ -34,7 +35,7 @@ use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, Serv
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const STATUS: &str = "/tercet.admin.v1.Admin/Status";
 /// tonic reads this stream itself, and only while its replies are read.
-const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
+const REFLECTION: &str = "/grpc.reflection.";
 /// The streaming calls, which have no time limit.
 const CONSUME: &str = "/tercet.queue.v1.Queue/Consume";
 const EXCHANGE: &str = "/tercet.queue.v1.Queue/Exchange";
@@ -162,11 +163,19 @@ pub(super) fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
 
 /// The middleware in front of all services.
 pub(super) async fn authenticate(
-    State(state): State<Arc<(CallAuthentication, GrpcServices)>>,
+    State(state): State<Arc<(Arc<CallAuthentication>, GrpcServices)>>,
     request: HttpRequest,
     next: Next,
 ) -> Response {
-    serve(&state.0, &state.1, request, next).await.unwrap_or_else(Status::into_http)
+    let (authentication, services) = &*state;
+    let served = serve(authentication, services, request, next).await;
+    let mut response = served.unwrap_or_else(Status::into_http);
+
+    // A client of the public address may have no route to the leader, and no certificate for it.
+    if services.audience() == Audience::Public {
+        response.headers_mut().remove(outcome::LEADER);
+    }
+    response
 }
 
 async fn serve(
@@ -188,13 +197,20 @@ async fn serve(
         let response = RequestMessages::run_charged(request, next, limits).await;
         return Ok(holding(response.map_err(message_error_status)?, permit));
     }
-    let caller = backup_caller(services.backup_keys(), uri.path(), request.headers(), &peer)
-        .or_else(|| authentication.certified_caller(uri.path(), request.headers(), &peer));
+
+    let caller = match services.audience() {
+        Audience::Cluster => {
+            backup_caller(services.backup_keys(), uri.path(), request.headers(), &peer)
+                .or_else(|| authentication.certified_caller(uri.path(), request.headers(), &peer))
+        }
+        Audience::Public => None,
+    };
     let caller = match caller {
         Some(caller) => caller,
         None => authentication.caller(request.headers(), &peer)?,
     };
     peer.protection.for_client(caller.name());
+
     let budget = authentication.budgets.requests(&caller);
     let responses = authentication.budgets.responses(&caller);
     let limits =
@@ -202,12 +218,14 @@ async fn serve(
     match uri.path() {
         path @ (CONSUME | EXCHANGE) => {
             let permit = hold(&budget, call_bytes + GRPC_STREAM_BYTES)?;
+            let routing = Routing::of(services.audience(), request.headers());
             let requests = RequestMessages::new(request.into_body(), limits);
             let response = match path {
                 CONSUME => {
-                    Box::pin(services.consume_stream(caller, &peer, &responses, requests)).await?
+                    Box::pin(services.consume_stream(caller, routing, &peer, &responses, requests))
+                        .await?
                 }
-                _ => services.exchange_stream(caller, peer, &responses, requests),
+                _ => services.exchange_stream(caller, routing, peer, &responses, requests),
             };
             Ok(holding(response, permit))
         }
@@ -254,10 +272,10 @@ mod tests {
         let authentication = CallAuthentication::new(Arc::new(KeyRing::of(pairs.into())), false);
         let permit = authentication.budgets.exhaust_responses("AKIDfull");
         let (node, _) = crate::service::test_node::TestNode::starting();
-        let services = GrpcServices::new(node.service.clone());
-        let router = Router::new()
-            .fallback(async || vec![0_u8; MIN_COUNTED_RESPONSE_BYTES])
-            .layer(from_fn_with_state(Arc::new((authentication, services)), authenticate));
+        let services = GrpcServices::new(node.service.clone(), Audience::Cluster);
+        let router = Router::new().fallback(async || vec![0_u8; MIN_COUNTED_RESPONSE_BYTES]).layer(
+            from_fn_with_state(Arc::new((Arc::new(authentication), services)), authenticate),
+        );
         let peek = call_failure(&router, "AKIDfull", PEEK).await;
         assert_eq!(call_failure(&router, "AKIDfull", SEARCH).await, peek);
         assert!(matches!(peek, Some(Outcome::NotApplied(_))), "{peek:?}");

@@ -20,6 +20,7 @@ use tercet_queue_directory::Permission;
 use tonic::Status;
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
+use super::routing::Routing;
 use crate::api::budget::message_error_status;
 use crate::service::ensure_honoured;
 use crate::service::{
@@ -42,16 +43,18 @@ const MAX_BUDGET_BACKOFF: Duration = Duration::from_secs(2);
 struct Consumer {
     service: QueueService,
     caller: Caller,
+    routing: Routing,
     queue: String,
     lease_ms: Option<u64>,
     credits: u32,
 }
 
-/// Opens the stream. Errors: the first request is missing, or grants too many credits, or this node
-/// does not lead the queue's shard.
+/// Opens the stream. Errors: the first request is missing, or grants too many credits, or the queue
+/// does not exist, or the client is redirected.
 pub(super) async fn consume(
     service: QueueService,
     caller: Caller,
+    routing: Routing,
     budget: &Budget,
     mut requests: RequestMessages,
 ) -> Result<BoxStream<'static, Result<ConsumeReply, Status>>, Status> {
@@ -61,10 +64,17 @@ pub(super) async fn consume(
         caller.authorize("Consume", &RequiredPermission::one(Permission::Receive, &queue))?;
         return Err(ServiceError::from(ServiceRefusal::QueueNotFound).into());
     }
-    let mut consumer = Consumer { service, caller, queue, lease_ms, credits: 0 };
+
+    let mut consumer = Consumer { service, caller, routing, queue, lease_ms, credits: 0 };
     consumer.authorize()?;
-    service::check_local_leader(&consumer.service, &consumer.queue).await?;
+    match routing {
+        Routing::Forward => service::check_queue_exists(&consumer.service, &consumer.queue).await?,
+        Routing::Redirect => {
+            service::check_local_leader(&consumer.service, &consumer.queue).await?;
+        }
+    }
     consumer.grant(credits)?;
+
     let (mut replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
     tercet_runtime::spawn(async move {
         if let Err(status) = consumer.serve(requests, &mut replies).await {
@@ -127,7 +137,7 @@ impl Consumer {
                 ..ReceiveRequest::default()
             };
             let (service, caller) = (self.service.clone(), self.caller.clone());
-            let mut received = std::pin::pin!(service.call_leader(&caller, receive));
+            let mut received = std::pin::pin!(self.routing.call(&service, &caller, receive));
             let messages = loop {
                 tokio::select! {
                     reply = &mut received => break reply?.messages,

@@ -1,8 +1,8 @@
 //! The `Exchange` rpc carries many calls on one stream, and answers each as soon as it completes.
 //!
-//! One task runs the calls of a stream. They start in the order in which they came, so the sends of
-//! a producer stay in their order; a call that waits, for an fsync or a message, does not delay the
-//! others.
+//! One task runs the calls of a stream. They start in the order in which they came, so at the leader
+//! the sends of a producer stay in their order. A call that waits, for an fsync or a message, does
+//! not delay the others.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use tracing::{Instrument as _, Span};
 
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
-use super::services::call_leader;
+use super::routing::Routing;
+use super::services::call_routed;
 use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
@@ -35,6 +36,7 @@ type ChargedReply = (ExchangeReply, BudgetPermit);
 pub(super) struct StreamClient {
     pub(super) service: QueueService,
     pub(super) caller: Caller,
+    pub(super) routing: Routing,
     pub(super) long_calls: LongCalls,
     pub(super) connection: Option<PeerInfo>,
 }
@@ -173,17 +175,23 @@ async fn handle_call(client: Arc<StreamClient>, request: ChargedRequest) -> Char
 }
 
 async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outcome, Status> {
-    let StreamClient { service, caller, long_calls, connection } = client;
+    let StreamClient { service, caller, routing, long_calls, connection } = client;
     caller.count_call()?;
     Ok(match call {
-        Some(Call::Send(call)) => Outcome::Send(call_leader(service, caller, call).await?),
+        Some(Call::Send(call)) => {
+            Outcome::Send(call_routed(service, caller, *routing, call).await?)
+        }
         Some(Call::Receive(call)) => {
             let _long_call = long_calls.begin(connection.as_ref())?;
-            Outcome::Receive(call_leader(service, caller, call).await?)
+            Outcome::Receive(call_routed(service, caller, *routing, call).await?)
         }
-        Some(Call::Ack(call)) => Outcome::Ack(call_leader(service, caller, call).await?),
-        Some(Call::Extend(call)) => Outcome::Extend(call_leader(service, caller, call).await?),
-        Some(Call::Release(call)) => Outcome::Release(call_leader(service, caller, call).await?),
+        Some(Call::Ack(call)) => Outcome::Ack(call_routed(service, caller, *routing, call).await?),
+        Some(Call::Extend(call)) => {
+            Outcome::Extend(call_routed(service, caller, *routing, call).await?)
+        }
+        Some(Call::Release(call)) => {
+            Outcome::Release(call_routed(service, caller, *routing, call).await?)
+        }
         None => {
             let not_applied = outcome::Outcome::NotApplied(Hint::default());
             let text = "this release does not support the call";

@@ -1,83 +1,71 @@
-//! The gRPC server: every service of a node on one address.
+//! The gRPC server of one address.
 //!
-//! ```text
-//!  connection ─┬─> a node's certificate ─> Replication, which authenticates its callers itself
-//!              ├─> a key pair ───────────> Queue, Topics, History, Keys, Admin, Reflection …
-//!              └─> no credentials ───────> Health
-//! ```
+//! | caller | `--grpc` | `--public-grpc` |
+//! |---|---|---|
+//! | without credentials | health | health |
+//! | a key pair or a role | the services of the queue and of operators, reflection | [`PUBLIC_SERVICES`], reflection |
+//! | an operator's certificate, the backup key | what these allow | nothing |
+//! | a node's certificate | replication, which authenticates its callers itself | nothing |
 
 use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 use futures::stream::unfold;
-use tercet_net::{ConnectionLimiter, Incoming, TcpListener};
+use tercet_net::{ConnectionLimiter, Incoming, TcpListener, report_grpc_health};
 use tercet_proto::limits::MAX_FRAME_BYTES;
-use tercet_proto::queue::v1::{history_server, queue_server, topics_server};
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic_health::ServingStatus;
+use tonic_health::pb::health_server;
+use tonic_health::server::HealthReporter;
+use tonic_reflection::server::Builder as ReflectionBuilder;
 
 use super::GrpcServices;
 use super::authentication::{CallAuthentication, authenticate};
+use super::routing::{Audience, PUBLIC_SERVICES};
 use crate::api::limits::{
     GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_STREAM_WINDOW_BYTES, GRPC_TIMEOUTS,
     MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES,
-    MAX_GRPC_STREAMS,
+    MAX_GRPC_STREAMS, PUBLIC_GRPC_KEEPALIVE_TIMEOUT,
 };
 use crate::service::QueueService;
-
-/// The services that a health check may name. The empty name is the whole server.
-const HEALTH_NAMES: [&str; 4] =
-    ["", queue_server::SERVICE_NAME, topics_server::SERVICE_NAME, history_server::SERVICE_NAME];
 
 /// Serves until `stopped` is true, or until the server fails.
 pub(crate) async fn serve_grpc(
     service: QueueService,
-    authentication: CallAuthentication,
-    (listener, limiter): (TcpListener, ConnectionLimiter),
+    audience: Audience,
+    authentication: Arc<CallAuthentication>,
+    listener: TcpListener,
+    limiter: ConnectionLimiter,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), String> {
-    let (health, health_service) = tonic_health::server::health_reporter();
-    for name in HEALTH_NAMES {
-        health.set_service_status(name, ServingStatus::Serving).await;
-    }
-    let announced = service.node().shutdown().announced();
-    tercet_runtime::spawn(async move {
-        announced.await;
-        for name in HEALTH_NAMES {
-            health.set_service_status(name, ServingStatus::NotServing).await;
-        }
-    });
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(tercet_proto::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| error.to_string())?;
-    let handlers = GrpcServices::new(service.clone());
-    let standard_services =
-        Routes::new(health_service.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
-            .add_service(reflection.max_decoding_message_size(MAX_GRPC_PUBLIC_REQUEST_BYTES))
-            .into_axum_router();
+    let standard_services = standard_services(&service, audience).map_err(|it| it.to_string())?;
+    let handlers = GrpcServices::new(service.clone(), audience);
     let services = handlers
-        .add_routes(standard_services)
+        .add_routes(standard_services.into_axum_router())
         .layer(from_fn_with_state(Arc::new((authentication, handlers)), authenticate));
-    let routes = Routes::from(services).add_service(service.node().replica().service());
-    let incoming = Incoming::new(
-        listener,
-        service.node().tls_listeners().grpc.clone(),
-        limiter,
-        GRPC_TIMEOUTS,
-    );
+    let mut routes = Routes::from(services);
+    if audience == Audience::Cluster {
+        routes = routes.add_service(service.node().replica().service());
+    }
+
+    let acceptors = service.node().tls_listeners();
+    let (acceptor, keepalive_timeout) = match audience {
+        Audience::Cluster => (&acceptors.grpc, GRPC_KEEPALIVE_TIMEOUT),
+        Audience::Public => (&acceptors.public_grpc, PUBLIC_GRPC_KEEPALIVE_TIMEOUT),
+    };
+    let incoming = Incoming::new(listener, acceptor.clone(), limiter, GRPC_TIMEOUTS);
     let connections = unfold(incoming, async |mut incoming| {
         let connection = incoming.next().await?;
         Some((Ok::<_, std::io::Error>(connection), incoming))
     });
+
     Server::builder()
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(16 * 1024 * 1024)
         .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(GRPC_KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(GRPC_KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(keepalive_timeout))
         .http2_max_header_list_size(MAX_GRPC_HEADER_BYTES)
         .max_concurrent_streams(MAX_GRPC_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_GRPC_PENDING_RESETS))
@@ -88,4 +76,41 @@ pub(crate) async fn serve_grpc(
         })
         .await
         .map_err(|error| error.to_string())
+}
+
+/// Health, and both versions of reflection. Python's client knows only the older one.
+fn standard_services(
+    service: &QueueService,
+    audience: Audience,
+) -> Result<Routes, tonic_reflection::server::Error> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    tercet_runtime::spawn(report_health(service.clone(), reporter));
+
+    let max_bytes = MAX_GRPC_PUBLIC_REQUEST_BYTES;
+    Ok(Routes::new(health.max_decoding_message_size(max_bytes))
+        .add_service(reflection(audience).build_v1()?.max_decoding_message_size(max_bytes))
+        .add_service(reflection(audience).build_v1alpha()?.max_decoding_message_size(max_bytes)))
+}
+
+fn reflection(audience: Audience) -> ReflectionBuilder<'static> {
+    let mut builder = ReflectionBuilder::configure()
+        .register_encoded_file_descriptor_set(tercet_proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+
+    if audience == Audience::Public {
+        for name in PUBLIC_SERVICES.into_iter().chain([health_server::SERVICE_NAME]) {
+            builder = builder.with_service_name(name);
+        }
+    }
+    builder
+}
+
+/// Keeps gRPC's health equal to `/readyz`.
+async fn report_health(service: QueueService, reporter: HealthReporter) {
+    let node = service.node();
+    report_grpc_health(&reporter, &PUBLIC_SERVICES, node.shutdown(), || async {
+        node.replica().wait_for_lookups().await;
+        node.not_ready_reasons().is_empty()
+    })
+    .await;
 }

@@ -12,8 +12,10 @@ mod exchange;
 mod listen;
 mod long_calls;
 mod response_buffer;
+mod routing;
 mod services;
 
 pub(crate) use authentication::CallAuthentication;
 pub(crate) use listen::serve_grpc;
+pub(crate) use routing::Audience;
 use services::GrpcServices;

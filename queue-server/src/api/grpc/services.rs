@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::authentication::caller_of;
 use super::long_calls::LongCalls;
 use super::response_buffer::stream_response;
+use super::routing::{Audience, Routing};
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::{
@@ -40,13 +41,13 @@ pub(super) const ADMIN_SERVICES: &str = "/tercet.admin.";
 
 /// The unary methods.
 static METHODS: &[Method] = &[
-    leader_method::<SendRequest>(),
-    leader_method::<ReceiveRequest>(),
-    leader_method::<AckRequest>(),
-    leader_method::<ExtendRequest>(),
-    leader_method::<ReleaseRequest>(),
-    leader_method::<SettleRequest>(),
-    leader_method::<PublishRequest>(),
+    message_method::<SendRequest>(),
+    message_method::<ReceiveRequest>(),
+    message_method::<AckRequest>(),
+    message_method::<ExtendRequest>(),
+    message_method::<ReleaseRequest>(),
+    message_method::<SettleRequest>(),
+    message_method::<PublishRequest>(),
     method::<ConfirmHalfRequest>(),
     method::<TakeTransactionChecksRequest>(),
     method::<OpenSessionRequest>(),
@@ -128,22 +129,23 @@ struct Method {
     /// Whether a call counts toward the limit of [`LongCalls`].
     is_long: bool,
     /// Decodes a request, runs it, and encodes its reply.
-    run: for<'a> fn(&'a QueueService, &'a Caller, Bytes) -> StatusFuture<'a, Bytes>,
+    run: for<'a> fn(&'a QueueService, &'a Caller, Routing, Bytes) -> StatusFuture<'a, Bytes>,
 }
 
-/// A method that any node answers.
+/// A method that is never redirected.
 const fn method<O: ServiceOperation + Rpc>() -> Method {
     Method { path: O::PATH, is_long: O::IS_POLL, run: run::<O> }
 }
 
-/// A method for which a follower redirects the client. That saves a hop for each message.
-const fn leader_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
-    Method { path: O::PATH, is_long: O::IS_POLL, run: run_at_leader::<O> }
+/// A method that is called for each message. See [`Routing`].
+const fn message_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
+    Method { path: O::PATH, is_long: O::IS_POLL, run: run_routed::<O> }
 }
 
 fn run<'a, O: ServiceOperation + Rpc>(
     service: &'a QueueService,
     caller: &'a Caller,
+    _: Routing,
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
@@ -153,25 +155,27 @@ fn run<'a, O: ServiceOperation + Rpc>(
     })
 }
 
-fn run_at_leader<'a, O: ServiceOperation + LeaderCall + Rpc>(
+fn run_routed<'a, O: ServiceOperation + LeaderCall + Rpc>(
     service: &'a QueueService,
     caller: &'a Caller,
+    routing: Routing,
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let reply = call_leader(service, caller, decode::<O>(request)?).await?;
+        let reply = call_routed(service, caller, routing, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
 }
 
-/// As [`QueueService::call_leader`], unless the call is shed.
-pub(super) async fn call_leader<O: ServiceOperation + LeaderCall + Rpc>(
+/// As [`Routing::call`], unless the call is shed.
+pub(super) async fn call_routed<O: ServiceOperation + LeaderCall + Rpc>(
     service: &QueueService,
     caller: &Caller,
+    routing: Routing,
     operation: O,
 ) -> ServiceResult<O::Reply> {
     let _running = admit::<O>(service, caller)?;
-    service.call_leader(caller, operation).await
+    routing.call(service, caller, operation).await
 }
 
 /// Sheds a call under overload. An operator's call is never shed, because it may be the remedy.
@@ -185,16 +189,21 @@ fn admit<O: ServiceOperation + Rpc>(
     service.load_shedder().admit(caller, CallClass::of_action(O::NAME), O::IS_POLL)
 }
 
-/// All services of a node.
+/// The services at one address of a node.
 #[derive(Clone)]
 pub(super) struct GrpcServices {
     service: QueueService,
+    audience: Audience,
     long_calls: LongCalls,
 }
 
 impl GrpcServices {
-    pub(super) fn new(service: QueueService) -> Self {
-        Self { service, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
+    pub(super) fn new(service: QueueService, audience: Audience) -> Self {
+        Self { service, audience, long_calls: LongCalls::new(MAX_GRPC_LONG_CALLS) }
+    }
+
+    pub(super) const fn audience(&self) -> Audience {
+        self.audience
     }
 
     pub(super) fn backup_keys(&self) -> &BackupKeys {
@@ -203,23 +212,29 @@ impl GrpcServices {
 
     /// Adds a route for each method that tonic serves.
     pub(super) fn add_routes(&self, mut router: Router) -> Router {
-        for method in METHODS {
+        for method in METHODS.iter().filter(|method| self.audience.serves(method.path)) {
             let call = UnaryCall { services: self.clone(), method };
             router = router.route(method.path, post(move |request| call.serve(request)));
         }
-        let call = BackupCall(self.service.clone());
-        router.route(BACKUP, post(move |request| call.serve(request)))
+
+        if self.audience.serves(BACKUP) {
+            let call = BackupCall(self.service.clone());
+            router = router.route(BACKUP, post(move |request| call.serve(request)));
+        }
+        router
     }
 
     pub(super) async fn consume_stream(
         &self,
         caller: Caller,
+        routing: Routing,
         peer: &PeerInfo,
         budget: &Budget,
         requests: RequestMessages,
     ) -> Result<axum::response::Response, Status> {
         let call = self.long_calls.begin(Some(peer))?;
-        let replies = consume::consume(self.service.clone(), caller, budget, requests).await?;
+        let replies =
+            consume::consume(self.service.clone(), caller, routing, budget, requests).await?;
         let replies = replies.map(move |reply| {
             // The closure owns the `LongCall`, so the call counts until the stream is dropped.
             let _call = &call;
@@ -231,12 +246,14 @@ impl GrpcServices {
     pub(super) fn exchange_stream(
         &self,
         caller: Caller,
+        routing: Routing,
         peer: PeerInfo,
         budget: &Budget,
         requests: RequestMessages,
     ) -> axum::response::Response {
         let (service, long_calls) = (self.service.clone(), self.long_calls.clone());
-        let client = exchange::StreamClient { service, caller, long_calls, connection: Some(peer) };
+        let client =
+            exchange::StreamClient { service, caller, routing, long_calls, connection: Some(peer) };
         stream_response(exchange::exchange(client, budget, requests))
     }
 }
@@ -266,7 +283,10 @@ impl UnaryService<Bytes> for UnaryCall {
             // The call counts toward the limit of long calls until this guard is dropped.
             let _long_call =
                 method.is_long.then(|| services.long_calls.begin(client)).transpose()?;
-            let reply = (method.run)(&services.service, &caller, request.into_inner()).await?;
+
+            let routing = Routing::of(services.audience, request.metadata().as_ref());
+            let reply =
+                (method.run)(&services.service, &caller, routing, request.into_inner()).await?;
             Ok(Response::new(reply))
         })
     }

@@ -32,7 +32,12 @@ pub(super) async fn render(service: &QueueService) -> String {
     let node = service.node();
     let tls = node.tls_listeners();
     let mut page = MetricsPage::new("tercet");
-    add_node_metrics(&mut page, node.replica(), &tls.identity, &[&tls.grpc, &tls.http, &tls.tcp]);
+    add_node_metrics(
+        &mut page,
+        node.replica(),
+        &tls.identity,
+        &[&tls.grpc, &tls.public_grpc, &tls.http, &tls.tcp],
+    );
     add_health_metrics(&mut page, &health, &problems);
     let help = "Duration of the requests that clients sent to this node";
     page.register("request_duration_seconds", help, service.request_durations().0.clone());

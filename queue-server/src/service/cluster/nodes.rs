@@ -27,7 +27,7 @@ use crate::service::access::permissions::ALL;
 use crate::service::cluster::overview;
 use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader_of;
-use crate::service::leader::forwarding::in_shard;
+use crate::service::leader::forwarding::{LEADER_TIMEOUT, in_shard};
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::parts::peer_calls::{NODE_STATUS, call_node};
 use crate::service::state::QueueService;
@@ -429,16 +429,13 @@ pub(in crate::service) async fn open_session(
     OpenSessionRequest { shard }: OpenSessionRequest,
     caller: &Caller,
 ) -> ServiceResult<OpenSessionReply> {
-    let (id, owner) = (ShardId(shard), caller.session_owner());
-    let session = if id == ShardId::DIRECTORY {
-        service.router().directory()?.open_session(owner).await
-    } else {
-        match service.router().existing_shard(id).await?.replica {
-            Some(shard) => shard.open_session(owner).await,
-            None => return Err(service.router().redirect(id).await),
-        }
-    };
-    Ok(OpenSessionReply { session: session?, shard })
+    let id = ShardId(shard);
+    if id != ShardId::DIRECTORY {
+        service.router().existing_shard(id).await?;
+    }
+
+    let opened = service.node().replica().open_session(id, caller.session_owner(), LEADER_TIMEOUT);
+    Ok(OpenSessionReply { session: opened.await?, shard })
 }
 
 /// Fetches the status of another node. Fails if that node does not respond in time.

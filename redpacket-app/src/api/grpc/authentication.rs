@@ -32,7 +32,7 @@ use crate::limits::{
 };
 
 /// The only calls with a stream of requests. tonic reads it, and only while its replies are read.
-const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
+const REFLECTION: &str = "/grpc.reflection.";
 
 /// Joined protobuf messages decode as one, with the files of both.
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {

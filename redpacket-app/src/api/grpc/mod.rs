@@ -54,7 +54,7 @@ use tercet_replica::ReplicationService;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
 use tracing::Instrument as _;
 
 use self::authentication::authenticate;
@@ -69,6 +69,24 @@ use crate::limits::{
     MAX_GRPC_HEADER_BYTES, MAX_GRPC_OPEN_BYTES, MAX_GRPC_STREAMS, MAX_REQUEST_BYTES,
 };
 
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(redpacket_proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+}
+
+/// Keeps gRPC's health equal to `/readyz`.
+async fn report_health(app_cell: AppCell, shutdown: Shutdown, reporter: HealthReporter) {
+    let services = [redpacket_proto::ledger::v1::ledger_server::SERVICE_NAME];
+    tercet_net::report_grpc_health(&reporter, &services, &shutdown, || async {
+        let Some(app) = app_cell.get() else { return false };
+        app.replica.wait_for_lookups().await;
+        app.not_ready_reasons().is_empty()
+    })
+    .await;
+}
+
 /// Runs the gRPC server. Returns only if it fails.
 pub(crate) async fn serve(
     (listener, acceptor): (TcpListener, tercet_net::Acceptor),
@@ -78,19 +96,11 @@ pub(crate) async fn serve(
     opened: OpenedCell,
     backup_keys: tercet_backup::BackupKeys,
 ) -> Result<(), String> {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(redpacket_proto::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| error.to_string())?;
-    let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<LedgerServer<ApiService>>().await;
-    let announced = shutdown.announced();
-    tercet_runtime::spawn(async move {
-        announced.await;
-        health.set_service_status("", ServingStatus::NotServing).await;
-        health.set_not_serving::<LedgerServer<ApiService>>().await;
-    });
+    let reflection_v1 = reflection().build_v1().map_err(|error| error.to_string())?;
+    let reflection_v1alpha = reflection().build_v1alpha().map_err(|error| error.to_string())?;
+    let (reporter, health_service) = tonic_health::server::health_reporter();
+    tercet_runtime::spawn(report_health(Arc::clone(&app_cell), shutdown.clone(), reporter));
+
     let api = ApiService::new(Arc::clone(&app_cell))
         .with_status_of(opened)
         .with_backup_keys(&backup_keys);
@@ -120,7 +130,8 @@ pub(crate) async fn serve(
         .add_service(AuditsServer::new(api.clone()))
         .add_service(BackupsServer::new(api).max_decoding_message_size(MAX_WIRE_BYTES))
         .add_service(health_service.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
-        .add_service(reflection.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
+        .add_service(reflection_v1alpha.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
+        .add_service(reflection_v1.max_decoding_message_size(MAX_GRPC_OPEN_BYTES))
         .into_axum_router()
         .layer(from_fn_with_state(authentication, authenticate));
     Server::builder()
