@@ -3,8 +3,10 @@
 /// Maximum number of messages in one Send or Receive, and of receipts in one Ack, Extend or
 /// Release.
 pub const MAX_MESSAGES_PER_CALL: usize = 128;
-/// Maximum total size of the message bodies in one Send or Receive.
+/// Maximum total size of the message bodies in one Send.
 pub const MAX_BODY_BYTES_PER_CALL: usize = 16 * 1024 * 1024;
+/// Maximum size of an encoded reply with messages. It is what gRPC's stubs accept by default.
+pub const MAX_REPLY_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum size of an encoded gRPC message. tonic's default is 4 MiB.
 pub const MAX_WIRE_BYTES: usize = 20 * 1024 * 1024;
 /// Maximum size of an encoded `Degrade` request. Its settings are written to the audit log, even

@@ -36,6 +36,12 @@ pub const RETRY_AFTER_MS: &str = "tercet-retry-after-ms";
 /// Trailer: the shard that holds the queue.
 pub const SHARD: &str = "tercet-shard";
 
+/// Trailer of gRPC's own retry policy: the milliseconds to wait in place of its backoff, or -1 for no
+/// retry. Source: gRFC A6.
+const PUSHBACK_MS: &str = "grpc-retry-pushback-ms";
+/// The first backoff of `service-config.json`. The policy has only five attempts, and shorter waits
+/// would use them up at once.
+const MIN_PUSHBACK: Duration = Duration::from_millis(500);
 /// Header of a request, with any value: the client can reach each node, so a follower may name the
 /// leader instead of forwarding a message call. The public address ignores it.
 pub const FOLLOWS_REDIRECTS: &str = "tercet-follows-redirects";
@@ -121,7 +127,7 @@ pub fn not_applied(text: &str, hint: Hint) -> Status {
 /// The status of a call that may have been applied.
 #[must_use]
 pub fn unknown(text: &str, hint: Hint) -> Status {
-    with_outcome(Code::Unknown, text, &Outcome::Unknown(hint))
+    with_outcome(Code::Unavailable, text, &Outcome::Unknown(hint))
 }
 
 /// A status with `outcome` in its trailers.
@@ -135,7 +141,25 @@ pub fn with_outcome(code: Code, text: &str, outcome: &Outcome) -> Status {
         }
         Outcome::NotApplied(hint) | Outcome::Unknown(hint) => hint.write(&mut trailers),
     }
+
+    if let Some(pushback) = pushback(code, outcome) {
+        trailers.insert(PUSHBACK_MS, pushback);
+    }
     Status::with_metadata(code, text, trailers)
+}
+
+/// A full queue and a rate limit have the same code. The pushback tells them apart.
+fn pushback(code: Code, outcome: &Outcome) -> Option<MetadataValue<Ascii>> {
+    let is_limit = code == Code::ResourceExhausted;
+    match outcome {
+        Outcome::Refused { .. } if is_limit => Some(MetadataValue::from_static("-1")),
+        Outcome::NotApplied(Hint { retry_after: Some(wait), .. })
+            if is_limit || *wait > MIN_PUSHBACK =>
+        {
+            Some(millis(MIN_PUSHBACK.max(*wait)).into())
+        }
+        _ => None,
+    }
 }
 
 impl Hint {

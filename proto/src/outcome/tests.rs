@@ -68,8 +68,17 @@ fn trailers_are_pinned() {
         ),
         (
             outcome::unknown("no", Hint::default()),
-            Code::Unknown,
+            Code::Unavailable,
             vec![("tercet-outcome", "unknown")],
+        ),
+        (
+            outcome::refused(Code::ResourceExhausted, 22, "full"),
+            Code::ResourceExhausted,
+            vec![
+                ("tercet-outcome", "refused"),
+                ("tercet-refusal", "22"),
+                ("grpc-retry-pushback-ms", "-1"),
+            ],
         ),
     ];
     for (status, code, trailers) in cases {

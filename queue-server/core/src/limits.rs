@@ -312,6 +312,9 @@ pub const MAX_TRACE_EVENTS: usize = 1_000;
 pub const MAX_SEARCH_ROWS: usize = 1_000;
 /// Bytes of bodies that one search reads.
 pub const MAX_SEARCH_BODY_BYTES: usize = 16 * 1024 * 1024;
+/// A page of a search ends at this many bytes of bodies and headers. With its last message, it still fits
+/// into the 4 MiB that gRPC's stubs accept.
+pub const FULL_SEARCH_PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// Bytes of the search text.
 pub const MAX_SEARCH_TEXT_BYTES: usize = 256;
 /// Messages or events in one page of a list.

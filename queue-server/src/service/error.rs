@@ -358,7 +358,6 @@ impl From<ServiceError> for Status {
         let code = match &error {
             ServiceError::Refused { number, .. } => grpc_code(*number),
             ServiceError::RateLimited { .. } => Code::ResourceExhausted,
-            ServiceError::Unknown { .. } => Code::Unknown,
             _ => Code::Unavailable,
         };
         outcome::with_outcome(code, &error.to_string(), &error.outcome())
@@ -475,7 +474,7 @@ mod tests {
                 ServiceError::RateLimited { text: String::new(), retry_after: RETRY_AFTER },
                 Code::ResourceExhausted,
             ),
-            (ServiceError::unknown("no answer"), Code::Unknown),
+            (ServiceError::unknown("no answer"), Code::Unavailable),
             (Refusal::ScheduleMissing.into(), Code::NotFound),
             (Refusal::MessageMissing.into(), Code::NotFound),
             (Refusal::MessageInTransit.into(), Code::FailedPrecondition),

@@ -121,11 +121,18 @@ async fn a_page_of_large_messages_fits_into_a_reply() {
         node.run(SendRequest { queue, messages, ..Default::default() }).await;
     }
     let state = MessageState::Visible.into();
-    let peek = PeekRequest { queue: "q".to_owned(), state, limit: 128, ..Default::default() };
-    let first = node.run(peek.clone()).await;
-    assert!(tercet_proto::Message::encoded_len(&first) <= tercet_proto::limits::MAX_WIRE_BYTES);
-    let second = node.run(PeekRequest { after: first.next, ..peek }).await;
-    assert_eq!((first.messages.len() + second.messages.len(), second.next.len()), (22, 0));
+    let mut peek = PeekRequest { queue: "q".to_owned(), state, limit: 128, ..Default::default() };
+    let mut count = 0;
+    loop {
+        let page = node.run(peek.clone()).await;
+        assert!(tercet_proto::Message::encoded_len(&page) <= tercet_proto::limits::MAX_REPLY_BYTES);
+        count += page.messages.len();
+        if page.next.is_empty() {
+            break;
+        }
+        peek.after = page.next;
+    }
+    assert_eq!(count, 22);
 }
 
 #[tokio::test(flavor = "multi_thread")]

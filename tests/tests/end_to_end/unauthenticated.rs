@@ -80,6 +80,7 @@ fn methods() -> Vec<String> {
         "/grpc.health.v1.Health/Check",
         "/grpc.health.v1.Health/Watch",
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
         "/tercet.added.v1.Later/Call",
     ];
     methods.extend(others.map(str::to_owned));

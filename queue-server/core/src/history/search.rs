@@ -13,13 +13,14 @@ use tercet_machine::{RowSource, StoreFailure, Tagged, TimestampMs};
 
 use crate::history::peek::{MessageView, PeekState};
 use crate::limits::{
-    MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS, MAX_SEARCH_TEXT_BYTES,
+    FULL_SEARCH_PAGE_BYTES, MAX_LIST_ITEMS, MAX_SEARCH_BODY_BYTES, MAX_SEARCH_ROWS,
+    MAX_SEARCH_TEXT_BYTES,
 };
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::attributes::DeadLetterCount;
 use crate::model::delay::DelayKey;
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
-use crate::model::message::Header;
+use crate::model::message::{Header, size};
 use crate::parts::in_flight::Lease;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
@@ -141,8 +142,11 @@ impl SearchCandidates {
         limit: usize,
     ) -> Result<SearchPage, StoreFailure> {
         let (mut messages, mut bytes, mut last_cursor) = (Vec::new(), 0_usize, None);
+        let mut page_bytes = 0_usize;
         for (cursor, view) in self.messages {
-            if messages.len() >= limit.min(MAX_LIST_ITEMS) || bytes >= MAX_SEARCH_BODY_BYTES {
+            let is_full =
+                messages.len() >= limit.min(MAX_LIST_ITEMS) || page_bytes >= FULL_SEARCH_PAGE_BYTES;
+            if is_full || bytes >= MAX_SEARCH_BODY_BYTES {
                 return Ok(SearchPage { messages, next: last_cursor });
             }
             last_cursor = Some(cursor);
@@ -160,6 +164,8 @@ impl SearchCandidates {
                     continue;
                 }
             }
+
+            page_bytes = page_bytes.saturating_add(size(body_bytes, &view.message.headers));
             messages.push(view);
         }
         Ok(SearchPage { messages, next: last_cursor.filter(|_| self.has_more) })

@@ -114,13 +114,15 @@ impl Consumer {
         self.grant(request.credits)
     }
 
-    /// Serves until the client closes its side or disconnects. An error ends the stream.
+    /// Serves until the client disconnects, or has closed its side and has no credit left. An error
+    /// ends the stream.
     async fn serve(
         mut self,
         mut requests: RequestMessages,
         replies: &mut ReplySender<Undelivered>,
     ) -> Result<(), Status> {
         let mut pause = MIN_BUDGET_BACKOFF;
+        let mut may_grant = true;
         loop {
             while self.credits == 0 {
                 match next_request(&mut requests).await? {
@@ -128,6 +130,7 @@ impl Consumer {
                     None => return Ok(()),
                 }
             }
+
             let batch = u32::try_from(MAX_MESSAGES_PER_CALL).unwrap_or(u32::MAX);
             let receive = ReceiveRequest {
                 queue: self.queue.clone(),
@@ -142,12 +145,15 @@ impl Consumer {
                 tokio::select! {
                     reply = &mut received => break reply?.messages,
                     // Dropping the receive cancels it.
-                    request = next_request(&mut requests) => match request {
+                    () = replies.closed() => return Ok(()),
+                    request = next_request(&mut requests), if may_grant => match request {
                         Ok(Some(request)) => self.grant_more(&request)?,
-                        Ok(None) | Err(_) => return Ok(()),
+                        Ok(None) => may_grant = false,
+                        Err(status) => return Err(status),
                     },
                 }
             };
+
             let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
             let bytes = reply_bytes(&messages);
             let messages = Undelivered::new(&self.service, self.queue.clone(), messages);
@@ -161,6 +167,7 @@ impl Consumer {
                 self.service.check_not_closing()?;
                 continue;
             }
+
             match requests.read_during(replies.send(messages, bytes)).await {
                 Ok(()) => {
                     self.credits = self.credits.saturating_sub(count);

@@ -20,7 +20,7 @@ use tracing::{Instrument as _, Span};
 use super::long_calls::LongCalls;
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use super::routing::Routing;
-use super::services::call_routed;
+use super::services::{call_routed, with_defaults};
 use crate::api::budget::message_error_status;
 use crate::api::limits::MAX_GRPC_STREAMS;
 use crate::service::{Caller, QueueService, ServiceError};
@@ -183,7 +183,7 @@ async fn call_service(client: &StreamClient, call: Option<Call>) -> Result<Outco
         }
         Some(Call::Receive(call)) => {
             let _long_call = long_calls.begin(connection.as_ref())?;
-            Outcome::Receive(call_routed(service, caller, *routing, call).await?)
+            Outcome::Receive(call_routed(service, caller, *routing, with_defaults(call)).await?)
         }
         Some(Call::Ack(call)) => Outcome::Ack(call_routed(service, caller, *routing, call).await?),
         Some(Call::Extend(call)) => {

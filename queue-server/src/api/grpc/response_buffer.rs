@@ -160,6 +160,11 @@ impl<T> ReplySender<T> {
         let _ = timeout(WRITE_STALL_TIMEOUT, self.sender.send(Err(status))).await;
     }
 
+    /// Completes when the client is gone.
+    pub(super) async fn closed(&self) {
+        self.sender.closed().await;
+    }
+
     /// Whether the client is gone.
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed()

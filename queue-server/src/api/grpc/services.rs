@@ -29,7 +29,8 @@ use super::routing::{Audience, Routing};
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::{
-    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceOperation, ServiceResult,
+    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceError, ServiceOperation,
+    ServiceResult,
 };
 
 /// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
@@ -42,13 +43,13 @@ pub(super) const ADMIN_SERVICES: &str = "/tercet.admin.";
 /// The unary methods.
 static METHODS: &[Method] = &[
     message_method::<SendRequest>(),
-    message_method::<ReceiveRequest>(),
+    Method { run: run_receive, ..message_method::<ReceiveRequest>() },
     message_method::<AckRequest>(),
-    message_method::<ExtendRequest>(),
+    Method { run: run_extend, ..message_method::<ExtendRequest>() },
     message_method::<ReleaseRequest>(),
     message_method::<SettleRequest>(),
     message_method::<PublishRequest>(),
-    method::<ConfirmHalfRequest>(),
+    Method { run: run_confirm_half, ..method::<ConfirmHalfRequest>() },
     method::<TakeTransactionChecksRequest>(),
     method::<OpenSessionRequest>(),
     method::<LocateRequest>(),
@@ -165,6 +166,66 @@ fn run_routed<'a, O: ServiceOperation + LeaderCall + Rpc>(
         let reply = call_routed(service, caller, routing, decode::<O>(request)?).await?;
         Ok(reply.encode_to_vec().into())
     })
+}
+
+fn run_receive<'a>(
+    service: &'a QueueService,
+    caller: &'a Caller,
+    routing: Routing,
+    request: Bytes,
+) -> StatusFuture<'a, Bytes> {
+    Box::pin(async move {
+        let reply = call_routed(service, caller, routing, with_defaults(decode(request)?)).await?;
+        Ok(reply.encode_to_vec().into())
+    })
+}
+
+/// A client's receive as the service takes it. gRPC repeats the bytes of a call, so none is known to
+/// be a first attempt.
+pub(super) fn with_defaults(call: ReceiveRequest) -> ReceiveRequest {
+    ReceiveRequest { max_messages: call.max_messages.max(1), first_attempt: false, ..call }
+}
+
+fn run_extend<'a>(
+    service: &'a QueueService,
+    caller: &'a Caller,
+    routing: Routing,
+    request: Bytes,
+) -> StatusFuture<'a, Bytes> {
+    Box::pin(async move {
+        let reply =
+            call_routed(service, caller, routing, decode::<ExtendRequest>(request)?).await?;
+        ensure_any_success(reply.results.iter().map(|result| (result.refusal, &result.text)))?;
+        Ok(reply.encode_to_vec().into())
+    })
+}
+
+fn run_confirm_half<'a>(
+    service: &'a QueueService,
+    caller: &'a Caller,
+    _: Routing,
+    request: Bytes,
+) -> StatusFuture<'a, Bytes> {
+    Box::pin(async move {
+        let request = decode::<ConfirmHalfRequest>(request)?;
+        let reply = call_routed(service, caller, Routing::Forward, request).await?;
+        ensure_any_success(reply.results.iter().map(|result| (result.refusal, &result.text)))?;
+        Ok(reply.encode_to_vec().into())
+    })
+}
+
+/// Fails a batch that has achieved nothing, with its first refusal. A program that sends one entry
+/// seldom reads the fields of a success. Each result is a refusal's number, or 0, and its text.
+fn ensure_any_success<'a>(
+    mut results: impl Iterator<Item = (u32, &'a String)>,
+) -> ServiceResult<()> {
+    let Some((first, text)) = results.next() else { return Ok(()) };
+    if first == 0 || results.any(|(refusal, _)| refusal == 0) {
+        return Ok(());
+    }
+
+    let number = u16::try_from(first).map_err(ServiceError::unknown)?;
+    Err(ServiceError::Refused { number, text: text.clone() })
 }
 
 /// As [`Routing::call`], unless the call is shed.

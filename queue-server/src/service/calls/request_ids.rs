@@ -8,13 +8,18 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 use tercet_machine::key_hash;
 use tercet_proto::Message;
 use tercet_proto::queue::v1::{NewMessage, NewPublication, RequestId};
 use tercet_proto::traces::TRACEPARENT;
+use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 
 use super::operations::ServiceOperation;
+use crate::service::Caller;
 use crate::service::error::ServiceResult;
 
 /// Adds the owner and the digest to the request id, if the request has one. The digest is stored in clear, and a
@@ -31,6 +36,24 @@ pub(super) fn bind_request_id<O: ServiceOperation>(
     input.extend_from_slice(O::NAME.as_bytes());
     request.set_request_id(Some(RequestId { owner, digest: conceal(key_hash(&input))?, ..id }));
     Ok(())
+}
+
+/// Whether a call has a valid idempotency key.
+pub(super) fn is_key(idempotency_key: &str) -> bool {
+    (1..=MAX_DEDUP_ID_BYTES).contains(&idempotency_key.len())
+}
+
+/// Makes an idempotency key belong to the caller's key pair or role. Two callers that choose the
+/// same key then make two calls. An invalid key stays, so that the leader refuses it.
+pub(super) fn bind_idempotency_key(key: &mut String, caller: &Caller) {
+    if !is_key(key) {
+        return;
+    }
+
+    let owner = caller.session_owner().to_be_bytes();
+    let digest = Sha256::new_with_prefix(owner).chain_update(&key).finalize();
+    key.clear();
+    BASE64_STANDARD_NO_PAD.encode_string(&digest[..16], key);
 }
 
 /// A message to a queue or a topic.

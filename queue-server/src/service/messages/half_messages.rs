@@ -18,7 +18,7 @@ use crate::service::error::{ServiceRefusal, ServiceResult};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::receive::poll_until_closing;
-use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
+use crate::service::messages::receive::{ReplyBudget, messages_to_lease, read_after_change};
 use crate::service::state::QueueService;
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
@@ -73,13 +73,12 @@ pub(in crate::service) async fn take_transaction_checks_in(
     }
     let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
-    let status = shard.with_machine(|machine| machine.status(queue))?;
+
     // The next check of a message is scheduled as soon as this one is taken, so only as many
     // are taken as fit into the reply.
-    let messages_per_reply =
-        status.map_or(u32::MAX, |status| messages_per_reply(&status.attributes));
-    let command =
-        Command::TakeTransactionChecks { queue, count: call.max_messages.min(messages_per_reply) };
+    let count = messages_to_lease(shard, queue, call.max_messages.max(1))?;
+    let command = Command::TakeTransactionChecks { queue, count };
+
     loop {
         // An earlier attempt with the same request id may be applied while this one waits, so
         // the cached reply is looked up at every poll.

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use tercet_machine::{RequestId, StoreFailure};
-use tercet_proto::limits::{
-    MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS, MAX_WIRE_BYTES,
-};
+use tercet_proto::limits::{MAX_MESSAGES_PER_CALL, MAX_REPLY_BYTES, MAX_WAIT_MS};
 use tercet_proto::queue::v1::{self as wire, Message, ReceiveReply, ReceiveRequest};
 use tercet_proto::sqs::{DEFAULT_REGION, MAX_RECEIVED_MESSAGES};
 use tercet_queue_core::IdempotencyKey;
@@ -63,6 +61,9 @@ const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
 /// One tick ends the last lease of a message, and one moves it after the receive has passed it over.
 const MAX_AWAITED_TICKS: u32 = 2;
 
+/// An estimate of what a message adds to a reply besides its body.
+const MESSAGE_OVERHEAD_BYTES: u64 = 256;
+
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
 pub(in crate::service) struct ReplyBudget(usize);
@@ -70,7 +71,7 @@ pub(in crate::service) struct ReplyBudget(usize);
 impl Default for ReplyBudget {
     fn default() -> Self {
         const OTHER_FIELDS_BYTES: usize = 1_024;
-        Self(MAX_WIRE_BYTES - OTHER_FIELDS_BYTES)
+        Self(MAX_REPLY_BYTES - OTHER_FIELDS_BYTES)
     }
 }
 
@@ -192,6 +193,12 @@ pub(in crate::service) async fn receive_notifications_in(
     let reader = NotificationReader { queue: &queue, region: DEFAULT_REGION, server_url: None };
     wrap_in_notifications(leader.service, reader, &mut reply.messages).await?;
     undelivered.deliver();
+
+    let mut budget = ReplyBudget::default();
+    let fitting = reply.messages.iter().take_while(|it| budget.try_reserve(*it)).count().max(1);
+    if fitting < reply.messages.len() {
+        drop(Undelivered::new(leader.service, queue, reply.messages.split_off(fitting)));
+    }
     Ok(reply)
 }
 
@@ -287,22 +294,17 @@ pub(in crate::service) async fn receive_together(
         counts.push(deliveries.len() - before);
     }
     let node = service.node();
-    let read = shard.read_stale(|view| read_rows(view, &node.data_keys, queue, &deliveries));
-    let (messages, read_count) = read_after_change(read)?;
+    let messages = read_messages(leader, queue, &deliveries).await?;
     record_receives(node.replica(), &calls[0].queue, &messages, commit, began);
     if needs_tick {
         wait_for_tick(shard, queue).await;
     }
 
     let mut messages = messages.into_iter().peekable();
-    let mut read = &deliveries[..read_count];
+    let mut unassigned = &deliveries[..];
     let results = calls.iter().zip(counts).map(|(call, count)| {
-        let Some(own) = read.split_off(..count) else {
-            read = &[];
-            // They stay leased, so that a retry with the key gets them.
-            return Some(Err(ServiceError::unknown("the messages did not fit into the reply")));
-        };
-        // Messages that have gone meanwhile are missing.
+        let own = unassigned.split_off(..count)?;
+        // Messages that have gone meanwhile, or have returned to the queue, are missing.
         let own_messages =
             own.iter().filter_map(|it| messages.next_if(|next| next.receipt == it.receipt.0));
         let reply = ReceiveReply { messages: own_messages.collect() };
@@ -540,7 +542,7 @@ impl QueueDefaults {
         Self {
             wait_ms: attributes.polling_wait_s * 1_000,
             lease_ms: u64::from(attributes.visibility_timeout_s) * 1_000,
-            messages_per_reply: messages_per_reply(attributes),
+            messages_per_reply: messages_per_reply(attributes.max_message_bytes.into()),
         }
     }
 }
@@ -664,25 +666,22 @@ async fn return_messages(
     check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
 }
 
-/// How many messages fit into a reply if all have the queue's maximum message size.
-pub(in crate::service) fn messages_per_reply(attributes: &Attributes) -> u32 {
-    let messages_per_reply =
-        MAX_BODY_BYTES_PER_CALL / (attributes.max_message_bytes as usize).max(1);
-    u32::try_from(messages_per_reply.max(1)).unwrap_or(u32::MAX)
+/// How many messages with bodies of this size fit into a reply.
+fn messages_per_reply(body_bytes: u64) -> u32 {
+    let count = MAX_REPLY_BYTES as u64 / (body_bytes + MESSAGE_OVERHEAD_BYTES);
+    u32::try_from(count.max(1)).unwrap_or(u32::MAX)
 }
 
 /// How many messages a receive leases if the requested number could exceed a reply. The mean size
 /// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
-fn messages_to_lease(
+pub(in crate::service) fn messages_to_lease(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     requested: u32,
 ) -> ServiceResult<u32> {
     let totals = shard.with_machine(|machine| machine.status(queue).map(|status| status.totals))?;
     let mean_bytes = totals.and_then(|totals| totals.sent_bytes.checked_div(totals.sent));
-    let estimate = mean_bytes.and_then(|mean| (MAX_BODY_BYTES_PER_CALL as u64).checked_div(mean));
-    let estimate = estimate.and_then(|estimate| u32::try_from(estimate).ok());
-    Ok(requested.min(estimate.unwrap_or(requested)).max(1))
+    Ok(requested.min(messages_per_reply(mean_bytes.unwrap_or(0))))
 }
 
 /// Reads the messages of a receive, as many as a reply holds and this node can open; the others return to the queue.
@@ -758,7 +757,7 @@ mod tests {
 
     #[test]
     fn a_reply_holds_as_many_messages_as_fit_into_the_wire_limit() {
-        for (body_bytes, fits) in [(1024 * 1024, 19), (160 * 1024, 127), (100 * 1024, 128)] {
+        for (body_bytes, fits) in [(1024 * 1024, 3), (32 * 1024, 127), (30 * 1024, 128)] {
             let message = Message { body: vec![7; body_bytes].into(), ..Message::default() };
             let mut budget = ReplyBudget::default();
             let messages: Vec<_> = (0..128)
@@ -766,7 +765,7 @@ mod tests {
                 .collect();
             assert_eq!(messages.len(), fits, "{body_bytes}");
             assert!(
-                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_WIRE_BYTES
+                tercet_proto::Message::encoded_len(&ReceiveReply { messages }) <= MAX_REPLY_BYTES
             );
         }
     }
@@ -778,8 +777,8 @@ mod tests {
         // Each send is a number of messages and their size.
         for (queue, sends, expected) in [
             ("small", &[(128, 10)][..], 128),
-            ("large", &[(9, MIB), (9, MIB)], 16),
-            ("mixed", &[(10, MIB), (10, MIB), (100, 10)], 19),
+            ("large", &[(9, MIB), (9, MIB)], 3),
+            ("mixed", &[(10, MIB), (10, MIB), (100, 10)], 3),
         ] {
             let queue = || queue.to_owned();
             let attributes = Some(wire::QueueAttributes {

@@ -20,8 +20,10 @@ use crate::sets::Set;
 fn status(failure: &Failure, service: ServiceKind) -> Status {
     let code = match failure {
         Failure::Refused(refusal) => status_code(*refusal),
-        Failure::NotApplied(_) | Failure::Elsewhere(_) | Failure::Busy { .. } => Code::Unavailable,
-        Failure::Unknown(_) => Code::Unknown,
+        Failure::NotApplied(_)
+        | Failure::Elsewhere(_)
+        | Failure::Busy { .. }
+        | Failure::Unknown(_) => Code::Unavailable,
     };
     let (outcome, text) = describe(failure, service);
     let mut status = with_outcome(code, &text, &outcome);

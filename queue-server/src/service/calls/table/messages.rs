@@ -5,14 +5,13 @@ use std::time::Duration;
 use tercet_proto::Message as _;
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::limits::MAX_DEDUP_ID_BYTES;
 use tercet_queue_core::{NameKind, QueueId};
 use tercet_queue_directory::Permission::{Receive, Send};
 
 use crate::service::access::permissions::RequiredPermission;
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
-use crate::service::calls::request_ids::digest_input_of_messages;
+use crate::service::calls::request_ids::{bind_idempotency_key, digest_input_of_messages, is_key};
 use crate::service::cluster::nodes;
 use crate::service::leader::forwarding::LEADER_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
@@ -39,6 +38,10 @@ impl ServiceOperation for SendRequest {
 
     fn digest_input(&mut self) -> Vec<u8> {
         digest_input_of_messages(&self.queue, &mut self.messages)
+    }
+
+    fn identify(&mut self, caller: &Caller) {
+        bind_idempotency_key(&mut self.idempotency_key, caller);
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -101,6 +104,7 @@ impl ServiceOperation for ReceiveRequest {
 
     fn identify(&mut self, caller: &Caller) {
         self.consumer = consumer_name(caller);
+        bind_idempotency_key(&mut self.idempotency_key, caller);
     }
 
     fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {
@@ -287,6 +291,10 @@ impl ServiceOperation for PublishRequest {
         digest_input_of_messages(&self.topic, &mut self.messages)
     }
 
+    fn identify(&mut self, caller: &Caller) {
+        bind_idempotency_key(&mut self.idempotency_key, caller);
+    }
+
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
@@ -376,10 +384,6 @@ impl ServiceOperation for OpenSessionRequest {
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         nodes::open_session(context.service, self, context.caller).boxed()
     }
-}
-
-fn is_key(idempotency_key: &str) -> bool {
-    (1..=MAX_DEDUP_ID_BYTES).contains(&idempotency_key.len())
 }
 
 /// What is left of a wait. A long poll stays one, because a limit refuses only short polls.

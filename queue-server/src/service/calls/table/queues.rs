@@ -6,10 +6,12 @@ use tercet_proto::rpc::RequestMessage as _;
 use tercet_queue_core::{NameKind, Refusal};
 use tercet_queue_directory::Permission::{Manage, Operate, Read};
 
+use crate::service::Caller;
 use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::calls::request_ids::bind_idempotency_key;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::ReplyFuture;
 use crate::service::leader::leader_call::{LeaderCall, WithCreator};
@@ -304,6 +306,10 @@ impl ServiceOperation for RunScheduleRequest {
         Some(Audit::Change(format!("{} of {}", self.name, self.queue)))
     }
 
+    fn identify(&mut self, caller: &Caller) {
+        bind_idempotency_key(&mut self.idempotency_key, caller);
+    }
+
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
         at_leader(context.service, self).boxed()
     }
@@ -312,6 +318,10 @@ impl ServiceOperation for RunScheduleRequest {
 impl LeaderCall for RunScheduleRequest {
     fn target(&self) -> Option<(NameKind, &str)> {
         Some((NameKind::Queue, &self.queue))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !self.idempotency_key.is_empty()
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
