@@ -8,6 +8,7 @@ which runs however the script exits.
 import argparse
 import atexit
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -45,13 +46,29 @@ def print_exception(kind, error, trace):
 sys.excepthook = print_exception
 
 
+@functools.cache
+def programs_folder():
+    """TERCET_BIN, or else the folder of the demo's build, to which this adds `tercet-bench`."""
+    if "TERCET_BIN" not in os.environ:
+        root = pathlib.Path(__file__).resolve().parents[2]
+        # The settings of ./cluster/demo, so that nothing is compiled again.
+        command = [root / "cluster/cargo", "build", "--locked", "--workspace", "--bins"]
+        command += ["--no-default-features", "--features", "test-build"]
+        if subprocess.run(command, stdout=sys.stderr).returncode != 0:
+            die("the programs do not build; to use others, name their folder in TERCET_BIN")
+
+        target = os.environ.get("CARGO_TARGET_DIR") or pathlib.Path.home() / ".cache/tercet/target"
+        # The scripts that this one starts inherit it.
+        os.environ["TERCET_BIN"] = str(root / target / "debug")
+    return os.environ["TERCET_BIN"]
+
+
 def binary(name="tercet"):
-    """The path of a program in TERCET_BIN, or else in the release build."""
-    target = os.environ.get("CARGO_TARGET_DIR", os.path.expanduser("~/.cache/tercet/target"))
-    path = os.path.join(os.environ.get("TERCET_BIN", os.path.join(target, "release")), name)
-    return (
-        path if os.access(path, os.X_OK) else die(f"{path} is missing: build it, or set TERCET_BIN")
-    )
+    """The path of a program."""
+    path = os.path.join(programs_folder(), name)
+    if not os.access(path, os.X_OK):
+        die(f"{path} is missing: build it, or unset TERCET_BIN")
+    return path
 
 
 def arguments(description, has_app=False, **options):

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  start the cluster ─> users send and open packets ──────> check every account ─> report
-//!                       faults: kill, pause a ledger shard, kill
+//!                       faults: pause a ledger and meanwhile kill the queue's leader; kill a ledger's
 //! ```
 //!
 //! Invariant: no process and no directory is left behind, except with `--keep`.
@@ -18,14 +18,15 @@ use tercet_cli::error::Error;
 use tercet_cli::interrupt::interruption;
 use tercet_cli::local::{self, LocalClusterOptions};
 use tercet_cli::output;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use crate::outage::{Outage, OutageResult, inject};
-use crate::sets::{Sets, queue_client};
+use crate::outage::{CreditQueue, OutageResult, kill_ledger_leader, pause_ledger};
 use crate::users::{PaymentResults, SmallLoad, seconds};
 
-/// How often the credits in the queue are counted.
-const COUNT_INTERVAL: Duration = Duration::from_millis(250);
+/// What a user can do after a demo whose cluster is gone.
+const NEXT_STEP: &str = "\
+The cluster has stopped. To open a red packet yourself, run: ./cluster/demo --keep
+To send your first message, see README.md.";
 /// The example shop. It is compiled in, so that the demo needs no checkout.
 const SHOP_SCRIPT: &str = include_str!("../../shop.mjs");
 
@@ -62,8 +63,8 @@ struct DemoReport {
     payments: PaymentResults,
     /// How long the paused ledger shard accepted no writes.
     paused: Duration,
-    /// The most credits that were in the queue meanwhile.
-    most_queued: u64,
+    /// The credits that waited in the queue when its leader was killed.
+    queued_at_kill: u64,
     /// The results of killing a queue server and a ledger server, in this order.
     kills: [OutageResult; 2],
 }
@@ -86,7 +87,12 @@ impl Demo {
         let (report, pages) = result?;
         output::out(&format!("\n{}", report.text()));
         if is_kept {
-            output::out(&format!("\n{pages}\n{}", how_to_stop(&directory, self.dir.is_none())));
+            output::out(&format!(
+                "\nNext, open the phone's page, sign up and send a red packet.\n{pages}"
+            ));
+            output::out(&how_to_stop(&directory, self.dir.is_none()));
+        } else if report.is_ok() {
+            output::out(&format!("\n{NEXT_STEP}"));
         }
         if let Some(path) = &self.json {
             fs::write(path, format!("{:#}\n", report.json())).map_err(Error::on(path))?;
@@ -174,43 +180,35 @@ async fn run_demo(
     let sleep_until_percent =
         |percent: u64| sleep_until(start + Duration::from_millis(secs * 1000 * percent / 100));
     let note = |text: &str| output::note(&format!("{:>3} s  {text}", start.elapsed().as_secs()));
-    sleep_until_percent(10).await;
-    note("The leader of the queue is killed");
-    let queue_kill = inject(Outage::KillQueue, directory, &cluster).await?;
-    note("It is running again");
-    sleep_until_percent(40).await;
+
+    sleep_until_percent(20).await;
+    let credit_queue = CreditQueue::find(&cluster).await?;
     note(
         "The ledger of one of the two sets stops: credits wait in the queue, and phones show \"waiting\"",
     );
-    let (paused, most_queued) = pause_ledger(directory, &cluster).await?;
-    note("It works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
+    let pause = async {
+        let paused = pause_ledger(&cluster).await?;
+        note("The ledger works again, and pulls the credits: \"waiting\" becomes \"arrived\"");
+        Ok::<_, Error>(paused)
+    };
+    let kill = async {
+        let credits = credit_queue.wait_for_credits().await;
+        note(&format!("The leader of the queue is killed while {credits} credits wait in it"));
+        let kill = credit_queue.kill_leader(directory, &cluster).await?;
+        note("The killed queue server is running again");
+        Ok((credits, kill))
+    };
+    let (paused, (queued_at_kill, queue_kill)) = tokio::try_join!(Box::pin(pause), Box::pin(kill))?;
+
     sleep_until_percent(70).await;
     note("The leader of a ledger is killed");
-    let ledger_kill = inject(Outage::KillLedger, directory, &cluster).await?;
+    let ledger_kill = kill_ledger_leader(directory, &cluster).await?;
     note("It is running again");
+
     sleep_until_percent(100).await;
     let payments = Box::pin(load.finish(&cluster)).await?;
     let kills = [queue_kill, ledger_kill];
-    Ok((DemoReport { seed, payments, paused, most_queued, kills }, pages))
-}
-
-/// Pauses the ledger of one set. Returns for how long, and the most credits that were in the queue meanwhile.
-async fn pause_ledger(
-    directory: &ClusterDir,
-    cluster: &ClusterFile,
-) -> Result<(Duration, u64), Error> {
-    let sets = Sets::of(cluster).await?;
-    let queues = queue_client(cluster)?;
-    let mut pause = Box::pin(inject(Outage::PauseLedger, directory, cluster));
-    let mut most_queued = 0;
-    loop {
-        match timeout(COUNT_INTERVAL, &mut pause).await {
-            Ok(paused) => return Ok((paused?.outage, most_queued)),
-            Err(_) => {
-                most_queued = most_queued.max(sets.queued_credits(&queues).await.unwrap_or(0));
-            }
-        }
-    }
+    Ok((DemoReport { seed, payments, paused, queued_at_kill, kills }, pages))
 }
 
 impl DemoReport {
@@ -221,7 +219,7 @@ impl DemoReport {
 
     /// Whether phones showed "waiting", and the queue itself had credits.
     const fn has_used_queue(&self) -> bool {
-        self.payments.totals.queued > 0 && self.most_queued > 0
+        self.payments.totals.queued > 0 && self.queued_at_kill > 0
     }
 
     /// The results as five plain sentences.
@@ -235,8 +233,8 @@ impl DemoReport {
         [
             self.payments.sent_text(),
             format!(
-                "For {} the ledger of one of the two sets stood still, and up to {} credits waited in the queue.",
-                seconds(self.paused), self.most_queued
+                "For {} the ledger of one of the two sets stood still. {} credits waited in the queue when its leader was killed.",
+                seconds(self.paused), self.queued_at_kill
             ),
             self.payments.queued_text(),
             arrived,
@@ -255,7 +253,7 @@ impl DemoReport {
         json["ok"] = json!(self.is_ok());
         json["seed"] = json!(self.seed);
         json["paused_ms"] = json!(self.paused.as_millis());
-        json["most_in_queue"] = json!(self.most_queued);
+        json["queued_at_kill"] = json!(self.queued_at_kill);
         json["killed"] = json!(self.kills.each_ref().map(|kill| &kill.node));
         json["outage_ms"] = json!(self.kills.each_ref().map(|kill| kill.outage.as_millis()));
         json
@@ -271,10 +269,8 @@ mod tests {
 
     fn report() -> DemoReport {
         let item = AuditItem { number: 1, name: "sum".to_owned(), ok: true, detail: String::new() };
-        let kill = |node: &str| OutageResult {
-            node: Some(node.to_owned()),
-            outage: Duration::from_millis(840),
-        };
+        let kill =
+            |node: &str| OutageResult { node: node.to_owned(), outage: Duration::from_millis(840) };
         let totals = PaymentTotals {
             users: 60,
             packets: 412,
@@ -292,14 +288,14 @@ mod tests {
             audit: AuditReply { ok: true, items: vec![item], ..AuditReply::default() },
         };
         let kills = [kill("1"), kill("a2")];
-        DemoReport { seed: 7, payments, paused: Duration::from_secs(5), most_queued: 90, kills }
+        DemoReport { seed: 7, payments, paused: Duration::from_secs(5), queued_at_kill: 90, kills }
     }
 
     #[test]
     fn summary_has_five_plain_sentences() {
         let expected = "\
 412 red packets were sent and 1,377 shares opened: 9,120.40 yuan were paid out.
-For 5.0 s the ledger of one of the two sets stood still, and up to 90 credits waited in the queue.
+For 5.0 s the ledger of one of the two sets stood still. 90 credits waited in the queue when its leader was killed.
 96 payments could not be booked at once and went into the queue; 41 phones showed \"waiting\".
 All payments arrived, the slowest after 5.2 s. None is missing, and none was booked twice.
 Two of the six servers were killed and restarted: the queue was unavailable for 0.8 s, the ledger for 0.8 s.";
@@ -311,7 +307,7 @@ Two of the six servers were killed and restarted: the queue was unavailable for 
     fn demo_fails_if_nothing_was_queued_or_the_money_is_wrong() {
         type ReportChange = fn(&mut DemoReport);
         let table: [(&str, ReportChange); 6] = [
-            ("no payment went through the queue", |report| report.most_queued = 0),
+            ("no payment went through the queue", |report| report.queued_at_kill = 0),
             ("no payment went through the queue", |report| report.payments.totals.queued = 0),
             ("1 payments are missing", |report| {
                 report.payments.differences.missing.push("a share".to_owned());

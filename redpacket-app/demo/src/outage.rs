@@ -10,22 +10,24 @@ use redpacket_client::Id;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use rustix::process::Signal;
+use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
-use tercet_cli::connection;
 use tercet_cli::error::Error;
 use tercet_cli::local::{self, NodeSelector};
 use tercet_client::{Client, NewMessage, QueueAttributes};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, SHARDS};
-use crate::sets::id_in_set;
+use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
+use crate::sets::{id_in_set, queue_client};
 use crate::write_pause::pause_ledger_shard;
 
 /// A killed server is restarted after this.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a ledger shard accepts no writes.
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
-/// The last ledger shard is paused, so that this fault hits another shard than `KillLedger`. Each
+/// How long credits gather in the queue before its leader is killed.
+const GATHERING_TIME: Duration = Duration::from_millis(2_500);
+/// The last ledger shard is paused, so that this fault hits another shard than the kill. Each
 /// set has a ledger shard and then a packet shard.
 const PAUSED_SHARD: u32 = 2 * SHARDS - 1;
 /// Pause between two test writes.
@@ -33,59 +35,96 @@ const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The name of a queue, or the id of an account, determines its shard. At most this many names or
-/// ids are tried to find one in the first shard.
+/// ids are tried to find one in a given shard.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 
-/// A part of a local cluster that fails for a few seconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outage {
-    /// The leader of the first queue shard is killed and restarted.
-    KillQueue,
-    /// The leader of the first ledger shard is killed and restarted.
-    KillLedger,
-    /// The last ledger shard accepts no writes, as during a backup.
-    PauseLedger,
-}
-
-/// The effect of a fault, measured when the fault is over.
+/// The effect of a kill, measured when the server runs again.
 #[derive(Clone, Debug)]
 pub(crate) struct OutageResult {
-    /// The server that was killed, if one was.
-    pub(crate) node: Option<String>,
+    /// The server that was killed.
+    pub(crate) node: String,
     /// The longest time in which no write to the shard succeeded.
     pub(crate) outage: Duration,
 }
 
-/// Injects a fault. Returns when the cluster works again.
-///
-/// Fails if the shard has no leader, or a killed server does not start again.
-pub(crate) async fn inject(
-    fault: Outage,
+/// Stops the writes of the last ledger shard for some seconds, as a backup does. Returns for how long.
+pub(crate) async fn pause_ledger(cluster: &ClusterFile) -> Result<Duration, Error> {
+    pause_ledger_shard(cluster, PAUSED_SHARD, WRITE_PAUSE_LENGTH).await
+}
+
+/// Kills the leader of the first ledger shard, and restarts it.
+pub(crate) async fn kill_ledger_leader(
     directory: &ClusterDir,
     cluster: &ClusterFile,
 ) -> Result<OutageResult, Error> {
-    match fault {
-        Outage::KillQueue => {
-            let queue = TestQueue::create(cluster).await?;
-            let node = local::wait_for_leader(directory, &NodeSelector::Leader).await?;
-            let kill = kill_and_restart(directory, &node);
-            let (restarted, outage) = longest_outage(async || queue.write().await, kill).await;
-            restarted?;
-            queue.delete().await?;
-            Ok(OutageResult { node: Some(node), outage })
+    let account = TestAccount::open(cluster).await?;
+    let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
+
+    let kill = kill_and_restart(directory, &node);
+    let (restarted, outage) = longest_outage(async || account.write().await, kill).await;
+    restarted?;
+    Ok(OutageResult { node, outage })
+}
+
+/// The queue in which the credits for the paused ledger wait.
+pub(crate) struct CreditQueue {
+    name: String,
+    shard: u32,
+    /// It is in the same shard.
+    test_queue: TestQueue,
+}
+
+impl CreditQueue {
+    pub(crate) async fn find(cluster: &ClusterFile) -> Result<Self, Error> {
+        let client = queue_client(cluster)?;
+        let name = format!("credits-{}", SHARDS - 1);
+        let shard = client.get_queue(&name).await.map_err(Error::call("get queue"))?.shard;
+        Ok(Self { name, shard, test_queue: TestQueue::create(client, shard).await? })
+    }
+
+    /// Waits until credits have gathered, and returns their number. It is 0 if none comes in time.
+    pub(crate) async fn wait_for_credits(&self) -> u64 {
+        sleep(GATHERING_TIME).await;
+
+        let deadline = Instant::now() + WRITE_PAUSE_LENGTH;
+        loop {
+            let queue = self.test_queue.client.get_queue(&self.name).await;
+            let counters = queue.ok().and_then(|queue| queue.counters).unwrap_or_default();
+            let credits = counters.visible + counters.leased + counters.delayed;
+            if credits > 0 || Instant::now() >= deadline {
+                return credits;
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        Outage::KillLedger => {
-            let account = TestAccount::open(cluster).await?;
-            let node = local::wait_for_leader(directory, &NodeSelector::LedgerLeader).await?;
-            let kill = kill_and_restart(directory, &node);
-            let (restarted, outage) = longest_outage(async || account.write().await, kill).await;
-            restarted?;
-            Ok(OutageResult { node: Some(node), outage })
+    }
+
+    /// Kills the leader of its shard, and restarts it.
+    pub(crate) async fn kill_leader(
+        self,
+        directory: &ClusterDir,
+        cluster: &ClusterFile,
+    ) -> Result<OutageResult, Error> {
+        let node = self.wait_for_leader(cluster).await?;
+
+        let kill = kill_and_restart(directory, &node);
+        let (restarted, outage) =
+            longest_outage(async || self.test_queue.write().await, kill).await;
+        restarted?;
+
+        self.test_queue.delete().await?;
+        Ok(OutageResult { node, outage })
+    }
+
+    async fn wait_for_leader(&self, cluster: &ClusterFile) -> Result<String, Error> {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        while Instant::now() < deadline {
+            let statuses = admin::fetch_statuses(cluster.of(NodeKind::Queue)).await;
+            if let Some(leader) = admin::leader_of(&statuses, self.shard) {
+                return Ok(leader);
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        Outage::PauseLedger => {
-            let outage = pause_ledger_shard(cluster, PAUSED_SHARD, WRITE_PAUSE_LENGTH).await?;
-            Ok(OutageResult { node: None, outage })
-        }
+        Err(Error::NoLeader { shard: "the shard with the credits" })
     }
 }
 
@@ -125,25 +164,23 @@ pub async fn longest_outage<T>(
     }
 }
 
-/// A queue of the first shard, for test writes.
+/// A queue for test writes.
 struct TestQueue {
     client: Client,
     name: String,
 }
 
 impl TestQueue {
-    async fn create(cluster: &ClusterFile) -> Result<Self, Error> {
-        let config = connection::client_config(cluster.addresses(NodeKind::Queue));
-        let client = Client::new(config).map_err(Error::call("queue"))?;
+    async fn create(client: Client, shard: u32) -> Result<Self, Error> {
         for number in 0..MAX_PLACEMENT_ATTEMPTS {
             let name = format!("demo-{number}");
             let created = client.create_queue(&name, QueueAttributes::default()).await;
-            if created.map_err(Error::call("create queue"))?.shard == FIRST_SHARD {
+            if created.map_err(Error::call("create queue"))?.shard == shard {
                 return Ok(Self { client, name });
             }
             client.delete_queue(&name).await.map_err(Error::call("delete queue"))?;
         }
-        Err(Error::Other(format!("no queue was placed in shard {FIRST_SHARD}")))
+        Err(Error::Other(format!("no queue was placed in shard {shard}")))
     }
 
     async fn write(&self) -> bool {

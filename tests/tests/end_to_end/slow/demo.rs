@@ -39,7 +39,14 @@ fn demo_credits_queued_payments_exactly_once() {
     assert!(output.status.success(), "the demo failed: {text}{stderr}");
     let results = std::fs::read(&file).expect("read the results");
     let results: Value = serde_json::from_slice(&results).expect("parse the results");
-    for field in ["packets", "shares", "credits_queued", "phones_waiting", "longest_wait_ms"] {
+    for field in [
+        "packets",
+        "shares",
+        "credits_queued",
+        "queued_at_kill",
+        "phones_waiting",
+        "longest_wait_ms",
+    ] {
         assert!(results[field].as_u64() > Some(0), "{field}: {results}");
     }
     assert_eq!(
