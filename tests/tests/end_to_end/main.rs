@@ -41,6 +41,7 @@ mod phone;
 mod placement;
 mod polling_clients;
 mod problems;
+mod public_grpc;
 mod restart;
 mod signed_calls;
 #[cfg(feature = "slow")]
