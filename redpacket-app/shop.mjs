@@ -16,7 +16,7 @@ const MAX_BODY_BYTES = 65_536;
 
 const [tercet, port = "0"] = process.argv.slice(2);
 if (!URL.canParse(tercet)) {
-  console.error("usage: node shop.mjs TERCET_URL [PORT], for example http://localhost:7110");
+  console.error("usage: node shop.mjs TERCET_URL [PORT], for example http://localhost:7113");
   process.exit(2);
 }
 // The first four digits of an id are the number of its set. Every cluster has set 0.

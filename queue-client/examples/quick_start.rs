@@ -1,7 +1,7 @@
 //! Creates a queue, sends messages and consumes them until all are acknowledged.
 //!
-//! Run it against any cluster: `cargo run --example quick_start -- 127.0.0.1:7100 127.0.0.1:7103
-//! 127.0.0.1:7106`
+//! Run it against any cluster: `cargo run --example quick_start -- 127.0.0.1:7100 127.0.0.1:7104
+//! 127.0.0.1:7108`
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

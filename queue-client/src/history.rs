@@ -27,7 +27,7 @@ const SOURCES_PER_PAGE: u32 = 1000;
 impl Client {
     /// Commits half messages or rolls them back. One result for each id, in order.
     ///
-    /// Errors: `Refused` with the first refusal, if no message was confirmed.
+    /// Errors: `Refused` if no message was confirmed.
     pub async fn confirm_half(
         &self,
         queue: &str,

@@ -152,6 +152,12 @@ class Calls(unittest.TestCase):
         received = [(message.id, message.times_received) for message in queue.drain()]
         self.assertEqual(received, [(number, 1) for number in ids])
 
+    def test_no_check_of_a_large_half_message_is_skipped(self):
+        queue = Queue(transaction={"first_check_s": 3600, "max_checks": 1})
+        queue.send(*[b"x"] * 100)
+        ids = queue.send(*[bytes(MIB)] * 5, half=True, first_check_s=1)
+        self.assertEqual(queue.take_checks() + queue.take_checks(), ids)
+
     def test_a_full_queue_is_not_retried(self):
         queue = Queue(max_messages=1)
         queue.send(b"x")
@@ -175,7 +181,7 @@ class Calls(unittest.TestCase):
         (slow,) = queue.send(b"slow", half=True, first_check_s=3600)
         self.assertEqual(queue.take_checks(), ids)
         self.assertEqual(queue.take_checks(), ids)
-        wait_until("it is a problem", lambda: "transactions are undecided" in tercet("problems"))
+        wait_until("it is a problem", lambda: "transactions are undecided" in tercet("cluster", "problems"))
 
         self.assertIn("rolled back", tercet("message", "rollback", queue.name, str(slow)))
         undecided = tercet("message", "search", queue.name, "--state", "half", "--ids")

@@ -56,15 +56,15 @@ pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// gRPC: timeout for reading a request body; on a stream, for each message from its first byte.
 pub(crate) const GRPC_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// gRPC: memory of the health checks of one connection, which need no key pair.
-pub(crate) const MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION: usize = 256 * 1024;
+pub(crate) const MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION: usize = 256 * 1024;
 /// gRPC: what the HTTP/2 stream of a call counts besides its messages.
 pub(crate) const GRPC_CALL_BYTES: usize = 4 * 1024;
 /// gRPC: the same for `Exchange` and `Consume`.
 pub(crate) const GRPC_STREAM_BYTES: usize = 16 * 1024;
 /// gRPC: bytes that a client may send on a stream that is not read.
 pub(crate) const GRPC_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// gRPC: bytes of a request to a public service.
-pub(crate) const MAX_GRPC_PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
+/// gRPC: bytes of a request for health or reflection.
+pub(crate) const MAX_GRPC_ANONYMOUS_REQUEST_BYTES: usize = 4 * 1024;
 /// gRPC: calls on one connection that the client has cancelled before they were read. Equal to the
 /// limit of concurrent calls, so that a client can cancel all its calls when a node is slow. Beyond
 /// it the client is disconnected.

@@ -47,8 +47,8 @@ async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_above_the_size_limit_of_their_queue_can_be_received() {
-    const BATCHES: usize = 3;
-    const BATCH: usize = 8;
+    const BATCHES: usize = 8;
+    const BATCH: usize = 3;
     let node = SingleNode::keyless(&[]).wait_until_ready();
     let client = node.client().await;
     client.create_queue("dead", QueueAttributes::default()).await.expect("create the queue");

@@ -90,7 +90,7 @@ async fn check_node(grpc: &str, http: &str) {
 }
 
 /// Uses the transactional queue through one node with a plain gRPC client. The node may not host
-/// the queue's shard; it forwards the calls that it does not redirect.
+/// the queue's shard; it forwards the calls.
 async fn check_transactional_queue(client: &Client, grpc: &str) {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("address");
     let mut node = QueueClient::new(endpoint.connect().await.expect("connect"));

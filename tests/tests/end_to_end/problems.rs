@@ -351,7 +351,10 @@ fn each_problem_of_a_queue_or_topic_is_listed_for_its_readers_until_it_ends() {
     observer.expect(&[]);
 
     let of_first_test = ["messages_expiring", "messages_expired", "tenant_paused", "queue_paused"];
-    let tested = [&expected.map(|(kind, _)| kind)[..], &of_first_test, &KINDS_OF_NODES].concat();
+    // `tests/sqs/test_grpc.py` causes this one, because the command sends no half messages.
+    let of_grpc = ["undecided_transactions"];
+    let tested =
+        [&expected.map(|(kind, _)| kind)[..], &of_first_test, &of_grpc, &KINDS_OF_NODES].concat();
     let guide = read("docs/operate/monitor.md");
     for kind in ProblemKind::ALL.map(ProblemKind::name) {
         assert!(tested.contains(&kind) && guide.contains(&format!("| `{kind}` |")), "{kind}");

@@ -2,7 +2,9 @@
 
 use regex_lite::Regex;
 use tercet_machine::limits::{MAX_SESSIONS, MAX_SHARDS, SESSION_IDLE_MS};
-use tercet_proto::limits::{MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
+use tercet_proto::limits::{
+    MAX_BODY_BYTES_PER_CALL, MAX_MESSAGES_PER_CALL, MAX_REPLY_BYTES, MAX_WAIT_MS,
+};
 use tercet_queue_core::limits::*;
 use tercet_queue_directory::limits::MAX_NAMES;
 
@@ -36,6 +38,7 @@ fn expected_rows() -> Vec<ExpectedRow> {
         ),
         row!("call", MAX_BATCH, MAX_SEND_BYTES),
         row!("call", MAX_MESSAGES_PER_CALL, MAX_BODY_BYTES_PER_CALL),
+        row!("reply to a receive", MAX_REPLY_BYTES),
         row!("headers", MAX_HEADERS, MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES),
         row!("attributes", MAX_MESSAGE_ATTRIBUTES),
         row!("tenant", MAX_TENANT_BYTES),

@@ -186,8 +186,8 @@ pub enum Command {
         /// The messages in order.
         messages: Vec<NewMessage>,
     },
-    /// As `Receive`, unless the queue remembers a receive with this key, and all its leases are
-    /// unchanged: then the leases restart, and the reply has the same messages and receipts.
+    /// As `Receive`, unless the queue remembers a receive with this key, and its first leases are
+    /// unchanged: then those restart, and the reply has their messages and receipts.
     ///
     /// Refuses: as `Receive`.
     #[bilrost(tag(18), message)]

@@ -5,7 +5,7 @@ use tercet_machine::{Layout, RowSource, StoreFailure, TimestampMs};
 
 use crate::model::attempts::DeliveryAttempts;
 use crate::model::ids::{MessageId, QueueId};
-use crate::model::message::MessageRow;
+use crate::model::message::{MessageRow, size};
 use crate::model::reply::TransactionCheck;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys;
@@ -59,6 +59,24 @@ impl QueueMachine {
         checks: &[TransactionCheck],
     ) -> Result<Vec<MessageView>, StoreFailure> {
         self.read_half_messages(rows, queue, checks.iter().map(|check| (check.id, check.next)))
+    }
+
+    /// The sizes of up to `count` half messages whose checks are due at `now`, in the order of their
+    /// checks. Units: bytes of body and headers. Errors: the store failed, or a row is damaged.
+    pub fn sizes_of_due_checks(
+        &self,
+        rows: &dyn RowSource,
+        queue: QueueId,
+        now: TimestampMs,
+        count: usize,
+    ) -> Result<Vec<usize>, StoreFailure> {
+        let Some(live) = self.live_queue(queue) else { return Ok(Vec::new()) };
+        let due = live.half_messages.due_checks(now).take(count).map(|id| (id, now));
+        let views = self.read_half_messages(rows, queue, due)?;
+        Ok(views
+            .iter()
+            .map(|it| size(it.message.body_bytes as usize, &it.message.headers))
+            .collect())
     }
 
     /// Reads half messages, given with the time of their next check.

@@ -40,7 +40,7 @@ tercet_machine::refusals! {
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
     NotTransactional = 37, "the queue has no transaction policy";
     TooManyHalfMessages = 38, "too many half messages are waiting for a commit or rollback";
-    DecisionUnknown = 39, "it is unknown whether this message was committed or rolled back: it is not undecided, and the queue remembers only its latest decisions";
+    DecisionUnknown = 39, "the outcome is unknown: no half message with this id waits, and the queue remembers no decision about it; if its transaction has committed, send it again";
     AlreadyRolledBack = 40, "the half message was already rolled back, and will never be delivered: if its transaction has committed, send it again";
     RewindOff = 41, "the queue retains no acked messages, so it cannot be rewound";
     RewindPositionChanged = 42, "the queue changed while the rewind was prepared: try again";

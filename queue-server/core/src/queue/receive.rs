@@ -113,8 +113,9 @@ impl Queue {
         Ok(reply)
     }
 
-    /// The leases of an earlier receive with the same idempotency key. Returns `None` if one of
-    /// them was ended or changed since, or if its message was purged or has expired.
+    /// The leases of an earlier receive with the same idempotency key, up to the first that was ended
+    /// or changed since, or whose message was purged or has expired. The leader ends the last ones if
+    /// their messages do not fit into its reply. Returns `None` if no lease is left.
     pub(crate) fn unchanged_leases(
         &self,
         first_result: &FirstResult,
@@ -126,7 +127,9 @@ impl Queue {
         let find_lease = |receipt: &DeliveryNumber| {
             Some((*receipt, *self.leases.get(*receipt).filter(is_unchanged)?))
         };
-        receipts.iter().map(find_lease).collect()
+
+        let leases: Vec<_> = receipts.iter().map_while(find_lease).collect();
+        if leases.is_empty() { None } else { Some(leases) }
     }
 
     /// The duration of the leases of a receive. Refuses: `LeaseOutOfRange`.

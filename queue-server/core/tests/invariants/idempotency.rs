@@ -242,13 +242,23 @@ fn repeated_receive_gets_the_same_receipts_and_starts_their_leases_again() {
 }
 
 #[test]
-fn receive_is_new_if_a_lease_has_ended_or_was_changed() {
+fn repeat_of_a_receive_that_was_cut_short_gets_the_messages_of_its_reply() {
+    let (mut test, queue) = TestShard::with_queue(Attributes::default());
+    test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
+    let first = receive(&mut test, queue, "k");
+
+    assert_eq!(settle(&mut test, queue, first[1], tercet_queue_core::SettleAction::Return), None);
+    assert_eq!(receive(&mut test, queue, "k"), first[..1]);
+}
+
+#[test]
+fn receive_is_new_if_its_first_lease_has_ended_or_was_changed() {
     for action in [Some(Ack), Some(SetLease(0)), Some(SetLease(5_000)), None] {
         let (mut test, queue) = TestShard::with_queue(Attributes::default());
         test.send(queue, &[("a", 0), ("b", 0), ("c", 0)]);
         let first = receive(&mut test, queue, "k");
         match action {
-            Some(action) => assert_eq!(settle(&mut test, queue, first[1], action), None),
+            Some(action) => assert_eq!(settle(&mut test, queue, first[0], action), None),
             None => test.advance_ms(1_000),
         }
         let second = receive(&mut test, queue, "k");

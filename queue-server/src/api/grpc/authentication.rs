@@ -13,7 +13,7 @@ use http::header::AUTHORIZATION;
 use tercet_backup::BackupKeys;
 use tercet_net::{
     BodyError, Budget, BudgetPermit, CertName, MessageLimits, PeerInfo, RequestMessages, Schema,
-    SharedBudget, holding,
+    SharedBudget, holding, is_loopback,
 };
 use tercet_proto::credentials::Credentials;
 use tercet_proto::limits::MAX_WIRE_BYTES;
@@ -27,7 +27,8 @@ use super::services::{ADMIN_SERVICES, GrpcServices};
 use crate::api::budget::{ApiBudgets, message_error_status, reserve_response};
 use crate::api::limits::{
     GRPC_BODY_TIMEOUT, GRPC_CALL_BYTES, GRPC_CALL_TIMEOUT, GRPC_STREAM_BYTES,
-    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION, MAX_GRPC_PUBLIC_REQUEST_BYTES,
+    GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION,
+    MAX_GRPC_ANONYMOUS_REQUEST_BYTES,
 };
 use crate::service::{Caller, KeyRing, Origin, ServiceError, ServiceRefusal, ServiceResult};
 
@@ -60,7 +61,7 @@ pub(crate) struct CallAuthentication {
 impl CallAuthentication {
     /// With `is_keyless`, calls need no key pair. That is meant for clusters on one machine.
     pub(crate) fn new(keys: Arc<KeyRing>, is_keyless: bool) -> Self {
-        let health_checks = SharedBudget::new(usize::MAX, MAX_GRPC_PUBLIC_BYTES_PER_CONNECTION);
+        let health_checks = SharedBudget::new(usize::MAX, MAX_GRPC_ANONYMOUS_BYTES_PER_CONNECTION);
         let budgets = ApiBudgets::new();
         Self { keys, is_keyless, accepts_operator_certificates: false, budgets, health_checks }
     }
@@ -184,7 +185,11 @@ async fn serve(
     mut request: HttpRequest,
     next: Next,
 ) -> Result<Response, Status> {
-    let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
+    let mut peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
+    // Beyond loopback, the TLS of the public address ends either here or at a trusted proxy.
+    peer.has_tls |= services.audience() == Audience::Public
+        && peer.address.is_some_and(|it| !is_loopback(it.ip()));
+
     let uri = request.uri().clone();
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
     let call_bytes = GRPC_CALL_BYTES + uri.path().len() + headers.sum::<usize>();
@@ -192,7 +197,7 @@ async fn serve(
     if uri.path().starts_with(HEALTH) {
         peer.protection.count_as_stranger();
         let budget = authentication.health_checks.of(&format!("{:?}", peer.address));
-        let (permit, max_bytes) = (hold(&budget, call_bytes)?, MAX_GRPC_PUBLIC_REQUEST_BYTES);
+        let (permit, max_bytes) = (hold(&budget, call_bytes)?, MAX_GRPC_ANONYMOUS_REQUEST_BYTES);
         let limits = MessageLimits { budget, message_type, max_bytes, timeout };
         let response = RequestMessages::run_charged(request, next, limits).await;
         return Ok(holding(response.map_err(message_error_status)?, permit));

@@ -25,7 +25,7 @@ use super::authentication::{CallAuthentication, authenticate};
 use super::routing::{Audience, PUBLIC_SERVICES};
 use crate::api::limits::{
     GRPC_KEEPALIVE_INTERVAL, GRPC_KEEPALIVE_TIMEOUT, GRPC_STREAM_WINDOW_BYTES, GRPC_TIMEOUTS,
-    MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS, MAX_GRPC_PUBLIC_REQUEST_BYTES,
+    MAX_GRPC_ANONYMOUS_REQUEST_BYTES, MAX_GRPC_HEADER_BYTES, MAX_GRPC_PENDING_RESETS,
     MAX_GRPC_STREAMS, PUBLIC_GRPC_KEEPALIVE_TIMEOUT,
 };
 use crate::service::QueueService;
@@ -86,7 +86,7 @@ fn standard_services(
     let (reporter, health) = tonic_health::server::health_reporter();
     tercet_runtime::spawn(report_health(service.clone(), reporter));
 
-    let max_bytes = MAX_GRPC_PUBLIC_REQUEST_BYTES;
+    let max_bytes = MAX_GRPC_ANONYMOUS_REQUEST_BYTES;
     Ok(Routes::new(health.max_decoding_message_size(max_bytes))
         .add_service(reflection(audience).build_v1()?.max_decoding_message_size(max_bytes))
         .add_service(reflection(audience).build_v1alpha()?.max_decoding_message_size(max_bytes)))

@@ -214,17 +214,18 @@ fn run_confirm_half<'a>(
     })
 }
 
-/// Fails a batch that has achieved nothing, with its first refusal. A program that sends one entry
-/// seldom reads the fields of a success. Each result is a refusal's number, or 0, and its text.
+/// Fails a batch that has achieved nothing. A program that sends one entry seldom reads the fields of
+/// a success. Each result is a refusal's number, or 0, and its text.
 fn ensure_any_success<'a>(
-    mut results: impl Iterator<Item = (u32, &'a String)>,
+    results: impl Iterator<Item = (u32, &'a String)> + Clone,
 ) -> ServiceResult<()> {
-    let Some((first, text)) = results.next() else { return Ok(()) };
-    if first == 0 || results.any(|(refusal, _)| refusal == 0) {
+    if results.clone().any(|(refusal, _)| refusal == 0) {
         return Ok(());
     }
 
-    let number = u16::try_from(first).map_err(ServiceError::unknown)?;
+    // The highest number, so that a forgotten decision hides no conflicting one.
+    let Some((refusal, text)) = results.max() else { return Ok(()) };
+    let number = u16::try_from(refusal).map_err(ServiceError::unknown)?;
     Err(ServiceError::Refused { number, text: text.clone() })
 }
 

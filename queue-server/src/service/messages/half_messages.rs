@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use tercet_machine::{RequestId, RowSource as _, StoreFailure};
-use tercet_proto::limits::MAX_WAIT_MS;
+use tercet_proto::limits::{MAX_MESSAGES_PER_CALL, MAX_WAIT_MS};
 use tercet_proto::queue::v1::*;
 use tercet_queue_core::{
     Command, MessageId, QueueId, QueueMachine, Refusal, Reply, TransactionCheck,
@@ -14,11 +14,11 @@ use tercet_replica::{RaftGroup, View};
 use tokio::time::{Instant, sleep_until};
 
 use crate::service::convert::stored_message;
-use crate::service::error::{ServiceRefusal, ServiceResult};
+use crate::service::error::{ServiceRefusal, ServiceResult, flatten};
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::receive::poll_until_closing;
-use crate::service::messages::receive::{ReplyBudget, messages_to_lease, read_after_change};
+use crate::service::messages::receive::{ReplyBudget, messages_per_reply, read_after_change};
 use crate::service::state::QueueService;
 
 /// Checks become due by time alone, so a wait polls for them at this interval.
@@ -74,11 +74,6 @@ pub(in crate::service) async fn take_transaction_checks_in(
     let until = Instant::now() + Duration::from_millis(call.wait_ms.into());
     let (queue, request) = leader.resolve_ids(&call.queue, call.request).await?;
 
-    // The next check of a message is scheduled as soon as this one is taken, so only as many
-    // are taken as fit into the reply.
-    let count = messages_to_lease(shard, queue, call.max_messages.max(1))?;
-    let command = Command::TakeTransactionChecks { queue, count };
-
     loop {
         // An earlier attempt with the same request id may be applied while this one waits, so
         // the cached reply is looked up at every poll.
@@ -88,6 +83,8 @@ pub(in crate::service) async fn take_transaction_checks_in(
             return read_half_messages(leader, queue, &checks);
         }
         if !shard.is_new(request) || is_worth_proposing(shard, queue)? {
+            let count = checks_to_take(shard, queue, call.max_messages.max(1))?;
+            let command = Command::TakeTransactionChecks { queue, count };
             match leader.propose(request, &command).await?.reply {
                 Reply::TransactionChecks { checks } => {
                     return read_half_messages(leader, queue, &checks);
@@ -107,6 +104,24 @@ pub(in crate::service) async fn take_transaction_checks_in(
             return Err(shard.leader().into());
         }
     }
+}
+
+/// The next check of a message is scheduled as soon as this one is taken, so only as many are taken
+/// as fit into the reply. An invalid count stays, so that the command is refused.
+fn checks_to_take(
+    shard: &RaftGroup<QueueMachine>,
+    queue: QueueId,
+    requested: u32,
+) -> ServiceResult<u32> {
+    let count = requested as usize;
+    if count > MAX_MESSAGES_PER_CALL {
+        return Ok(requested);
+    }
+
+    let sizes = shard
+        .read_stale(|view| view.machine.sizes_of_due_checks(view.rows, queue, view.now, count));
+    let largest = flatten(sizes)?.into_iter().max().unwrap_or(0);
+    Ok(requested.min(messages_per_reply(largest as u64)))
 }
 
 /// Whether a check is due, or the queue is missing or not transactional. In the last two cases the

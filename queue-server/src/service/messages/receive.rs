@@ -62,7 +62,7 @@ const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
 const MAX_AWAITED_TICKS: u32 = 2;
 
 /// An estimate of what a message adds to a reply besides its body.
-const MESSAGE_OVERHEAD_BYTES: u64 = 256;
+const MESSAGE_FIELDS_BYTES: u64 = 256;
 
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
@@ -667,14 +667,14 @@ async fn return_messages(
 }
 
 /// How many messages with bodies of this size fit into a reply.
-fn messages_per_reply(body_bytes: u64) -> u32 {
-    let count = MAX_REPLY_BYTES as u64 / (body_bytes + MESSAGE_OVERHEAD_BYTES);
+pub(in crate::service) fn messages_per_reply(body_bytes: u64) -> u32 {
+    let count = MAX_REPLY_BYTES as u64 / (body_bytes + MESSAGE_FIELDS_BYTES);
     u32::try_from(count.max(1)).unwrap_or(u32::MAX)
 }
 
 /// How many messages a receive leases if the requested number could exceed a reply. The mean size
 /// of the queue's messages limits it. [`read_messages`] returns any excess to the queue.
-pub(in crate::service) fn messages_to_lease(
+fn messages_to_lease(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
     requested: u32,

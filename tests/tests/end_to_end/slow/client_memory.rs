@@ -30,8 +30,8 @@ const MAX_GROWTH_BYTES: u64 = 384 * MIB;
 const MANY: usize = 2_200;
 /// Connections that each hold a request of 1 MB.
 const SOME: usize = 550;
-/// Connections that each hold a response of 10 MB.
-const FEW: usize = 55;
+/// Connections that each hold a response of 4 MB.
+const FEW: usize = 138;
 
 /// A node with a hostile and an honest team.
 struct Target {
@@ -44,7 +44,7 @@ struct Target {
 }
 
 impl Target {
-    /// `evil-idle` is empty. Each receive from `evil-full` can get the same ten messages of 1 MB.
+    /// `evil-idle` is empty. Each receive from `evil-full` can get the same four messages of 1 MB.
     async fn start() -> Self {
         raise_open_file_limit();
         let server = SingleNode::with_keys(&[]).wait_until_ready();
@@ -57,7 +57,7 @@ impl Target {
             "queue create evil-full --max-message-bytes 1048576 --visibility-timeout 0s",
         );
         let mut client = RawClient::connect(&server.grpc, Some(&evil)).await;
-        for _ in 0..10 {
+        for _ in 0..4 {
             send(&mut client, "evil-full", 1_000_000).await.expect("send");
         }
         let (node, initial_bytes) = (Node::of(&server), server.resident_bytes());
@@ -120,7 +120,7 @@ impl Target {
         };
         // SQS encodes slowly without optimisation, so these responses only just exceed the share.
         let started = Instant::now();
-        self.attack("unread responses", 15, open).await;
+        self.attack("unread responses", 38, open).await;
         // After 30 s the node closes the first connection, which makes room.
         let is_charged = refused.get() || started.elapsed() > Duration::from_secs(30);
         self.failures.extend((!is_charged).then(|| "no response is refused".to_owned()));
@@ -195,7 +195,6 @@ async fn over_cmq_http() {
         );
         cmq(&key, &host, &pairs)
     };
-    // All polls have one signature, so they wait for the response to the first.
     target.attack_http(call, &receive("evil-idle"), || receive("evil-full")).await;
     target.finish();
 }

@@ -141,7 +141,7 @@ async fn merged_sends_do_not_exceed_the_rate_of_a_quota() {
 }
 
 #[tokio::test]
-async fn receives_whose_messages_exceed_the_reply_of_their_group_get_all_with_a_retry() {
+async fn receives_whose_messages_exceed_the_reply_of_their_group_go_on_alone() {
     const MIB: u32 = 1 << 20;
     const LARGE: usize = 30;
     let node = start(MIB).await;
@@ -155,17 +155,13 @@ async fn receives_whose_messages_exceed_the_reply_of_their_group_get_all_with_a_
     let receives = || (0..LARGE / 3).map(|it| ReceiveRequest { max_messages: 3, ..receive(it) });
     // So many other receives run that all of these are merged.
     let _running = [(); 4].map(|()| node.service.mergers().receives.begin(QUEUE));
-    let results = call_all(&node, receives()).await;
-    assert!(results.iter().any(Result::is_err), "the reply is full");
-    for (result, retry) in results.into_iter().zip(receives()) {
+    let replies = all_succeed(&node, receives()).await;
+
+    for (reply, retry) in replies.into_iter().zip(receives()) {
         let again = all_succeed(&node, [retry]).await.remove(0).messages;
         assert_eq!(again.len(), 3);
-        match result {
-            Ok(reply) => {
-                assert!(reply.messages.iter().map(|it| it.id).eq(again.iter().map(|it| it.id)));
-            }
-            Err(error) => assert!(matches!(error, ServiceError::Unknown { .. }), "{error}"),
-        }
+        assert!(reply.messages.iter().map(|it| it.id).eq(again.iter().map(|it| it.id)));
+        assert!(again.iter().all(|message| message.times_received == 1));
     }
 }
 
