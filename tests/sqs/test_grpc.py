@@ -71,10 +71,17 @@ class Queue:
     """A new queue, and a stub at one address."""
 
     def __init__(self, address=ENDPOINT, **attributes):
-        self.name = uuid.uuid4().hex
         self.stub = queue_pb2_grpc.QueueStub(connect(address))
-        attributes |= {"max_message_bytes": MIB}
-        self.stub.CreateQueue(pb.CreateQueueRequest(queue=self.name, attributes=attributes))
+        wait_until("a queue is created", lambda: self.create(attributes))
+
+    def create(self, attributes):
+        """The retry policy does not cover this call, and a busy machine can cause an election."""
+        self.name = uuid.uuid4().hex
+        try:
+            return self.stub.CreateQueue(pb.CreateQueueRequest(queue=self.name, attributes=attributes)).shard
+        except grpc.RpcError as error:
+            assert error.code() == Code.UNAVAILABLE, error
+            return False
 
     def send(self, *bodies, key=None, **fields):
         messages = [{"body": body, **fields} for body in bodies]
@@ -124,7 +131,7 @@ class Calls(unittest.TestCase):
             self.assertEqual(reply.messages[0].body, b"streamed")
 
             topics = topic_pb2_grpc.TopicsStub(connect(address))
-            topics.CreateTopic(topic_pb2.CreateTopicRequest(topic=queue.name))
+            tercet("topic", "create", queue.name)
             topics.Publish(topic_pb2.PublishRequest(topic=queue.name, messages=[{"body": b"x"}], allow_unmatched=True))
 
     def test_a_call_that_is_repeated_byte_for_byte_gets_the_same_answer(self):

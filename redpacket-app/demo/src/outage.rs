@@ -10,15 +10,15 @@ use redpacket_client::Id;
 use redpacket_proto::ledger::v1::ledger_client::LedgerClient;
 use redpacket_proto::ledger::v1::{AccountKind, FundRequest, OpenAccountRequest};
 use rustix::process::Signal;
-use tercet_cli::admin;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile, NodeKind};
 use tercet_cli::error::Error;
 use tercet_cli::local::{self, NodeSelector};
+use tercet_cli::{admin, connection};
 use tercet_client::{Client, NewMessage, QueueAttributes};
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{CALL_TIMEOUT, FIRST_SHARD, POLL_INTERVAL, SHARDS};
-use crate::sets::{id_in_set, queue_client};
+use crate::sets::id_in_set;
 use crate::write_pause::pause_ledger_shard;
 
 /// A killed server is restarted after this.
@@ -34,7 +34,7 @@ const PAUSED_SHARD: u32 = 2 * SHARDS - 1;
 const TEST_WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// A test write to the queue is given up after this, and the next one begins.
 const TEST_WRITE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The name of a queue, or the id of an account, determines its shard. At most this many names or
+/// The cluster chooses the shard of a queue or an account. At most this many names or
 /// ids are tried to find one in a given shard.
 const MAX_PLACEMENT_ATTEMPTS: u32 = 64;
 
@@ -76,7 +76,9 @@ pub(crate) struct CreditQueue {
 
 impl CreditQueue {
     pub(crate) async fn find(cluster: &ClusterFile) -> Result<Self, Error> {
-        let client = queue_client(cluster)?;
+        let config = connection::client_config(cluster.addresses(NodeKind::Queue));
+        let client = Client::new(config).map_err(Error::call("queue"))?;
+
         let name = format!("credits-{}", SHARDS - 1);
         let shard = client.get_queue(&name).await.map_err(Error::call("get queue"))?.shard;
         Ok(Self { name, shard, test_queue: TestQueue::create(client, shard).await? })

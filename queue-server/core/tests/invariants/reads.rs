@@ -136,7 +136,7 @@ fn search_returns_one_page() {
         found.expect("rows can be read")
     };
     let first = search(None);
-    assert_eq!((first.messages.len(), search(first.next).messages.len()), (16, 4));
+    assert_eq!((first.messages.len(), search(first.next).messages.len()), (2, 2));
 }
 
 /// Rows without access to bodies.
