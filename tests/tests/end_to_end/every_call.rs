@@ -85,9 +85,8 @@ impl Builder<'_> {
                 }
                 ("ids", Type::String) => bytes_field(tag, "1"),
                 ("cron", _) => bytes_field(tag, "@yearly"),
-                ("max_messages" | "credits" | "receipts" | "ids", _) if is_request => {
-                    number_field(tag, 1)
-                }
+                // A stream gets no credit, because it would wait for a message.
+                ("max_messages" | "receipts" | "ids", _) if is_request => number_field(tag, 1),
                 ("state" | "action" | "count" | "change", Type::Enum) => number_field(tag, 1),
                 _ => Vec::new(),
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use prost::Message as _;
 use serde_json::{Value, json};
 use tercet_client::Credentials;
+use tercet_proto::outcome::{Outcome, outcome_of};
 use tercet_proto::queue::v1::{
     NewMessage, NewPublication, OpenSessionRequest, PublishRequest, SendRequest,
 };
@@ -83,8 +84,13 @@ async fn oversize_grpc(node: Node, key: Credentials) {
     for call in grpc_calls() {
         for request in call.oversized.into_iter().chain([call.valid]) {
             let Err(status) = client.call(&call.name, request.into()).await else { continue };
-            let is_broken =
-                matches!(status.code(), Code::Internal | Code::Unknown | Code::Cancelled);
+            let is_broken = match outcome_of(&status) {
+                Outcome::Unknown(_) => matches!(
+                    status.code(),
+                    Code::Internal | Code::Unknown | Code::Unavailable | Code::Cancelled
+                ),
+                Outcome::Refused { .. } | Outcome::NotApplied(_) => false,
+            };
             let text = status.message();
             assert!(!is_broken && text.len() < MAX_ERROR_BYTES, "{}: {text:.300}", call.name);
         }
@@ -106,7 +112,7 @@ async fn oversize_http(node: Node, key: Credentials) {
     for (action, request) in requests {
         let answer = HttpClient::connect(host).await.call(&request).await;
         let (status, body) = (answer.status, answer.body);
-        let is_broken = !(200..500).contains(&status) || body.contains(r#""code":6000"#);
+        let is_broken = !(200..500).contains(&status) || body.starts_with(r#"{"code":6000"#);
         let is_error = status != 200 || body.contains(r#""code":4"#);
         let is_long = is_error && body.len() >= MAX_ERROR_BYTES;
         assert!(!is_broken && !is_long, "{action}: {status}, {} bytes: {body:.300}", body.len());

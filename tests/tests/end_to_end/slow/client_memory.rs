@@ -13,7 +13,7 @@ use tercet_proto::queue::v1::{AckRequest, ExchangeRequest, SettleRequest, Settle
 use tercet_tests::raw_grpc::RawClient;
 use tercet_tests::single_node::SingleNode;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tonic::Code;
@@ -113,7 +113,12 @@ impl Target {
         let refused = std::cell::Cell::new(false);
         let is_short = |start: &str| start.contains(" 500 ") || start.contains(r#""code":6000"#);
         let open = async |to: &Self| {
-            let mut stream = TcpStream::connect(&to.node.http).await.expect("connect");
+            // With their default sizes, the kernel's buffers would take a whole response.
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_recv_buffer_size(4 * 1024).expect("set the size of the buffer");
+            let address = to.node.http.parse().expect("an address");
+            let mut stream = socket.connect(address).await.expect("connect");
+
             stream.write_all(receive().as_bytes()).await.expect("write");
             refused.set(refused.get() || is_short(&wait_for_response(&stream).await));
             stream
