@@ -27,6 +27,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(3);
 const WRITE_PAUSE_LENGTH: Duration = Duration::from_secs(5);
 /// How long credits gather in the queue before its leader is killed.
 const GATHERING_TIME: Duration = Duration::from_millis(2_500);
+/// How much longer the demo waits for a first credit. On a busy machine they reach the queue late.
+const FIRST_CREDIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The last ledger shard is paused, so that this fault hits another shard than the kill. Each
 /// set has a ledger shard and then a packet shard.
 const PAUSED_SHARD: u32 = 2 * SHARDS - 1;
@@ -88,7 +90,7 @@ impl CreditQueue {
     pub(crate) async fn wait_for_credits(&self) -> u64 {
         sleep(GATHERING_TIME).await;
 
-        let deadline = Instant::now() + WRITE_PAUSE_LENGTH;
+        let deadline = Instant::now() + FIRST_CREDIT_TIMEOUT;
         loop {
             let queue = self.test_queue.client.get_queue(&self.name).await;
             let counters = queue.ok().and_then(|queue| queue.counters).unwrap_or_default();
