@@ -66,6 +66,8 @@ pub const QUEUE_MIGRATED: u16 = 80;
 pub const TOO_MANY_LEASED: u16 = 23;
 /// The queue was deleted while the call was on its way.
 pub const QUEUE_MISSING: u16 = 3;
+/// The message is no longer in its queue.
+pub const MESSAGE_MISSING: u16 = 45;
 /// The dead-letter queue named in the request does not exist.
 pub const DEAD_LETTER_QUEUE_MISSING: u16 = 13;
 /// The key pair lacks the permission for this call.

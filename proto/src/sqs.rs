@@ -1,7 +1,7 @@
 //! What a message looks like to a client of Amazon SQS: its receipt handle and its system attributes.
 //! The server's API and the events of `tercet run` share these forms.
 
-use crate::ids::{message_uuid, mix_bits};
+use crate::ids::mix_bits;
 use crate::queue::v1::Message;
 
 /// The AWS account id in the ARNs and URLs that the cluster returns. The account in a request is
@@ -46,8 +46,6 @@ pub struct Source<'a> {
     pub queue: &'a str,
     /// The region for ARNs.
     pub region: &'a str,
-    /// See [`message_uuid`].
-    pub cluster_id: u64,
 }
 
 /// The system attributes that a received message has, by their names.
@@ -77,7 +75,7 @@ pub fn system_attributes(
     ];
     if source.queue.ends_with(".fifo") {
         let dedup_id = match origin {
-            Some(_) => message_uuid(source.cluster_id, message.enqueued_ms, message.id),
+            Some(_) => message.message_id.clone(),
             None => message.dedup_id.clone(),
         };
         attributes.push(("MessageDeduplicationId", dedup_id));
@@ -90,10 +88,10 @@ pub fn system_attributes(
 /// visibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReceiptHandle {
-    /// The receipt of the delivery.
-    pub receipt: u64,
+    /// See `Message::delivery_number`.
+    pub delivery_number: u64,
     /// The numeric id of the message.
-    pub message_id: u64,
+    pub message_number: u64,
 }
 
 /// Why a text is no receipt handle of a queue.
@@ -106,28 +104,30 @@ pub enum ReceiptHandleError {
 }
 
 impl ReceiptHandle {
-    /// Encodes four `u64`: the receipt, the message id, a hash of the queue's name, and a checksum of
+    /// Encodes four `u64`: the delivery, the message id, a hash of the queue's name, and a checksum of
     /// the first three. The digits are hexadecimal, because AWS's extended client splits at `-`.
     #[must_use]
     pub fn encode(self, queue: &str) -> String {
-        let fields = [self.receipt, self.message_id, name_hash(queue)];
-        let [receipt, message_id, queue_hash] = fields;
-        let fields = [receipt, message_id, queue_hash, checksum(fields)];
+        let fields = [self.delivery_number, self.message_number, name_hash(queue)];
+        let [delivery_number, message_number, queue_hash] = fields;
+        let fields = [delivery_number, message_number, queue_hash, checksum(fields)];
         const_hex::encode(fields.map(u64::to_be_bytes).as_flattened())
     }
 
     /// The reverse of [`Self::encode`].
     pub fn decode(text: &str, queue: &str) -> Result<Self, ReceiptHandleError> {
-        let bytes = const_hex::decode(text).unwrap_or_default();
-        let (&[receipt, message_id, queue_hash, sum], []) = bytes.as_chunks::<8>() else {
+        let bytes: [u8; 32] =
+            const_hex::decode_to_array(text).map_err(|_| ReceiptHandleError::Invalid)?;
+        let (&[delivery_number, message_number, queue_hash, sum], []) = bytes.as_chunks::<8>()
+        else {
             return Err(ReceiptHandleError::Invalid);
         };
-        let fields = [receipt, message_id, queue_hash].map(u64::from_be_bytes);
-        let [receipt, message_id, queue_hash] = fields;
+        let fields = [delivery_number, message_number, queue_hash].map(u64::from_be_bytes);
+        let [delivery_number, message_number, queue_hash] = fields;
         if checksum(fields) != u64::from_be_bytes(sum) {
             Err(ReceiptHandleError::Invalid)
         } else if queue_hash == name_hash(queue) {
-            Ok(Self { receipt, message_id })
+            Ok(Self { delivery_number, message_number })
         } else {
             Err(ReceiptHandleError::OtherQueue)
         }
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_receipt_handle_is_valid_only_unchanged_and_for_its_queue() {
-        let handle = ReceiptHandle { receipt: 7, message_id: u64::MAX };
+        let handle = ReceiptHandle { delivery_number: 7, message_number: u64::MAX };
         let text = handle.encode("a");
         for (text, queue, expected) in [
             (text.as_str(), "a", Ok(handle)),
@@ -166,7 +166,7 @@ mod tests {
     fn a_dead_letter_keeps_the_time_of_its_first_receive() {
         let origin = Origin { queue: "jobs".to_owned(), first_received_ms: 5, ..Origin::default() };
         let message = Message { origin: Some(origin), first_received_ms: 9, ..Message::default() };
-        let source = Source { queue: "dead", region: DEFAULT_REGION, cluster_id: 0 };
+        let source = Source { queue: "dead", region: DEFAULT_REGION };
         let first = ("ApproximateFirstReceiveTimestamp", "5".to_owned());
         assert!(system_attributes(source, &message).any(|attribute| attribute == first));
     }

@@ -2,7 +2,7 @@
 //!
 //! Each call builds a request and runs it in the retry loop, which finds the leader of the queue's
 //! shard. A received message is *leased*: it is hidden from other consumers for a time. Its
-//! *receipt* is the number that identifies the lease.
+//! *receipt* identifies the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,42 +179,49 @@ impl Client {
         }
     }
 
-    /// Acknowledges messages. Returns one result for each receipt, in order. The receipt of an
-    /// expired lease is refused.
-    pub async fn ack(&self, queue: &str, receipts: &[u64]) -> Result<Vec<ReceiptResult>, Error> {
-        let call =
-            AckRequest { request: None, queue: queue.to_owned(), receipts: receipts.to_vec() };
+    /// Acknowledges messages. Returns one result for each receipt, in order. After its lease has
+    /// ended, a receipt is refused in a FIFO queue, or while another receive has leased the message.
+    ///
+    /// Errors: `Refused`, if a receipt is invalid, or if all are refused.
+    pub async fn ack(
+        &self,
+        queue: &str,
+        receipts: &[impl AsRef<str> + Sync],
+    ) -> Result<Vec<ReceiptResult>, Error> {
+        let call = AckRequest { request: None, queue: queue.to_owned(), receipts: owned(receipts) };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
     /// Sets leases to end `lease` from now. One result for each receipt, in order.
+    ///
+    /// Errors: `Refused`, if a receipt is invalid, or if all the leases have ended.
     pub async fn extend(
         &self,
         queue: &str,
-        receipts: &[u64],
+        receipts: &[impl AsRef<str> + Sync],
         lease: Duration,
     ) -> Result<Vec<ReceiptResult>, Error> {
         let call = ExtendRequest {
             request: None,
             queue: queue.to_owned(),
-            receipts: receipts.to_vec(),
+            receipts: owned(receipts),
             lease_ms: millis(lease),
         };
         Ok(self.run(call, CallTarget::Queue(queue)).await?.results)
     }
 
     /// Returns messages to the queue before their leases end. One result for each receipt, in
-    /// order.
+    /// order. A lease that has already ended counts as a success.
     pub async fn release(
         &self,
         queue: &str,
-        receipts: &[u64],
+        receipts: &[impl AsRef<str> + Sync],
         options: Release,
     ) -> Result<Vec<ReceiptResult>, Error> {
         let call = ReleaseRequest {
             request: None,
             queue: queue.to_owned(),
-            receipts: receipts.to_vec(),
+            receipts: owned(receipts),
             delay_ms: millis(options.delay),
             failed: options.failed,
         };
@@ -270,6 +277,10 @@ fn receive_request(queue: &str, receive: &Receive) -> ReceiveRequest {
         as_notifications: receive.as_notifications,
         ..ReceiveRequest::default()
     }
+}
+
+fn owned(receipts: &[impl AsRef<str>]) -> Vec<String> {
+    receipts.iter().map(|receipt| receipt.as_ref().to_owned()).collect()
 }
 
 pub(crate) fn millis(duration: Duration) -> u64 {

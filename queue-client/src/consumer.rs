@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_proto::outcome::TOO_MANY_LEASED;
-use tercet_proto::queue::v1::{Message, ReceiptResult};
+use tercet_proto::queue::v1::Message;
 use tercet_proto::traces;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -58,7 +58,7 @@ impl Default for ConsumerConfig {
 /// A received message and its lease.
 #[derive(Debug)]
 pub struct Delivery {
-    /// The message. Its receipt is a fencing token: a store that remembers the highest receipt can
+    /// The message. Its delivery number is a fencing token: a store that remembers the highest one can
     /// reject writes of a consumer that has lost its lease.
     pub message: Message,
     /// The lease, extended by the consumer.
@@ -78,6 +78,7 @@ impl Lease {
     }
 
     /// Returns when the lease is lost. Never returns if the handler finishes first.
+    /// A handler that stops its work then must return an error.
     pub async fn lost(&mut self) {
         if self.0.wait_for(|lost| *lost).await.is_err() {
             std::future::pending::<()>().await;
@@ -105,8 +106,11 @@ impl Consumer {
     /// while too many messages are leased, and while its credentials are rejected.
     ///
     /// If a handler fails or panics, its message is released as failed. If a lease is lost, the
-    /// handler continues and can check [`Lease`]. If the returned future is dropped, so are the
-    /// handlers, and their messages are redelivered when their leases expire.
+    /// handler continues and can check [`Lease`]. **`Ok` deletes the message even then**, unless
+    /// another consumer has it, so a handler that gives up must return an error.
+    ///
+    /// If the returned future is dropped, so are the handlers, and their messages are redelivered when
+    /// their leases expire.
     ///
     /// Fails with `Refused` if the queue does not exist, or if the key pair may not receive from
     /// it.
@@ -192,7 +196,7 @@ impl Consumer {
 
     /// Releases messages that arrived while stopping, without counting a failure.
     async fn release_unprocessed(&self, messages: &[Message]) {
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
         if receipts.is_empty() {
             return;
         }
@@ -210,26 +214,25 @@ impl Consumer {
         W: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + Send + 'static,
     {
-        let (id, receipt, times_failed) = (message.id, message.receipt, message.times_failed);
+        let id = message.message_id.clone();
+        let receipt = message.receipt.clone();
+        let times_failed = message.times_failed;
         let span = self.span(&message);
         let (lost_sender, lease) = watch::channel(false);
         let mut handler_task = JoinSet::new();
         // In a task of its own, so that a panic ends only the work on this message.
         let handling = async move { handler(Delivery { message, lease: Lease(lease) }).await };
         handler_task.spawn(handling.instrument(span.clone()));
-        let mut is_lease_refused = false;
+
         let result = tokio::select! {
             result = handler_task.join_next() => result,
-            loss = self.keep_alive(receipt, requested_at) => {
-                is_lease_refused = loss == LeaseLoss::Refused;
+            () = self.keep_alive(&id, &receipt, requested_at) => {
+                tracing::warn!(queue = %self.queue, id, "the lease was lost while the message was processed");
                 lost_sender.send_replace(true);
                 handler_task.join_next().await
             }
         };
-        if is_lease_refused {
-            tracing::warn!(queue = %self.queue, id, receipt, "the lease was lost while the message was processed");
-            return;
-        }
+
         let failure = match result {
             Some(Ok(Ok(()))) => None,
             Some(Ok(Err(error))) => Some(error.to_string()),
@@ -239,22 +242,17 @@ impl Consumer {
         if failure.is_some() {
             traces::set_failed(&span);
         }
+
         let reply = match &failure {
             None => self.client.ack(&self.queue, &[receipt]).instrument(span).await,
             Some(reason) => {
-                tracing::warn!(queue = %self.queue, id, receipt, reason, "the message handler failed");
+                tracing::warn!(queue = %self.queue, id, reason, "the message handler failed");
                 let options = Release { delay: self.retry_pause(times_failed), failed: true };
                 self.client.release(&self.queue, &[receipt], options).instrument(span).await
             }
         };
-        match reply.as_deref().map(refusal) {
-            Ok(None) => {}
-            Ok(Some(text)) => {
-                tracing::warn!(queue = %self.queue, id, receipt, text, "the lease had already expired");
-            }
-            Err(error) => {
-                tracing::warn!(queue = %self.queue, id, receipt, %error, "acknowledgement failed; the message may be redelivered");
-            }
+        if let Err(error) = reply {
+            tracing::warn!(queue = %self.queue, id, %error, "the message could not be acknowledged or released, and may come again");
         }
     }
 
@@ -280,7 +278,7 @@ impl Consumer {
     ///
     /// The first extension is timed from the receive request, not from its reply. The reply can be
     /// much younger than the lease: it may answer a retry, or this process may have been suspended.
-    async fn keep_alive(&self, receipt: u64, requested_at: Instant) -> LeaseLoss {
+    async fn keep_alive(&self, id: &str, receipt: &str, requested_at: Instant) {
         let lease = self.config.lease;
         let (mut extend_at, mut expires_at) = (requested_at + lease / 2, Instant::now() + lease);
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
@@ -288,38 +286,22 @@ impl Consumer {
             sleep_until(extend_at).await;
             let now = Instant::now();
             if now >= expires_at {
-                return LeaseLoss::TimedOut;
+                return;
             }
             let client = self.client.with_timeout(expires_at - now);
-            match client.extend(&self.queue, &[receipt], lease).await.as_deref().map(refusal) {
-                Ok(None) => {
+            match client.extend(&self.queue, &[receipt], lease).await {
+                Ok(_) => {
                     (extend_at, expires_at) = (now + lease / 2, now + lease);
                     backoff.reset();
                 }
-                Ok(Some(_)) => return LeaseLoss::Refused,
-                Err(error) if error.is_call_refused() => return LeaseLoss::Refused,
+                Err(error) if error.is_call_refused() => return,
                 Err(error) => {
-                    tracing::warn!(queue = %self.queue, receipt, %error, "a lease could not be extended");
+                    tracing::warn!(queue = %self.queue, id, %error, "a lease could not be extended");
                     extend_at = expires_at.min(Instant::now() + backoff.pause(rand::random()));
                 }
             }
         }
     }
-}
-
-/// How a lease was lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LeaseLoss {
-    /// The queue refused to extend it.
-    Refused,
-    /// The queue did not answer before the lease was due to expire. The message is still
-    /// acknowledged or released, because an unanswered extension may have been applied.
-    TimedOut,
-}
-
-/// The text of the refusal in the reply to a call with one receipt, if that receipt was refused.
-fn refusal(results: &[ReceiptResult]) -> Option<&str> {
-    results.first().filter(|result| result.refusal != 0).map(|result| result.text.as_str())
 }
 
 /// Whether further receive calls would fail in the same way.

@@ -11,9 +11,9 @@ use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{
     ChangeMessagesRequest, ConfirmHalfRequest, ExplainReply, ExplainRequest, FindMessageRequest,
     GetRedriveReply, GetRedriveRequest, HalfResult, InspectQueueReply, InspectQueueRequest,
-    ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, LocateRequest, Message,
-    MessageResult, RewindRequest, SearchReply, SearchRequest, StartRedriveRequest,
-    StopRedriveRequest, TailReply, TailRequest, TakeTransactionChecksRequest,
+    ListDeadLetterSourcesRequest, ListEventsReply, ListEventsRequest, Message, MessageResult,
+    RewindRequest, SearchReply, SearchRequest, StartRedriveRequest, StopRedriveRequest, TailReply,
+    TailRequest, TakeTransactionChecksRequest,
 };
 use tokio::time::Instant;
 
@@ -100,18 +100,6 @@ impl Client {
     ) -> Result<Vec<MessageResult>, Error> {
         let queue = request.queue.clone();
         Ok(self.run(request, CallTarget::Queue(&queue)).await?.results)
-    }
-
-    /// The id of the cluster that has this queue, for [`tercet_proto::ids::message_uuid`].
-    pub async fn cluster_id(&self, queue: &str) -> Result<u64, Error> {
-        let request = LocateRequest { queue: queue.to_owned(), topic: String::new() };
-        Ok(self.run(request, CallTarget::Queue(queue)).await?.cluster_id)
-    }
-
-    /// As [`Self::cluster_id`], for a topic.
-    pub async fn cluster_id_of_topic(&self, topic: &str) -> Result<u64, Error> {
-        let request = LocateRequest { queue: String::new(), topic: topic.to_owned() };
-        Ok(self.run(request, CallTarget::Topic(topic)).await?.cluster_id)
     }
 
     /// A page of the events of a traced queue.

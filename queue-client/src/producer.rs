@@ -39,10 +39,12 @@ impl Default for ProducerConfig {
 }
 
 /// A message that is stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// The id of the message.
+    /// The number of the message in this cluster.
     pub id: u64,
+    /// The UUID of the message.
+    pub message_id: String,
     /// The position of the message in the Raft log, and the number of replicas that have it.
     pub durability: Durability,
 }
@@ -222,7 +224,8 @@ fn complete_batch(batch: Vec<PendingMessage>, result: &Result<SendReply, Error>)
             Ok(reply) => reply
                 .ids
                 .get(index)
-                .map(|id| Sent { id: *id, durability })
+                .zip(reply.message_ids.get(index))
+                .map(|(id, uuid)| Sent { id: *id, message_id: uuid.clone(), durability })
                 .ok_or_else(ended_without_reply),
             Err(Error::Unknown { reason, .. }) if is_batched => Err(unknown_without_id(reason)),
             Err(error) => Err(error.clone()),

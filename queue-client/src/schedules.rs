@@ -19,8 +19,17 @@ impl Client {
 
     /// The schedules of a queue, by name.
     pub async fn list_schedules(&self, queue: &str) -> Result<Vec<ScheduleStatus>, Error> {
-        let request = ListSchedulesRequest { queue: queue.to_owned() };
-        Ok(self.run(request, CallTarget::Queue(queue)).await?.schedules)
+        let mut schedules = Vec::new();
+        let mut after = String::new();
+        loop {
+            let request = ListSchedulesRequest { queue: queue.to_owned(), after };
+            let page = self.run(request, CallTarget::Queue(queue)).await?;
+            schedules.extend(page.schedules);
+            if page.next.is_empty() {
+                return Ok(schedules);
+            }
+            after = page.next;
+        }
     }
 
     /// Pauses a schedule, or resumes it. The due times during a pause are skipped.

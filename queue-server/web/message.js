@@ -64,9 +64,9 @@ function describeEvent({ kind, detail, other_queue: otherQueue }) {
   const value = Number(detail);
   switch (kind) {
     case "received":
-      return `with receipt handle ${detail}`;
+      return `as delivery ${detail}`;
     case "lease-ended":
-      return `receipt handle ${detail} was not used to delete it in time`;
+      return `delivery ${detail} was not deleted in time`;
     case "delayed":
     case "half-sent":
     case "extended":

@@ -36,7 +36,8 @@ export function ReceiveDialog({ queue, onClose }) {
   const settle =
     (path, result, failed = false) =>
     async () => {
-      await post(path, { queue, receipt: lease.receipt, failed }).finally(() => setLease(null));
+      const form = { queue, receipt: lease.receipt, lease_until_ms: lease.message.due_ms, failed };
+      await post(path, form).finally(() => setLease(null));
       return `Message ${lease.message.id} ${result}.`;
     };
   const actions = lease

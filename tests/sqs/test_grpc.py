@@ -8,12 +8,11 @@ TERCET_PROGRAM is the path of `tercet`.
 
 import base64
 import collections
-import importlib
 import itertools
 import json
 import os
+import signal
 import subprocess
-import sys
 import threading
 import time
 import unittest
@@ -22,15 +21,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
-from grpc_tools import protoc
-
-PROTO = Path(__file__).resolve().parents[2] / "proto"
-CONTRACTS = [str(path) for path in PROTO.glob("tercet/queue/v1/*.proto")]
-assert protoc.main(["protoc", f"-I{PROTO}", "--python_out=.", "--grpc_python_out=.", *CONTRACTS]) == 0
-sys.path.insert(0, os.getcwd())
-importlib.invalidate_caches()
-
-from tercet.queue.v1 import queue_pb2 as pb, queue_pb2_grpc, topic_pb2, topic_pb2_grpc  # noqa: E402
+from stubs import PROTO
+from tercet.queue.v1 import history_pb2, history_pb2_grpc, queue_pb2 as pb, queue_pb2_grpc, topic_pb2, topic_pb2_grpc
 
 Code = grpc.StatusCode
 CLUSTER = json.loads(Path("cluster.json").read_text())
@@ -142,6 +134,11 @@ class Calls(unittest.TestCase):
         (second,) = queue.receive(key="receive", first_attempt=True)
         self.assertEqual(first.receipt, second.receipt)
 
+        delivery = {"queue": queue.name, "receipts": [first.receipt]}
+        for method, request in [(queue.stub.Release, pb.ReleaseRequest(**delivery)), (queue.stub.Ack, pb.AckRequest(**delivery))]:
+            self.assertEqual(method(request), method(request))
+        self.assertEqual(queue.counters().acked, 1)
+
     def test_a_key_does_not_swallow_the_send_of_another_caller(self):
         queue = Queue()
         tercet("key", "create", "--grant", f"{queue.name}=send", "--out", "other.key")
@@ -173,7 +170,15 @@ class Calls(unittest.TestCase):
 
     def test_a_call_that_has_achieved_nothing_fails(self):
         queue = Queue(transaction={"first_check_s": 60, "max_checks": 1})
-        self.fails(Code.FAILED_PRECONDITION, queue.stub.Extend, pb.ExtendRequest(queue=queue.name, receipts=[7]))
+        queue.send(b"x")
+        (message,) = queue.receive()
+        delivery = {"queue": queue.name, "receipts": [message.receipt]}
+        queue.stub.Release(pb.ReleaseRequest(**delivery))
+        self.fails(Code.FAILED_PRECONDITION, queue.stub.Extend, pb.ExtendRequest(**delivery))
+        self.fails(Code.INVALID_ARGUMENT, queue.stub.Release, pb.ReleaseRequest(queue=queue.name, receipts=["7"]))
+
+        delete = history_pb2.ChangeMessagesRequest(queue=queue.name, ids=["7"], change="MESSAGE_CHANGE_DELETE")
+        self.fails(Code.NOT_FOUND, history_pb2_grpc.HistoryStub(connect(ENDPOINT)).ChangeMessages, delete)
         self.fails(Code.UNKNOWN, queue.confirm, [7], commit=True)
 
         ids = queue.send(b"x", half=True)
@@ -194,6 +199,22 @@ class Calls(unittest.TestCase):
         undecided = tercet("message", "search", queue.name, "--state", "half", "--ids")
         tercet("message", "commit", queue.name, "-", stdin=undecided)
         self.assertEqual([message.body for message in queue.drain()], [b"one", b"two"])
+
+    def test_nothing_but_a_decision_ends_a_transaction(self):
+        queue = Queue(transaction={"first_check_s": 60, "max_checks": 1}, dedup_window_s=300)
+        (number,) = queue.send(b"x", half=True)
+        without_policy = pb.SetQueueAttributesRequest(queue=queue.name, attributes={"transaction": {}})
+        self.fails(Code.FAILED_PRECONDITION, queue.stub.SetQueueAttributes, without_policy)
+        self.assertIn("refused", tercet("message", "delete", queue.name, str(number)))
+
+        queue.confirm([number], commit=True)
+        queue.stub.SetQueueAttributes(without_policy)
+
+    def test_no_send_is_dropped_as_the_duplicate_of_a_half_message(self):
+        queue = Queue(transaction={"first_check_s": 60, "max_checks": 1}, dedup_window_s=300)
+        unique_key = {"name": "tercet.unique-key", "data_type": "String", "value": b"p"}
+        self.fails(Code.INVALID_ARGUMENT, queue.send, b"x", half=True, dedup_id="p")
+        self.fails(Code.INVALID_ARGUMENT, queue.send, b"x", half=True, attributes=[unique_key])
 
     def test_the_public_address_serves_neither_nodes_nor_operators(self):
         for path in ["/tercet.replica.v1.Replication/Call", "/tercet.admin.v1.Backups/Backup", "/tercet.admin.v1.Keys/ListKeys"]:
@@ -254,6 +275,17 @@ class Kills(unittest.TestCase):
 
         stored = [message.body.strip() for message in queue.drain()]
         self.assertEqual(collections.Counter(stored), collections.Counter(confirmed))
+
+    def test_a_connection_to_a_frozen_node_is_ended(self):
+        queue = Queue()
+        stream = queue.stub.Consume(iter([pb.ConsumeRequest(queue=queue.name, credits=1)]), timeout=DEADLINE_S)
+        stream.initial_metadata()
+
+        pids = [node["pid"] for node in json.loads(Path("cluster.json").read_text())["queue"]]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            self.addCleanup(os.kill, pid, signal.SIGCONT)
+        self.assertEqual(stream.code(), Code.UNAVAILABLE)
 
     def test_health_fails_without_a_majority(self):
         serving, not_serving = b"\x08\x01", b"\x08\x02"

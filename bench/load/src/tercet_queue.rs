@@ -126,7 +126,7 @@ async fn acknowledge(
     numbers: Vec<u64>,
     deliveries: DeliveryRecorder,
 ) {
-    let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+    let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
     match client.ack(&queue, &receipts).await {
         Ok(results) => {
             let accepted = results.iter().zip(&numbers).filter(|(result, _)| result.refusal == 0);
@@ -135,6 +135,7 @@ async fn acknowledge(
             let refused = results.iter().find(|result| result.refusal != 0);
             refused.iter().for_each(|result| deliveries.fail(&result.text));
         }
+        Err(error @ tercet_client::Error::Refused { .. }) => deliveries.fail(&error),
         Err(error) => {
             deliveries.acknowledge(&numbers, false);
             deliveries.fail(&error);

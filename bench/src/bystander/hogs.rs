@@ -160,9 +160,9 @@ impl<'a> Hogs<'a> {
         stream::iter(batches).map(|it| step(it)).buffer_unordered(WINDOW).try_collect().await
     }
 
-    async fn receipts(&self, queue: &str) -> Result<Vec<u64>, CallError> {
+    async fn receipts(&self, queue: &str) -> Result<Vec<String>, CallError> {
         let messages = self.client.receive(queue, Receive::default()).await?;
-        Ok(messages.iter().map(|message| message.receipt).collect())
+        Ok(messages.into_iter().map(|message| message.receipt).collect())
     }
 
     /// Whether another tenant of the queue still gets its message. Deletes the queue.

@@ -10,7 +10,7 @@ use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The directory has no cluster.json.
-    #[error("no cluster in {0}; start one with: tercet dev up --dir {0}", dir.display())]
+    #[error("no cluster in {0}; name the folder of yours with --dir, or start one with: tercet dev up --dir {0}", dir.display())]
     NoCluster {
         /// The directory.
         dir: PathBuf,

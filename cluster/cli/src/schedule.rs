@@ -3,7 +3,6 @@
 use clap::Subcommand;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tercet_client::{Client, MessageAttribute, Schedule, ScheduleStatus};
-use tercet_proto::ids::message_uuid;
 use tercet_proto::outcome::{NAME_UNKNOWN, PERMISSION_DENIED};
 
 use crate::error::Error;
@@ -128,9 +127,8 @@ async fn run_now(
     output: Output,
     ScheduleName { queue, name }: ScheduleName,
 ) -> Result<bool, Error> {
-    let cluster_id = client.cluster_id(&queue).await.map_err(Error::queue(&queue))?;
     let run = client.run_schedule(&queue, &name).await.map_err(Error::queue(&queue))?;
-    let id = message_uuid(cluster_id, run.sent_ms, run.id);
+    let id = run.message_id;
     let text = if run.duplicate {
         format!("nothing was sent: message {id} still holds the unique key of schedule {name}")
     } else {

@@ -12,7 +12,6 @@ use tercet_proto::queue::v1::{MessageAttribute, TopicName};
 use crate::definitions::{DELIVERY_POLICY_KEY, Format, Scope, Signature};
 use crate::error::Error;
 use crate::limits::LIST_PAGE_SIZE;
-use crate::message::message_ids;
 use crate::output::{Confirmation, Record, without_empty_columns};
 use crate::queue::{Bodies, TraceOption, parse_name_value, print_sent, resolve_flag_pair};
 use crate::target::{CommonOptions, all_pages};
@@ -198,15 +197,13 @@ pub(crate) async fn run(options: &CommonOptions, command: TopicCommand) -> Resul
                 dedup_id,
                 ..NewPublication::default()
             };
-            let cluster_id = client.cluster_id_of_topic(&topic).await;
-            let cluster_id = cluster_id.map_err(Error::topic(&topic))?;
             let ids = bodies.send(|batch| {
                 let message = |body| NewPublication { body, ..template.clone() };
                 let messages = batch.into_iter().map(message).collect();
                 let published = client.publish(&topic, messages);
                 async {
                     let published = published.await.map_err(Error::topic(&topic))?;
-                    Ok(message_ids(cluster_id, &published.ids, &published.sent_ms))
+                    Ok(published.message_ids)
                 }
             });
             print_sent(output, "topic", &topic, &ids.await?);

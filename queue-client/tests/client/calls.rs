@@ -544,7 +544,7 @@ async fn long_polls_do_not_block_the_window() {
     let session = node.wait_for_calls("Receive", 1).await[0].request.session;
     // More calls than fit into the window of one session.
     for _ in 0..1100 {
-        with_test_timeout(client.ack("q", &[1])).await.expect("ack");
+        with_test_timeout(client.ack("q", &["1"])).await.expect("ack");
     }
     assert!(node.calls("Ack").iter().all(|ack| ack.request.session != session));
     node.add_message(5, 0);
@@ -610,7 +610,7 @@ async fn a_cancelled_receive_returns_leased_messages() {
     stop.send_replace(true);
     let messages =
         with_test_timeout(poll).await.expect("join the task").expect("the retry succeeds");
-    assert_eq!(messages.iter().map(|message| message.receipt).collect::<Vec<_>>(), [5]);
+    assert_eq!(messages.iter().map(|message| message.id).collect::<Vec<_>>(), [5]);
     let polls = node.calls("Receive");
     assert_eq!((polls[0].request, polls[1].delay_ms), (polls[1].request, 0));
 }
@@ -649,10 +649,10 @@ async fn every_request_reaches_the_node() {
     );
     assert_eq!(with_test_timeout(client.purge_queue("q")).await, Ok(7));
     with_test_timeout(client.peek("q", MessageState::Visible, b"", 1)).await.expect("peek");
-    let results = with_test_timeout(client.ack("q", &[1, 2])).await.expect("ack");
-    assert_eq!(results.iter().map(|result| result.receipt).collect::<Vec<_>>(), [1, 2]);
-    with_test_timeout(client.extend("q", &[3], SHORT_TIMEOUT)).await.expect("extend");
-    with_test_timeout(client.release("q", &[4], Release { delay: SHORT_TIMEOUT, failed: true }))
+    let results = with_test_timeout(client.ack("q", &["1", "2"])).await.expect("ack");
+    assert_eq!(results.len(), 2);
+    with_test_timeout(client.extend("q", &["3"], SHORT_TIMEOUT)).await.expect("extend");
+    with_test_timeout(client.release("q", &["4"], Release { delay: SHORT_TIMEOUT, failed: true }))
         .await
         .expect("release");
     assert_eq!(node.calls("Release")[0].delay_ms, 300);

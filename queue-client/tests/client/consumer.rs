@@ -130,7 +130,7 @@ async fn lease_is_extended_for_as_long_as_the_work_takes() {
 }
 
 #[tokio::test]
-async fn a_lost_lease_is_reported_and_never_acknowledged() {
+async fn a_lost_lease_is_reported_and_finished_work_is_acknowledged_late() {
     let node = Node::start();
     node.add_message(1, 0);
     node.state.expired_receipts.lock().push(1);
@@ -149,7 +149,7 @@ async fn a_lost_lease_is_reported_and_never_acknowledged() {
     });
     with_test_timeout(lost.notified()).await;
     running.stop().await;
-    assert_eq!((node.calls("Ack").len(), node.calls("Release").len()), (0, 0));
+    assert_eq!((node.calls("Ack").len(), node.calls("Release").len()), (1, 0));
     assert_eq!(node.calls("Extend").len(), 1, "a lost lease was extended again");
 }
 

@@ -140,7 +140,7 @@ impl Node {
     pub(crate) fn add_message(&self, receipt: u64, times_failed: u32) {
         self.state.messages.lock().push_back(Message {
             id: receipt,
-            receipt,
+            receipt: receipt.to_string(),
             times_failed,
             ..Message::default()
         });

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tercet_machine::{SessionRefusal, StoreFailure};
 use tercet_proto::outcome::{
-    self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, NAME_UNKNOWN, Outcome, PERMISSION_DENIED,
-    QUEUE_MIGRATED, QUEUE_MISSING, REQUEST_ID_REUSED, REQUEST_TOO_OLD, TOO_MANY_LEASED,
-    TOO_MANY_SESSIONS,
+    self, API_REFUSALS, DEAD_LETTER_QUEUE_MISSING, Hint, MESSAGE_MISSING, NAME_UNKNOWN, Outcome,
+    PERMISSION_DENIED, QUEUE_MIGRATED, QUEUE_MISSING, REQUEST_ID_REUSED, REQUEST_TOO_OLD,
+    TOO_MANY_LEASED, TOO_MANY_SESSIONS,
 };
 use tercet_queue_core::{Refusal, Reply};
 use tercet_queue_directory::limits::MAX_QUOTAS;
@@ -80,7 +80,9 @@ pub(crate) enum ServiceRefusal {
     KeyMissing = 22,
     #[error("{}", KeyRefusal::TooManyKeys)]
     TooManyKeys = 23,
-    #[error("this address accepts only calls with a key pair")]
+    #[error(
+        "this address accepts only calls with a key pair, in the header authorization: Basic BASE64(ID:SECRET)"
+    )]
     KeyNeeded = 25,
     #[error("invalid authorization header; expected Basic BASE64(ID:SECRET)")]
     CredentialsMalformed = 26,
@@ -121,11 +123,18 @@ pub(crate) enum ServiceRefusal {
     InflowMissing = 51,
     #[error("{}", KeyRefusal::TooManyPredecessors)]
     TooManyPredecessors = 52,
+    #[error("the receipt is invalid, or belongs to another queue")]
+    ReceiptInvalid = 53,
+    #[error(
+        "the queue has half messages, so it needs its transaction policy; commit them or roll them back first"
+    )]
+    TransactionsUndecided = 54,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
 const _: () = assert!(Refusal::QueueMigrated.number() == QUEUE_MIGRATED);
 const _: () = assert!(Refusal::TooManyLeased.number() == TOO_MANY_LEASED);
+const _: () = assert!(Refusal::MessageMissing.number() == MESSAGE_MISSING);
 const _: () = assert!(Refusal::QueueMissing.number() == QUEUE_MISSING);
 const _: () = assert!(Refusal::DeadLetterQueueMissing.number() == DEAD_LETTER_QUEUE_MISSING);
 const _: () = assert!(ServiceRefusal::PermissionDenied.number() == PERMISSION_DENIED);
@@ -146,6 +155,21 @@ impl ServiceRefusal {
 /// Refuses a request with the text `reason`, unless all its fields would have an effect.
 pub(crate) fn ensure_honoured(is_honoured: bool, reason: &str) -> ServiceResult<()> {
     if is_honoured { Ok(()) } else { Err(ServiceRefusal::FieldUnusable.because(reason)) }
+}
+
+/// Fails a batch that has achieved nothing. A program that sends one entry seldom reads the fields of
+/// a success. Each result is a refusal's number, or 0, and its text.
+pub(crate) fn ensure_any_success<'a>(
+    results: impl Iterator<Item = (u32, &'a String)> + Clone,
+) -> ServiceResult<()> {
+    if results.clone().any(|(refusal, _)| refusal == 0) {
+        return Ok(());
+    }
+
+    // The highest number, so that a forgotten decision hides no conflicting one.
+    let Some((refusal, text)) = results.max() else { return Ok(()) };
+    let number = u16::try_from(refusal).map_err(ServiceError::unknown)?;
+    Err(ServiceError::Refused { number, text: text.clone() })
 }
 
 /// Refuses a call that uses a feature which some node lacks. It is a refusal and no reason to retry, so the
@@ -370,7 +394,9 @@ fn grpc_code(number: u16) -> Code {
         |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
         grpc_code_of_machine_refusal(*refusal)
-    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::ClusterKeyMissing]) {
+    } else if number == REQUEST_TOO_OLD
+        || is_one_of(&[ServiceRefusal::ClusterKeyMissing, ServiceRefusal::TransactionsUndecided])
+    {
         Code::FailedPrecondition
     } else if number == TOO_MANY_SESSIONS
         || is_one_of(&[

@@ -78,11 +78,13 @@ pub(crate) use self::cluster::data_keys::{DataKeyKeeper, WrongClusterKey};
 pub(crate) use self::cluster::nodes::ClusterPlacement;
 pub(crate) use self::cluster::nodes::{change_member, cluster_placement, overview, statuses};
 pub(crate) use self::cluster::quotas::quota_statuses;
-pub(crate) use self::convert::MessageControls;
-pub(crate) use self::error::{ServiceError, ServiceRefusal, ServiceResult, ensure_honoured};
+pub(crate) use self::convert::{MessageControls, SettleRequest, Settlement};
+pub(crate) use self::error::{
+    ServiceError, ServiceRefusal, ServiceResult, ensure_any_success, ensure_honoured,
+};
 pub(crate) use self::leader::leader_call::LeaderCall;
 pub(crate) use self::messages::notifications::{NotificationReader, wrap_in_notifications};
-pub(crate) use self::messages::receive::{Undelivered, undo_receives};
+pub(crate) use self::messages::receive::{ReplyBudget, Undelivered, undo_receives};
 pub(crate) use self::messages::schedules::run_schedules;
 pub(crate) use self::parts::load_shedding::{CallClass, CountedCall, OVERLOADED};
 pub(crate) use self::parts::quotas::Quotas;

@@ -63,15 +63,9 @@ async fn repeats_with_a_key_get_the_first_reply() {
             ..Default::default()
         };
         let received = node.run(receive.clone()).await.messages;
-        let settlement = |message: &Message| Settlement {
-            receipt: message.receipt,
-            message_id: message.id,
-            action: SettleAction::AckLate.into(),
-            lease_ms: 0,
-        };
-        let settlements: Vec<_> = received.iter().map(settlement).collect();
+        let receipts: Vec<_> = received.iter().map(|message| message.receipt.clone()).collect();
         let repeat = node.run(receive).await.messages;
-        assert_eq!(repeat.iter().map(settlement).collect::<Vec<_>>(), settlements, "{name}");
+        assert!(repeat.iter().map(|message| &message.receipt).eq(&receipts), "{name}");
         assert_eq!(
             received.iter().map(|message| message.id).collect::<Vec<_>>(),
             sent.ids,
@@ -83,13 +77,9 @@ async fn repeats_with_a_key_get_the_first_reply() {
         );
         assert_eq!(received[1].sequence, if group.is_empty() { 0 } else { 2 });
 
-        let settle = SettleRequest { request: None, queue: queue(), settlements };
-        for expected in [0, u32::from(Refusal::MessageMissing.number())] {
-            let results = node.run(settle.clone()).await.results;
-            assert_eq!(
-                results.iter().map(|result| result.refusal).collect::<Vec<_>>(),
-                [expected; 2]
-            );
+        let ack = AckRequest { request: None, queue: queue(), receipts };
+        for _ in 0..2 {
+            assert_eq!(node.run(ack.clone()).await.results, vec![ReceiptResult::default(); 2]);
         }
         let counters = node.run(GetQueueRequest { queue: queue() }).await.counters;
         assert_eq!(
@@ -336,7 +326,8 @@ async fn the_retry_of_an_interrupted_rewind_completes_it() {
         let messages = (first..first + 100).map(message).collect();
         node.run(SendRequest { queue: queue(), messages, ..Default::default() }).await;
         let receive = ReceiveRequest { queue: queue(), max_messages: 100, ..Default::default() };
-        let receipts = node.run(receive).await.messages.iter().map(|it| it.receipt).collect();
+        let receipts =
+            node.run(receive).await.messages.iter().map(|it| it.receipt.clone()).collect();
         node.run(AckRequest { request: None, queue: queue(), receipts }).await;
     }
     let request = node.new_request_id("q").await;
@@ -378,7 +369,7 @@ async fn a_repeated_rewind_purge_or_deletion_changes_nothing() {
     let request = Some(node.new_request_id("q").await);
     for expected in [1, 0] {
         let receive = ReceiveRequest { queue: queue(), max_messages: 1, ..Default::default() };
-        let receipts = vec![node.run(receive).await.messages[0].receipt];
+        let receipts = vec![node.run(receive).await.messages[0].receipt.clone()];
         node.run(AckRequest { request: None, queue: queue(), receipts }).await;
         node.run(RewindRequest { request, queue: queue(), to_ms: 1 }).await;
         assert_eq!(visible().await, expected, "rewind");

@@ -87,7 +87,6 @@ leaderless! {
     send SendRequest SendReply;
     receive ReceiveRequest ReceiveReply;
     ack AckRequest AckReply;
-    settle SettleRequest SettleReply;
     extend ExtendRequest ExtendReply;
     release ReleaseRequest ReleaseReply;
     confirm_half ConfirmHalfRequest ConfirmHalfReply;

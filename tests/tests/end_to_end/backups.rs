@@ -370,7 +370,7 @@ async fn drain(client: &Client, queue: &str) -> [Vec<u32>; 2] {
         if messages.is_empty() {
             return groups;
         }
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
         client.ack(queue, &receipts).await.expect("acknowledge");
         for message in messages {
             assert_eq!(message.attributes[0].value, message.body);
@@ -409,7 +409,7 @@ async fn a_purged_queue_is_restored_under_another_name() {
             .expect("receive");
         if is_released {
             let release = Release { delay: Duration::from_secs(600), ..Release::default() };
-            client.release("orders", &[received[0].receipt], release).await.expect("release");
+            client.release("orders", &[&received[0].receipt], release).await.expect("release");
         }
     }
     let lowered = QueueAttributes { max_messages: Some(10), ..QueueAttributes::default() };

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tercet_client::{Deliveries, NewMessage, QueueAttributes};
 use tercet_tests::local::LocalCluster;
 
-async fn receive_exactly(deliveries: &mut Deliveries, count: usize) -> Vec<u64> {
+async fn receive_exactly(deliveries: &mut Deliveries, count: usize) -> Vec<String> {
     let mut receipts = Vec::new();
     while receipts.len() < count {
         let messages =
             deliveries.next().await.expect("read the stream").expect("the stream is open");
-        receipts.extend(messages.iter().map(|message| message.receipt));
+        receipts.extend(messages.iter().map(|message| message.receipt.clone()));
     }
     assert_eq!(receipts.len(), count, "more messages than credits");
     receipts

@@ -122,7 +122,8 @@ async fn a_unique_key_is_free_when_its_message_is_deleted_by_id() {
 /// Returns the number of each message's refusal, or 0.
 async fn change(client: &Client, ids: Vec<String>, change: MessageChange, to: &str) -> Vec<u32> {
     let (queue, change, target) = (QUEUE.to_owned(), change.into(), to.to_owned());
-    let request = ChangeMessagesRequest { queue, ids, change, target, scope: None };
+    let request =
+        ChangeMessagesRequest { queue, ids, change, target, scope: None, allow_all_refused: true };
     let results = client.change_messages(request).await.expect("change the messages");
     results.iter().map(|result| result.refusal).collect()
 }
@@ -194,6 +195,7 @@ async fn a_message_of_a_standard_queue_cannot_move_to_a_fifo_queue() {
     let sent = client.send(QUEUE, vec![message("without a group")]).await.expect("send");
     let (ids, change) = (vec![sent.ids[0].to_string()], MessageChange::Move.into());
     let (queue, target) = (QUEUE.to_owned(), "jobs.fifo".to_owned());
-    let request = ChangeMessagesRequest { queue, ids, change, target, scope: None };
+    let request =
+        ChangeMessagesRequest { queue, ids, change, target, scope: None, allow_all_refused: true };
     assert_unusable(client.change_messages(request).await, "only the messages of a FIFO queue");
 }

@@ -34,7 +34,7 @@ async fn message_that_failed_twice_is_dead_lettered_with_its_origin() {
         || Receive { max_messages: 1, wait: Duration::from_secs(30), ..Receive::default() };
     for _ in 0..2 {
         let messages = client.receive("work", options()).await.expect("receive");
-        let receipt = messages.first().expect("the message is redelivered").receipt;
+        let receipt = &messages.first().expect("the message is redelivered").receipt;
         let failed = Release { failed: true, ..Release::default() };
         client.release("work", &[receipt], failed).await.expect("release");
     }
@@ -65,8 +65,9 @@ async fn dead_letters_above_the_size_limit_of_their_queue_can_be_received() {
     client.create_queue("work", attributes).await.expect("create the queue");
     let large = NewMessage { body: Bytes::from(vec![b'x'; 1 << 20]), ..NewMessage::default() };
     let options = || Receive { wait: Duration::from_secs(20), ..Receive::default() };
-    let receipts =
-        |messages: &[Message]| messages.iter().map(|message| message.receipt).collect::<Vec<_>>();
+    let receipts = |messages: &[Message]| {
+        messages.iter().map(|message| message.receipt.clone()).collect::<Vec<_>>()
+    };
     for _ in 0..BATCHES {
         client.send("work", vec![large.clone(); BATCH]).await.expect("send");
         let messages = client.receive("work", options()).await.expect("receive");
@@ -112,8 +113,7 @@ async fn invalid_requests_are_refused_and_change_nothing() {
         "a body that is too large",
     );
     assert_refused(client.send("q", Vec::new()).await.map(drop), "an empty batch");
-    let results = client.ack("q", &[1]).await.expect("ack");
-    assert!(results.iter().all(|result| result.refusal != 0), "an unknown receipt was accepted");
+    assert_refused(client.ack("q", &["1"]).await.map(drop), "an invalid receipt");
     let counters = client.get_queue("q").await.expect("get the queue").counters.expect("counters");
     assert_eq!(
         (counters.visible, counters.sent, counters.received),

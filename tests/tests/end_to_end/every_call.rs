@@ -9,6 +9,7 @@ use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use serde_json::{Value, json};
+use tercet_proto::sqs::ReceiptHandle;
 use tercet_tests::repository::read;
 
 use crate::signed_calls::{TcpCommand, bytes_field, number_field};
@@ -80,14 +81,18 @@ impl Builder<'_> {
                 ("queue", Type::String) => bytes_field(tag, "evil-dead"),
                 ("topic", Type::String) if self.method != "Locate" => bytes_field(tag, "evil-t"),
                 ("name" | "body", Type::String | Type::Bytes) => bytes_field(tag, "s"),
-                ("messages" | "settlements" | "subscription" | "schedule", Type::Message) => {
+                ("messages" | "subscription" | "schedule", Type::Message) => {
                     bytes_field(tag, self.valid(field.type_name()))
                 }
                 ("ids", Type::String) => bytes_field(tag, "1"),
+                ("receipts", _) => {
+                    let handle = ReceiptHandle { delivery_number: 1, message_number: 1 };
+                    bytes_field(tag, handle.encode("evil-q"))
+                }
                 ("cron", _) => bytes_field(tag, "@yearly"),
                 // A stream gets no credit, because it would wait for a message.
-                ("max_messages" | "receipts" | "ids", _) if is_request => number_field(tag, 1),
-                ("state" | "action" | "count" | "change", Type::Enum) => number_field(tag, 1),
+                ("max_messages" | "ids", _) if is_request => number_field(tag, 1),
+                ("state" | "count" | "change", Type::Enum) => number_field(tag, 1),
                 _ => Vec::new(),
             }
         };

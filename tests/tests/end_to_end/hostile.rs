@@ -63,7 +63,7 @@ async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
     client.send("fine", vec![message]).await.expect("send");
     let received = client.receive("fine", Receive::default()).await.expect("receive");
-    client.ack("fine", &[received[0].receipt]).await.expect("ack");
+    client.ack("fine", &[&received[0].receipt]).await.expect("ack");
     let response = post_cmq(&node.http, sign_cmq(&node.http, "Action=ListQueue").as_bytes()).await;
     assert!(response.contains("\"code\":0"), "{response}");
     let resident = node.resident_bytes();

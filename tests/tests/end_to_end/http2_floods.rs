@@ -90,7 +90,7 @@ async fn assert_serving(node: &SingleNode, initial_memory: u64) {
     let message = NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() };
     client.send("fine", vec![message]).await.expect("send");
     let received = client.receive("fine", Receive::default()).await.expect("receive");
-    client.ack("fine", &[received[0].receipt]).await.expect("ack");
+    client.ack("fine", &[&received[0].receipt]).await.expect("ack");
     let resident = node.resident_bytes();
     eprintln!("resident: {} MiB, before: {} MiB", resident >> 20, initial_memory >> 20);
     assert!(

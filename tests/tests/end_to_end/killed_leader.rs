@@ -49,7 +49,7 @@ async fn drain(client: &Client) -> Vec<u64> {
         if messages.is_empty() {
             return numbers;
         }
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
         let results = client.ack(QUEUE, &receipts).await.expect("ack");
         assert!(results.iter().all(|result| result.refusal == 0), "an ack failed: {results:?}");
         for message in messages {

@@ -129,7 +129,7 @@ async fn message_wakes_exactly_one_waiting_receive() {
     for _ in 0..WAITING {
         client.send(QUEUE, vec![message_with_delay(0)]).await.expect("send");
         let received = next_result(&mut waiting).await.expect("receive");
-        let receipts: Vec<u64> = received.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = received.iter().map(|message| message.receipt.clone()).collect();
         assert_eq!(receipts.len(), 1, "a receive was woken without a message");
         client.ack(QUEUE, &receipts).await.expect("ack");
     }
@@ -190,7 +190,7 @@ async fn retry_during_a_waiting_first_attempt_gets_the_same_message() {
                 .expect("join the task")
                 .messages
                 .iter()
-                .map(|message| message.receipt)
+                .map(|message| message.receipt.clone())
                 .collect::<Vec<_>>(),
         );
     }

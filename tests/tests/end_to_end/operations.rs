@@ -289,7 +289,7 @@ async fn queue_topic_and_cluster_commands_work() {
     assert!(cluster.run_ok(&["queue", "purge", "orders", "--yes"]).contains("2 messages"));
     cluster.run_ok(&["queue", "send", "orders", "to acknowledge"]);
     let received = client.receive("orders", Receive::default()).await.expect("receive");
-    let acked = cluster.run_json(&["queue", "ack", "orders", &received[0].receipt.to_string()]);
+    let acked = cluster.run_json(&["queue", "ack", "orders", &received[0].receipt]);
     assert_eq!(acked, json!({"acked": 1, "refused": 0}));
     check_topic_commands(&cluster, &client).await;
 
@@ -337,7 +337,7 @@ async fn low_disk_space_refuses_sends_but_allows_receives() {
     }
     let messages = client.receive("full", Receive::default()).await.expect("receive");
     assert_eq!(messages.len(), 1);
-    let results = client.ack("full", &[messages[0].receipt]).await.expect("ack");
+    let results = client.ack("full", &[&messages[0].receipt]).await.expect("ack");
     assert!(results.iter().all(|result| result.refusal == 0), "{results:?}");
 }
 

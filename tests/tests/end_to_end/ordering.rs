@@ -53,7 +53,7 @@ async fn message_group_is_delivered_in_sequence(client: &Client) {
     let options = Receive { max_messages: 10, wait: Duration::ZERO, ..Receive::default() };
     let blocked = client.receive("ordered", options).await.expect("receive");
     assert!(blocked.is_empty(), "a2 must wait for a1: {:?}", bodies(&blocked));
-    let a1_receipt = received
+    let a1_receipt = &received
         .iter()
         .find(|message| &message.body[..] == b"a1")
         .expect("a1 was received")

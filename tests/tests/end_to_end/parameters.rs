@@ -51,8 +51,6 @@ fn grpc_cases() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let long_text = MessageFilter { body_contains: vec![b'x'; 257].into(), ..Default::default() };
     let redrive =
         StartRedriveRequest { queue: queue(), filter: Some(value_alone()), ..Default::default() };
-    let ack = Settlement { action: SettleAction::Ack.into(), lease_ms: 1, ..Default::default() };
-    let settle = SettleRequest { request: None, queue: queue(), settlements: vec![ack] };
     let create = CreateTopicRequest { topic: "new".to_owned(), filter: 9, ..Default::default() };
     let pause = PauseWritesRequest { shard: 1, timeout_ms: 10_001 };
     let none = Subscription::default;
@@ -62,7 +60,6 @@ fn grpc_cases() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             LocateRequest { queue: queue(), topic: topic() }.encode_to_vec(),
             "topic",
         ),
-        ("queue.v1.Queue/Settle", settle.encode_to_vec(), "lease_ms"),
         ("queue.v1.Topics/CreateTopic", create.encode_to_vec(), "filter"),
         (
             "queue.v1.Topics/Subscribe",

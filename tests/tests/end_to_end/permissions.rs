@@ -60,10 +60,9 @@ fn queue_methods() -> Vec<MethodCase> {
         "Receive" "r" ReceiveRequest {
             queue: name(), max_messages: 1, wait_ms: Some(0), ..Default::default()
         };
-        "Ack" "r" AckRequest { queue: name(), receipts: vec![1], ..AckRequest::default() };
-        "Extend" "r" ExtendRequest { queue: name(), receipts: vec![1], ..ExtendRequest::default() };
-        "Release" "r" ReleaseRequest { queue: name(), receipts: vec![1], ..Default::default() };
-        "Settle" "r" SettleRequest { queue: name(), ..Default::default() };
+        "Ack" "r" AckRequest { queue: name(), receipts: vec![name()], ..AckRequest::default() };
+        "Extend" "r" ExtendRequest { queue: name(), receipts: vec![name()], ..ExtendRequest::default() };
+        "Release" "r" ReleaseRequest { queue: name(), receipts: vec![name()], ..Default::default() };
         "Consume" "r" ConsumeRequest { queue: name(), credits: 10_001, ..Default::default() };
         "ConfirmHalf" "s" ConfirmHalfRequest { queue: name(), ..ConfirmHalfRequest::default() };
         "TakeTransactionChecks" "s" TakeTransactionChecksRequest {
@@ -108,7 +107,7 @@ fn queue_methods() -> Vec<MethodCase> {
 
         ["queue.v1.Schedules"]
         "PutSchedule" "" PutScheduleRequest { queue: name(), schedule: None };
-        "ListSchedules" "m" ListSchedulesRequest { queue: name() };
+        "ListSchedules" "m" ListSchedulesRequest { queue: name(), ..Default::default() };
         "DeleteSchedule" "m" DeleteScheduleRequest { queue: name(), name: name() };
         "PauseSchedule" "mp" PauseScheduleRequest { queue: name(), ..Default::default() };
         "RunSchedule" "m" RunScheduleRequest { queue: name(), ..Default::default() };
@@ -356,7 +355,7 @@ async fn revoked_key_is_refused_at_once_even_on_open_streams() {
     let message = || vec![NewMessage { body: Bytes::from_static(b"x"), ..NewMessage::default() }];
     client.send("orders", message()).await.expect("send");
     let messages = client.receive("orders", Receive::default()).await.expect("receive");
-    client.ack("orders", &[messages[0].receipt]).await.expect("ack");
+    client.ack("orders", &[&messages[0].receipt]).await.expect("ack");
     let refused = client.create_queue("bills", QueueAttributes::default()).await;
     assert!(
         matches!(refused, Err(Error::Refused { number: PERMISSION_DENIED, .. })),
@@ -375,7 +374,9 @@ async fn revoked_key_is_refused_at_once_even_on_open_streams() {
     // The stream opened before the revocation must not get this message.
     admin.send("orders", message()).await.expect("send");
     let delivered = deliveries.next().await;
-    assert!(matches!(delivered, Err(Error::Refused { number: KEY_WRONG, .. })), "{delivered:?}");
+    assert!(matches!(delivered, Err(Error::NotApplied { .. })), "{delivered:?}");
+    let reopened = client.consume("orders", 10, None).await;
+    assert!(matches!(reopened, Err(Error::Refused { number: KEY_WRONG, .. })), "{reopened:?}");
     let returned = admin
         .receive("orders", Receive { wait: Duration::from_secs(5), ..Receive::default() })
         .await;
@@ -423,15 +424,21 @@ async fn message_moves_by_id_only_to_a_queue_to_which_the_key_may_send() {
         admin.receive(queue, wait).await.expect("receive").pop().expect("a message")
     };
     let failed = tercet_client::Release { failed: true, ..Default::default() };
-    admin.release("bills", &[receive("bills").await.receipt], failed).await.expect("release");
+    admin.release("bills", &[&receive("bills").await.receipt], failed).await.expect("release");
     receive("dead").await;
 
     let change = async |grant, change: MessageChange, target: &str| {
         let key = create_key(&node, grant);
         let client = Client::connect(config(&node, &key)).await.expect("connect");
         let (queue, ids, target) = ("dead".to_owned(), vec![id.to_string()], target.to_owned());
-        let request =
-            ChangeMessagesRequest { queue, ids, change: change.into(), target, scope: None };
+        let request = ChangeMessagesRequest {
+            queue,
+            ids,
+            change: change.into(),
+            target,
+            scope: None,
+            allow_all_refused: true,
+        };
         match client.change_messages(request).await {
             Ok(results) => results[0].refusal,
             Err(Error::Refused { number, .. }) => number.into(),

@@ -74,7 +74,7 @@ async fn check_node(grpc: &str, http: &str) {
         let message = NewMessage { body: Bytes::from_static(b"hello"), ..NewMessage::default() };
         client.send(queue, vec![message]).await.expect("send");
         let received = client.receive(queue, Receive::default()).await.expect("receive");
-        client.ack(queue, &[received[0].receipt]).await.expect("ack");
+        client.ack(queue, &[&received[0].receipt]).await.expect("ack");
     }
     let listed = cmq_ok(http, "Action=ListQueue&searchWord=quiet").await;
     assert_eq!(listed["totalCount"], IDLE_QUEUES.len(), "{listed}");
@@ -114,7 +114,7 @@ async fn check_transactional_queue(client: &Client, grpc: &str) {
         .into_inner();
     assert_eq!(described.counters.map(|counters| counters.visible), Some(4), "{described:?}");
     let received = client.receive(TRANSACTIONAL_QUEUE, Receive::default()).await.expect("receive");
-    let receipts: Vec<u64> = received.iter().map(|message| message.receipt).collect();
+    let receipts: Vec<_> = received.iter().map(|message| message.receipt.clone()).collect();
     let results = client.ack(TRANSACTIONAL_QUEUE, &receipts).await.expect("ack");
     assert!(results.len() == 4 && results.iter().all(|result| result.refusal == 0), "{results:?}");
 }

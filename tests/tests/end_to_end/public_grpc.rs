@@ -30,6 +30,17 @@ fn plain_stubs_outlast_the_death_of_each_node() {
     run_stubs("Kills");
 }
 
+#[cfg(feature = "clients")]
+#[test]
+fn grpc_sqs_and_cmq_behave_alike_at_a_follower() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--queue-shards", "1"]);
+
+    let mut command = program(&install("tests/sqs/venv"), "test_protocols.py");
+    command.arg(install("tests/cmq/venv")).env("TERCET_PROGRAM", binary("tercet"));
+    ClientProcess::start_with_url(cluster.path(), "table", "", &mut command).finish_within(TIMEOUT);
+}
+
 /// The public address names no leader, so the client cannot leave it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_works_at_the_public_address_of_each_node() {
@@ -42,7 +53,7 @@ async fn the_rust_client_works_at_the_public_address_of_each_node() {
 
         client.send(queue, vec![message("received")]).await.expect("send");
         let received = client.receive(queue, Receive::default()).await.expect("receive");
-        assert_eq!(client.ack(queue, &[received[0].receipt]).await.expect("ack")[0].refusal, 0);
+        assert_eq!(client.ack(queue, &[&received[0].receipt]).await.expect("ack")[0].refusal, 0);
 
         client.send(queue, vec![message("streamed")]).await.expect("send");
         let mut stream = client.consume(queue, 1, None).await.expect("open a stream");

@@ -31,7 +31,8 @@ async fn messages_leases_and_delays_survive_killing_all_nodes() {
     let counters =
         client.get_queue("kept").await.expect("get the queue").counters.expect("counters");
     assert_eq!((counters.visible, counters.leased, counters.delayed), (1, 1, 1));
-    let receipts: Vec<u64> = leased.iter().map(|message| message.receipt).collect();
+    let receipts: Vec<_> = leased.iter().map(|message| message.receipt.clone()).collect();
+    client.extend("kept", &receipts, TIMEOUT).await.expect("the lease has lasted");
     let results = client.ack("kept", &receipts).await.expect("ack");
     assert!(results.iter().all(|result| result.refusal == 0), "the lease was lost: {results:?}");
 }

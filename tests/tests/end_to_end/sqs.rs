@@ -24,7 +24,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 const LOSS_INTERVAL: u64 = 20;
 /// `load_boto3.py` resolves this name to all nodes. A node on loopback refuses other host names.
 const DNS_ENDPOINT: &str = "http://localhost:9324";
-const HAPROXY: &str = "/usr/sbin/haproxy";
+pub(crate) const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// A client program. Its processes end with the test.
 pub(crate) struct ClientProcess {

@@ -75,7 +75,7 @@ pub(crate) async fn consume(client: &mut RawClient, queue: &str, count: u32) {
     let reply = call!(client, "Receive", request).await.expect("receive").unwrap_or_default();
     let messages = ReceiveReply::decode(reply).expect("a reply").messages;
     assert_eq!(messages.len(), count as usize);
-    let receipts = messages.iter().map(|message| message.receipt).collect();
+    let receipts = messages.iter().map(|message| message.receipt.clone()).collect();
     call!(client, "Ack", AckRequest { queue, receipts, request: None }).await.expect("ack");
 }
 
@@ -268,8 +268,11 @@ async fn a_quota_counts_queues_and_copies_and_follows_messages_that_move() {
     let queue = "bill-1".to_owned();
     let receive = ReceiveRequest { queue: queue.clone(), max_messages: 1, ..Default::default() };
     let reply = call!(client.clone(), "Receive", receive.clone()).await.expect("receive");
-    let receipts =
-        vec![ReceiveReply::decode(reply.unwrap_or_default()).expect("a reply").messages[0].receipt];
+    let receipts = vec![
+        ReceiveReply::decode(reply.unwrap_or_default()).expect("a reply").messages[0]
+            .receipt
+            .clone(),
+    ];
     let release = ReleaseRequest { queue, receipts, failed: true, ..Default::default() };
     call!(client.clone(), "Release", release).await.expect("release");
     call!(client.clone(), "Receive", receive).await.expect("pass the dead letter over");

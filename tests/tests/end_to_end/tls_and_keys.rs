@@ -120,7 +120,7 @@ async fn drain(client: &Client) -> BTreeSet<u64> {
                 .iter()
                 .filter_map(|message| std::str::from_utf8(&message.body).ok()?.parse::<u64>().ok()),
         );
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
         client.ack(QUEUE, &receipts).await.expect("ack");
     }
 }

@@ -117,7 +117,7 @@ pub(crate) async fn drain(client: &Client) -> BTreeSet<u64> {
             }
             let number = |body: &String| body.split(' ').nth(1)?.parse::<u64>().ok();
             numbers.extend(bodies(&messages).iter().filter_map(number));
-            let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+            let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
             client.ack(queue, &receipts).await.expect("ack");
         }
     }

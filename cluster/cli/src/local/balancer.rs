@@ -1,6 +1,6 @@
 //! The endpoints of a local cluster for SQS and gRPC. A client knows only one address, so a process
 //! stands in for the load balancer of a real cluster: it passes each connection on to a node that is
-//! ready. When that node dies, the connection ends, and the client's retry gets another one.
+//! ready. When that node dies or hangs, the connection ends, and the client's retry gets another one.
 //!
 //! It listens on loopback only. It ends with `dev down`, or by itself when no node runs any more.
 
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::launch::{binary, spawn, tail};
 use super::process::Process;
-use super::ready::Probe;
+use super::ready::{Probe, wait_until_hung};
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind, binary_name};
 use crate::error::Error;
 use crate::limits::{POLL_INTERVAL, READY_TIMEOUT};
@@ -119,29 +119,33 @@ async fn accept(listener: TcpListener, directory: ClusterDir, backend: Backend) 
 async fn forward(mut client: TcpStream, directory: ClusterDir, backend: Backend) {
     // The file is read each time, because nodes are added and removed.
     let Ok(cluster) = directory.cluster() else { return };
-    let Some(mut node) = connect(&cluster, backend).await else { return };
+    let Some((entry, mut node)) = connect(&cluster, backend).await else { return };
     let _ = client.set_nodelay(true).and(node.set_nodelay(true));
-    let _ = copy_bidirectional(&mut client, &mut node).await;
+
+    tokio::select! {
+        _ = copy_bidirectional(&mut client, &mut node) => {}
+        () = wait_until_hung(entry) => {}
+    }
 }
 
 /// Connects to the first node that says that it is ready. A suspended one would accept the connection and
 /// never answer. During an election none is ready; then any node takes the call, and waits for a leader.
-async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<TcpStream> {
+async fn connect(cluster: &ClusterFile, backend: Backend) -> Option<(&NodeEntry, TcpStream)> {
     let mut probes = FuturesUnordered::new();
     for node in &cluster.queue {
         let Some(address) = backend(node) else { continue };
-        probes.push(async move { (address, Probe::Readiness.succeeds(node).await) });
+        probes.push(async move { (node, address, Probe::Readiness.succeeds(node).await) });
     }
     let mut unready = Vec::new();
-    while let Some((address, is_ready)) = probes.next().await {
+    while let Some((node, address, is_ready)) = probes.next().await {
         if is_ready && let Ok(stream) = TcpStream::connect(address).await {
-            return Some(stream);
+            return Some((node, stream));
         }
-        unready.push(address);
+        unready.push((node, address));
     }
-    for address in unready {
+    for (node, address) in unready {
         if let Ok(stream) = TcpStream::connect(address).await {
-            return Some(stream);
+            return Some((node, stream));
         }
     }
     None

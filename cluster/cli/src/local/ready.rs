@@ -10,7 +10,7 @@ use crate::admin;
 use crate::cluster_dir::{ClusterDir, ClusterFile, NodeEntry, NodeKind};
 use crate::connection;
 use crate::error::Error;
-use crate::limits::{POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
+use crate::limits::{HANG_TIMEOUT, POLL_INTERVAL, READY_TIMEOUT, STATUS_TIMEOUT};
 
 /// A process that is missing in this many successive polls has ended.
 const EXITED_AFTER_MISSED_POLLS: u32 = 3;
@@ -34,6 +34,16 @@ impl Probe {
                 let views = admin::fetch_statuses(std::slice::from_ref(entry)).await;
                 views.iter().all(|view| view.reply.is_ok())
             }
+        }
+    }
+}
+
+/// Returns when a node no longer answers at all. One that only says that it is not ready still ends its calls.
+pub(super) async fn wait_until_hung(entry: &NodeEntry) {
+    loop {
+        sleep(HANG_TIMEOUT).await;
+        if timeout(HANG_TIMEOUT, probe(&entry.http, "/readyz")).await.is_err() {
+            return;
         }
     }
 }

@@ -16,9 +16,7 @@ use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::PeekedMessage;
 
 use self::records::peeked_record;
-pub(crate) use self::records::{
-    message_ids, peeked_records, wait_json, with_content, with_message, with_wait,
-};
+pub(crate) use self::records::{peeked_records, wait_json, with_content, with_message, with_wait};
 use self::search::SearchOptions;
 pub(crate) use self::search::{StateOption, search};
 use self::tenant::TenantOptions;
@@ -131,6 +129,7 @@ pub(crate) async fn run(options: &CommonOptions, command: MessageCommand) -> Res
         queue: selection.queue,
         change: change.into(),
         target,
+        allow_all_refused: true,
         ..ChangeMessagesRequest::default()
     };
     change_messages(&client, output, &request, &ids).await

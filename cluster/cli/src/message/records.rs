@@ -4,20 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tercet_client::{DeadLetterCount, Message, MessageAttribute, MessageState, Wait};
-use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{Origin, PeekedMessage};
 
 use crate::limits::BODY_CHARS_SHOWN;
 use crate::output::{Record, without_empty_columns};
-
-/// The `MessageId`s in the reply to a send or a publish. A single time stands for all messages.
-pub(crate) fn message_ids(cluster_id: u64, ids: &[u64], sent_ms: &[u64]) -> Vec<String> {
-    let message_id = |(index, id): (usize, &u64)| {
-        let sent_ms = sent_ms.get(index).or(sent_ms.first()).copied().unwrap_or_default();
-        message_uuid(cluster_id, sent_ms, *id)
-    };
-    ids.iter().enumerate().map(message_id).collect()
-}
 
 /// The rows of a table of messages.
 pub(crate) fn peeked_records(messages: &[PeekedMessage]) -> Vec<Record> {
@@ -185,14 +175,6 @@ mod tests {
             let peeked = PeekedMessage { state: state.into(), wait, ..PeekedMessage::default() };
             let json = peeked_record(&peeked).json();
             assert_eq!(json!([json["state"], json["wait"]["reason"]]), expected);
-        }
-    }
-
-    #[test]
-    fn a_single_time_of_a_send_stands_for_all_its_messages() {
-        for (sent_ms, second_ms) in [(&[5][..], 5), (&[5, 6][..], 6)] {
-            let expected = [message_uuid(9, 5, 1), message_uuid(9, second_ms, 2)];
-            assert_eq!(message_ids(9, &[1, 2], sent_ms), expected);
         }
     }
 }

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_client::{Client, Message, MessageAttribute, NewMessage, Receive};
-use tercet_proto::ids::message_uuid;
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::limits::{FULL_SEND_BYTES, MAX_MESSAGES_PER_CALL};
-use crate::message::{StateOption, message_ids, peeked_records, with_message};
+use crate::message::{StateOption, peeked_records, with_message};
 use crate::output::{Output, Record, note};
 use crate::units::{self, millis};
 
@@ -197,13 +196,12 @@ pub(super) async fn send(
         dedup_id,
         ..NewMessage::default()
     };
-    let cluster_id = client.cluster_id(&queue).await.map_err(Error::queue(&queue))?;
     let ids = bodies.send(|batch| {
         let message = |body| NewMessage { body, ..template.clone() };
         let sent = client.send(&queue, batch.into_iter().map(message).collect());
         async {
             let sent = sent.await.map_err(Error::queue(&queue))?;
-            let ids = message_ids(cluster_id, &sent.ids, &sent.sent_ms);
+            let ids = sent.message_ids;
             for id in sent.duplicates.iter().filter_map(|index| ids.get(*index as usize)) {
                 note(&format!("a duplicate of message {id} was not stored again"));
             }
@@ -255,7 +253,6 @@ pub(super) async fn receive(
         return Err(Error::InvalidArgument("--raw prints no JSON; leave out -o json".to_owned()));
     }
     let queue = &options.queue;
-    let cluster_id = client.cluster_id(queue).await.map_err(Error::queue(queue))?;
     let (mut received, until) = (0, Instant::now() + options.wait);
     while received < options.count {
         let wait =
@@ -279,8 +276,8 @@ pub(super) async fn receive(
         } else {
             let record = |message: &Message| {
                 let record = Record::default()
-                    .with("id", message_uuid(cluster_id, message.enqueued_ms, message.id))
-                    .with("receipt_handle", message.receipt.to_string());
+                    .with("id", message.message_id.as_str())
+                    .with("receipt_handle", message.receipt.as_str());
                 with_message(record, message)
                     .with_time("invisible_until_ms", message.lease_until_ms)
                     .wide()
@@ -290,7 +287,7 @@ pub(super) async fn receive(
         // A message that was not printed must not be acknowledged.
         printed.map_err(Error::on(Path::new("standard output")))?;
         if options.ack {
-            let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+            let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
             super::ack(client, queue, &receipts).await?;
         }
         received += messages.len();

@@ -117,13 +117,13 @@ pub(crate) enum QueueCommand {
   tercet queue receive orders -n 10 --wait 20s -o json")]
     Receive(ReceiveOptions),
     /// Acknowledge received messages.
-    #[command(after_help = "Example: tercet queue ack orders 4294967297")]
+    #[command(after_help = "Example: tercet queue ack orders RECEIPT_HANDLE")]
     Ack {
         /// Name of the queue.
         queue: String,
         /// Receipt handles, as `receive` prints them.
         #[arg(required = true, value_name = "RECEIPT_HANDLE")]
-        receipts: Vec<u64>,
+        receipts: Vec<String>,
     },
     /// Watch the traffic of a queue, or print its latest messages, without receiving them.
     #[command(after_help = "Examples:
@@ -298,7 +298,9 @@ async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error
         if reply.is_none() {
             note(&format!("warning: the counts of queue {} cannot be read", listed.queue));
         }
+        let half = reply.as_ref().and_then(|reply| reply.counters).map(|counters| counters.half);
         with_counts(Record::default().with("queue", listed.queue), reply.as_ref())
+            .with("half", half)
             .with("paused", reply.map(|reply| reply.is_paused("")))
             .with("shard", listed.shard)
     });
@@ -307,11 +309,12 @@ async fn list(client: &Client, output: Output, search: &str) -> Result<(), Error
 }
 
 /// Acknowledges receipts and reports each refusal. Returns how many were accepted.
-async fn ack(client: &Client, queue: &str, receipts: &[u64]) -> Result<usize, Error> {
+async fn ack(client: &Client, queue: &str, receipts: &[String]) -> Result<usize, Error> {
     let results = client.ack(queue, receipts).await.map_err(Error::queue(queue))?;
-    let refused: Vec<_> = results.iter().filter(|result| result.refusal != 0).collect();
-    for result in &refused {
-        note(&format!("receipt handle {}: {}", result.receipt, result.text));
+    let refused: Vec<_> =
+        receipts.iter().zip(&results).filter(|(_, result)| result.refusal != 0).collect();
+    for (receipt, result) in &refused {
+        note(&format!("receipt handle {receipt}: {}", result.text));
     }
     Ok(results.len() - refused.len())
 }

@@ -10,7 +10,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use tercet_client::{Client, Message, MessageFilter, MessageState, TailReply};
-use tercet_proto::ids::message_uuid;
 use tokio::time::sleep;
 
 use crate::error::Error;
@@ -41,8 +40,7 @@ pub(super) async fn run(
     options: &TailOptions,
 ) -> Result<(), Error> {
     let queue = options.queue.as_str();
-    let cluster_id = client.cluster_id(queue).await.map_err(Error::queue(queue))?;
-    let tail = Tail { client, queue, cluster_id, output, is_first: Cell::new(true) };
+    let tail = Tail { client, queue, output, is_first: Cell::new(true) };
     let result = if options.follow {
         // This comes before the first search, so that no message passes between the two.
         let cursor = client.tail(queue, Bytes::new()).await.map_err(Error::queue(queue))?.next;
@@ -67,7 +65,6 @@ pub(super) async fn run(
 struct Tail<'a> {
     client: &'a Client,
     queue: &'a str,
-    cluster_id: u64,
     output: Output,
     /// Whether the header of the table is still to be printed.
     is_first: Cell<bool>,
@@ -123,7 +120,7 @@ impl Tail<'_> {
     }
 
     fn record(&self, state: &str, message: &Message) -> Record {
-        let id = message_uuid(self.cluster_id, message.enqueued_ms, message.id);
+        let id = message.message_id.as_str();
         // Rows are printed at different times, so the column needs a fixed width.
         let record =
             Record::default().with("id", id).with_text("state", state, format!("{state:9}"));

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tercet_client::{Message, Release};
+use tercet_client::{Error, Message, Release};
+use tercet_proto::outcome::MESSAGE_MISSING;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -16,7 +17,7 @@ use crate::output::note;
 pub(super) struct Batch {
     mapping: Arc<Mapping>,
     messages: Vec<Message>,
-    receipts: Arc<Mutex<Vec<u64>>>,
+    receipts: Arc<Mutex<Vec<String>>>,
     extender: JoinSet<()>,
 }
 
@@ -39,7 +40,7 @@ impl Batch {
             self.extender.spawn(keep_leased(Arc::clone(&self.mapping), Arc::clone(&self.receipts)));
         }
         let mut receipts = self.receipts.lock().unwrap_or_else(PoisonError::into_inner);
-        receipts.extend(messages.iter().map(|message| message.receipt));
+        receipts.extend(messages.iter().map(|message| message.receipt.clone()));
         self.messages.extend(messages);
     }
 
@@ -49,7 +50,7 @@ impl Batch {
         // A failed message has to wait before those behind it are released.
         for verdict in [Verdict::Done, Verdict::Failed, Verdict::Blocked] {
             let messages = self.messages.iter().zip(verdicts).filter(|(_, it)| **it == verdict);
-            let receipts: Vec<u64> = messages.map(|(message, _)| message.receipt).collect();
+            let receipts: Vec<_> = messages.map(|(message, _)| &message.receipt).collect();
             for receipts in receipts.chunks(MAX_MESSAGES_PER_CALL) {
                 let result = match verdict {
                     Verdict::Done => client.ack(queue, receipts).await,
@@ -59,7 +60,6 @@ impl Batch {
                     }
                     Verdict::Blocked => client.release(queue, receipts, Release::default()).await,
                 };
-                // A refused receipt is no error: many handlers delete their messages themselves.
                 if let Err(error) = result {
                     note(&format!("warning: {} messages may come again: {error}", receipts.len()));
                 }
@@ -82,14 +82,18 @@ impl Batch {
 }
 
 /// Extends the leases three times within their duration, so that a change of leader does not end them.
-async fn keep_leased(mapping: Arc<Mapping>, receipts: Arc<Mutex<Vec<u64>>>) {
+async fn keep_leased(mapping: Arc<Mapping>, receipts: Arc<Mutex<Vec<String>>>) {
     let Mapping { client, queue, lease, .. } = &*mapping;
     loop {
         sleep(*lease / 3).await;
         let receipts = receipts.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for receipts in receipts.chunks(MAX_MESSAGES_PER_CALL) {
-            if let Err(error) = client.extend(queue, receipts, *lease).await {
-                note(&format!("warning: cannot extend the visibility timeouts: {error}"));
+            match client.extend(queue, receipts, *lease).await {
+                // Many handlers delete their messages themselves.
+                Ok(_) | Err(Error::Refused { number: MESSAGE_MISSING, .. }) => {}
+                Err(error) => {
+                    note(&format!("warning: cannot extend the visibility timeouts: {error}"));
+                }
             }
         }
     }

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
 use tercet_client::{Message, MessageAttribute};
-use tercet_proto::ids::message_uuid;
-use tercet_proto::sqs::{ReceiptHandle, Source, arn, is_binary, system_attributes};
+use tercet_proto::sqs::{Source, arn, is_binary, system_attributes};
 
 /// What happens to a message after its event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,17 +27,12 @@ pub(super) fn encode(source: Source<'_>, messages: &[Message]) -> Bytes {
     json!({"Records": records}).to_string().into()
 }
 
-fn message_id(source: Source<'_>, message: &Message) -> String {
-    message_uuid(source.cluster_id, message.enqueued_ms, message.id)
-}
-
 fn record(source: Source<'_>, message: &Message) -> Value {
     let body = String::from_utf8_lossy(&message.body);
-    let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
     let attributes = message.attributes.iter().map(|it| (&it.name, attribute_value(it)));
     json!({
-        "messageId": message_id(source, message),
-        "receiptHandle": handle.encode(source.queue),
+        "messageId": message.message_id,
+        "receiptHandle": message.receipt,
         "md5OfBody": format!("{:x}", Md5::digest(body.as_bytes())),
         "body": body,
         "attributes": system_attributes(source, message).collect::<BTreeMap<_, _>>(),
@@ -63,7 +57,6 @@ fn attribute_value(MessageAttribute { data_type, value, .. }: &MessageAttribute)
 /// The messages that a response reports as failed, by their indexes. A response without
 /// `batchItemFailures` reports none. Errors: the object or its list is invalid, which fails all of them.
 pub(super) fn reported_failures(
-    source: Source<'_>,
     messages: &[Message],
     response: &[u8],
 ) -> Result<BTreeSet<usize>, String> {
@@ -77,8 +70,8 @@ pub(super) fn reported_failures(
         Value::Null => return Ok(BTreeSet::new()),
         items => items.as_array().ok_or("batchItemFailures is no list")?,
     };
-    let ids = messages.iter().map(|message| message_id(source, message));
-    let indexes: BTreeMap<String, usize> = ids.zip(0..).collect();
+    let ids = messages.iter().map(|message| message.message_id.as_str());
+    let indexes: BTreeMap<&str, usize> = ids.zip(0..).collect();
     let index_of = |item: &Value| {
         let index = item["itemIdentifier"].as_str().and_then(|id| indexes.get(id));
         index.copied().ok_or_else(|| {
@@ -110,11 +103,9 @@ pub(super) fn verdicts(messages: &[Message], failures: &BTreeSet<usize>) -> Vec<
 mod tests {
     use super::*;
 
-    const SOURCE: Source<'_> = Source { queue: "jobs.fifo", region: "eu-west-1", cluster_id: 7 };
-
     fn messages(groups: &[&str]) -> Vec<Message> {
         let message = |(id, group): (u64, &&str)| Message {
-            id,
+            message_id: id.to_string(),
             group: (*group).to_owned(),
             ..Message::default()
         };
@@ -124,7 +115,7 @@ mod tests {
     #[test]
     fn a_response_names_failures_or_none_or_is_invalid() {
         let messages = messages(&["", ""]);
-        let second = message_id(SOURCE, &messages[1]);
+        let second = &messages[1].message_id;
         let listing = |item: Value| json!({"batchItemFailures": [item]}).to_string();
         for (response, expected) in [
             (String::new(), Some(vec![])),
@@ -139,7 +130,7 @@ mod tests {
             (r#"Warning: {"batchItemFailures": []}"#.to_owned(), None),
             ("OK".to_owned(), Some(vec![])),
         ] {
-            let failures = reported_failures(SOURCE, &messages, response.as_bytes());
+            let failures = reported_failures(&messages, response.as_bytes());
             assert_eq!(failures.ok().map(Vec::from_iter), expected, "{response}");
         }
     }

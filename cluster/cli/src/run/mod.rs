@@ -96,7 +96,6 @@ pub(crate) async fn run(options: &CommonOptions, run: RunOptions) -> Result<bool
     let function =
         Arc::new(Function { name: queue.clone(), region: region.clone(), command: run.command });
     let mapping = Arc::new(Mapping {
-        cluster_id: client.cluster_id(&queue).await.map_err(Error::queue(&queue))?,
         client,
         queue,
         region,

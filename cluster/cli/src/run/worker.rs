@@ -27,7 +27,6 @@ pub(super) struct Mapping {
     pub(super) client: Client,
     pub(super) queue: String,
     pub(super) region: String,
-    pub(super) cluster_id: u64,
     pub(super) batch_size: usize,
     pub(super) batch_window: Duration,
     pub(super) timeout: Duration,
@@ -143,10 +142,10 @@ impl Worker {
         if messages.is_empty() {
             return;
         }
-        let Mapping { queue, region, cluster_id, timeout, .. } = &*self.mapping;
-        let source = Source { queue, region, cluster_id: *cluster_id };
+        let Mapping { queue, region, timeout, .. } = &*self.mapping;
+        let source = Source { queue, region };
         let response = self.handler.invoke(event::encode(source, messages), *timeout).await;
-        let failures = response.and_then(|it| event::reported_failures(source, messages, &it));
+        let failures = response.and_then(|it| event::reported_failures(messages, &it));
         let count = messages.len();
         let failures: BTreeSet<usize> = match failures {
             Ok(failures) if failures.is_empty() => failures,

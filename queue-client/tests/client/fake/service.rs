@@ -18,7 +18,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{NodeState, RecordedCall, Scripted};
 
 /// The refusal for an expired receipt.
-const RECEIPT_EXPIRED: u32 = 9;
+const RECEIPT_EXPIRED: u16 = 43;
+
+/// The receipts of the fake node are numbers.
+fn numbers(receipts: &[String]) -> Vec<u64> {
+    receipts.iter().map(|receipt| receipt.parse().expect("a number")).collect()
+}
 
 #[derive(Clone)]
 pub(crate) struct Fake {
@@ -110,17 +115,13 @@ impl NodeState {
         is_empty
     }
 
-    fn results(&self, receipts: &[u64]) -> Vec<ReceiptResult> {
+    fn results(&self, receipts: &[String]) -> Result<Vec<ReceiptResult>, Fault> {
         let expired_receipts = self.expired_receipts.lock();
-        let result = |receipt: &u64| {
-            let (refusal, text) = if expired_receipts.contains(receipt) {
-                (RECEIPT_EXPIRED, "stale")
-            } else {
-                (0, "")
-            };
-            ReceiptResult { receipt: *receipt, refusal, text: text.to_owned(), lease_until_ms: 0 }
-        };
-        receipts.iter().map(result).collect()
+        if numbers(receipts).iter().all(|receipt| expired_receipts.contains(receipt)) {
+            let refusal = outcome::refused(Code::FailedPrecondition, RECEIPT_EXPIRED, "stale");
+            return Err(Fault::Failed(refusal));
+        }
+        Ok(vec![ReceiptResult::default(); receipts.len()])
     }
 
     async fn send(&self, call: SendRequest) -> Result<SendReply, Fault> {
@@ -145,7 +146,8 @@ impl NodeState {
             index: request.sequence,
             replicas: 2,
         });
-        Ok(SendReply { ids, durability, ..SendReply::default() })
+        let message_ids = ids.iter().map(u64::to_string).collect();
+        Ok(SendReply { ids, message_ids, durability, ..SendReply::default() })
     }
 
     async fn exchange(&self, call: Call) -> Result<Reply, Fault> {
@@ -153,21 +155,22 @@ impl NodeState {
             Call::Send(call) => Reply::Send(self.send(call).await?),
             Call::Receive(call) => Reply::Receive(self.receive(call).await?),
             Call::Ack(call) => {
-                let recorded = self.new_record("Ack", call.request, call.receipts.clone());
+                let recorded = self.new_record("Ack", call.request, numbers(&call.receipts));
                 self.run_script(recorded).await?;
-                Reply::Ack(AckReply { results: self.results(&call.receipts) })
+                Reply::Ack(AckReply { results: self.results(&call.receipts)? })
             }
             Call::Extend(call) => {
-                self.run_script(self.new_record("Extend", call.request, call.receipts.clone()))
+                self.run_script(self.new_record("Extend", call.request, numbers(&call.receipts)))
                     .await?;
-                Reply::Extend(ExtendReply { results: self.results(&call.receipts) })
+                Reply::Extend(ExtendReply { results: self.results(&call.receipts)? })
             }
             Call::Release(call) => {
-                let mut recorded = self.new_record("Release", call.request, call.receipts.clone());
+                let mut recorded =
+                    self.new_record("Release", call.request, numbers(&call.receipts));
                 recorded.failed = call.failed;
                 recorded.delay_ms = call.delay_ms;
                 self.run_script(recorded).await?;
-                Reply::Release(ReleaseReply { results: self.results(&call.receipts) })
+                Reply::Release(ReleaseReply { results: self.results(&call.receipts)? })
             }
         })
     }
@@ -221,12 +224,7 @@ impl Queue for Fake {
     async fn locate(&self, _: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
         self.record("Locate", None, 0).await?;
         let shard = *self.state.shard.lock();
-        Ok(Response::new(LocateReply {
-            cluster_id: 1,
-            shard,
-            revision: shard.into(),
-            leader: String::new(),
-        }))
+        Ok(Response::new(LocateReply { shard, revision: shard.into(), leader: String::new() }))
     }
 
     async fn create_queue(
@@ -301,10 +299,6 @@ impl Queue for Fake {
     }
 
     async fn release(&self, _: Request<ReleaseRequest>) -> Result<Response<ReleaseReply>, Status> {
-        stream_only()
-    }
-
-    async fn settle(&self, _: Request<SettleRequest>) -> Result<Response<SettleReply>, Status> {
         stream_only()
     }
 

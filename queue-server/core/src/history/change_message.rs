@@ -33,6 +33,8 @@ pub struct PreparedChange {
     pub sent: TimestampMs,
     /// The queue to which it moves, if it does.
     pub target: Option<String>,
+    /// Whether it is an undecided half message.
+    pub is_half: bool,
 }
 
 /// The state of a message that can be changed.
@@ -73,6 +75,7 @@ impl QueueMachine {
         let is_remote = target.is_some_and(|target| self.is_remote(target));
         let body = if is_remote { rows.body(id.body())? } else { None };
         Ok(Some(PreparedChange {
+            is_half: found.state == PeekState::Half,
             change: MessageChange { id, place, action: action.clone(), body },
             sent: row.sent,
             target: target.map(|target| target.name.to_owned()),

@@ -38,7 +38,7 @@ tercet_machine::refusals! {
     IdempotencyKeyReused = 33, "the idempotency key was used for another send: choose a new key for each send";
     TransactionOutOfRange = 35, "the transaction policy is out of range";
     DelayInTransaction = 36, "a transactional queue accepts no delayed messages";
-    NotTransactional = 37, "the queue has no transaction policy";
+    NotTransactional = 37, "the queue has no transaction policy: set its attribute `transaction`";
     TooManyHalfMessages = 38, "too many half messages are waiting for a commit or rollback";
     DecisionUnknown = 39, "the outcome is unknown: no half message with this id waits, and the queue remembers no decision about it; if its transaction has committed, send it again";
     AlreadyRolledBack = 40, "the half message was already rolled back, and will never be delivered: if its transaction has committed, send it again";
@@ -100,7 +100,7 @@ tercet_machine::refusals! {
     ScheduleMissing = 104, "the queue has no schedule with this name";
     ScheduleNotDue = 105, "the schedule is not due, or was changed";
     MessageInTransit = 106, "the message is on its way to another queue: look for it there";
-    MessageUncommitted = 107, "a half message can only be deleted, committed or rolled back";
+    MessageUncommitted = 107, "the transaction of this half message may have committed: decide it with `tercet message commit` or `tercet message rollback`";
     TargetFull = 108, "the target queue is full";
     TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
     OverrideOutOfRange = 110, "overrides have the ranges of their attributes, and the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";

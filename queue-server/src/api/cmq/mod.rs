@@ -23,6 +23,7 @@ pub(crate) use self::errors::{CmqCode, CmqError, CmqResult, codes};
 pub(crate) use self::limits::*;
 use crate::service::{
     self, CallClass, Caller, CountedCall, OVERLOADED, QueueService, ServiceError, ServiceOperation,
+    SettleRequest, Settlement,
 };
 
 /// Maximum transaction checks that one poll takes from a queue.
@@ -199,8 +200,17 @@ impl Cmq {
         handles: &[u64],
     ) -> CmqResult<Vec<Option<CmqError>>> {
         check_queue_name(queue)?;
-        let call =
-            AckRequest { request: None, queue: queue.to_owned(), receipts: handles.to_vec() };
+
+        // The handle of CMQ is one number, and ends with the visibility timeout. Source: 406/5841.
+        let settlements = handles
+            .iter()
+            .map(|&delivery_number| Settlement {
+                delivery_number,
+                message_number: None,
+                lease_ms: None,
+            })
+            .collect();
+        let call = SettleRequest { request: None, queue: queue.to_owned(), settlements };
         let results = self.call(caller, NameKind::Queue, call).await?.results;
         Ok(results.into_iter().map(|result| item_error(result.refusal)).collect())
     }

@@ -111,7 +111,7 @@ pub(super) fn message(message: &Message) -> Fields {
     let mut fields = object(json!({
         "msgBody": String::from_utf8_lossy(&message.body),
         "msgId": message.id.to_string(),
-        "receiptHandle": message.receipt.to_string(),
+        "receiptHandle": message.delivery_number.to_string(),
         "enqueueTime": seconds(message.enqueued_ms),
         "firstDequeueTime": seconds(message.first_received_ms),
         "nextVisibleTime": seconds(message.lease_until_ms),

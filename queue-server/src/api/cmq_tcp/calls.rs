@@ -293,7 +293,7 @@ fn wire_message(message: &Message) -> wire::Message {
     let origin = message.origin.as_ref();
     wire::Message {
         msg_id: message.id,
-        receipt_handle: Some(message.receipt),
+        receipt_handle: Some(message.delivery_number),
         body: Some(message.body.clone()),
         enqueue_time: Some(seconds(message.enqueued_ms)),
         next_visible_time: Some(seconds(message.lease_until_ms)),

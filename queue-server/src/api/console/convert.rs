@@ -6,7 +6,6 @@
 use serde_json::{Value, json};
 use tercet_admin::hex::to_hex;
 use tercet_proto::admin::v1::{QueueOverview, Role, ShardKind};
-use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::{
     ContentFormat, DeadLetterCount, FilterScope, GetQueueReply, GetRedriveReply,
     GetSubscriptionReply, MessageEvent, MessageState, Origin, Override, PeekedMessage,
@@ -104,15 +103,14 @@ pub(super) fn wait(wait: &Wait) -> Value {
 }
 
 /// A message with the first bytes of its body.
-pub(super) fn message(peeked: &PeekedMessage, cluster_id: u64, max_body_bytes: usize) -> Value {
+pub(super) fn message(peeked: &PeekedMessage, max_body_bytes: usize) -> Value {
     let message = peeked.message.clone().unwrap_or_default();
     let attributes = message.attributes.iter().map(|attribute| {
         let value = body(&attribute.value, max_body_bytes);
         json!({"name": attribute.name, "value": value})
     });
-    let message_id = |id| message_uuid(cluster_id, message.enqueued_ms, id);
     json!({
-        "id": message_id(message.id),
+        "id": message.message_id,
         "queue": peeked.queue,
         "state": state_name(peeked.state()),
         "due_ms": peeked.due_ms.max(message.lease_until_ms),
@@ -129,12 +127,12 @@ pub(super) fn message(peeked: &PeekedMessage, cluster_id: u64, max_body_bytes: u
         "message_group": message.group,
         "origin": message.origin.as_ref().map(origin),
         "published": message.published.as_ref().map(|published| json!({
-            "topic": published.topic, "id": message_id(published.id), "tags": published.tags,
+            "topic": published.topic, "id": published.message_id, "tags": published.tags,
         })),
     })
 }
 
-/// An event of a message. A receipt that may still be valid is reduced to its last digits: enough
+/// An event of a message. A delivery number that may still be valid is reduced to its last digits: enough
 /// to find it in a consumer's log, and not enough to acknowledge with it.
 pub(super) fn event(event: &MessageEvent) -> Value {
     let detail = event.detail.to_string();
@@ -298,10 +296,10 @@ mod tests {
 
     #[test]
     fn a_message_is_shown_without_its_receipt_and_with_its_message_id() {
-        let inner = Message { id: u64::MAX, receipt: 77, ..Message::default() };
+        let inner = Message { message_id: "id".into(), receipt: "77".into(), ..Message::default() };
         let displayed =
-            message(&PeekedMessage { message: Some(inner), ..PeekedMessage::default() }, 5, 10);
-        assert_eq!(displayed["id"], message_uuid(5, 0, u64::MAX));
+            message(&PeekedMessage { message: Some(inner), ..PeekedMessage::default() }, 10);
+        assert_eq!(displayed["id"], "id");
         assert!(displayed.get("receipt").is_none());
         let received = MessageEvent {
             kind: "received".to_owned(),

@@ -24,7 +24,8 @@ pub(super) async fn show(
     // A schedule has a body.
     let mut schedules = Vec::new();
     if console.caller.may(Permission::Manage, &queue) {
-        schedules = console.call(ListSchedulesRequest { queue }).await?.schedules;
+        schedules =
+            console.call(ListSchedulesRequest { queue, after: String::new() }).await?.schedules;
     }
     Ok(Json(json!({
         "now_ms": now_ms(&console),

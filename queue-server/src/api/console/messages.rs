@@ -12,8 +12,8 @@ use tercet_admin::hex::{from_hex, to_hex};
 use tercet_proto::ids::{parse_message_id, parse_uuid};
 use tercet_proto::queue::v1::{
     AckRequest, ChangeMessagesRequest, ExplainReply, ExplainRequest, FindMessageRequest,
-    MessageChange, MessageFilter, MessageState, NewMessage, PeekedMessage, ReceiptResult,
-    ReceiveRequest, ReleaseRequest, SearchRequest, SendRequest,
+    MessageChange, MessageFilter, MessageState, NewMessage, PeekedMessage, ReceiveRequest,
+    ReleaseRequest, SearchRequest, SendRequest,
 };
 use tercet_queue_core::is_fifo;
 use tercet_telemetry::AuditKind;
@@ -23,7 +23,7 @@ use super::convert;
 use super::error::ConsoleError;
 use super::limits::{MAX_BODY_BYTES, MAX_EXCERPT_BYTES};
 use super::queues::QueueForm;
-use super::request::{Authenticated, JsonResult};
+use super::request::{Authenticated, ConsoleRequest, JsonResult};
 
 /// The conditions of a search. A message must meet all of them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub(super) async fn search(
         limit: page.limit,
     };
     let reply = console.call(call).await?;
-    let excerpt = |peeked| convert::message(peeked, console.cluster_id(), MAX_EXCERPT_BYTES);
+    let excerpt = |peeked| convert::message(peeked, MAX_EXCERPT_BYTES);
     let messages = reply.messages.iter().map(excerpt);
     Ok(Json(json!({
         "now_ms": now_ms(&console),
@@ -127,7 +127,7 @@ pub(super) async fn show(
     if parse_uuid(&id).is_some() && history.message.as_ref().is_some_and(is_other) {
         history = ExplainReply::default();
     }
-    let whole = |peeked| convert::message(peeked, console.cluster_id(), MAX_BODY_BYTES);
+    let whole = |peeked| convert::message(peeked, MAX_BODY_BYTES);
     Ok(Json(json!({
         "now_ms": now_ms(&console),
         "message": history.message.as_ref().map(whole),
@@ -170,7 +170,14 @@ pub(super) async fn change(
         "move" => MessageChange::Move,
         other => return Err(ConsoleError::invalid(&format!("unknown change {other:?}"))),
     };
-    let call = ChangeMessagesRequest { queue, ids, change: change.into(), target, scope: None };
+    let call = ChangeMessagesRequest {
+        queue,
+        ids,
+        change: change.into(),
+        target,
+        scope: None,
+        allow_all_refused: true,
+    };
     let results = console.call(call).await?.results.into_iter();
     let results = results
         .map(|result| json!({"id": result.id, "error": result.text, "moved_to": result.moved_to}));
@@ -206,8 +213,7 @@ pub(super) async fn send(
     };
     let call = SendRequest { queue: form.queue, messages: vec![message], ..SendRequest::default() };
     let sent = console.call(call).await?;
-    let first = sent.ids.first().zip(sent.sent_ms.first());
-    Ok(Json(json!({"id": first.map(|(id, sent_ms)| console.message_id(*id, *sent_ms))})))
+    Ok(Json(json!({"id": sent.message_ids.first()})))
 }
 
 /// Leases one message for the queue's default time. This is the only response with a receipt.
@@ -225,13 +231,13 @@ pub(super) async fn receive(
     let message = console.call(call).await?.messages.pop();
     // The receive of a program has no entry, but here a person sees the body.
     if let Some(message) = &message {
-        let subject = format!("{queue}: {}", console.message_id(message.id, message.enqueued_ms));
+        let subject = format!("{queue}: {}", message.message_id);
         AuditEntry::new(&console.caller, "Receive", &subject, AuditKind::Read).finish(None);
     }
-    let receipt = message.as_ref().map(|message| message.receipt.to_string());
+    let receipt = message.as_ref().map(|message| message.receipt.clone());
     let message = message.map(|message| {
         let leased = PeekedMessage { message: Some(message), ..PeekedMessage::default() };
-        convert::message(&leased, console.cluster_id(), MAX_BODY_BYTES)
+        convert::message(&leased, MAX_BODY_BYTES)
     });
     Ok(Json(json!({"message": message, "receipt": receipt})))
 }
@@ -240,38 +246,45 @@ pub(super) async fn receive(
 pub(super) struct ReceiptForm {
     queue: String,
     receipt: String,
+    /// As the receive has returned it.
+    lease_until_ms: Option<u64>,
     /// Whether a release counts as a failure of the message.
     #[serde(default)]
     failed: bool,
 }
 
-impl ReceiptForm {
-    fn receipts(&self) -> Result<Vec<u64>, ConsoleError> {
-        let invalid = |_| ConsoleError::invalid("the receipt handle is not a number");
-        Ok(vec![self.receipt.parse().map_err(invalid)?])
+/// Fails if the lease has ended. An `Ack` or a `Release` could then succeed without an effect, and the
+/// page would tell of something that has not happened.
+fn check_lease(console: &ConsoleRequest, form: &ReceiptForm) -> Result<(), ConsoleError> {
+    if form.lease_until_ms.is_some_and(|end_ms| end_ms <= now_ms(console)) {
+        return Err(ConsoleError::invalid(
+            "the visibility timeout has ended; receive the message again",
+        ));
     }
+    Ok(())
 }
 
 pub(super) async fn ack(
     Extension(console): Authenticated,
     Json(form): Json<ReceiptForm>,
 ) -> JsonResult {
-    let call = AckRequest { request: None, receipts: form.receipts()?, queue: form.queue };
-    check_results(&console.call(call).await?.results)
+    check_lease(&console, &form)?;
+    let call = AckRequest { request: None, receipts: vec![form.receipt], queue: form.queue };
+    console.call(call).await?;
+    Ok(Json(json!({})))
 }
 
 pub(super) async fn release(
     Extension(console): Authenticated,
     Json(form): Json<ReceiptForm>,
 ) -> JsonResult {
-    let (receipts, failed) = (form.receipts()?, form.failed);
-    let call = ReleaseRequest { receipts, failed, queue: form.queue, ..ReleaseRequest::default() };
-    check_results(&console.call(call).await?.results)
-}
-
-fn check_results(results: &[ReceiptResult]) -> JsonResult {
-    match results.iter().find(|result| result.refusal != 0) {
-        Some(refused) => Err(ConsoleError::invalid(&refused.text)),
-        None => Ok(Json(json!({}))),
-    }
+    check_lease(&console, &form)?;
+    let call = ReleaseRequest {
+        receipts: vec![form.receipt],
+        failed: form.failed,
+        queue: form.queue,
+        ..ReleaseRequest::default()
+    };
+    console.call(call).await?;
+    Ok(Json(json!({})))
 }

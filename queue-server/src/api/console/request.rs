@@ -8,7 +8,6 @@ use std::time::Instant;
 use axum::{Extension, Json};
 use serde_json::Value;
 use tercet_proto::credentials::Credentials;
-use tercet_proto::ids::message_uuid;
 use tercet_queue_directory::Permission;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -82,15 +81,6 @@ impl ConsoleRequest {
         let (id, name) = pair.ok().flatten().unwrap_or_default();
         let name = self.caller.session().map_or(name, |session| session.subject.clone());
         serde_json::json!({"id": id, "name": name, "is_admin": self.caller.may(Permission::Manage, "")})
-    }
-
-    /// The `MessageId` of the message `id`, which was sent at this time.
-    pub(super) fn message_id(&self, id: u64, sent_ms: u64) -> String {
-        message_uuid(self.cluster_id(), sent_ms, id)
-    }
-
-    pub(super) fn cluster_id(&self) -> u64 {
-        self.service.node().cluster_id().unwrap_or_default()
     }
 
     pub(super) async fn call<O: ServiceOperation>(

@@ -118,8 +118,7 @@ pub(super) async fn publish(
     };
     let call = PublishRequest { topic, messages: vec![message], ..PublishRequest::default() };
     let published = console.call(call).await?;
-    let first = published.ids.first().zip(published.sent_ms.first());
-    Ok(Json(json!({"id": first.map(|(id, sent_ms)| console.message_id(*id, *sent_ms))})))
+    Ok(Json(json!({"id": published.message_ids.first()})))
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use futures::FutureExt as _;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tercet_backup::BackupKeys;
@@ -227,7 +228,9 @@ async fn serve(
             let requests = RequestMessages::new(request.into_body(), limits);
             let response = match path {
                 CONSUME => {
-                    Box::pin(services.consume_stream(caller, routing, &peer, &responses, requests))
+                    services
+                        .consume_stream(caller, routing, &peer, &responses, requests)
+                        .boxed()
                         .await?
                 }
                 _ => services.exchange_stream(caller, routing, peer, &responses, requests),

@@ -17,7 +17,7 @@ use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::queue::v1::{ConsumeReply, ConsumeRequest, ReceiveRequest};
 use tercet_queue_core::is_queue_name;
 use tercet_queue_directory::Permission;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::response_buffer::{ReplySender, SendFailure, reply_bytes, reply_stream};
 use super::routing::Routing;
@@ -78,11 +78,20 @@ pub(super) async fn consume(
     let (mut replies, stream) = reply_stream(budget, MAX_BUFFERED_REPLIES);
     tercet_runtime::spawn(async move {
         if let Err(status) = consumer.serve(requests, &mut replies).await {
-            replies.end(status).await;
+            replies.end(for_open_stream(status)).await;
         }
     });
     let reply = |messages: Undelivered| ConsumeReply { messages: messages.deliver() };
     Ok(stream.map(move |messages| messages.map(reply)).boxed())
+}
+
+/// A stream outlives the credentials with which it was opened, and its client may have newer ones by
+/// now. So it is told to try again. If it has none, that attempt is refused.
+fn for_open_stream(status: Status) -> Status {
+    if status.code() != Code::Unauthenticated {
+        return status;
+    }
+    ServiceError::not_applied("the credentials of this stream have ended; open it again").into()
 }
 
 async fn next_request(requests: &mut RequestMessages) -> Result<Option<ConsumeRequest>, Status> {

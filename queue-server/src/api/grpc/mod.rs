@@ -11,6 +11,7 @@ mod consume;
 mod exchange;
 mod listen;
 mod long_calls;
+mod replies;
 mod response_buffer;
 mod routing;
 mod services;

@@ -24,13 +24,13 @@ use tonic::{Request, Response, Status};
 
 use super::authentication::caller_of;
 use super::long_calls::LongCalls;
+use super::replies::AdaptedReply;
 use super::response_buffer::stream_response;
 use super::routing::{Audience, Routing};
 use super::{consume, exchange};
 use crate::api::limits::MAX_GRPC_LONG_CALLS;
 use crate::service::{
-    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceError, ServiceOperation,
-    ServiceResult,
+    CallClass, Caller, CountedCall, LeaderCall, QueueService, ServiceOperation, ServiceResult,
 };
 
 /// The only streaming method that tonic serves. It keeps the buffers of a stream at their largest
@@ -45,11 +45,10 @@ static METHODS: &[Method] = &[
     message_method::<SendRequest>(),
     Method { run: run_receive, ..message_method::<ReceiveRequest>() },
     message_method::<AckRequest>(),
-    Method { run: run_extend, ..message_method::<ExtendRequest>() },
+    message_method::<ExtendRequest>(),
     message_method::<ReleaseRequest>(),
-    message_method::<SettleRequest>(),
     message_method::<PublishRequest>(),
-    Method { run: run_confirm_half, ..method::<ConfirmHalfRequest>() },
+    adapted_method::<ConfirmHalfRequest>(),
     method::<TakeTransactionChecksRequest>(),
     method::<OpenSessionRequest>(),
     method::<LocateRequest>(),
@@ -60,7 +59,7 @@ static METHODS: &[Method] = &[
     method::<DeleteQueueRequest>(),
     method::<PurgeQueueRequest>(),
     method::<PutScheduleRequest>(),
-    method::<ListSchedulesRequest>(),
+    adapted_method::<ListSchedulesRequest>(),
     method::<DeleteScheduleRequest>(),
     method::<PauseScheduleRequest>(),
     method::<RunScheduleRequest>(),
@@ -73,7 +72,7 @@ static METHODS: &[Method] = &[
     method::<SetTopicAttributesRequest>(),
     method::<DeleteTopicRequest>(),
     method::<SubscribeRequest>(),
-    method::<ListSubscriptionsRequest>(),
+    adapted_method::<ListSubscriptionsRequest>(),
     method::<GetSubscriptionRequest>(),
     method::<SetSubscriptionRequest>(),
     method::<UnsubscribeRequest>(),
@@ -138,6 +137,11 @@ const fn method<O: ServiceOperation + Rpc>() -> Method {
     Method { path: O::PATH, is_long: O::IS_POLL, run: run::<O> }
 }
 
+/// As [`method`], with a reply that differs from that of the service.
+const fn adapted_method<O: ServiceOperation<Reply: AdaptedReply> + Rpc>() -> Method {
+    Method { path: O::PATH, is_long: O::IS_POLL, run: run_adapted::<O> }
+}
+
 /// A method that is called for each message. See [`Routing`].
 const fn message_method<O: ServiceOperation + LeaderCall + Rpc>() -> Method {
     Method { path: O::PATH, is_long: O::IS_POLL, run: run_routed::<O> }
@@ -186,47 +190,18 @@ pub(super) fn with_defaults(call: ReceiveRequest) -> ReceiveRequest {
     ReceiveRequest { max_messages: call.max_messages.max(1), first_attempt: false, ..call }
 }
 
-fn run_extend<'a>(
-    service: &'a QueueService,
-    caller: &'a Caller,
-    routing: Routing,
-    request: Bytes,
-) -> StatusFuture<'a, Bytes> {
-    Box::pin(async move {
-        let reply =
-            call_routed(service, caller, routing, decode::<ExtendRequest>(request)?).await?;
-        ensure_any_success(reply.results.iter().map(|result| (result.refusal, &result.text)))?;
-        Ok(reply.encode_to_vec().into())
-    })
-}
-
-fn run_confirm_half<'a>(
+fn run_adapted<'a, O: ServiceOperation<Reply: AdaptedReply> + Rpc>(
     service: &'a QueueService,
     caller: &'a Caller,
     _: Routing,
     request: Bytes,
 ) -> StatusFuture<'a, Bytes> {
     Box::pin(async move {
-        let request = decode::<ConfirmHalfRequest>(request)?;
-        let reply = call_routed(service, caller, Routing::Forward, request).await?;
-        ensure_any_success(reply.results.iter().map(|result| (result.refusal, &result.text)))?;
+        let _running = admit::<O>(service, caller)?;
+        let mut reply = service.call(caller, decode::<O>(request)?).await?;
+        reply.adapt()?;
         Ok(reply.encode_to_vec().into())
     })
-}
-
-/// Fails a batch that has achieved nothing. A program that sends one entry seldom reads the fields of
-/// a success. Each result is a refusal's number, or 0, and its text.
-fn ensure_any_success<'a>(
-    results: impl Iterator<Item = (u32, &'a String)> + Clone,
-) -> ServiceResult<()> {
-    if results.clone().any(|(refusal, _)| refusal == 0) {
-        return Ok(());
-    }
-
-    // The highest number, so that a forgotten decision hides no conflicting one.
-    let Some((refusal, text)) = results.max() else { return Ok(()) };
-    let number = u16::try_from(refusal).map_err(ServiceError::unknown)?;
-    Err(ServiceError::Refused { number, text: text.clone() })
 }
 
 /// As [`Routing::call`], unless the call is shed.

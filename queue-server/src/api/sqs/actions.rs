@@ -13,7 +13,6 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tercet_proto::queue::v1::QueueAttributes;
-use tercet_proto::sqs::sequence_number;
 use tercet_queue_core::{NameKind, is_queue_name};
 use tercet_queue_directory::Permission;
 use tokio::time::timeout;
@@ -29,7 +28,7 @@ use super::queues::ListParams;
 use super::receive::ReceiveParams;
 use super::request::EncodedParams;
 use super::response::{EncodedResponse, SqsProtocol};
-use super::send::{SendParams, StoredMessage};
+use super::send::SendParams;
 use super::settle::SettleParams;
 use super::signature::{BodyHash, forwarded, header};
 use super::tags::TagParams;
@@ -37,7 +36,7 @@ use crate::service::{
     self, Caller, QueueService, RequiredPermission, ServiceError, ServiceOperation, ServiceResult,
 };
 
-use crate::sns::{ACCOUNT, arn, message_uuid};
+use crate::sns::{ACCOUNT, arn};
 
 /// Timeout of a call to the service, excluding a long poll. SDKs wait 30 s or more.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -166,27 +165,6 @@ impl SqsCall<'_> {
     /// Whether an AWS SDK says that this is not a retry.
     pub(super) fn is_first_attempt(&self) -> bool {
         header(self.parts, "amz-sdk-request").split(';').any(|field| field.trim() == "attempt=1")
-    }
-
-    /// The `MessageId` of the message `id`, which was sent at this time.
-    pub(super) fn message_id(&self, id: u64, sent_ms: u64) -> String {
-        // The call has found a name in this node's directory, so that has the id.
-        message_uuid(self.service.node().cluster_id().unwrap_or_default(), sent_ms, id)
-    }
-
-    /// The `MessageId` and the sequence number of each message in the reply to a send or publish.
-    pub(super) fn stored_messages(
-        &self,
-        ids: &[u64],
-        sent_ms: &[u64],
-        sequences: &[u64],
-    ) -> Vec<StoredMessage> {
-        let messages = ids.iter().zip(tercet_proto::sqs::sent_times(sent_ms)).enumerate();
-        let stored = messages.map(|(index, (id, sent_ms))| StoredMessage {
-            message_id: self.message_id(*id, sent_ms),
-            sequence_number: sequences.get(index).copied().map(sequence_number),
-        });
-        stored.collect()
     }
 
     pub(super) fn queue_url(&self, queue: &str) -> String {

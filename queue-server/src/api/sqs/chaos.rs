@@ -109,7 +109,7 @@ impl Chaos {
         // The service has shuffled them.
         let mut messages = call.receive_with_retries(|| request.clone()).await?;
         if messages.len() > wanted {
-            let surplus = messages.drain(wanted..).map(|message| message.receipt).collect();
+            let surplus = messages.drain(wanted..).map(|message| message.delivery_number).collect();
             service::undo_receives(call.service, queue, surplus).await?;
         }
         Ok(messages)

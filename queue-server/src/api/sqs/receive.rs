@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use serde::{Deserialize, Serialize, Serializer, ser};
 use tercet_proto::limits::MAX_WAIT_MS;
 use tercet_proto::queue::v1::{Message, ReceiveRequest};
-use tercet_proto::sqs::{self, MAX_RECEIVED_MESSAGES, ReceiptHandle, Source};
+use tercet_proto::sqs::{self, MAX_RECEIVED_MESSAGES, Source};
 use tercet_queue_core::{Refusal, is_fifo};
 use tokio::time::{Instant, sleep};
 
@@ -185,17 +185,14 @@ impl SqsCall<'_> {
         };
         let mut system_attributes = BTreeMap::new();
         if !system_attribute_names.is_empty() {
-            let cluster_id = self.service.node().cluster_id().unwrap_or_default();
-            let all =
-                sqs::system_attributes(Source { queue, region: self.region, cluster_id }, &message);
+            let all = sqs::system_attributes(Source { queue, region: self.region }, &message);
             system_attributes.extend(all.filter(|(name, _)| is_selected(name)));
         }
         let body = BodyText::new(message.body);
         let attributes = select_attributes(message.attributes, attribute_names);
-        let handle = ReceiptHandle { receipt: message.receipt, message_id: message.id };
         ReceivedMessage {
-            message_id: self.message_id(message.id, message.enqueued_ms),
-            receipt_handle: handle.encode(queue),
+            message_id: message.message_id,
+            receipt_handle: message.receipt,
             body_md5: body_md5(&body.0),
             body,
             attributes: system_attributes,

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use tercet_proto::controls::DELIVER_AT;
 use tercet_proto::queue::v1::{MessageAttribute, NewMessage, SendReply, SendRequest};
 use tercet_proto::sqs::TRACE_HEADER;
+use tercet_proto::sqs::sequence_number;
 use tercet_queue_core::limits::MAX_DELAY_MS;
 use tercet_queue_core::{Refusal, is_fifo};
 
@@ -70,6 +71,15 @@ pub(super) struct StoredMessage {
     pub(super) message_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) sequence_number: Option<String>,
+}
+
+/// The `MessageId` and the sequence number of each message in the reply to a send or publish.
+pub(super) fn stored_messages(message_ids: Vec<String>, sequences: &[u64]) -> Vec<StoredMessage> {
+    let stored = message_ids.into_iter().enumerate().map(|(index, message_id)| StoredMessage {
+        message_id,
+        sequence_number: sequences.get(index).copied().map(sequence_number),
+    });
+    stored.collect()
 }
 
 /// Which ids all entries of a call have.
@@ -170,8 +180,8 @@ impl SqsCall<'_> {
     ) -> impl Future<Output = ServiceResult<Vec<StoredMessage>>> {
         let idempotency_key = self.key_of_send();
         let request = SendRequest { request: None, queue: queue.into(), messages, idempotency_key };
-        self.call(request).map_ok(|SendReply { ids, sequences, sent_ms, .. }| {
-            self.stored_messages(&ids, &sent_ms, &sequences)
+        self.call(request).map_ok(|SendReply { message_ids, sequences, .. }| {
+            stored_messages(message_ids, &sequences)
         })
     }
 

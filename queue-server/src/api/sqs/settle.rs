@@ -2,7 +2,7 @@
 //! `Settle`, which acknowledges received messages or changes their leases (visibility timeouts).
 
 use serde::Deserialize;
-use tercet_proto::queue::v1::{ReceiptResult, SettleAction, SettleRequest, Settlement};
+use tercet_proto::queue::v1::ReceiptResult;
 use tercet_proto::sqs::ReceiptHandle;
 use tercet_queue_core::{Refusal, is_fifo};
 
@@ -12,7 +12,7 @@ use super::errors::{SqsError, SqsErrorKind, SqsResult, refusal_of};
 use super::ids::parse_receipt_handle;
 use super::params::{Number, Text};
 use super::receive::parse_visibility_ms;
-use crate::service::ServiceError;
+use crate::service::{ServiceError, SettleRequest, Settlement};
 
 /// The parameters of one of these actions, or of one entry of a batch.
 #[derive(Default, Deserialize)]
@@ -26,7 +26,7 @@ pub(super) struct SettleParams {
 
 impl SqsCall<'_> {
     pub(super) async fn delete_message(&self, queue: &str, params: SettleParams) -> SqsResult<()> {
-        self.settle_one(queue, parse_settlement(&params, queue, delete_action(queue))?).await
+        self.settle_one(queue, parse_delete(&params, queue)?).await
     }
 
     pub(super) async fn change_visibility(
@@ -34,7 +34,7 @@ impl SqsCall<'_> {
         queue: &str,
         params: SettleParams,
     ) -> SqsResult<()> {
-        self.settle_one(queue, parse_settlement(&params, queue, SettleAction::SetLease)?).await
+        self.settle_one(queue, parse_visibility_change(&params, queue)?).await
     }
 
     pub(super) async fn delete_message_batch(
@@ -42,7 +42,7 @@ impl SqsCall<'_> {
         queue: &str,
         params: Batch<SettleParams>,
     ) -> SqsResult<BatchResult<()>> {
-        self.settle_batch(queue, params, delete_action(queue)).await
+        self.settle_batch(queue, params, parse_delete).await
     }
 
     pub(super) async fn change_visibility_batch(
@@ -50,7 +50,7 @@ impl SqsCall<'_> {
         queue: &str,
         params: Batch<SettleParams>,
     ) -> SqsResult<BatchResult<()>> {
-        self.settle_batch(queue, params, SettleAction::SetLease).await
+        self.settle_batch(queue, params, parse_visibility_change).await
     }
 
     async fn settle(
@@ -72,12 +72,11 @@ impl SqsCall<'_> {
         &self,
         queue: &str,
         params: Batch<SettleParams>,
-        action: SettleAction,
+        parse: fn(&SettleParams, &str) -> SqsResult<Settlement>,
     ) -> SqsResult<BatchResult<()>> {
         let mut entries = params.entries.unwrap_or_default();
         let ids = EntryIds::take(&mut entries, self.action, |entry| &mut entry.id)?;
-        let entries: Vec<_> =
-            entries.into_iter().map(|entry| parse_settlement(&entry, queue, action)).collect();
+        let entries: Vec<_> = entries.into_iter().map(|entry| parse(&entry, queue)).collect();
         let settlements: Vec<Settlement> = entries.iter().flatten().copied().collect();
         let results = if settlements.is_empty() {
             // No entry is valid, but a missing queue must still fail the whole call.
@@ -92,33 +91,29 @@ impl SqsCall<'_> {
     }
 }
 
-/// A standard queue accepts a delete even after the visibility timeout has expired.
-fn delete_action(queue: &str) -> SettleAction {
-    if is_fifo(queue) { SettleAction::Ack } else { SettleAction::AckLate }
+fn parse_handle(params: &SettleParams, queue: &str) -> SqsResult<ReceiptHandle> {
+    parse_receipt_handle(params.receipt_handle.required("ReceiptHandle")?, queue)
 }
 
-fn parse_settlement(
-    params: &SettleParams,
-    queue: &str,
-    action: SettleAction,
-) -> SqsResult<Settlement> {
-    let ReceiptHandle { receipt, message_id } =
-        parse_receipt_handle(params.receipt_handle.required("ReceiptHandle")?, queue)?;
-    let lease_ms = match action {
-        SettleAction::SetLease => parse_visibility_ms(&params.visibility_timeout)?
-            .ok_or_else(|| SqsError::missing("VisibilityTimeout"))?,
-        _ => 0,
-    };
-    Ok(Settlement { receipt, message_id, action: action.into(), lease_ms })
+fn parse_delete(params: &SettleParams, queue: &str) -> SqsResult<Settlement> {
+    Ok(Settlement::delete(parse_handle(params, queue)?))
+}
+
+fn parse_visibility_change(params: &SettleParams, queue: &str) -> SqsResult<Settlement> {
+    let handle = parse_handle(params, queue)?;
+    let lease_ms = parse_visibility_ms(&params.visibility_timeout)?
+        .ok_or_else(|| SqsError::missing("VisibilityTimeout"))?;
+    Ok(Settlement::set_lease(handle, lease_ms))
 }
 
 /// Converts the refusal number of one settlement (0 for success) to SQS's result. As at AWS, most
 /// stale receipt handles count as success.
 fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResult<()> {
-    let is_visibility_change = settlement.action() == SettleAction::SetLease;
+    let is_visibility_change = !settlement.is_delete();
     let invalid_handle = |reason: &str| {
-        let Settlement { receipt, message_id, .. } = *settlement;
-        let handle = ReceiptHandle { receipt, message_id }.encode(queue);
+        let delivery_number = settlement.delivery_number;
+        let message_number = settlement.message_number.unwrap_or_default();
+        let handle = ReceiptHandle { delivery_number, message_number }.encode(queue);
         Err(SqsError::invalid_value("ReceiptHandle", handle, reason))
     };
     let expired = "The receipt handle has expired.";
@@ -134,7 +129,7 @@ fn to_sqs_result(queue: &str, settlement: &Settlement, refusal: u32) -> SqsResul
         Some(Refusal::LeaseExpired | Refusal::ReceivedAgain | Refusal::MessageMissing) => Ok(()),
         Some(Refusal::LeaseTooLong) => Err(SqsError::invalid_value(
             "VisibilityTimeout",
-            settlement.lease_ms / 1_000,
+            settlement.lease_ms() / 1_000,
             "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]",
         )),
         Some(other) => Err(ServiceError::from(other).into()),

@@ -22,6 +22,8 @@ use crate::service::error::{ServiceError, ServiceRefusal, ServiceResult};
 /// The resource name for permissions on all queues, keys and nodes.
 pub(in crate::service) const ALL: &str = "";
 const MAX_SHOWN_NAME_BYTES: usize = 200;
+// A poll's receipts, and its second check of the permission, use the shown name of its queue.
+const _: () = assert!(tercet_queue_core::limits::MAX_NAME_CHARS <= MAX_SHOWN_NAME_BYTES);
 
 /// What a key pair must be allowed to do.
 #[derive(Clone, Debug)]

@@ -82,10 +82,16 @@ impl<'a> AdmittedCall<'a> {
         mut self,
         result: ServiceResult<O::Reply>,
     ) -> ServiceResult<O::Reply> {
-        let result = match result {
+        let mut result = match result {
             Ok(reply) if O::IS_POLL => self.authorize_again::<O>(reply),
             result => result,
         };
+
+        if let (Some(access), Ok(reply)) = (&self.access, &mut result) {
+            let cluster_id = self.service.node().cluster_id().unwrap_or_default();
+            O::add_public_ids(reply, cluster_id, &access.name);
+        }
+
         if let (Some(audit), Ok(reply)) = (&mut self.audit, &result)
             && let Some(detail) = O::audit_detail(reply)
         {

@@ -50,6 +50,9 @@ pub(crate) trait ServiceOperation: RequestMessage {
     /// Adds what the leader has to know about the caller.
     fn identify(&mut self, _caller: &Caller) {}
 
+    /// Adds the UUIDs of messages, and their receipts, to the reply to a call for `name`.
+    fn add_public_ids(_reply: &mut Self::Reply, _cluster_id: u64, _name: &str) {}
+
     /// Undoes a poll of `queue` whose reply the caller may no longer see.
     fn take_back(_reply: Self::Reply, _service: &QueueService, _queue: String) {}
 

@@ -129,9 +129,12 @@ mod tests {
             wait_ms,
             ..ReceiveRequest::default()
         };
-        let ack = AckRequest { queue: queue(), receipts: vec![1], request: None };
-        let extend =
-            ExtendRequest { queue: queue(), receipts: vec![1], ..ExtendRequest::default() };
+        let ack = AckRequest { queue: queue(), receipts: vec!["1".to_owned()], request: None };
+        let extend = ExtendRequest {
+            queue: queue(),
+            receipts: vec!["1".to_owned()],
+            ..ExtendRequest::default()
+        };
         let first = digest(send("q", vec![message(b"a", "1")]));
         assert_eq!(digest(send("q", vec![message(b"a", "2")])), first);
         assert_eq!(digest(receive(1, Some(5))), digest(receive(1, None)));

@@ -7,14 +7,15 @@ use tercet_proto::queue::v1::{self as wire, MessageState, PeekedMessage};
 use tercet_queue_core::limits::{MAX_FIRST_CHECK_S, MIN_FIRST_CHECK_S, PRIORITY_DEFAULT};
 use tercet_queue_core::{
     AttributeChanges, Attributes, Backoff, BlockedReason, DeadLetterCount, DeadLetterPolicy,
-    DeliveryAttempts, DeliveryNumber, Header, LeasedMessage, MessageAttribute, MessageCounts,
-    MessageId, MessageRow, MessageView, NewMessage, PeekState, QueueTotals, Refusal, SettleAction,
-    Settlement, TransactionPolicy, UniqueMode, Wait, append_attributes,
+    DeliveryAttempts, Header, LeasedMessage, MessageAttribute, MessageCounts, MessageRow,
+    MessageView, NewMessage, PeekState, QueueTotals, Refusal, TransactionPolicy, Wait,
+    append_attributes,
 };
 
 use super::controls::{
     InvalidControl, MessageControls, WaitTexts, rate, tenant_limits, wire_rate, wire_tenant_limits,
 };
+use super::public_ids::add_message_id;
 use super::topic::{wire_format, wire_signature};
 
 pub(crate) fn message_attribute(wire: wire::MessageAttribute) -> MessageAttribute {
@@ -37,19 +38,6 @@ pub(crate) fn stored_body(body: Bytes, attributes: Vec<wire::MessageAttribute>) 
     append_attributes(body, attributes.into_iter().map(message_attribute))
 }
 
-/// Converts a settlement, which acknowledges a received message or changes its lease. Returns
-/// `None` if it has no action.
-pub(crate) fn settlement(wire: &wire::Settlement) -> Option<Settlement> {
-    let action = match wire.action() {
-        wire::SettleAction::Unspecified => return None,
-        wire::SettleAction::Ack => SettleAction::Ack,
-        wire::SettleAction::AckLate => SettleAction::AckLate,
-        wire::SettleAction::SetLease => SettleAction::SetLease(wire.lease_ms),
-    };
-    let (receipt, message) = (DeliveryNumber(wire.receipt), MessageId(wire.message_id));
-    Some(Settlement { receipt, message: Some(message), action })
-}
-
 /// `is_fifo` is whether the message is for a FIFO queue.
 pub(crate) fn new_message(
     message: wire::NewMessage,
@@ -61,9 +49,10 @@ pub(crate) fn new_message(
     if field.zip(priority).is_some_and(|(field, attribute)| field != attribute) {
         return Err(InvalidControl("priority differs from the attribute tercet.priority".into()));
     }
-    if message.half && unique_mode == Some(UniqueMode::Replace) {
+    if message.half && (!message.dedup_id.is_empty() || !unique_key.is_empty()) {
         return Err(InvalidControl(
-            "a half message may be rolled back, so it cannot replace".into(),
+            "a half message cannot have a dedup_id or a unique key: after a rollback, the messages that \
+             were dropped as its duplicates would be lost; use an idempotency_key".into(),
         ));
     }
     if let Some(seconds) = message.first_check_s
@@ -102,7 +91,7 @@ const fn wire_dead_letter_count(count: DeadLetterCount) -> wire::DeadLetterCount
     }
 }
 
-/// A message as it is stored, without receipt and lease.
+/// A message as it is stored, without its UUID and its lease.
 pub(crate) fn stored_message(
     stored: MessageRow,
     attempts: DeliveryAttempts,
@@ -131,6 +120,7 @@ pub(crate) fn stored_message(
     let published = stored.published.map(|published| wire::Published {
         topic: published.topic,
         id: published.id.0,
+        message_id: String::new(),
         tags: published.tags,
         format: wire_format(published.format).into(),
         sequence: published.sequence,
@@ -140,7 +130,9 @@ pub(crate) fn stored_message(
     });
     wire::Message {
         id: stored.id.0,
-        receipt: 0,
+        message_id: String::new(),
+        receipt: String::new(),
+        delivery_number: 0,
         body,
         headers: stored.headers.into_iter().map(|header| (header.name, header.value)).collect(),
         enqueued_ms: stored.sent.0,
@@ -166,7 +158,7 @@ pub(crate) fn delivered_message(
     body: Bytes,
 ) -> wire::Message {
     wire::Message {
-        receipt: delivery.receipt.0,
+        delivery_number: delivery.receipt.0,
         lease_until_ms: delivery.deadline.0,
         ..stored_message(stored, delivery.attempts, body)
     }
@@ -180,10 +172,12 @@ pub(crate) fn peeked_message(
     (texts, wait): (WaitTexts, Option<Wait>),
     body: Bytes,
 ) -> PeekedMessage {
-    let message_id = texts.message_id(peeked.message.id, peeked.message.sent);
     let arrived_ms = peeked.message.enqueued.0;
     let until = peeked.until.map_or(0, |until| until.0);
     let mut message = stored_message(peeked.message, peeked.attempts, body);
+    add_message_id(&mut message, texts.cluster_id);
+    let message_id = message.message_id.clone();
+
     let mut due_ms = 0;
     match state {
         MessageState::Leased => message.lease_until_ms = until,
@@ -243,16 +237,14 @@ pub(crate) const fn counters(counts: &MessageCounts, totals: &QueueTotals) -> wi
     }
 }
 
-pub(crate) fn receipt_result(
-    receipt: u64,
-    refusal: Option<Refusal>,
-    lease_until_ms: u64,
-) -> wire::ReceiptResult {
-    wire::ReceiptResult {
-        receipt,
-        refusal: refusal.map_or(0, |refusal| u32::from(refusal.number())),
-        text: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
-        lease_until_ms,
+pub(crate) fn receipt_result(refusal: Option<Refusal>, lease_until_ms: u64) -> wire::ReceiptResult {
+    match refusal {
+        None => wire::ReceiptResult { lease_until_ms, ..wire::ReceiptResult::default() },
+        Some(refusal) => wire::ReceiptResult {
+            refusal: refusal.number().into(),
+            text: refusal.to_string(),
+            lease_until_ms: 0,
+        },
     }
 }
 

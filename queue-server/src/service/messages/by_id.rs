@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::service::Caller;
 use crate::service::access::permissions::{denial, is_in_scope};
 use crate::service::error::{
-    ServiceError, ServiceRefusal, ServiceResult, ensure_honoured, flatten,
+    ServiceError, ServiceRefusal, ServiceResult, ensure_any_success, ensure_honoured, flatten,
 };
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::shard_leader::ShardLeader;
@@ -55,7 +55,13 @@ pub(in crate::service) async fn change_messages(
         return Err(Refusal::RedriveToItself.into());
     }
     caller.set_scope(&mut call.scope, &[Permission::Send])?;
-    at_leader(service, call).await
+
+    let allows_all_refused = call.allow_all_refused;
+    let reply = at_leader(service, call).await?;
+    if !allows_all_refused {
+        ensure_any_success(reply.results.iter().map(|result| (result.refusal, &result.text)))?;
+    }
+    Ok(reply)
 }
 
 pub(in crate::service) async fn change_messages_in(
@@ -120,6 +126,10 @@ async fn change_one(
         else {
             break;
         };
+        if found.is_half {
+            return Err(Refusal::MessageUncommitted.into());
+        }
+
         let target = found.target.unwrap_or_default();
         if !target.is_empty() && !is_in_scope(scope, &target) {
             return Err(denial(Permission::Send, &target));

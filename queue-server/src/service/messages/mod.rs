@@ -8,4 +8,5 @@ pub(super) mod notifications;
 pub(super) mod receive;
 pub(super) mod schedules;
 pub(super) mod send;
+pub(super) mod settle;
 pub(super) mod spans;

@@ -62,11 +62,11 @@ const MAX_TICK_WAIT: Duration = Duration::from_millis(250);
 const MAX_AWAITED_TICKS: u32 = 2;
 
 /// An estimate of what a message adds to a reply besides its body.
-const MESSAGE_FIELDS_BYTES: u64 = 256;
+const MESSAGE_FIELDS_BYTES: u64 = 512;
 
 /// The bytes left for messages in a reply. A queue may hold messages above its size limit: dead
 /// letters of another queue, or messages sent before the limit was lowered.
-pub(in crate::service) struct ReplyBudget(usize);
+pub(crate) struct ReplyBudget(usize);
 
 impl Default for ReplyBudget {
     fn default() -> Self {
@@ -78,10 +78,10 @@ impl Default for ReplyBudget {
 impl ReplyBudget {
     /// Reserves room for a message and returns whether it fits. After the first failure, nothing
     /// fits.
-    pub(in crate::service) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
-        // The protobuf tag and length prefix.
-        const PREFIX_BYTES: usize = 8;
-        let left = self.0.checked_sub(message.encoded_len() + PREFIX_BYTES);
+    pub(crate) fn try_reserve(&mut self, message: &impl tercet_proto::Message) -> bool {
+        // The protobuf tag and length prefix, and the receipt and the two UUIDs that are added later.
+        const ADDED_BYTES: usize = 160;
+        let left = self.0.checked_sub(message.encoded_len() + ADDED_BYTES);
         self.0 = left.unwrap_or(0);
         left.is_some()
     }
@@ -110,14 +110,17 @@ impl Undelivered {
 
 impl Drop for Undelivered {
     fn drop(&mut self) {
-        let receipts: Vec<u64> = self.messages.iter().map(|message| message.receipt).collect();
-        let Some(queue) = self.queue.take().filter(|_| !receipts.is_empty()) else { return };
+        let delivery_numbers: Vec<u64> =
+            self.messages.iter().map(|message| message.delivery_number).collect();
+        let Some(queue) = self.queue.take().filter(|_| !delivery_numbers.is_empty()) else {
+            return;
+        };
         // Without a runtime the process is ending, and the leases end soon.
         let Ok(runtime) = Handle::try_current() else { return };
         let service = self.service.clone();
         runtime.spawn(async move {
             // If this fails they are received again when their leases end.
-            let _ = undo_receives(&service, queue, receipts).await;
+            let _ = undo_receives(&service, queue, delivery_numbers).await;
         });
     }
 }
@@ -128,7 +131,7 @@ pub(in crate::service) struct ReturnMessagesRequest {
     #[prost(string, tag = "1")]
     pub(in crate::service) queue: String,
     #[prost(uint64, repeated, tag = "2")]
-    receipts: Vec<u64>,
+    delivery_numbers: Vec<u64>,
 }
 
 /// The queue that a receive waits for.
@@ -206,9 +209,9 @@ pub(in crate::service) async fn receive_notifications_in(
 pub(crate) async fn undo_receives(
     service: &QueueService,
     queue: String,
-    receipts: Vec<u64>,
+    delivery_numbers: Vec<u64>,
 ) -> ServiceResult<()> {
-    at_leader(service, ReturnMessagesRequest { queue, receipts }).await
+    at_leader(service, ReturnMessagesRequest { queue, delivery_numbers }).await
 }
 
 /// Runs a poll that may wait at another node. When this node closes, the poll is cancelled and
@@ -305,8 +308,9 @@ pub(in crate::service) async fn receive_together(
     let results = calls.iter().zip(counts).map(|(call, count)| {
         let own = unassigned.split_off(..count)?;
         // Messages that have gone meanwhile, or have returned to the queue, are missing.
-        let own_messages =
-            own.iter().filter_map(|it| messages.next_if(|next| next.receipt == it.receipt.0));
+        let own_messages = own
+            .iter()
+            .filter_map(|it| messages.next_if(|next| next.delivery_number == it.receipt.0));
         let reply = ReceiveReply { messages: own_messages.collect() };
         if reply.messages.is_empty() {
             return None;
@@ -578,11 +582,11 @@ async fn pause(until: Instant, cancelled: impl Future<Output = ()>) -> bool {
 
 pub(in crate::service) async fn return_messages_in(
     leader: ShardLeader<'_>,
-    ReturnMessagesRequest { queue, receipts }: ReturnMessagesRequest,
+    ReturnMessagesRequest { queue, delivery_numbers }: ReturnMessagesRequest,
 ) -> ServiceResult<()> {
     let shard = leader.shard;
     let (queue, _) = leader.resolve_ids(&queue, None).await?;
-    return_messages(shard, queue, receipts.into_iter().map(DeliveryNumber)).await
+    return_messages(shard, queue, delivery_numbers.into_iter().map(DeliveryNumber)).await
 }
 
 /// The messages that the commands of one receive have leased.
@@ -660,9 +664,9 @@ async fn is_repeated_receive(
 async fn return_messages(
     shard: &RaftGroup<QueueMachine>,
     queue: QueueId,
-    receipts: impl Iterator<Item = DeliveryNumber>,
+    delivery_numbers: impl Iterator<Item = DeliveryNumber>,
 ) -> ServiceResult<()> {
-    let command = Command::settle_each(queue, receipts, SettleAction::Return);
+    let command = Command::settle_each(queue, delivery_numbers, SettleAction::Return);
     check_refusal(shard.propose(RequestId::NONE, &command).await?).map(drop)
 }
 
@@ -697,8 +701,8 @@ async fn read_messages(
     let excess = deliveries.get(read_count..).unwrap_or_default();
     if !excess.is_empty() {
         // If this fails they are received again when their leases end.
-        let receipts = excess.iter().map(|delivery| delivery.receipt);
-        let _ = Box::pin(return_messages(shard, queue, receipts)).await;
+        let delivery_numbers = excess.iter().map(|delivery| delivery.receipt);
+        let _ = Box::pin(return_messages(shard, queue, delivery_numbers)).await;
         if messages.is_empty() {
             return Err(ServiceError::unknown(NO_DATA_KEY));
         }

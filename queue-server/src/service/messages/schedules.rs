@@ -145,7 +145,9 @@ pub(in crate::service) async fn list_schedules_in(
     };
     let stored: Vec<_> =
         shard.read(|view| view.machine.schedules(queue).cloned().collect()).await?;
-    Ok(ListSchedulesReply { schedules: stored.iter().map(status).collect::<ServiceResult<_>>()? })
+    let listed = stored.iter().filter(|schedule| schedule.name > call.after);
+    let schedules = listed.map(status).collect::<ServiceResult<_>>()?;
+    Ok(ListSchedulesReply { schedules, next: String::new() })
 }
 
 pub(in crate::service) async fn delete_schedule_in(
@@ -195,6 +197,7 @@ pub(in crate::service) async fn run_schedule_in(
             id: ids.first().map_or(0, |id| id.0),
             sent_ms: sent.first().map_or(0, |time| time.0),
             duplicate: !duplicates.is_empty(),
+            message_id: String::new(),
         }),
         other => Err(other.into()),
     }

@@ -15,7 +15,7 @@ use tercet_queue_core::{Command, SettleAction, is_fifo};
 /// One of this many deleted messages is delivered again.
 const DUPLICATE_ODDS: u32 = 4;
 /// So many deliveries are remembered.
-const MAX_RECEIPTS: usize = 100_000;
+const MAX_DELIVERIES: usize = 100_000;
 
 /// Decides which messages come again.
 pub(in crate::service) struct Duplicates {
@@ -26,12 +26,12 @@ pub(in crate::service) struct Duplicates {
 struct State {
     rng: StdRng,
     /// The deliveries that may be repeated.
-    receipts: BTreeSet<u64>,
+    deliveries: BTreeSet<u64>,
 }
 
 impl State {
     fn new(seed: u64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed), receipts: BTreeSet::new() }
+        Self { rng: StdRng::seed_from_u64(seed), deliveries: BTreeSet::new() }
     }
 }
 
@@ -56,9 +56,9 @@ impl Duplicates {
         messages.shuffle(&mut state.rng);
         messages.sort_by_key(|message| Reverse(message.priority));
         let is_repeatable = |it: &&Message| it.attributes.iter().all(|it| it.name != UNIQUE_KEY);
-        state.receipts.extend(messages.iter().filter(is_repeatable).map(|it| it.receipt));
-        while state.receipts.len() > MAX_RECEIPTS {
-            state.receipts.pop_first();
+        state.deliveries.extend(messages.iter().filter(is_repeatable).map(|it| it.delivery_number));
+        while state.deliveries.len() > MAX_DELIVERIES {
+            state.deliveries.pop_first();
         }
     }
 
@@ -69,7 +69,7 @@ impl Duplicates {
         for settlement in settlements {
             let is_delete = matches!(settlement.action, SettleAction::Ack | SettleAction::AckLate);
             if is_delete
-                && state.receipts.remove(&settlement.receipt.0)
+                && state.deliveries.remove(&settlement.receipt.0)
                 && state.rng.random_ratio(1, DUPLICATE_ODDS)
             {
                 settlement.action = SettleAction::Return;

@@ -46,7 +46,7 @@ impl CallClass {
         match action.strip_suffix("Batch").unwrap_or(action) {
             "ReceiveMessage" | "ReceiveRequest" => Self::Receive,
             "DeleteMessage" | "ChangeMessageVisibility" => Self::Settle,
-            "AckRequest" | "ExtendRequest" | "ReleaseRequest" | "SettleRequest" => Self::Settle,
+            "AckRequest" | "ExtendRequest" | "ReleaseRequest" => Self::Settle,
             _ => Self::Other,
         }
     }

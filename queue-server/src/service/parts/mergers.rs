@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tercet_proto::queue::v1::{ReceiveRequest, SendRequest, SettleRequest};
+use tercet_proto::queue::v1::{ReceiveRequest, SendRequest};
 use tercet_proto::rpc::RequestMessage;
 use tercet_queue_core::limits::MAX_BATCH;
 use tercet_replica::Retries;
 use tokio::sync::oneshot;
 
+use crate::service::convert::SettleRequest;
 use crate::service::error::ServiceResult;
 
 /// So many calls of one type and queue run alone before further ones are merged.

@@ -118,8 +118,9 @@ impl Taps {
         if !self.is_in_use.load(Ordering::Acquire) || !self.by_queue.lock().contains_key(&queue) {
             return;
         }
-        // A receipt is enough to delete a message.
-        let copies = messages.iter().map(|it| Message { receipt: 0, ..it.clone() }.encode_to_vec());
+        // The number of a delivery is enough to delete a message.
+        let copies =
+            messages.iter().map(|it| Message { delivery_number: 0, ..it.clone() }.encode_to_vec());
         let copies: Vec<Bytes> = copies.map(Bytes::from).collect();
         match self.by_queue.lock().get_mut(&queue) {
             Some(tap) if tap.is_open() => {
@@ -175,8 +176,12 @@ mod tests {
 
     fn deliver(taps: &Taps, ids: std::ops::Range<u64>, body_bytes: usize) {
         let body = Bytes::from(vec![7; body_bytes]);
-        let messages =
-            ids.map(|id| Message { id, receipt: 9, body: body.clone(), ..Message::default() });
+        let messages = ids.map(|id| Message {
+            id,
+            delivery_number: 9,
+            body: body.clone(),
+            ..Message::default()
+        });
         taps.record(QUEUE, &messages.collect::<Vec<_>>());
     }
 
@@ -190,7 +195,8 @@ mod tests {
         deliver(&taps, 5..205, 1);
         let first = read(&taps, 1, &start);
         let second = read(&taps, 1, &first);
-        let seen = first.messages.iter().chain(&second.messages).map(|it| (it.id, it.receipt));
+        let seen =
+            first.messages.iter().chain(&second.messages).map(|it| (it.id, it.delivery_number));
         assert!(seen.eq((5..205).map(|id| (id, 0))));
 
         deliver(&taps, 205..210, MAX_TAP_BYTES / 2 - 100);

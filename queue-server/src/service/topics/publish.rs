@@ -58,6 +58,7 @@ pub(in crate::service) async fn publish_in(
             durability: Some(durability(applied.commit)),
             sequences,
             sent_ms: sent.into_iter().map(|time| time.0).collect(),
+            message_ids: Vec::new(),
         },
         other => return Err(other.into()),
     };

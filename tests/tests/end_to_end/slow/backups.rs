@@ -79,8 +79,8 @@ impl DeadLetterLoad {
                     let (wait, lease) = (Duration::from_millis(100), Some(Duration::from_secs(1)));
                     let options = Receive { max_messages: 4, wait, lease, ..Receive::default() };
                     let messages = consumer.receive(queue, options).await.expect("receive");
-                    let receipts: Vec<u64> =
-                        messages.iter().map(|message| message.receipt).collect();
+                    let receipts: Vec<_> =
+                        messages.iter().map(|message| message.receipt.clone()).collect();
                     if !receipts.is_empty() {
                         let failed = Release { failed: true, ..Release::default() };
                         consumer.release(queue, &receipts, failed).await.expect("release");
@@ -145,14 +145,15 @@ async fn drain_and_count(cluster: &LocalCluster, sent: &[u64]) -> BTreeMap<u64, 
                 continue;
             }
             is_empty = false;
-            let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
-            // The low 44 bits of a receipt count the queue's deliveries. A restore advances that
+            let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
+            // The low 44 bits of this number count the queue's deliveries. A restore advances that
             // counter beyond 2^39, so that no receipt is issued twice.
-            let is_new = |receipt: &u64| receipt & ((1 << 44) - 1) > 1 << 39;
-            assert!(
-                receipts.iter().all(is_new),
-                "receipts reused after the restore: {receipts:x?}"
-            );
+            for number in messages.iter().map(|message| message.delivery_number) {
+                assert!(
+                    number & ((1 << 44) - 1) > 1 << 39,
+                    "{number:x} is reused after the restore"
+                );
+            }
             client.ack(queue, &receipts).await.expect("ack");
             for message in messages {
                 let number =

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tercet_client::Credentials;
 use tercet_proto::queue::v1::exchange_request::Call;
 use tercet_proto::queue::v1::queue_client::QueueClient;
-use tercet_proto::queue::v1::{AckRequest, ExchangeRequest, SettleRequest, Settlement};
+use tercet_proto::queue::v1::{AckRequest, ExchangeRequest};
 use tercet_tests::raw_grpc::RawClient;
 use tercet_tests::single_node::SingleNode;
 use tokio::io::AsyncWriteExt as _;
@@ -251,8 +251,8 @@ async fn over_grpc() {
     wait_until("idle streams hold no memory", || node.resident_bytes() < before + 128 * MIB);
 
     let mut evil = RawClient::connect(&node.grpc, Some(&key)).await;
-    let entries = SettleRequest { settlements: vec![Settlement::default()], ..Default::default() };
+    let entries = AckRequest { receipts: vec![String::new()], ..Default::default() };
     let entries = Bytes::from(entries.encode_to_vec().repeat(9 << 20));
-    let settled = evil.call("/tercet.queue.v1.Queue/Settle", entries).await;
+    let settled = evil.call("/tercet.queue.v1.Queue/Ack", entries).await;
     assert_refused(settled, Code::InvalidArgument, "too many");
 }

@@ -140,7 +140,7 @@ async fn call_queue(meter: &mut Meter<'_>, client: &Client) {
     let queue = || QUEUE.to_owned();
     let receive = ReceiveRequest { queue: queue(), max_messages: 128, ..Default::default() };
     let messages = meter.call(receive).await.messages;
-    let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+    let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
     let extend = ExtendRequest { queue: queue(), receipts: receipts.clone(), ..Default::default() };
     meter.call(extend).await;
     meter.call(AckRequest { queue: queue(), receipts, ..Default::default() }).await;
@@ -165,6 +165,7 @@ async fn call_queue(meter: &mut Meter<'_>, client: &Client) {
     meter.call(ListEventsRequest { queue: queue(), limit: 1_000, ..Default::default() }).await;
     meter.call(ExplainRequest { queue: queue(), id: messages[0].id }).await;
     let change = ChangeMessagesRequest {
+        allow_all_refused: true,
         queue: queue(),
         ids: messages.iter().map(|message| message.id.to_string()).collect(),
         change: MessageChange::Move.into(),

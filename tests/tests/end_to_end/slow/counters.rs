@@ -40,7 +40,7 @@ async fn make_counted_calls(client: &Client, queue: &str, topic: &str) {
     client.send(queue, vec![message(), message()]).await.expect("send");
     let single_receive = Receive { max_messages: 1, ..Receive::default() };
     let messages = client.receive(queue, single_receive.clone()).await.expect("receive");
-    client.ack(queue, &[messages[0].receipt]).await.expect("ack");
+    client.ack(queue, &[&messages[0].receipt]).await.expect("ack");
     client.receive(queue, Receive::default()).await.expect("receive");
     client.receive(queue, single_receive).await.expect("receive");
     client.receive(queue, Receive::default()).await.expect("receive");

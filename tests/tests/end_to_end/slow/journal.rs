@@ -86,7 +86,7 @@ async fn drain(client: &Client) -> BTreeMap<u64, Posting> {
                 );
             }
         }
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
         client.ack(QUEUE, &receipts).await.expect("ack");
     }
 }

@@ -54,8 +54,8 @@ async fn rewind_restores_acknowledged_messages(client: &Client) {
     client.create_queue("rewindable", attributes).await.expect("create the queue");
     client.send("rewindable", vec![message("one"), message("two")]).await.expect("send");
     let received = receive(client, "rewindable", WAIT).await;
-    let (first_enqueued_ms, receipts): (u64, Vec<u64>) =
-        (received[0].enqueued_ms, received.iter().map(|message| message.receipt).collect());
+    let (first_enqueued_ms, receipts): (u64, Vec<_>) =
+        (received[0].enqueued_ms, received.iter().map(|message| message.receipt.clone()).collect());
     client.ack("rewindable", &receipts).await.expect("ack");
     assert!(
         receive(client, "rewindable", Duration::ZERO).await.is_empty(),
@@ -84,7 +84,8 @@ fn start_consumers(client: &Client, queue: &'static str) -> JoinSet<usize> {
                 if messages.is_empty() {
                     return count;
                 }
-                let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+                let receipts: Vec<_> =
+                    messages.iter().map(|message| message.receipt.clone()).collect();
                 client.ack(queue, &receipts).await.expect("ack");
                 count += messages.len();
             }
@@ -128,8 +129,8 @@ async fn dead_letter_is_found_and_redriven(client: &Client) {
     let mut poison = message("poison");
     poison.headers.insert("cause".to_owned(), "price".to_owned());
     let id = client.send("work", vec![poison, message("other")]).await.expect("send").ids[0];
-    let receipts: Vec<u64> =
-        receive(client, "work", WAIT).await.iter().map(|message| message.receipt).collect();
+    let receipts: Vec<_> =
+        receive(client, "work", WAIT).await.iter().map(|message| message.receipt.clone()).collect();
     let failed = Release { failed: true, ..Release::default() };
     client.release("work", &receipts, failed).await.expect("release");
     assert_eq!(client.dead_letter_sources("dead").await.expect("list the sources"), ["work"]);

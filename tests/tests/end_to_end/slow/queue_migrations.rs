@@ -55,8 +55,10 @@ async fn consume(client: Client, stop: Arc<AtomicBool>) -> BTreeSet<u64> {
         if messages.is_empty() {
             continue;
         }
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
-        let results = client.ack(QUEUE, &receipts).await.expect("ack");
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
+        // An `Ack` alone would also succeed if the lease were lost.
+        let results = client.extend(QUEUE, &receipts, TIMEOUT).await.expect("extend");
+        client.ack(QUEUE, &receipts).await.expect("ack");
         assert!(
             results.iter().all(|result| result.refusal == 0),
             "a receipt must be valid in both shards: {results:?}"

@@ -89,7 +89,7 @@ async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted()
         let messages = client.receive("kept", Receive::default()).await.expect("receive");
         assert!(!messages.is_empty(), "{received} of {kept} messages arrived");
         assert!(messages.iter().all(|message| message.body == [7; BODY_BYTES][..]));
-        let receipts: Vec<u64> = messages.iter().map(|message| message.receipt).collect();
+        let receipts: Vec<_> = messages.iter().map(|message| message.receipt.clone()).collect();
         client.ack("kept", &receipts).await.expect("ack");
         received += messages.len();
     }

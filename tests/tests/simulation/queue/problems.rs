@@ -32,7 +32,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    /// Tries the nodes in turn, because only a leader takes the calls for messages.
+    /// Tries the nodes in turn, because some are down.
     async fn call<R: Rpc>(&self, request: R) -> Option<R::Reply> {
         for node in self.cluster.members() {
             if let Ok(reply) = self.cluster.call(node, &request).await {
@@ -46,7 +46,7 @@ impl Scenario {
         let request =
             ReceiveRequest { queue: SERVED.into(), max_messages: 1, ..Default::default() };
         let Some(reply) = self.call(request).await else { return };
-        let receipts = reply.messages.iter().map(|message| message.receipt).collect();
+        let receipts = reply.messages.iter().map(|message| message.receipt.clone()).collect();
         self.call(AckRequest { queue: SERVED.into(), receipts, ..Default::default() }).await;
     }
 

@@ -19,7 +19,7 @@ use crate::api::sqs::message_attributes::{
 };
 use crate::api::sqs::params::{Entries, Text};
 use crate::api::sqs::request::decode_json;
-use crate::api::sqs::send::{StoredMessage, parse_token};
+use crate::api::sqs::send::{StoredMessage, parse_token, stored_messages};
 use crate::service::{self, ServiceError};
 use crate::sns::SUBJECT;
 
@@ -95,8 +95,8 @@ impl SqsCall<'_> {
             allow_unmatched: true,
         };
         match self.call(request).await {
-            Ok(PublishReply { ids, sent_ms, sequences, .. }) => {
-                Ok(self.stored_messages(&ids, &sent_ms, &sequences))
+            Ok(PublishReply { message_ids, sequences, .. }) => {
+                Ok(stored_messages(message_ids, &sequences))
             }
             Err(error) if error == Refusal::BodyTooLarge.into() => Err(invalid("Message too long")),
             Err(error) if error == Refusal::DedupIdMissing.into() => Err(invalid(

@@ -10,6 +10,7 @@ use crate::service::access::audit_log::Audit;
 use crate::service::access::permissions::{ALL, RequiredPermission};
 use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
+use crate::service::convert::add_message_id;
 use crate::service::leader::forwarding::REWIND_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::ReplyFuture;
@@ -137,6 +138,12 @@ impl ServiceOperation for TailRequest {
     fn audit_detail(reply: &TailReply) -> Option<String> {
         let ids: Vec<String> = reply.messages.iter().map(|it| it.id.to_string()).collect();
         (!ids.is_empty()).then(|| format!(": {}", ids.join(" ")))
+    }
+
+    fn add_public_ids(reply: &mut TailReply, cluster_id: u64, _: &str) {
+        for message in &mut reply.messages {
+            add_message_id(message, cluster_id);
+        }
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

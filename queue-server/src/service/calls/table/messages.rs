@@ -13,6 +13,7 @@ use crate::service::calls::operations::Replying;
 use crate::service::calls::operations::{CallContext, ServiceOperation};
 use crate::service::calls::request_ids::{bind_idempotency_key, digest_input_of_messages, is_key};
 use crate::service::cluster::nodes;
+use crate::service::convert::{SettleRequest, add_message_id, add_receipt, message_ids};
 use crate::service::leader::forwarding::LEADER_TIMEOUT;
 use crate::service::leader::forwarding::at_leader;
 use crate::service::leader::leader_call::LeaderCall;
@@ -22,6 +23,7 @@ use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::messages::half_messages;
 use crate::service::messages::receive;
 use crate::service::messages::send;
+use crate::service::messages::settle;
 use crate::service::metrics::consumers::consumer_name;
 use crate::service::parts::mergers::{Merger, Mergers};
 use crate::service::state::QueueService;
@@ -42,6 +44,10 @@ impl ServiceOperation for SendRequest {
 
     fn identify(&mut self, caller: &Caller) {
         bind_idempotency_key(&mut self.idempotency_key, caller);
+    }
+
+    fn add_public_ids(reply: &mut SendReply, cluster_id: u64, _: &str) {
+        reply.message_ids = message_ids(cluster_id, &reply.ids, &reply.sent_ms);
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -109,6 +115,13 @@ impl ServiceOperation for ReceiveRequest {
 
     fn take_back(reply: ReceiveReply, service: &QueueService, queue: String) {
         drop(Undelivered::new(service, queue, reply.messages));
+    }
+
+    fn add_public_ids(reply: &mut ReceiveReply, cluster_id: u64, queue: &str) {
+        for message in &mut reply.messages {
+            add_message_id(message, cluster_id);
+            add_receipt(message, queue);
+        }
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -182,7 +195,7 @@ impl ServiceOperation for AckRequest {
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
-        at_leader(context.service, self).boxed()
+        settle::ack(context.service, self).boxed()
     }
 }
 
@@ -192,7 +205,7 @@ impl LeaderCall for AckRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        send::ack_in(leader, self).boxed()
+        settle::ack_in(leader, self).boxed()
     }
 }
 
@@ -212,7 +225,7 @@ impl LeaderCall for ExtendRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        send::extend_in(leader, self).boxed()
+        settle::extend_in(leader, self).boxed()
     }
 }
 
@@ -232,7 +245,7 @@ impl LeaderCall for ReleaseRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        send::release_in(leader, self).boxed()
+        settle::release_in(leader, self).boxed()
     }
 }
 
@@ -252,7 +265,7 @@ impl LeaderCall for SettleRequest {
     }
 
     fn run_at_leader(self, leader: ShardLeader<'_>) -> ReplyFuture<'_, Self> {
-        send::settle_in(leader, self).boxed()
+        settle::settle_in(leader, self).boxed()
     }
 }
 
@@ -272,11 +285,11 @@ impl Mergeable for SettleRequest {
         leader: ShardLeader<'_>,
         queue: QueueId,
     ) -> ServiceResult<Results<Self>> {
-        send::settle_together(leader, queue, calls).await
+        settle::settle_together(leader, queue, calls).await
     }
 
     fn count(&self, leader: ShardLeader<'_>, queue: QueueId) {
-        send::count_delete(leader, queue, self);
+        settle::count_delete(leader, queue, self);
     }
 }
 
@@ -293,6 +306,10 @@ impl ServiceOperation for PublishRequest {
 
     fn identify(&mut self, caller: &Caller) {
         bind_idempotency_key(&mut self.idempotency_key, caller);
+    }
+
+    fn add_public_ids(reply: &mut PublishReply, cluster_id: u64, _: &str) {
+        reply.message_ids = message_ids(cluster_id, &reply.ids, &reply.sent_ms);
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {
@@ -350,6 +367,12 @@ impl ServiceOperation for TakeTransactionChecksRequest {
         let input = self.encode_to_vec();
         self.wait_ms = wait_ms;
         input
+    }
+
+    fn add_public_ids(reply: &mut TakeTransactionChecksReply, cluster_id: u64, _: &str) {
+        for message in &mut reply.messages {
+            add_message_id(message, cluster_id);
+        }
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

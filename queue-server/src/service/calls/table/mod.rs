@@ -17,6 +17,7 @@ use tercet_proto::queue::v1::*;
 
 use super::forwarded_calls::{Handler, handler};
 use crate::service::cluster::problems::ShardProblemsRequest;
+use crate::service::convert::SettleRequest;
 use crate::service::leader::leader_call::WithCreator;
 use crate::service::leader::merging::Group;
 use crate::service::messages::notifications::SignRequest;

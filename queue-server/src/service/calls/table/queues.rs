@@ -1,6 +1,7 @@
 //! The calls about queues, their schedules and their migrations.
 
 use futures::FutureExt as _;
+use tercet_proto::ids::message_uuid;
 use tercet_proto::queue::v1::*;
 use tercet_proto::rpc::RequestMessage as _;
 use tercet_queue_core::{NameKind, Refusal};
@@ -308,6 +309,10 @@ impl ServiceOperation for RunScheduleRequest {
 
     fn identify(&mut self, caller: &Caller) {
         bind_idempotency_key(&mut self.idempotency_key, caller);
+    }
+
+    fn add_public_ids(reply: &mut RunScheduleReply, cluster_id: u64, _: &str) {
+        reply.message_id = message_uuid(cluster_id, reply.sent_ms, reply.id);
     }
 
     fn run(self, context: CallContext<'_>) -> impl Replying<Self> {

@@ -244,8 +244,8 @@ impl QueueFacts {
             self.overdue_half_messages,
             self.max_half_messages
         );
-        let advice = "Check that a producer answers the transaction checks. Or decide yourself, with \
-                      `tercet message commit` and `tercet message rollback`.";
+        let advice = "Check that a producer answers the transaction checks. To decide by hand, follow \
+                      docs/develop/transactions.md: a rollback must not overtake a running transaction.";
         let kind = ProblemKind::UndecidedTransactions;
         Some(Problem {
             command: command("message search", &[&self.name], &[("state", "half")]),

@@ -11,7 +11,7 @@ use tercet_queue_core::limits::MAX_BATCH;
 use super::*;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::test_node::TestNode;
-use crate::service::{Caller, Origin, ServiceOperation};
+use crate::service::{Caller, Origin, ServiceOperation, SettleRequest, Settlement};
 
 const QUEUE: &str = "orders";
 /// More than one group takes.
@@ -73,9 +73,8 @@ fn receive(number: usize) -> ReceiveRequest {
     }
 }
 
-fn delete(&Message { id, receipt, .. }: &Message) -> SettleRequest {
-    let settlement =
-        Settlement { receipt, action: SettleAction::Ack.into(), message_id: id, lease_ms: 0 };
+fn delete(&Message { id, delivery_number, .. }: &Message) -> SettleRequest {
+    let settlement = Settlement { delivery_number, message_number: Some(id), lease_ms: None };
     SettleRequest { queue: QUEUE.to_owned(), settlements: vec![settlement], ..Default::default() }
 }
 
@@ -88,17 +87,24 @@ async fn each_call_gets_its_own_reply_and_so_does_its_retry() {
         let number: usize = String::from_utf8_lossy(&message.body).parse().expect("a number");
         assert_eq!(sent[number].ids, [message.id]);
     }
-    let receipts: Vec<u64> = received.iter().map(|reply| reply.messages[0].receipt).collect();
+    let receipts: Vec<u64> =
+        received.iter().map(|reply| reply.messages[0].delivery_number).collect();
     assert_eq!(BTreeSet::from_iter(&receipts).len(), CALLS);
 
     let sent_again = all_succeed(&node, (0..CALLS).rev().map(send)).await;
     assert!(sent_again.iter().rev().map(|it| &it.ids).eq(sent.iter().map(|it| &it.ids)));
     let received_again = all_succeed(&node, (0..CALLS).map(receive)).await;
-    assert!(received_again.iter().map(|reply| reply.messages[0].receipt).eq(receipts.clone()));
+    assert!(received_again.iter().map(|reply| reply.messages[0].delivery_number).eq(receipts));
 
-    let deleted = all_succeed(&node, received.iter().map(|reply| delete(&reply.messages[0]))).await;
-    let results = deleted.iter().map(|reply| (reply.results[0].receipt, reply.results[0].refusal));
-    assert_eq!(Vec::from_iter(results), Vec::from_iter(receipts.into_iter().map(|it| (it, 0))));
+    // Every second call names a delivery that has ended, and only those are refused.
+    let mut messages: Vec<_> = received.iter().map(|reply| reply.messages[0].clone()).collect();
+    for message in messages.iter_mut().step_by(2) {
+        message.delivery_number = 0;
+    }
+    let deleted = all_succeed(&node, messages.iter().map(delete)).await;
+    for (message, reply) in messages.iter().zip(deleted) {
+        assert_eq!(reply.results[0].refusal != 0, message.delivery_number == 0);
+    }
     assert!(node.service.mergers().sends.is_idle(), "nothing is kept");
 }
 
