@@ -43,4 +43,5 @@ mod subscriber;
 mod suspensions;
 #[cfg(feature = "slow")]
 mod tenants;
+mod transactions;
 mod workload;

@@ -35,10 +35,12 @@ pub(crate) enum Feature {
     KeyRotations,
     /// A subscription whose creator loses the permission for it, and gets it back.
     Revocations,
+    /// Clients of gRPC, with half messages.
+    Transactions,
 }
 
 impl Feature {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::DeadLetters,
         Self::Fifo,
         Self::QueueLimits,
@@ -53,6 +55,7 @@ impl Feature {
         Self::PausedSchedules,
         Self::KeyRotations,
         Self::Revocations,
+        Self::Transactions,
     ];
 }
 

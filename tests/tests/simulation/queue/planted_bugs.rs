@@ -71,6 +71,11 @@ enum Bug {
     KeepsOverrides,
     DropsUndeliveredCopies,
     IgnoresPausesOfSchedules,
+    CommitsRollbacks,
+    /// Asks about a half message only once.
+    StopsChecking,
+    /// Acknowledges a message only while its lease lasts.
+    RefusesLateAcks,
 }
 
 fn change_attributes(bug: Bug, attributes: &mut Attributes) {
@@ -117,6 +122,10 @@ fn change_command(bug: Bug, context: &Context, command: &mut Command) {
             {
                 settlement.action = SettleAction::Return;
             }
+        }
+        (Bug::CommitsRollbacks, Command::Confirm { is_commit, .. }) => *is_commit = true,
+        (Bug::RefusesLateAcks, Command::Settle { settlements, .. }) => {
+            settlements.iter_mut().for_each(|settlement| settlement.message = None);
         }
         (Bug::ShortensVisibility, Command::ReceiveWithKey { lease_ms, .. }) => *lease_ms = Some(50),
         (Bug::IgnoresPauses, Command::SetQueueAttributes { changes, .. }) => {
@@ -223,6 +232,9 @@ impl Interceptor<QueueMachine> for Bug {
             (Self::DeniesSends, Reply::Sent { .. }) if is_triggered => {
                 reply = Reply::Refused(Refusal::QueueMissing);
             }
+            (Self::StopsChecking, Reply::TransactionChecks { checks }) => {
+                checks.retain(|check| check.check_count == 1);
+            }
             (Self::SwapsMessageIds, Reply::Sent { ids, .. }) => ids.reverse(),
             (Self::Diverges, _) => {
                 let value = Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
@@ -298,6 +310,11 @@ detects! {
     an_override_that_never_ends: KeepsOverrides, QueueLimits, "lost: limited";
     copies_that_miss_their_dead_letter_queue: DropsUndeliveredCopies, Topics, "lost: undelivered";
     a_paused_schedule_that_sends: IgnoresPausesOfSchedules, PausedSchedules, "refused: paced";
+    a_delivered_rollback: CommitsRollbacks, Transactions, "uncommitted: credits";
+    a_transaction_that_is_given_up: StopsChecking, Transactions, "lost: credits";
+    duplicated_half_messages: DuplicatesSends, Transactions, "duplicate: credits";
+    refused_late_acks: RefusesLateAcks, Transactions, "unexpected: credits";
+    forgotten_acks: ForgetsDeletes, Transactions, "redelivered: credits";
 }
 
 #[test]

@@ -283,3 +283,11 @@ fn no_shard_is_upgraded_before_the_cluster() {
         run_plan(plan, || (), inject_faults)
     });
 }
+
+#[test]
+fn transactions_outlast_faults_and_migrations() {
+    assert_holds(3, |seed| {
+        let features = vec![Feature::Transactions, Feature::Migrations];
+        run_plan(Plan { features, hogs: Vec::new(), ..Plan::random(seed) }, || (), inject_faults)
+    });
+}

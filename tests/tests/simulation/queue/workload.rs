@@ -17,7 +17,7 @@ use super::plan::Feature;
 use super::queues::{BODY_SCOPE, Queue, Topic, parameter, subscribe};
 use super::run::Run;
 use super::sdk::{Reply, queue_arn, topic_arn};
-use super::{encryption, rights, schedules};
+use super::{encryption, rights, schedules, transactions};
 use crate::harness::operator::outcome;
 use crate::harness::system_calls::{WALL_TIME_AT_START, now};
 use crate::harness::world::{Phase, pause};
@@ -69,6 +69,9 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
     if run.plan.has(Feature::Revocations) {
         sources.push(run.world.clients.run(rights::keep_revoking(Rc::clone(run))));
     }
+    if run.plan.has(Feature::Transactions) {
+        sources.push(run.world.clients.run(transactions::keep_paying(Rc::clone(run))));
+    }
     if run.plan.has_crowd {
         sources.push(run.world.clients.run(crowd(Rc::clone(run))));
     }
@@ -80,9 +83,14 @@ pub(crate) fn start(run: &Rc<Run>) -> Vec<JoinHandle<()>> {
 
 /// Migrates queues until the faults are frozen.
 async fn migrate_queues(run: Rc<Run>) {
+    let mut queues: Vec<&str> = Queue::of(&run.plan).map(Queue::name).collect();
+    if run.plan.has(Feature::Transactions) {
+        queues.push(transactions::QUEUE);
+    }
+
     pause(300..3_000).await;
     while run.world.phase() == Phase::Faults
-        && let Some(queue) = Queue::of(&run.plan).map(Queue::name).choose(&mut rand::rng())
+        && let Some(queue) = queues.iter().copied().choose(&mut rand::rng())
     {
         let shard = random_range(1..=run.plan.cluster.units);
         let request = MigrateQueueRequest { request: None, queue: queue.to_owned(), shard };
