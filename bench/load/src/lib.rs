@@ -9,7 +9,7 @@
 //!  process ─> processor time, memory and written bytes of the servers ───────────────┘
 //!  http ────> keep-alive connections
 //!  sqs ─────> a client of SQS and SNS ──> deliveries: delays, visibility timeouts, order
-//!  sqs_queue, tercet_queue ─> the two APIs of Tercet as clients of `queue`
+//!  sqs_queue, stub_queue, tercet_queue ─> SQS, a gRPC stub and the Rust client, as clients of `queue`
 //! ```
 //!
 //! A phase is one measured part of a run, such as "send" or "receive".
@@ -24,5 +24,6 @@ pub mod queue;
 pub mod recorder;
 pub mod sqs;
 pub mod sqs_queue;
+pub mod stub_queue;
 pub mod tally;
 pub mod tercet_queue;

@@ -37,7 +37,7 @@ struct Goal {
 
 /// The last three bounds come from the run of 27 December 2026, in which RabbitMQ sent 15,998
 /// messages per second, and sent and received 7,529.
-const GOALS: [Goal; 9] = [
+const GOALS: [Goal; 10] = [
     Goal {
         text: "SQS, single calls: servers' CPU per message ÷ RabbitMQ's",
         phase: (System::TercetSqs, Point::InFlight1024, END_TO_END),
@@ -73,6 +73,12 @@ const GOALS: [Goal; 9] = [
         phase: (System::TercetSqs, Point::Fifo10, END_TO_END),
         base: SQS_BATCHES,
         bound: Bound::MaxCpu(1.3),
+    },
+    Goal {
+        text: "gRPC stubs, single calls: servers' CPU per message ÷ that with SQS",
+        phase: (System::TercetStubs, Point::InFlight1024, END_TO_END),
+        base: (System::TercetSqs, Point::InFlight1024, END_TO_END),
+        bound: Bound::MaxCpu(1.0),
     },
     Goal {
         text: "SQS, bodies of 1 MB: rate ÷ RabbitMQ's with 1 KiB",

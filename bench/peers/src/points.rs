@@ -99,6 +99,18 @@ impl Point {
                 Self::Start | Self::InFlight1 | Self::InFlight64 | Self::Batch10
             );
         }
+        // tonic has no retry policy, so its stub says nothing about faults.
+        if system == System::TercetStubs {
+            return matches!(
+                self,
+                Self::InFlight1
+                    | Self::InFlight64
+                    | Self::InFlight1024
+                    | Self::Batch10
+                    | Self::LargeBodies
+            );
+        }
+
         match self {
             Self::Start => false,
             // A call of SQS has at most ten messages.
@@ -139,8 +151,12 @@ impl Point {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         QueueLoadShape {
             producers: LoadShape { clients, window, rate: 0 },
-            // A consumer of SQS has one call in flight, and makes two of a message's three calls.
-            consumers: if system.is_sqs() { (2 * clients * window).div_ceil(3) } else { clients },
+            // Such a consumer has one call in flight, and makes two of a message's three calls.
+            consumers: if system.has_unary_calls() {
+                (2 * clients * window).div_ceil(3)
+            } else {
+                clients
+            },
             batch,
             size: if self == Self::LargeBodies { LARGE_BODY_BYTES } else { size },
             waits_for_consumers: true,
@@ -187,6 +203,9 @@ async fn connect_and_measure(
 ) -> Result<(), Error> {
     let shape = point.shape(servers.system(), arguments.size);
     let LoadShape { clients, window, .. } = shape.producers;
+    // With batches of unary calls, producers and consumers together have as many as the window.
+    let senders = clients * window - if shape.batch > 1 { shape.consumers } else { 0 };
+
     match servers.system().kind() {
         SystemKind::Rabbit => {
             let connect =
@@ -198,13 +217,15 @@ async fn connect_and_measure(
                 |servers: &_, at| PeerClient::<NatsConnection>::connect_all(servers, clients, at);
             measure_with(point, servers, arguments, connect, report).await
         }
+        SystemKind::Tercet if servers.system() == System::TercetStubs => {
+            let connect = |servers: &Servers, _| Ok(vec![servers.tercet().stub_queue(senders)?]);
+            measure_with(point, servers, arguments, connect, report).await
+        }
         SystemKind::Tercet if !servers.system().is_sqs() => {
             let connect = |servers: &Servers, _| servers.tercet().grpc_clients(clients);
             measure_with(point, servers, arguments, connect, report).await
         }
         SystemKind::Tercet | SystemKind::TestServer(_) => {
-            // With batches, producers and consumers together have as many calls as the window.
-            let senders = clients * window - if shape.batch > 1 { shape.consumers } else { 0 };
             let connect = |servers: &Servers, at| {
                 Ok(vec![servers.sqs_queue(at, senders, point.is_fault())?])
             };

@@ -34,8 +34,10 @@ pub(crate) enum System {
     /// NATS JetStream with its default: it syncs every two minutes, so a power failure loses
     /// messages.
     NatsDefault,
-    /// Tercet's gRPC API.
+    /// Tercet's gRPC API, with the Rust client.
     Tercet,
+    /// Tercet's gRPC API, with unary calls of a generated stub at the public addresses.
+    TercetStubs,
     /// Tercet's SQS API.
     TercetSqs,
     /// Tercet's SQS API, with TLS to the clients and between the nodes.
@@ -95,6 +97,7 @@ impl System {
             Self::NatsAlways => "NATS, sync always",
             Self::NatsDefault => "NATS, default",
             Self::Tercet => "Tercet, gRPC",
+            Self::TercetStubs => "Tercet, gRPC stubs",
             Self::TercetSqs => "Tercet, SQS",
             Self::TercetSqsTls => "Tercet, SQS, TLS",
             Self::TercetDev => "tercet dev",
@@ -109,7 +112,9 @@ impl System {
         match self {
             Self::Rabbit => SystemKind::Rabbit,
             Self::NatsAlways | Self::NatsDefault => SystemKind::Nats,
-            Self::Tercet | Self::TercetSqs | Self::TercetSqsTls => SystemKind::Tercet,
+            Self::Tercet | Self::TercetStubs | Self::TercetSqs | Self::TercetSqsTls => {
+                SystemKind::Tercet
+            }
             Self::TercetDev => SystemKind::TestServer(&test_servers::TERCET_DEV),
             Self::Moto => SystemKind::TestServer(&test_servers::MOTO),
             Self::Localstack => SystemKind::TestServer(&test_servers::LOCALSTACK),
@@ -124,6 +129,11 @@ impl System {
 
     pub(crate) const fn is_sqs(self) -> bool {
         matches!(self, Self::TercetSqs | Self::TercetSqsTls) || self.is_test_server()
+    }
+
+    /// Whether its clients make single calls to any node, in place of streams to the leader.
+    pub(crate) const fn has_unary_calls(self) -> bool {
+        self.is_sqs() || matches!(self, Self::TercetStubs)
     }
 }
 
@@ -247,10 +257,9 @@ impl Servers {
         Ok(SqsQueue::new(client, self.test_queue_url.clone(), senders))
     }
 
-    /// The placement without a fault. An SDK of SQS does not know the leader; the other clients use
-    /// it.
+    /// The placement without a fault. Clients with streams connect to the leader.
     pub(crate) async fn placement(&self) -> Result<Placement, Error> {
-        Ok(if self.system.is_sqs() {
+        Ok(if self.system.has_unary_calls() {
             Placement::Spread
         } else {
             Placement::At(self.leader().await?)

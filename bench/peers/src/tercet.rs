@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tercet_client::{Client, ClientConfig, QueueAttributes};
 use tercet_load::sqs::{LOCAL_KEY, SqsClient};
 use tercet_load::sqs_queue::SqsQueue;
+use tercet_load::stub_queue::StubQueue;
 use tercet_load::tercet_queue::{DEFAULT_LEASE_S, TercetQueue};
 use tercet_tls::{CertReloader, Connector};
 use tokio::process::Command;
@@ -31,6 +32,7 @@ struct NodeEntry {
     node: String,
     pid: u32,
     grpc: String,
+    public_grpc: String,
     http: String,
 }
 
@@ -146,6 +148,13 @@ impl TercetServers {
     pub(crate) fn grpc_clients(&self, count: usize) -> Result<Vec<TercetQueue>, Error> {
         let clients = (0..count).map(|_| TercetQueue::new(self.grpc_config(), QUEUE));
         clients.collect::<Result<_, _>>().map_err(Error::call("queue"))
+    }
+
+    /// A generated stub that calls all nodes in turn, with at most `senders` sends in flight.
+    pub(crate) fn stub_queue(&self, senders: usize) -> Result<StubQueue, Error> {
+        let nodes = self.cluster.queue.iter();
+        let addresses: Vec<&str> = nodes.map(|node| node.public_grpc.as_str()).collect();
+        StubQueue::new(&addresses, QUEUE, senders).map_err(Error::call("queue"))
     }
 
     fn sqs_client(&self, nodes: &[NodeEntry], timeout: Duration) -> Result<SqsClient, Error> {
