@@ -13,7 +13,8 @@ packages of npm than those of the tests.
 | `sh` | It runs and must succeed. What it exports stays set. |
 | `console` | Its commands run, and must print the other lines in order, apart from ids, numbers and `…`. |
 
-A comment `<!-- not run: REASON -->` before a block leaves it out. `<!-- page run by: FILE -->` leaves
+A comment `<!-- not run: REASON -->` before a block leaves it out, and so does
+`<!-- quoted from: FILE -->`. `<!-- page run by: FILE -->` leaves
 the page to that test, which may name it here. docs/reference is generated from the code, and is not followed.
 """
 
@@ -34,7 +35,7 @@ ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 60
 LOG_TAIL_LINES = 15
 BLOCK = re.compile(
-    r"(?P<marker><!-- not run: \w[^>]*-->\s+)?(?:as\s`(?P<file>[\w.-]+\.\w+)`:\s+)?"
+    r"(?P<marker><!-- (?:not run|quoted from): \w[^>]*-->\s+)?(?:as\s`(?P<file>[\w.-]+\.\w+)`:\s+)?"
     r"^(?P<indent> *)```(?P<language>[\w,]*)\n(?P<text>.*?)^ *```",
     re.DOTALL | re.MULTILINE,
 )

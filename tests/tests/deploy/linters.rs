@@ -24,6 +24,7 @@ const SCRIPTS: &[&str] = &[
     "tests/fuzz/run",
     "tests/cmq/venv",
     "tests/deploy/install-guide",
+    "tests/examples/build",
     "tests/macos",
     "tests/run",
     "tests/simulate",

@@ -109,7 +109,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tercet-proto",
         ],
     ),
-    ("tercet-load", &["tercet-client", "tercet-tls"]),
+    ("tercet-examples", &["tercet-client"]),
+    ("tercet-load", &["tercet-client", "tercet-proto", "tercet-tls"]),
     (
         "tercet-bench",
         &[

@@ -1,4 +1,4 @@
-//! Links in Markdown files resolve, and ARCHITECTURE.md lists every crate.
+//! Links in Markdown files resolve, quotes are true, and ARCHITECTURE.md lists every crate.
 //!
 //! External links are not checked, because the tests run without a network.
 
@@ -92,6 +92,35 @@ fn check_architecture(text: &str, crates: &[WorkspaceCrate]) -> Vec<String> {
     let directories = crates.iter().map(|member| format!("`{}`", member.directory));
     let missing = directories.filter(|directory| !text.contains(directory));
     missing.map(|directory| format!("ARCHITECTURE.md: the crate {directory} is missing")).collect()
+}
+
+/// A block of code after `<!-- quoted from: PATH -->` must be a part of that file.
+fn check_quotes(files: &[SourceFile]) -> Vec<String> {
+    let pattern = r"(?s)<!-- quoted from: (\S+) -->\s*```[^\n]*\n(.*?)```";
+    let pattern = Regex::new(pattern).expect("the pattern is valid");
+
+    let mut violations = Vec::new();
+    for page in files.iter().filter(|file| file.extension() == "md") {
+        for quote in pattern.captures_iter(&page.text) {
+            let source = find(files, &quote[1]);
+            if !source.is_some_and(|source| source.text.contains(&quote[2])) {
+                violations.push(format!("{}: a quote is not in {}", page.path, &quote[1]));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn quotes_are_true() {
+    assert_no_violations(&check_quotes(&files()));
+}
+
+#[test]
+fn detects_an_outdated_quote() {
+    let page = "<!-- quoted from: a.py -->\n```python\nold()\n```\n";
+    let files = samples(&[("page.md", page), ("a.py", "new()\n")]);
+    assert_eq!(check_quotes(&files), ["page.md: a quote is not in a.py"]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod costly_calls;
 mod counters;
 mod degradation;
 mod demo;
+mod examples;
 mod failover;
 mod forged_messages;
 mod idle;
@@ -45,8 +46,12 @@ use tercet_tests::skipped::report_skip;
 const EXIT_TOOL_MISSING: i32 = 2;
 
 /// Like [`crate::sqs::install`], but reports a skip if this machine cannot install it.
+/// `script` may have arguments.
 fn install_or_skip(script: &str) -> Option<String> {
-    let output = Command::new(root().join(script)).output().expect("run the installer");
+    let words: Vec<&str> = script.split(' ').collect();
+    let mut command = Command::new(root().join(words[0]));
+    let output = command.args(&words[1..]).output().expect("run the installer");
+
     let text = output_text(&output);
     if output.status.code() == Some(EXIT_TOOL_MISSING) {
         report_skip(text.lines().last().unwrap_or(script));
