@@ -276,17 +276,6 @@ class Kills(unittest.TestCase):
         stored = [message.body.strip() for message in queue.drain()]
         self.assertEqual(collections.Counter(stored), collections.Counter(confirmed))
 
-    def test_a_connection_to_a_frozen_node_is_ended(self):
-        queue = Queue()
-        stream = queue.stub.Consume(iter([pb.ConsumeRequest(queue=queue.name, credits=1)]), timeout=DEADLINE_S)
-        stream.initial_metadata()
-
-        pids = [node["pid"] for node in json.loads(Path("cluster.json").read_text())["queue"]]
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-            self.addCleanup(os.kill, pid, signal.SIGCONT)
-        self.assertEqual(stream.code(), Code.UNAVAILABLE)
-
     def test_health_fails_without_a_majority(self):
         serving, not_serving = b"\x08\x01", b"\x08\x02"
         check = connect(NODES[0]).unary_unary("/grpc.health.v1.Health/Check")
@@ -299,6 +288,17 @@ class Kills(unittest.TestCase):
         tercet("dev", "start", "2")
         tercet("dev", "start", "3")
         wait_until("it serves again", lambda: check(b"") == serving)
+
+    def test_the_endpoint_ends_a_connection_to_a_frozen_node(self):
+        queue = Queue()
+        stream = queue.stub.Consume(iter([pb.ConsumeRequest(queue=queue.name, credits=1)]), timeout=DEADLINE_S)
+        stream.initial_metadata()
+
+        pids = [node["pid"] for node in json.loads(Path("cluster.json").read_text())["queue"]]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            self.addCleanup(os.kill, pid, signal.SIGCONT)
+        self.assertEqual(stream.code(), Code.UNAVAILABLE)
 
 
 if __name__ == "__main__":
