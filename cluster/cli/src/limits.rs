@@ -40,7 +40,8 @@ pub(crate) const LOG_TAIL_BYTES: u64 = 16 * 1024;
 /// A node that does not respond within this time is down.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// The balancer of a local cluster ends the connections to a node that does not answer for this long.
-pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+/// It is shorter than the timeout of a TLS handshake, whose failure would count as an answer.
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time until an app node has stored its degradation settings.
 pub const DEGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time of one attempt to change the members of a shard.
