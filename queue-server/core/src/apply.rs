@@ -101,7 +101,8 @@ impl QueueMachine {
                 self.apply_to(queue, |queue| queue.receive(context, options, rows))
             }
             Command::Settle { queue, settlements } => {
-                self.apply_to(queue, |queue| queue.settle(context, &settlements, rows))
+                let incoming = self.incoming_migration(queue);
+                self.apply_to(queue, |queue| queue.settle(context, &settlements, incoming, rows))
             }
             Command::Purge { queue } => {
                 let purge = |queue: &mut Queue| {

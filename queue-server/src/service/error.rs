@@ -125,10 +125,6 @@ pub(crate) enum ServiceRefusal {
     TooManyPredecessors = 52,
     #[error("the receipt is invalid, or belongs to another queue")]
     ReceiptInvalid = 53,
-    #[error(
-        "the queue has half messages, so it needs its transaction policy; commit them or roll them back first"
-    )]
-    TransactionsUndecided = 54,
 }
 
 // Clients take these numbers from the `proto` crate, so both definitions must agree.
@@ -394,9 +390,7 @@ fn grpc_code(number: u16) -> Code {
         |refusals: &[ServiceRefusal]| refusals.iter().any(|known| known.number() == number);
     if let Some(refusal) = Refusal::ALL.iter().find(|known| known.number() == number) {
         grpc_code_of_machine_refusal(*refusal)
-    } else if number == REQUEST_TOO_OLD
-        || is_one_of(&[ServiceRefusal::ClusterKeyMissing, ServiceRefusal::TransactionsUndecided])
-    {
+    } else if number == REQUEST_TOO_OLD || is_one_of(&[ServiceRefusal::ClusterKeyMissing]) {
         Code::FailedPrecondition
     } else if number == TOO_MANY_SESSIONS
         || is_one_of(&[
@@ -461,6 +455,7 @@ const fn grpc_code_of_machine_refusal(refusal: Refusal) -> Code {
         | Refusal::MetadataChanged
         | Refusal::AlreadyRolledBack
         | Refusal::AlreadyCommitted
+        | Refusal::TransactionsUndecided
         | Refusal::RewindOff
         | Refusal::RewindPositionChanged
         | Refusal::NotTransactional

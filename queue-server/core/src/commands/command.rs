@@ -45,7 +45,8 @@ pub enum Command {
     /// `DeadLetterQueueMissing` (if the policy is changed), `DedupWindowOutOfRange`,
     /// `TransactionOutOfRange`, `DelayInTransaction`, `DefaultDelayOutOfRange`,
     /// `MetadataOutOfRange`, `ShardOutOfRange`, `MetadataChanged`, `TooMuchMetadata`,
-    /// `QueueMigrating`, `TooManyLeased` (if `group_batches` is changed while too many are parked).
+    /// `QueueMigrating`, `TooManyLeased` (if `group_batches` is changed while too many are parked),
+    /// `TransactionsUndecided`.
     #[bilrost(tag(2), message)]
     SetQueueAttributes {
         /// The queue's name.
@@ -203,7 +204,8 @@ pub enum Command {
     },
     /// Ends or changes leases. Reply: `Settled`, or `Extended` if an action is `Extend`. Each
     /// settlement has its own result: success, `StaleReceipt`, `LeaseOutOfRange`, `LeaseExpired`,
-    /// `ReceivedAgain`, `MessageMissing` or `LeaseTooLong`.
+    /// `ReceivedAgain`, `MessageMissing`, `LeaseTooLong`, or `QueueMigrating` if the message may not
+    /// have arrived yet.
     ///
     /// Refuses: `CountOutOfRange`, `QueueMissing`, `LeaseOutOfRange` (of an `Extend`),
     /// `DelayOutOfRange`.

@@ -126,6 +126,8 @@ pub(crate) struct OpenQueueRequest {
     pub(crate) left: u64,
     pub(crate) totals: QueueTotals,
     pub(crate) dedup_ids: DedupSummary,
+    /// Whether some of the messages that are left were received before.
+    pub(crate) has_received_left: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]

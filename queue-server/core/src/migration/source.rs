@@ -338,10 +338,14 @@ impl QueueMachine {
             && !queue.has_messages_to_settle()
             && !has_controls
         {
-            let (left, totals) = (queue.count(), queue.counters.totals);
-            let next_delivery = queue.delivery_count_for_target();
-            let dedup_ids = queue.dedup.summary();
-            let open = OpenQueueRequest { target, next_delivery, left, totals, dedup_ids };
+            let open = OpenQueueRequest {
+                target,
+                next_delivery: queue.delivery_count_for_target(),
+                left: queue.count(),
+                totals: queue.counters.totals,
+                dedup_ids: queue.dedup.summary(),
+                has_received_left: queue.attempts.len() > 0,
+            };
             send(migration, MigrationMessage::Open(open), rows);
             migration.phase = MigrationPhase::Backlog;
         }

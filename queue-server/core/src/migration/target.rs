@@ -17,7 +17,7 @@ use crate::limits::{MAX_LANES, MAX_QUEUE_SLOTS, MAX_QUEUES};
 use crate::model::delay::SetBack;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::handover::NewQueueRequest;
-use crate::model::ids::QueueId;
+use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::message::MessageRow;
 use crate::model::refusal::Refusal;
 use crate::model::schedule::Schedule;
@@ -329,11 +329,15 @@ impl QueueMachine {
 
     /// Continues the counters of the source, and publishes the queue.
     fn open_target(&mut self, context: &Context, request: &OpenQueueRequest, rows: &mut Rows) {
-        let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids } = *request;
+        let OpenQueueRequest { target, next_delivery, left, totals, dedup_ids, .. } = *request;
         // A source that was recovered may open the queue a second time.
-        if self.incoming.get(&target).is_none_or(|migration| migration.is_open) {
+        let Some(migration) = self.incoming.get_mut(&target).filter(|it| !it.is_open) else {
             return;
+        };
+        if request.has_received_left {
+            migration.awaited_below = DeliveryNumber(next_delivery);
         }
+
         self.change_queue(target, |queue| {
             let counters = &mut queue.counters;
             // Clients cannot send to a queue that is not open. If its message counter has advanced

@@ -105,6 +105,7 @@ tercet_machine::refusals! {
     TopicChanged = 109, "the subscriptions of the topic have changed during the publish: try again";
     OverrideOutOfRange = 110, "overrides have the ranges of their attributes, and the tenants of a queue have at most 100; a tenant has a name of up to 128 bytes, and only paused, max-in-flight and max-rate";
     AlreadyCommitted = 111, "the half message was already committed, so it cannot be rolled back";
+    TransactionsUndecided = 112, "the queue has half messages, so it needs its transaction policy: commit them or roll them back first";
 }
 
 impl Refusal {

@@ -19,6 +19,7 @@ use crate::model::reply::Reply;
 use crate::parts::in_flight::Lease;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
+use crate::shard::migrations::IncomingMigration;
 
 impl Queue {
     /// Retains or erases an acked message, which is neither ready nor leased any more.
@@ -160,6 +161,7 @@ impl Queue {
         &mut self,
         context: &Context,
         settlements: &[Settlement],
+        incoming: Option<IncomingMigration>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let mut extended_to = None;
@@ -175,9 +177,16 @@ impl Queue {
                 _ => {}
             }
         }
-        let results =
-            settlements.iter().map(|settlement| self.settle_one(context, *settlement, rows).err());
-        let results = results.collect();
+
+        let mut results = Vec::with_capacity(settlements.len());
+        for settlement in settlements {
+            let may_arrive = incoming.is_some_and(|it| settlement.receipt < it.awaited_below);
+            results.push(match self.settle_one(context, *settlement, rows) {
+                // A consumer takes a missing message for deleted.
+                Err(Refusal::MessageMissing) if may_arrive => Some(Refusal::QueueMigrating),
+                result => result.err(),
+            });
+        }
         Ok(match extended_to {
             Some(deadline) => Reply::Extended { deadline, results },
             None => Reply::Settled { results },

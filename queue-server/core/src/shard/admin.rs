@@ -100,6 +100,14 @@ impl QueueMachine {
         let parked = self.queues.get(&id).map_or(0, |queue| queue.waiting.parked.len());
         let keeps_batches = attributes.group_batches == definition.attributes.group_batches;
         Refusal::TooManyLeased.unless(keeps_batches || parked <= MAX_IN_FLIGHT_PER_QUEUE)?;
+
+        // Without the policy, nobody would be asked about the half messages.
+        let removes_policy =
+            definition.attributes.transaction.is_some() && attributes.transaction.is_none();
+        if removes_policy && self.queues.get(&id).is_some_and(|it| it.half_messages.len() > 0) {
+            return Err(Refusal::TransactionsUndecided);
+        }
+
         self.change_queue(id, |queue| {
             if attributes.rewind_s == 0 {
                 queue.retained.drop_all();

@@ -15,7 +15,7 @@
 use tercet_machine::{ShardId, Tagged, TimestampMs};
 
 use crate::model::handover::Handover;
-use crate::model::ids::QueueId;
+use crate::model::ids::{DeliveryNumber, QueueId};
 use crate::model::refusal::Refusal;
 use crate::storage::keys::DedupPack;
 
@@ -125,6 +125,8 @@ pub struct IncomingMigration {
     /// The id that the source uses for the queue, if this shard had forgotten it. See
     /// `migration::forgotten`.
     pub(crate) forgotten_id: Option<QueueId>,
+    /// The message of a delivery with a lower number may not have arrived yet.
+    pub(crate) awaited_below: DeliveryNumber,
 }
 
 impl Tagged for IncomingMigration {}
@@ -140,6 +142,7 @@ impl IncomingMigration {
             is_purged: false,
             is_merge: false,
             forgotten_id: None,
+            awaited_below: DeliveryNumber(0),
         }
     }
 }

@@ -246,17 +246,15 @@ fn half_messages_count_as_messages() {
 }
 
 #[test]
-fn half_messages_can_be_decided_without_the_policy() {
+fn policy_stays_while_a_transaction_is_undecided() {
     let (mut test, queue) = transactional_queue(5, 3);
     let ids = send_half_messages(&mut test, queue, &["a"]);
     let changes = AttributeChanges { transaction: Some(None), ..AttributeChanges::default() };
-    test.run(&Command::SetQueueAttributes { name: "orders".to_owned(), changes });
-    assert_eq!(test.machine().next_transaction_check(queue), None);
-    assert_eq!(
-        test.run(&Command::TakeTransactionChecks { queue, count: 1 }),
-        Reply::Refused(Refusal::NotTransactional)
-    );
+    let remove_policy = Command::SetQueueAttributes { name: "orders".to_owned(), changes };
+    assert_eq!(test.run(&remove_policy), Reply::Refused(Refusal::TransactionsUndecided));
+
     assert_eq!(confirm(&mut test, queue, &ids, COMMIT), [None]);
+    assert_eq!(test.run(&remove_policy), Reply::Done);
     assert_eq!(test.receive_bodies(queue, 9, 1_000), ["a"]);
 }
 

@@ -6,10 +6,12 @@ use tercet_queue_core::limits::{
     DEAD_LETTER_RETRY_MS, MAX_IN_FLIGHT_PER_QUEUE, MAX_MIGRATED_BEFORE_OPENING,
 };
 use tercet_queue_core::{
-    Attributes, Command, DeadLetterCount, MigrationPhase, NewMessage, QueueId, Reply, SettleAction,
+    Attributes, Command, DeadLetterCount, MigrationPhase, NewMessage, QueueId, Refusal, Reply,
+    SettleAction,
 };
 
 use crate::migrations::{REMOTE, run_until_idle};
+use crate::settlements::settle;
 use crate::test_shard::{TestShard, message, with_dead_letter_queue};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -111,10 +113,19 @@ fn many_parked_messages_do_not_keep_a_migrated_queue_closed() {
     crate::migrations::deliver_outbox(&mut local, &mut remote);
     crate::migrations::deliver_outbox(&mut remote, &mut local);
     fail(&mut local, queue, MAX_MIGRATED_BEFORE_OPENING / 128 + 1, HOUR_MS);
+    local.send(queue, &[("late", 0)]);
+    let late = local.receive(queue, 1, 1_000)[0];
+    assert_eq!(settle(&mut local, queue, late, SettleAction::SetLease(0)), None);
+
     for _ in 0..2 {
         let tick = local.machine().due(&local.store, local.now).expect("rows can be read");
         local.run_without_reload(&tick.expect("the migration is running"));
     }
     let phase = local.machine().outgoing_migration("orders").map(|it| it.phase);
     assert_eq!(phase, Some(MigrationPhase::Backlog));
+
+    crate::migrations::deliver_outbox(&mut local, &mut remote);
+    let target = remote.machine().queue_id("orders").expect("the queue is open");
+    let result = settle(&mut remote, target, late, SettleAction::AckLate);
+    assert_eq!(result, Some(Refusal::QueueMigrating), "the message is not reported as deleted");
 }

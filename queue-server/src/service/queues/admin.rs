@@ -304,9 +304,6 @@ pub(in crate::service) async fn set_queue_in(
     for change in call.overrides {
         add_override_change(&mut changes, change, now)?;
     }
-    if changes.transaction == Some(None) {
-        check_all_decided(leader, &call.queue)?;
-    }
 
     let command = Command::SetQueueAttributes { name: call.queue.clone(), changes };
     let change = leader.propose_change(request, &command);
@@ -316,17 +313,6 @@ pub(in crate::service) async fn set_queue_in(
     // The change is applied, even if the queue has been deleted or has migrated since.
     let attributes = status.map(|status| wire_attributes(&status.attributes));
     Ok(SetQueueAttributesReply { attributes })
-}
-
-/// Without a transaction policy, nobody would be asked about the half messages of a queue.
-fn check_all_decided(leader: ShardLeader<'_>, queue: &str) -> ServiceResult<()> {
-    let status = leader.shard.with_machine(|machine| machine.status(machine.queue_id(queue)?))?;
-    if status
-        .is_some_and(|status| status.attributes.transaction.is_some() && status.counts.half > 0)
-    {
-        return Err(ServiceRefusal::TransactionsUndecided.into());
-    }
-    Ok(())
 }
 
 pub(in crate::service) async fn purge_queue_in(

@@ -66,7 +66,7 @@ impl Bank {
         self.run.world.report(format!("{label}: {QUEUE}: {text}"));
     }
 
-    /// A queue that migrates forgets its decisions, and finds no message that has yet to arrive.
+    /// A queue that migrates forgets its decisions.
     fn migrates(&self) -> bool {
         self.run.plan.has(Feature::Migrations)
     }
@@ -187,13 +187,13 @@ impl Bank {
         let request =
             AckRequest { request: None, queue: QUEUE.into(), receipts: vec![message.receipt] };
         // An abandoned attempt of a receive may have taken the message.
-        if self.call(&request, &[Refusal::ReceivedAgain]).await.is_none() || self.migrates() {
+        if self.call(&request, &[Refusal::ReceivedAgain, Refusal::QueueMigrating]).await.is_none() {
             return;
         }
 
         self.transactions.borrow_mut().entry(number).or_default().acked_at = Some(now());
         if random_ratio(1, 4) {
-            self.call(&request, &[]).await;
+            self.call(&request, &[Refusal::QueueMigrating]).await;
         }
     }
 
