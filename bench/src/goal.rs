@@ -17,6 +17,21 @@ impl Goal {
         Self { name: name.to_owned(), is_met, detail }
     }
 
+    /// A goal that is missed if `value` is above `limit`, or was not measured.
+    pub(crate) fn at_most(
+        name: &str,
+        value: impl Into<Option<f64>>,
+        limit: f64,
+        unit: &str,
+    ) -> Self {
+        match value.into() {
+            Some(value) => {
+                Self::new(name, value <= limit, format!("{value:.1} {unit}; at most {limit:.1}"))
+            }
+            None => Self::new(name, false, "there was none".to_owned()),
+        }
+    }
+
     /// The goal "accounting" of a load of payments. It is met if the check has found no error.
     pub(crate) fn accounting(results: &PaymentResults) -> Self {
         let detail = format!("{} {}", results.sent_text(), results.arrived_text());

@@ -4,6 +4,7 @@
 //!  queue, ledger   throughput, latency and cost of messages and transfers
 //!  overload        capped nodes get up to five times their capacity
 //!  growth          capacity and costs by the number of nodes
+//!  fan-out         what it costs a node to tell 10,000 phones of a packet
 //!  check           accounts for every message or payment while other programs break the cluster
 //!  soak            an hour of SQS messages or payments with faults; nothing may wear out
 //!  backlog         a very deep queue is backed up, copied, restarted and drained
@@ -16,6 +17,7 @@ mod backlog;
 mod backups;
 mod bystander;
 mod check;
+mod fan_out;
 mod faults;
 mod goal;
 mod ledger;
@@ -65,6 +67,8 @@ enum BenchCommand {
     Overload(peak::Overload),
     /// Measure the capacity of clusters of several sizes, and what an operation costs in them.
     Growth(peak::Growth),
+    /// Connect many phones to one node, and measure how fast they learn of a packet.
+    FanOut(fan_out::FanOut),
     /// Check every message or payment while other programs break the cluster; see cluster/chaos.
     #[command(subcommand)]
     Check(check::Check),
@@ -94,6 +98,7 @@ impl BenchCommand {
             Self::Ledger(benchmark) => Box::pin(benchmark.run()).await,
             Self::Overload(overload) => Box::pin(overload.run()).await,
             Self::Growth(growth) => Box::pin(growth.run()).await,
+            Self::FanOut(benchmark) => Box::pin(benchmark.run()).await,
             Self::Check(check) => Box::pin(check.run()).await,
             Self::Soak(soak) => Box::pin(soak.run()).await,
             Self::Backlog(benchmark) => Box::pin(benchmark.run()).await,

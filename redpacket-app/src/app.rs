@@ -1,38 +1,34 @@
 //! [`App`] holds what a node has once, whichever sets it serves. The API handlers share one instance.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
 use redpacket_ledger::{AccountId, OrderId};
-use redpacket_packets::{ResultCache, SetId, UserId};
+use redpacket_packets::SetId;
 use tercet_client::{Client, Error};
-use tercet_machine::TimestampMs;
 use tercet_net::SharedBudget;
-use tercet_replica::{RaftNode, WallClock};
+use tercet_replica::RaftNode;
 use tokio::sync::Semaphore;
 
+use crate::access::AccessNode;
 use crate::access::admission::AdmissionControl;
-use crate::access::degradation::Degradation;
-use crate::access::keys::{ClusterKeys, SessionKeys};
 use crate::access::passkeys::{Passkeys, PublicOrigin};
-use crate::access::password_verifier::HashingLimits;
 use crate::access::programs::ProgramCredentials;
-use crate::access::rate_limits::GuessLimiter;
 use crate::access::session::SessionTokens;
 use crate::access::subscribers::Subscribers;
 use crate::audit::Report;
 use crate::audit::cluster::OperatorJobs;
 use crate::config::Config;
-use crate::failure::{Failure, RequestError};
-use crate::limits::{
-    MAX_FUND_FEN, MAX_RECONCILIATION_BYTES, MAX_RECONCILIATION_MERCHANT_BYTES, MAX_STREAMS,
-};
-use crate::packet::change_counters::ChangeCounters;
-use crate::pay::{RiskCheck, RiskClient};
+use crate::failure::Failure;
+use crate::keys::ClusterKeys;
+use crate::limits::{MAX_RECONCILIATION_BYTES, MAX_RECONCILIATION_MERCHANT_BYTES, MAX_STREAMS};
+use crate::overload::LoadMonitor;
+use crate::overload::degradation::Degradation;
+use crate::overload::rate_limits::GuessLimiter;
+use crate::packet::RedPacketNode;
+use crate::pay::{PayNode, RiskCheck, RiskClient};
 use crate::queues;
 use crate::recovery::Unlocking;
-use crate::sets::{SHARDS_PER_SET, Sets};
+use crate::sets::{SHARDS_PER_SET, SetShards, Sets};
 use crate::tls_setup::TlsSetup;
 
 /// The services of a node.
@@ -41,39 +37,22 @@ pub(crate) struct App {
     pub(crate) replica: Arc<RaftNode>,
     pub(crate) sets: Arc<Sets>,
     pub(crate) queue_client: Client,
-    pub(crate) admission: AdmissionControl,
     pub(crate) tls: TlsSetup,
-    pub(crate) keys: ClusterKeys,
+    pub(crate) origin: Option<PublicOrigin>,
+    pub(crate) load: LoadMonitor,
     /// The operator's switches that turn features off under load.
     pub(crate) degradation: Arc<Degradation>,
-    pub(crate) sessions: SessionTokens,
-    pub(crate) hashing: Arc<HashingLimits>,
-    pub(crate) passkeys: Passkeys,
-    pub(crate) origin: Option<PublicOrigin>,
-    /// Counts wrong guesses of passphrases.
-    pub(crate) guesses: GuessLimiter<UserId>,
-    /// The open event streams of phones.
-    pub(crate) subscribers: Subscribers,
-    pub(crate) changes: Arc<ChangeCounters>,
-    /// Results of opens that can no longer change.
-    pub(crate) results: Arc<Mutex<ResultCache>>,
-    pub(crate) risk: Arc<RiskCheck>,
+
+    pub(crate) access: AccessNode,
+    pub(crate) pay: PayNode,
+    pub(crate) red_packet: RedPacketNode,
+
     pub(crate) audits: OperatorJobs<Report>,
     pub(crate) unlocks: OperatorJobs<Unlocking>,
-    /// Number of webhooks that were dropped because the queue refused them.
-    pub(crate) dropped_webhooks: Arc<AtomicU64>,
     /// Permits for streams of statements and journals.
     pub(crate) streams: Arc<Semaphore>,
     /// Memory for the reconciliation files that are being sent, with a quota for each merchant.
     pub(crate) reconciliation_files: SharedBudget,
-    clock: WallClock,
-}
-
-/// The keys and credentials that authenticate callers.
-#[derive(Clone)]
-pub(crate) struct Secrets {
-    pub(crate) session_keys: SessionKeys,
-    pub(crate) programs: ProgramCredentials,
 }
 
 /// Holds the services once they have started. It is empty while the node starts.
@@ -95,67 +74,67 @@ impl App {
         risk_client: Option<Arc<dyn RiskClient>>,
     ) -> Result<Self, Error> {
         let degradation = Arc::new(Degradation::load(&config.data));
-        let certificates = tls.identity.certificates();
+        let load = LoadMonitor::new();
+        let sets = Arc::new(sets);
+        let queue_client = queues::connect(
+            &config.queues,
+            config.queue_key.as_deref(),
+            tls.identity.certificates(),
+        )?;
+
         let cluster_clock = Arc::clone(replica.clock());
+        let access = AccessNode {
+            sets: Arc::clone(&sets),
+            admission: AdmissionControl::new(
+                config.request_rates(),
+                load.clone(),
+                Arc::clone(&degradation),
+            ),
+            sessions: SessionTokens::new(keys.sessions.clone(), programs, config.open_registration),
+            session_ms: config.session_ms(),
+            passkeys: Passkeys::new(config.public_origin(), keys.passkeys.clone()),
+            hashing: Arc::default(),
+            guesses: GuessLimiter::default(),
+            subscribers: Subscribers::default(),
+            clock: Arc::new(move || cluster_clock.now_ms()),
+        };
+        let red_packet =
+            RedPacketNode::new(keys.invitations.clone(), load.clone(), Arc::clone(&degradation));
+        let pay = PayNode {
+            keys,
+            risk: Arc::new(RiskCheck::new(risk_client)),
+            packet_limits: config.packet_limits(),
+            orphaned_after_ms: config.orphaned_after_ms,
+            dropped_webhooks: Arc::default(),
+        };
+
         Ok(Self {
             config: config.clone(),
             replica,
-            sets: Arc::new(sets),
-            queue_client: queues::connect(
-                &config.queues,
-                config.queue_key.as_deref(),
-                certificates,
-            )?,
-            admission: AdmissionControl::new(config, Arc::clone(&degradation)),
+            sets,
+            queue_client,
             tls,
-            degradation,
-            sessions: SessionTokens::new(keys.sessions.clone(), programs, config.open_registration),
-            passkeys: Passkeys::new(config.public_origin(), keys.passkeys.clone()),
-            hashing: Arc::default(),
-            keys,
             origin: config.public_origin(),
-            guesses: GuessLimiter::default(),
-            subscribers: Subscribers::default(),
-            changes: Arc::new(ChangeCounters::new()),
-            results: Arc::default(),
-            risk: Arc::new(RiskCheck::new(risk_client)),
+            load,
+            degradation,
+            access,
+            pay,
+            red_packet,
             audits: OperatorJobs::default(),
             unlocks: OperatorJobs::default(),
-            dropped_webhooks: Arc::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             reconciliation_files: SharedBudget::new(
                 MAX_RECONCILIATION_BYTES,
                 MAX_RECONCILIATION_MERCHANT_BYTES,
             ),
-            clock: Arc::new(move || cluster_clock.now_ms()),
         })
-    }
-
-    /// Checks that a caller with this token may put this amount into a wallet. Only trusted
-    /// programs (`--program-key-file`) may, unless the node runs with `--open-registration`. Refuses:
-    /// `BadField`, `FundingClosed`, `FundTooLarge`.
-    pub(crate) fn check_funding(&self, fen: i64, token: Option<&str>) -> Result<(), RequestError> {
-        if fen < 0 {
-            Err(RequestError::BadField)
-        } else if fen > 0 && self.sessions.check_program(token).is_err() {
-            Err(RequestError::FundingClosed)
-        } else if fen > MAX_FUND_FEN {
-            Err(RequestError::FundTooLarge)
-        } else {
-            Ok(())
-        }
     }
 
     /// The id of an order, from the merchant's order number. It names the merchant's set, and only
     /// this cluster can compute the rest.
     pub(crate) fn order_id(&self, merchant: AccountId, number: &str) -> OrderId {
-        let bits = self.keys.orders.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]);
+        let bits = self.pay.keys.orders.derive_id(&[&merchant.0.to_be_bytes(), number.as_bytes()]);
         OrderId(SetId::of(merchant.0).id(bits))
-    }
-
-    /// The time by which sessions end.
-    pub(crate) fn now(&self) -> TimestampMs {
-        TimestampMs((self.clock)())
     }
 
     /// Why a load balancer should send no requests to this node. It is ready if the list is empty.
@@ -168,7 +147,7 @@ impl App {
             voting.iter().filter(|status| SetId::of_shard(status.shard) == Some(*set)).count()
                 == SHARDS_PER_SET as usize
         });
-        for set in own.filter(|set| self.sets.local(*set).is_none()) {
+        for set in own.filter(|set| self.sets.local::<SetShards>(*set).is_none()) {
             reasons.push(format!("set {set}: its services have not started yet"));
         }
         reasons

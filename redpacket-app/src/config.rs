@@ -14,10 +14,10 @@ use tercet_net::{ListenerFlags, ProxyNetwork, check_listeners};
 use tercet_replica::RowStoreMemory;
 use tercet_telemetry::TelemetryArgs;
 
-use crate::access::keys::SessionKeys;
+use crate::access::admission::RequestRates;
 use crate::access::passkeys::PublicOrigin;
 use crate::access::programs::ProgramCredentials;
-use crate::app::Secrets;
+use crate::keys::SessionKeys;
 use crate::limits::DEFAULT_PACKET_RETENTION_MS;
 use crate::pay::PacketLimits;
 use crate::tenpay::accounts::InitialLimits;
@@ -209,6 +209,13 @@ pub enum TlsListener {
     Http,
 }
 
+/// The keys and credentials that authenticate callers.
+#[derive(Clone)]
+pub(crate) struct Secrets {
+    pub(crate) session_keys: SessionKeys,
+    pub(crate) programs: ProgramCredentials,
+}
+
 impl Config {
     /// Checks flags that depend on each other. Returns the error for the operator.
     #[must_use]
@@ -273,6 +280,16 @@ impl Config {
     #[must_use]
     pub fn user_rate(&self) -> u32 {
         self.user_rate.unwrap_or(if self.open_registration { 0 } else { DEFAULT_USER_RATE })
+    }
+
+    pub(crate) fn request_rates(&self) -> RequestRates {
+        RequestRates {
+            user_per_s: self.user_rate(),
+            address_per_s: self.address_rate,
+            address_new_users_per_minute: self.address_new_users_per_minute,
+            new_users_per_minute: self.new_users_per_minute,
+            address_sign_ins_per_minute: self.address_sign_ins_per_minute,
+        }
     }
 
     /// The highest feature level that this process supports.

@@ -1,9 +1,16 @@
 //! Deterministic ids: a repeated request derives the same id.
 //!
 //! Such an id is a plain hash, so anybody can compute it from its inputs. Ids that must be secret
-//! are derived from a key, see `access::keys`.
+//! are derived from a key, see `keys`.
 
+use redpacket_ledger::ShareId;
+use redpacket_packets::Credit;
 use sha2::{Digest, Sha256};
+
+/// The ledger's id of a share.
+pub(crate) fn ledger_share(credit: &Credit) -> ShareId {
+    ShareId { packet: credit.packet, share: u32::from(credit.share) }
+}
 
 /// The first 16 bytes of the SHA-256 of the concatenated parts. Only the last part may have a
 /// variable length; otherwise two different lists of parts could give the same bytes.

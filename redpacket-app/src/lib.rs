@@ -2,16 +2,17 @@
 //! *grab* checks whether a share is left, an *open* claims one, and a *credit* pays it into the
 //! user's wallet. Amounts are in fen, 1/100 yuan.
 //!
-//! The server has four parts: `access` (sign-in and admission control), `pay` (payments), `packet`
-//! (grabs, opens and lists) and `tenpay` (accounting). They use a message queue and two replicated
-//! state machines, the ledger and the packets. A *set* is one shard of each, with its
-//! queues; see `sets`.
+//! The server has WeChat's four systems. Each owns its state, and imports only those below it. They
+//! use a message queue and two replicated state machines, the ledger and the packets. A *set* is one
+//! shard of each, with its queues.
 //!
 //! ```text
-//!  phone ─> api ─> access ─┬─> pay ──── payments, orders ─┐
-//!                          ├─> packet ─ grab, open, lists ┼─> the set's ledger and packets
-//!                          └─> tenpay ─ statements ───────┘
-//!  workers: outbox ─> queues "packet-paid-N", "credits-N" ─> consumers ─> the same parts
+//!  api      HTTP and gRPC: decode, call a system, encode
+//!  access   WeChat Access: sign-in, sessions, the waiting room
+//!  pay      WeChat Pay: passwords, risk, the payments of packets and orders
+//!  packet   Red Packet: chats, grabs, opens, and what phones are told
+//!  tenpay   Tenpay: accounts, credits and statements
+//!  sets     the shards of a set, and calls to other sets
 //! ```
 //!
 //! A credit that cannot be booked at once waits in the queue and is booked exactly once. There are
@@ -27,20 +28,23 @@ mod app;
 mod audit;
 mod config;
 mod failure;
+mod hosting;
 mod ids;
+mod keys;
 mod limits;
 mod node;
+mod overload;
 mod packet;
 mod pay;
 mod queues;
 mod recovery;
 mod restore;
 mod retry_budget;
+mod set;
 mod sets;
 mod shard;
 mod tenpay;
 mod tls_setup;
-mod workers;
 
 pub use access::passkeys::PublicOrigin;
 pub use config::Config;

@@ -83,7 +83,7 @@ pub(crate) const MAX_BATCH_BYTES: usize = 2 * MIB;
 pub(crate) const IMMEDIATE_CREDIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an open waits for the queue to confirm its credit.
 pub(crate) const QUEUE_CONFIRMATION_WAIT: Duration = Duration::from_millis(300);
-/// In a peak, a worker holds a credit back until it has been in the queue for this long. So a peak that does
+/// While a node has no time even for opens, a worker holds a credit back until it has been in the queue for this long. So a peak that does
 /// not end only delays credits.
 pub(crate) const MAX_PEAK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a worker waits until the user's set has a credit.
@@ -112,6 +112,8 @@ pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// A credit that is already queued is sent again after this multiple of `--resend-after-ms`, unless
 /// the queue is empty.
 pub(crate) const RESEND_AGAIN_FACTOR: u64 = 10;
+/// How often a leader reads all credits in suspense again. It finds new ones with each sweep.
+pub(crate) const SUSPENSE_SCAN_EVERY: Duration = Duration::from_secs(10);
 /// Number of claims or refunds that the sweep reads at a time.
 pub(crate) const SWEEP_BATCH: usize = 256;
 /// Maximum number of refunds in flight.
@@ -248,8 +250,18 @@ pub(crate) const RISK_BURST: Duration = Duration::from_secs(10);
 
 // Admission control.
 
-/// Requests of phones that are processed concurrently. Further requests wait, and their queueing
-/// delay drives load shedding.
+/// Above this delay of the run queues, fewer people may send a packet. DAGOR has 20 ms.
+pub(crate) const MAX_DELAY_FOR_SENDS: Duration = Duration::from_millis(15);
+/// Above this one, fewer may tap a packet or read a list. An open takes about five times the delay.
+pub(crate) const MAX_DELAY_FOR_TAPS: Duration = Duration::from_millis(80);
+/// Whoever was let in for a packet can make further calls about it for this long, as long as the page retries.
+pub(crate) const PASS_LIFETIME: Duration = Duration::from_secs(60);
+/// A person in line is told to come back after at least and at most this time.
+pub(crate) const MIN_LINE_RETRY_AFTER: Duration = Duration::from_millis(200);
+pub(crate) const MAX_LINE_RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A person who has not come back for this long loses the place in line.
+pub(crate) const PLACE_LIFETIME: Duration = Duration::from_secs(30);
+/// Requests of phones that are processed concurrently. Further ones are refused.
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 1024;
 /// Retry-after time of a request that is rejected because a resource is exhausted.
 pub(crate) const BUSY_RETRY_AFTER_MS: u64 = 1000;
@@ -268,16 +280,20 @@ pub(crate) const MAX_SUBSCRIBERS: usize = 20_000;
 pub(crate) const MAX_SUBSCRIBERS_PER_USER: usize = 4;
 /// Maximum number of streams of one user that were evicted and have not closed yet.
 pub(crate) const MAX_SUBSCRIBERS_CLOSING: usize = 4;
-/// Shortest pause between two checks of a stream for changes.
-pub(crate) const CHANGE_CHECK_EVERY: Duration = Duration::from_millis(150);
-/// Shortest pause between two reads of the state for one stream.
-pub(crate) const STATE_READ_EVERY: Duration = Duration::from_millis(500);
-/// Checks for changes per second, by all streams together. A check takes a microsecond.
-pub(crate) const MAX_CHANGE_CHECKS_PER_S: u32 = 20_000;
-/// Reads of a user's state per second, by all streams together. A read takes a quarter of a
-/// millisecond, and longer for a user with many chats.
-pub(crate) const MAX_STATE_READS_PER_S: u32 = 1000;
-/// A stream ends after this time. The phone opens another one, and its session is checked again.
+/// The changes of this time are told together, in one write to each phone.
+pub(crate) const NOTIFY_EVERY: Duration = Duration::from_millis(50);
+/// If all phones need their whole state again, so many get it in that time.
+pub(crate) const MAX_RELOADS_AT_ONCE: usize = 50;
+/// Changes that a node has yet to tell. After more, every phone gets its whole state again.
+pub(crate) const MAX_UNTOLD_CHANGES: usize = 1 << 18;
+/// Updates that wait for a phone that does not read. After more, it gets its whole state instead.
+pub(crate) const MAX_UNREAD_UPDATES: usize = 128;
+/// A stream follows so many shares that have not arrived, and checks this often why they wait.
+pub(crate) const MAX_WATCHED_SHARES: usize = 100;
+pub(crate) const SHARE_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A stream sends a comment this often, so that the phone and proxies know that it is alive.
+pub(crate) const EVENT_KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
+/// A stream ends after half to all of this time. The phone opens another one, and its session is checked again.
 pub(crate) const EVENT_STREAM_LIFETIME: Duration = Duration::from_secs(600);
 /// Number of items of each list, newest first, in the state that is sent to a phone.
 pub(crate) const STATE_ITEMS: usize = 20;

@@ -3,6 +3,9 @@
 //!
 //! The node listens before it joins its shards, because nodes that start together elect their
 //! leaders over these connections. Until the services have started, the API answers "not applied".
+//!
+//! The phones' requests run on threads of their own, also those that another node passes on. So
+//! replication and the workers never queue behind them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,19 +21,20 @@ use tercet_replica::{
     NodeTls, RaftNode, RaftNodeConfig, RaftTimers, ScrubSchedule, StartError, Volume,
     system_wall_clock,
 };
+use tercet_runtime::ClientThreads;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::access::data_key::{self, WrongSessionKey};
-use crate::access::keys::{self, ClusterKeys, SessionKeys};
 use crate::api;
 use crate::api::health::{OpenedCell, OpenedNode};
 use crate::api::peers::PeerService;
 use crate::app::{App, AppCell};
 use crate::config::Config;
+use crate::hosting::Host;
+use crate::keys::{self, ClusterKeys, SessionKeys};
 use crate::limits::MAX_CONNECTIONS;
 use crate::restore::restore;
-use crate::sets::hosting::Host;
 use crate::sets::{SHARDS_PER_SET, Sets};
 use crate::shard::Shard;
 use crate::tls_setup::TlsSetup;
@@ -49,6 +53,9 @@ pub enum NodeError {
         /// The cause.
         error: io::Error,
     },
+    /// The threads for the phones cannot start.
+    #[error("cannot start threads: {0}")]
+    Threads(io::Error),
     /// The replicas cannot start.
     #[error("cannot start the replicas: {0}")]
     RaftNode(#[from] StartError),
@@ -78,6 +85,7 @@ impl NodeError {
             Self::DiskFailure(_) => 70,
             Self::Config(_)
             | Self::Listen { .. }
+            | Self::Threads(_)
             | Self::RaftNode(_)
             | Self::Queue(_)
             | Self::Server(_) => 1,
@@ -118,7 +126,15 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     }
     let app_cell = AppCell::default();
     let opened_cell = OpenedCell::default();
-    let peers = PeerService::start(&replica, tls.identity.clone(), &app_cell, shutdown.clone());
+
+    let phone_threads = Arc::new(ClientThreads::start().map_err(NodeError::Threads)?);
+    let peers = PeerService::start(
+        &replica,
+        tls.identity.clone(),
+        &app_cell,
+        &phone_threads,
+        shutdown.clone(),
+    );
     let grpc = listen(config.grpc)?;
     let http = listen(config.http)?;
     let mut grpc = tercet_runtime::spawn(api::grpc::serve(
@@ -133,7 +149,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     // A listener on loopback refuses requests for other host names, which a foreign web page could
     // send. With `--plain` it may be behind a proxy, and then such requests are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
-    let mut http = tercet_runtime::spawn(api::http::serve(
+    let mut http = phone_threads.spawn(api::http::serve(
         (http, is_local),
         tls.http.clone(),
         (limiter, shutdown.clone()),
@@ -158,6 +174,9 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     let credentials = (keys, secrets.programs);
     let app = App::new(&config, Arc::clone(&replica), sets, tls.clone(), credentials, risk_client)?;
     let app = Arc::new(app);
+    let notifier =
+        phone_threads.spawn(Arc::clone(&app.red_packet.notifier).run(Arc::clone(&app.sets)));
+
     let (stop_sender, stopped) = watch::channel(false);
     // In a `JoinSet`, so that the sets are dropped with this future.
     let mut hosting = JoinSet::new();
@@ -187,6 +206,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     replica.stop().await;
     grpc.abort();
     http.abort();
+    notifier.abort();
     result
 }
 

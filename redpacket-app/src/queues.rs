@@ -2,7 +2,7 @@
 //!
 //! | name | message |
 //! |---|---|
-//! | `credits-N` | an opened share that is not in its wallet yet: `redpacket_ledger::ShareId` |
+//! | `credits-N` | a share that is not in its wallet yet: [`QueuedCredit`] |
 //! | `packet-paid-N` | a packet that is paid and must be created: `redpacket_ledger::LedgerRecord::PacketPaid` |
 //! | `webhooks-N-X` | topics with the webhooks for merchants with ids that end in X |
 //! | `--journal-topic`, then `-N` | the journal of the ledger: `redpacket.ledger.v1.JournalReply` |
@@ -19,25 +19,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use redpacket_packets::Credit;
-use redpacket_packets::SetId;
+use redpacket_ledger::{JournalNumber, ShareId};
+use redpacket_packets::{Credit, SetId};
 use tercet_backup::Restoration;
 use tercet_client::{
     Client, ClientConfig, Consumer, ConsumerConfig, ContentFormat, Credentials, Error, FilterKind,
-    GetQueueReply, NewMessage, NewPublication, Producer, ProducerConfig, QueueAttributes,
-    RetryStrategy, Subscription, SubscriptionChange, SubscriptionState, TopicAttributes,
+    GetQueueReply, MessageAttribute, NewMessage, NewPublication, Producer, ProducerConfig,
+    QueueAttributes, RetryStrategy, Subscription, SubscriptionChange, SubscriptionState,
+    TopicAttributes,
 };
 use tercet_machine::Layout as _;
 use tercet_net::CertReloader;
+use tercet_proto::controls::{UNIQUE_KEY, UNIQUE_MODE};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::ids::ledger_share;
 use crate::limits::{
     MAX_QUEUE_MESSAGES, MAX_SEND_MESSAGES, QUEUE_RETENTION_S, QUEUE_SEND_TIMEOUT, RETRY_CAP,
     RETRY_FIRST, WORKER_LEASE, WORKER_WAIT,
 };
-use crate::tenpay::ledger_writer::ledger_share;
 
 pub(crate) const CREDITS: &str = "credits";
 pub(crate) const PACKET_PAID: &str = "packet-paid";
@@ -51,6 +53,22 @@ const CREATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often [`Queues::watch`] asks the queue, and how long it waits. An election takes less.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What a message in [`CREDITS`] names.
+pub(crate) enum QueuedCredit {
+    /// A share of a packet of this set, which is still in its escrow.
+    Claimed(ShareId),
+    /// A share for a full wallet of this set, by the entry that put it into the suspense account.
+    Suspended(JournalNumber),
+}
+
+impl QueuedCredit {
+    /// The bodies of the two kinds differ in their length.
+    pub(crate) fn decode(body: &Bytes) -> Option<Self> {
+        let claimed = ShareId::from_bytes(body).map(Self::Claimed);
+        claimed.or_else(|_| JournalNumber::from_bytes(body).map(Self::Suspended)).ok()
+    }
+}
 
 /// A client of the queue cluster. `key_file` holds its key pair. Fails if an address or that file
 /// is invalid.
@@ -293,6 +311,17 @@ impl Queues {
         Ok(())
     }
 
+    /// Queues each of these suspended credits, unless it has a message already.
+    pub(crate) async fn send_suspended(&self, numbers: &[JournalNumber]) -> Result<(), Error> {
+        let client = self.client.with_timeout(QUEUE_SEND_TIMEOUT);
+        for chunk in numbers.chunks(MAX_SEND_MESSAGES) {
+            client
+                .send(&self.name(CREDITS), chunk.iter().copied().map(suspended_message).collect())
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Queues outbox records of paid packets.
     pub(crate) async fn send_paid_packets(&self, records: Vec<Bytes>) -> Result<(), Error> {
         for chunk in records.chunks(MAX_SEND_MESSAGES) {
@@ -332,4 +361,15 @@ fn name_in(set: SetId, purpose: &str) -> String {
 
 fn message(body: Bytes) -> NewMessage {
     NewMessage { body, ..NewMessage::default() }
+}
+
+fn suspended_message(number: JournalNumber) -> NewMessage {
+    let controls =
+        [(UNIQUE_KEY, format!("suspense-{}", number.0)), (UNIQUE_MODE, "until-deleted".to_owned())];
+    let attributes = controls.map(|(name, value)| MessageAttribute {
+        name: name.to_owned(),
+        data_type: "String".to_owned(),
+        value: value.into(),
+    });
+    NewMessage { attributes: attributes.into(), ..message(number.to_bytes()) }
 }

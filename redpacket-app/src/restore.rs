@@ -12,7 +12,7 @@ use tercet_machine::ShardId;
 use tercet_replica::{RaftNode, RestoreHooks, ShardBackup, StartError, read_file, replace_file};
 
 use crate::config::Config;
-use crate::sets::hosting::is_packet_shard;
+use crate::sets::is_packet_shard;
 
 /// Restores the directory, and each other shard of which this node is an initial member. Does nothing on a
 /// node that has data.

@@ -3,19 +3,26 @@
 import assert from "node:assert/strict";
 
 import { eventually } from "../web/browser.js";
+import { PIN, newId } from "./phone.js";
 
 /** The ledger shard and the queue of credits of the first set. */
 const LEDGER_SHARD = 1;
 const CREDITS_QUEUE = "credits-0";
 
-async function suspendedCredits(app) {
-  // The exit code is 1 while there are any.
-  const { stdout } = await app("ledger", "suspense", "list", "-o", "json").catch((error) => error);
-  return JSON.parse(stdout);
+/** The messages in the queues of credits. */
+async function waitingCredits(tercet) {
+  const { stdout } = await tercet("queue", "list", "-o", "json");
+  const queues = JSON.parse(stdout).filter(({ name }) => name.startsWith("credits-"));
+  return queues.reduce((sum, queue) => sum + queue.visible + queue.in_flight + queue.delayed, 0);
 }
 
-/** The wallet cannot accept the credit, so it waits until an operator books it. */
-export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
+async function needsOperator(tercet) {
+  const { stdout, stderr } = await tercet("cluster", "health").catch((error) => error);
+  return (stdout + stderr).includes("credits that cannot arrive");
+}
+
+/** The wallet cannot take the credit. It waits as one message, and the phone says why. */
+export async function waitForRoomInTheWallet({ ben, chen, chat, app, tercet }) {
   const { user } = JSON.parse((await ben.storage()).session);
   const balance = await ben.balance();
   await app("account", "set-limit", user, "1.00");
@@ -23,18 +30,21 @@ export async function waitForSuspendedCredit({ ben, chen, chat, app }) {
   await ben.go(`chat/${chat}`);
   await ben.card("Peace and health").click();
   await ben.press("Open the red packet");
-  await ben.sees("Waiting: it is safe");
+  await ben.sees("your wallet cannot take it");
+  await eventually(() => needsOperator(tercet), true);
+
+  await app("account", "set-limit", user, (balance / 100).toFixed(2));
+  await ben.sees("your wallet is full");
   await ben.page.locator(".share", { hasText: "16.88" }).waitFor();
   await ben.sees("1 of 1 opened");
   await ben.inspect("waiting");
+  await eventually(() => waitingCredits(tercet), 1);
 
-  // A credit also waits if the ledger is slow, so the limit stays until the ledger has seen it.
-  await eventually(async () => (await suspendedCredits(app)).length, 1);
-  const [{ shard, number }] = await suspendedCredits(app);
-  await app("account", "set-limit", user, "99999");
-  await app("ledger", "suspense", "retry", String(shard), String(number));
+  await ben.api("/api/withdraw", { id: newId(), amount_fen: 5000, password: PIN });
   assert.equal(await ben.arrivedShare(), 1688);
-  await ben.hasBalance(balance + 1688);
+  await ben.hasBalance(balance - 5000 + 1688);
+  await eventually(() => waitingCredits(tercet), 0);
+  await eventually(() => needsOperator(tercet), false);
 }
 
 /** The node that leads the first ledger shard, if any. */

@@ -60,13 +60,11 @@ export async function payOnceDespiteLostResponses({ ben, chat }) {
   await ben.sees("A payment of ¥0.40 is not confirmed");
   await ben.inspect("unconfirmed");
 
-  // Another payment must wait for it, and a wrong password does not resolve it.
+  // Another payment must wait for it, and its repeat is confirmed whatever the password.
   await ben.preparePacket(chat, { Total: "9", Quantity: "1" });
   await ben.page.getByRole("dialog").getByText("¥0.40").waitFor();
-  await ben.enterPin("000000");
-  await ben.sees("The payment password is wrong");
   const repeated = ben.page.waitForRequest("**/api/send");
-  await ben.enterPin();
+  await ben.enterPin("000000");
   orders.add((await repeated).postDataJSON().order);
   await ben.sawToast("Red packet sent");
   assert.equal(orders.size, 1);

@@ -1,6 +1,6 @@
 // Drives phones and a shop through the phone page in Chromium, against a local cluster.
 //
-//   node tests/phone/run.js TERCET_BINARY CLUSTER_FOLDER STORY
+//   node tests/phone/run.js TERCET_BINARY CLUSTER_FOLDER STORY [PROXY_ADDRESS]
 //
 // Each story needs a new cluster. With TERCET_PICTURES=FOLDER it saves screenshots there. After the
 // stories `packets` and `credits`, phone.png is the one of the README.
@@ -18,9 +18,10 @@ import * as credits from "./credits.js";
 import { startAsFamily } from "./family.js";
 import * as packets from "./packets.js";
 import * as payments from "./payments.js";
+import * as peak from "./peak.js";
 import { Phone, SCREEN } from "./phone.js";
 
-const [binary, folder, story] = process.argv.slice(2);
+const [binary, folder, story, proxy] = process.argv.slice(2);
 const appBinary = join(dirname(binary), "redpacket-app");
 const pictures = process.env.TERCET_PICTURES;
 // The phones use the first node, which is never stopped.
@@ -41,6 +42,7 @@ const STORIES = {
   payments: [
     startAsFamily("ann", "ben"),
     payments.payOnceDespiteLostResponses,
+    peak.leaveTheLine,
     payments.topUpAndWithdraw,
     payments.buyAtTheShop,
     payments.followTheMerchantGuide,
@@ -57,9 +59,11 @@ const STORIES = {
   ],
   credits: [
     startAsFamily("ann", "ben", "chen"),
-    credits.waitForSuspendedCredit,
+    credits.waitForRoomInTheWallet,
     credits.waitWhileTheLedgerLeaderIsDown,
   ],
+  visit: [startAsFamily("ann"), peak.sendAndOpenAfterWaiting],
+  peak: [startAsFamily("ann", "ben"), peak.sendAndOpenInPeak],
 };
 assert.ok(story in STORIES, `the story must be one of: ${Object.keys(STORIES).join(", ")}`);
 
@@ -88,7 +92,7 @@ const browser = await launchBrowser();
 const world = {
   browser,
   home: home.node,
-  url: `http://${home.http.replace("127.0.0.1", "localhost")}`,
+  url: `http://${(proxy ?? home.http).replace("127.0.0.1", "localhost")}`,
   tercet: (...args) => promisify(execFile)(binary, [...args, "--dir", folder]),
   app: (...args) => promisify(execFile)(appBinary, [...args, "--dir", folder]),
 };

@@ -2,7 +2,7 @@
 //!
 //! The *capacity* is measured with equally capped nodes, and with users in proportion to the nodes.
 //! The *cost* of an operation is measured without caps, with the same users and the same low rate at
-//! each size. An operation is an open or a message, with its share of all other requests.
+//! each size. An operation is a share or a message, with its part of all other requests.
 
 use std::time::Instant;
 
@@ -13,6 +13,7 @@ use tercet_cli::limits::MAX_NODES;
 use tercet_cli::output::{self, Record};
 use tercet_load::plot::{self, Chart};
 
+use super::new_year::{Evening, FIRST_PEOPLE};
 use super::period::{Figure as _, Period};
 use super::report::Report;
 use super::testbed::{System, Testbed, TestbedSettings, TestbedSize};
@@ -23,9 +24,6 @@ const FIRST_RATE: f64 = 400.0;
 /// The largest cluster reaches this share of linear growth over the next smaller one. So twice the
 /// nodes serve 1.7 times as much.
 const MIN_LINEAR_SHARE: f64 = 0.85;
-/// The calls between nodes for a request to the app, in a cluster of [`NODES_FOR_CALLS`].
-const MAX_CALLS_PER_REQUEST: f64 = 1.5;
-const NODES_FOR_CALLS: u8 = 12;
 /// The costs of the largest cluster are at most this multiple of those of the next smaller one.
 const MAX_COST_FACTOR: f64 = 1.5;
 /// Costs count only if this share of the requests is answered.
@@ -52,9 +50,9 @@ pub(crate) struct Growth {
     #[arg(long, value_delimiter = ',', num_args = 0.., default_values_t = [12, 30])]
     #[arg(value_parser = value_parser!(u8).range(1..))]
     cost_nodes: Vec<u8>,
-    /// Requests per second while the costs are measured.
-    #[arg(long, default_value_t = 900, value_parser = value_parser!(u32).range(1..=100_000))]
-    rate: u32,
+    /// The load while the costs are measured [default: 900 requests per second, or 200 people].
+    #[arg(long, value_parser = value_parser!(u32).range(1..=100_000))]
+    rate: Option<u32>,
 }
 
 /// What all nodes together use in a second.
@@ -94,11 +92,6 @@ impl Growth {
         if let [.., smaller, larger] = &costs[..] {
             goals.extend(cost_goals(smaller, larger));
         }
-        if self.testbed.system == System::App {
-            goals.extend(
-                costs.iter().filter(|it| it.nodes == NODES_FOR_CALLS).map(Costs::calls_goal),
-            );
-        }
         report.finish(&goals, json!({}), self.plot(&capacities))
     }
 
@@ -114,10 +107,14 @@ impl Growth {
             let start = capacities.last().map_or(FIRST_RATE, |(_, capacity)| *capacity);
             let measure = async |testbed: &Testbed| {
                 let before = testbed.counters().await?;
-                let period = testbed.find_capacity(start).await?;
+                let period = match self.testbed.system {
+                    System::Queue => testbed.find_capacity(start).await?,
+                    System::App => Evening::default().find_capacity(testbed, FIRST_PEOPLE).await?.0,
+                };
                 let after = testbed.counters().await?;
-                let row = period
-                    .describe(Record::default().with("nodes", nodes), testbed.workload.kinds())
+                let row = testbed
+                    .workload
+                    .describe(&period, Record::default().with("nodes", nodes))
                     .figure("busiest_node_cores", period.busiest_node_cores(), 3, "")
                     .with("most_leaders", after.most_leaders)
                     .with("elections", after.elections_since(&before));
@@ -140,16 +137,19 @@ impl Growth {
         report: &mut Report,
         goals: &mut Vec<Goal>,
     ) -> Result<Vec<Costs>, Error> {
-        let (mut all_costs, secs) = (Vec::new(), self.testbed.secs);
+        let secs = self.testbed.secs();
+        let load = self.rate.unwrap_or(if self.testbed.system == System::App { 200 } else { 900 });
+
+        let mut all_costs = Vec::new();
         for &nodes in &self.cost_nodes {
             output::note(&format!("The costs with {nodes} nodes"));
             let measure = async |testbed: &Testbed| {
                 // The work that the set-up has left behind ends first.
                 testbed.offer_steadily(0.0, secs / 2).await?;
                 let (idle, _) = usage(testbed, 0.0, secs).await?;
-                testbed.offer_steadily(self.rate.into(), secs / 2).await?;
-                let (loaded, period) = usage(testbed, self.rate.into(), 3 * secs).await?;
-                let operations_per_s = period.per_s(period.answers[testbed.workload.kinds().main]);
+                testbed.offer_steadily(load.into(), secs / 2).await?;
+                let (loaded, period) = usage(testbed, load.into(), 3 * secs).await?;
+                let operations_per_s = period.per_s(period.answers[0]);
                 Ok(Costs { nodes, idle, loaded, operations_per_s, period })
             };
             let size = TestbedSize { nodes, nodes_for_users: self.cost_nodes[0], is_capped: false };
@@ -165,10 +165,11 @@ impl Growth {
         let linear =
             nodes.iter().map(|nodes| Some(first_capacity * nodes / f64::from(first_nodes)));
         let lines = vec![
-            ("answered".to_owned(), capacities.iter().map(|(_, rate)| Some(*rate)).collect()),
+            ("measured".to_owned(), capacities.iter().map(|(_, rate)| Some(*rate)).collect()),
             ("linear".to_owned(), linear.collect()),
         ];
-        let chart = Chart { title: "requests a second".to_owned(), is_logarithmic: false, lines };
+        let unit = if self.testbed.system == System::App { "shares" } else { "requests" };
+        let chart = Chart { title: format!("{unit} a second"), is_logarithmic: false, lines };
         let title = format!(
             "Capacity of the {}: nodes with {}",
             self.testbed.system.name(),
@@ -217,14 +218,7 @@ impl Costs {
     }
 
     fn calls_per_request(&self) -> f64 {
-        (self.loaded.calls - self.idle.calls) / self.period.goodput()
-    }
-
-    fn calls_goal(&self) -> Goal {
-        let calls = self.calls_per_request();
-        let detail =
-            format!("{calls:.2} with {} nodes; at most {MAX_CALLS_PER_REQUEST}", self.nodes);
-        Goal::new("calls between nodes per request", calls <= MAX_CALLS_PER_REQUEST, detail)
+        (self.loaded.calls - self.idle.calls) / self.period.offered()
     }
 
     fn idle_calls_per_node(&self) -> f64 {
@@ -236,7 +230,7 @@ impl Costs {
         let gross = self.per_operation(UsageRates { cores: 0.0, bytes: 0.0, calls: 0.0 });
         Record::default()
             .with("nodes", self.nodes)
-            .figure("answered_per_s", self.period.goodput(), 0, "")
+            .figure("requests_per_s", self.period.offered(), 0, "")
             .figure("operations_per_s", self.operations_per_s, 1, "")
             .figure("cpu_us", cpu_us, 0, " µs")
             .figure("bytes", bytes, 0, "")

@@ -15,13 +15,14 @@ use serde_json::{Value, json};
 use tercet_cli::cluster_dir::{ClusterFile, NodeKind};
 use tercet_cli::connection;
 use tercet_cli::error::Error;
+use tercet_cli::output::Record;
 use tercet_client::{Client, QueueAttributes};
 use tercet_load::sqs::{LOCAL_KEY, SqsClient};
 use tercet_load::tally::Outcome;
 use tokio::time::sleep;
 
-use super::period::RequestKinds;
-use super::workload::{REPLY_TIMEOUT, Workload};
+use super::period::{Period, RequestKinds};
+use super::workload::{REPLY_TIMEOUT, Requests, Workload, run_open_loop};
 use crate::goal::Goal;
 use crate::limits::CALL_TIMEOUT;
 
@@ -188,13 +189,19 @@ impl Messages {
     }
 }
 
-impl Workload for Messages {
-    fn kinds(&self) -> RequestKinds {
-        Self::KINDS
-    }
-
+impl Requests for Messages {
     fn request(&self) -> BoxFuture<'_, (usize, Outcome)> {
         Box::pin(self.next_request())
+    }
+}
+
+impl Workload for Messages {
+    fn describe(&self, period: &Period, row: Record) -> Record {
+        period.describe(row, Self::KINDS)
+    }
+
+    fn run(self: Arc<Self>, rates: Vec<u32>, connections: u32) -> BoxFuture<'static, Vec<Period>> {
+        Box::pin(run_open_loop(self, rates, connections))
     }
 
     fn check<'a>(&'a self, _: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {

@@ -1,15 +1,15 @@
-//! Measurements of a peak: what the servers answer when requests come at a given rate.
+//! Measurements of a peak: what the servers answer under a given load.
 //!
 //! ```text
-//!  overload, growth ─> testbed ────────> workload ─> phones: the app's HTTP API
-//!                       │                  │         messages: SQS
+//!  overload, growth ─> testbed ────────> workload ─> phones: a number of people
+//!                       │                  │         messages: a rate of SQS's requests
 //!                       └─> cpu_cap        └─> a period for each second ─> report
 //! ```
 
 mod cpu_cap;
-mod credits;
 mod growth;
 mod messages;
+mod new_year;
 mod overload;
 mod period;
 mod phones;

@@ -1,4 +1,5 @@
-//! `tercet-bench overload`: shows whether servers shed what they cannot handle.
+//! `tercet-bench overload`: shows whether servers shed what they cannot handle. This is the run of
+//! the queue; [`super::new_year`] has that of the app.
 //!
 //! ```text
 //!                                      ┌─ 5x ──┐
@@ -7,16 +8,14 @@
 //!  capacity  before                            recovery (2 s), after (2 s), later
 //! ```
 
-use std::sync::Arc;
-use std::time::SystemTime;
-
 use serde_json::json;
 use tercet_cli::error::Error;
 use tercet_cli::output;
 use tercet_load::plot::{self, Chart};
 use tercet_load::tally::Tally;
 
-use super::credits::CreditTimeline;
+use super::messages::Messages;
+use super::new_year;
 use super::period::{Period, RequestKinds};
 use super::report::Phase;
 use super::testbed::{System, Testbed, TestbedSettings, TestbedSize};
@@ -36,8 +35,7 @@ const RECOVERY_SECS: u32 = 2;
 /// The goals at the peak.
 const MIN_GOODPUT_SHARE: f64 = 0.8;
 const MAX_ADMITTED_P99_MS: f64 = 1000.0;
-/// A refusal is immediate if it takes at most ten periods of the cap. The queue may hold one for four seconds.
-const MAX_IMMEDIATE_REFUSAL_MS: f64 = 100.0;
+/// The queue may hold a refusal for four seconds.
 const MAX_HELD_REFUSAL_MS: f64 = 4_500.0;
 /// With later starts, the run measures the load generator.
 const MAX_LATENESS_P99_MS: f64 = 50.0;
@@ -48,17 +46,20 @@ const MEDIAN_SLACK_MS: f64 = 10.0;
 
 /// Cap the processor time of three nodes, and offer them up to five times their capacity.
 ///
-/// Exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted requests take less
+/// For the app, exits with 0 only if five times the people still get 80 % of the best rate of shares, and see
+/// each amount within a second.
+///
+/// For the queue, exits with 0 only if, at the peak, 80 % of the capacity is answered, admitted requests take less
 /// than a second, and each other one is refused in time with "not applied"; and if the latency is as
 /// before two seconds later.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
-  tercet-bench overload app --results .
+  tercet-bench overload app --cores 0.25 --results .
   tercet-bench overload queue --cores 0.2 -o wide")]
 pub(crate) struct Overload {
     #[command(flatten)]
     testbed: TestbedSettings,
-    /// Take this as the capacity instead of measuring it. Units: requests per second.
+    /// Take this as the capacity instead of measuring it. Units: requests per second, or people.
     #[arg(long, value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     capacity: Option<u32>,
 }
@@ -66,6 +67,11 @@ pub(crate) struct Overload {
 impl Overload {
     /// Prints the results. Returns whether all goals are met.
     pub(crate) async fn run(self) -> Result<bool, Error> {
+        let size = TestbedSize { nodes: NODES, nodes_for_users: NODES, is_capped: true };
+        if self.testbed.system == System::App {
+            return new_year::run(&self.testbed, size, self.capacity).await;
+        }
+
         let mut report = self.testbed.report("overload")?;
         let measure = async |testbed: &Testbed| {
             let capacity = match self.capacity {
@@ -73,38 +79,21 @@ impl Overload {
                 None => testbed.find_capacity(FIRST_RATE).await?.goodput().round(),
             };
             output::note(&format!("The capacity is {capacity} requests a second"));
-            let (phases, kinds) = (phases(capacity, self.testbed.secs), testbed.workload.kinds());
+            let phases = phases(capacity, testbed.secs);
             testbed.offer_steadily(LOW_LOAD * capacity, RECOVERY_SECS).await?;
             let before = testbed.counters().await?;
-            let start = SystemTime::now();
             let seconds = testbed.offer(Phase::rates(&phases)).await?;
-            let periods = report.phases(&phases, &seconds, kinds);
+            let periods = report.phases(&phases, &seconds, &*testbed.workload);
             // Nodes that have collapsed may not serve their metrics.
             let elections = testbed.counters().await.map(|after| after.elections_since(&before));
-            let credits = CreditTimeline { start, seconds };
-            Ok((capacity, periods, credits, Arc::clone(&testbed.workload), elections.ok()))
+            Ok((capacity, periods, elections.ok()))
         };
-        let size = TestbedSize { nodes: NODES, nodes_for_users: NODES, is_capped: true };
-        let ((capacity, periods, credits, workload, elections), accounting) =
-            self.testbed.run(size, measure).await?;
-        let kinds = workload.kinds();
+        let ((capacity, periods, elections), accounting) = self.testbed.run(size, measure).await?;
+        let kinds = Messages::KINDS;
         let summary = json!({"capacity_per_s": capacity, "elections": elections});
         report.text(&format!("Capacity: {capacity} a second; elections: {}", summary["elections"]));
         let (rising, falling) = periods.split_at(STEPS.len() + 2);
-        let mut goals = goals(
-            self.testbed.system,
-            capacity,
-            [&rising[0], &rising[STEPS.len() + 1], &falling[1]],
-            kinds,
-        );
-        if self.testbed.system == System::App {
-            goals.push(credits.goal());
-            let title = format!(
-                "A peak of five times the capacity: {NODES} nodes, {}",
-                self.testbed.cap_text()
-            );
-            report.write("-credits.svg", &credits.plot(&title, kinds, &workload.credit_waits()))?;
-        }
+        let mut goals = goals(capacity, [&rising[0], &rising[STEPS.len() + 1], &falling[1]], kinds);
         goals.push(accounting);
         report.finish(&goals, summary, Some(self.plot(capacity, rising, kinds)))
     }
@@ -148,26 +137,13 @@ fn phases(capacity: f64, secs: u32) -> Vec<Phase> {
     phases
 }
 
-fn goals(
-    system: System,
-    capacity: f64,
-    [before, peak, after]: [&Period; 3],
-    kinds: RequestKinds,
-) -> Vec<Goal> {
-    let at_most = |name: &str, ms: Option<f64>, limit: f64| match ms {
-        Some(ms) => Goal::new(name, ms <= limit, format!("{ms:.1} ms; at most {limit:.1}")),
-        None => Goal::new(name, false, "there was none".to_owned()),
-    };
+fn goals(capacity: f64, [before, peak, after]: [&Period; 3], kinds: RequestKinds) -> Vec<Goal> {
     let (name, share) = (kinds.main_name, peak.goodput() / capacity);
     let median = |period: &Period| period.latency_ms(kinds.main, 50.0);
     let median_limit = median(before).unwrap_or(0.0) * MEDIAN_FACTOR + MEDIAN_SLACK_MS;
     let total = peak.total();
     let Tally { unknown, timed_out, failed, .. } = total;
     let sent = total.calls();
-    let max_refusal_ms = match system {
-        System::Queue => MAX_HELD_REFUSAL_MS,
-        System::App => MAX_IMMEDIATE_REFUSAL_MS,
-    };
     vec![
         Goal::new(
             "goodput at the peak",
@@ -178,12 +154,18 @@ fn goals(
                 100.0 * MIN_GOODPUT_SHARE
             ),
         ),
-        at_most(
+        Goal::at_most(
             &format!("p99 of an admitted {name}"),
             peak.latency_ms(kinds.main, 99.0),
             MAX_ADMITTED_P99_MS,
+            "ms",
         ),
-        at_most("p99 of a refusal", total.refusals.ms(99.0).or(Some(0.0)), max_refusal_ms),
+        Goal::at_most(
+            "p99 of a refusal",
+            total.refusals.ms(99.0).or(Some(0.0)),
+            MAX_HELD_REFUSAL_MS,
+            "ms",
+        ),
         Goal::new(
             "refusals say not applied",
             total.errors() == 0,
@@ -191,7 +173,7 @@ fn goals(
                 "of {sent} requests {unknown} are unknown, {timed_out} timed out, {failed} failed"
             ),
         ),
-        at_most(&format!("median {name} after the peak"), median(after), median_limit),
+        Goal::at_most(&format!("median {name} after the peak"), median(after), median_limit, "ms"),
         Goal::new(
             "answers after the peak",
             after.answered_share() >= MIN_ANSWERED_SHARE,
@@ -201,7 +183,12 @@ fn goals(
                 100.0 * MIN_ANSWERED_SHARE
             ),
         ),
-        at_most("p99 of the load generator's delay", peak.lateness.ms(99.0), MAX_LATENESS_P99_MS),
+        Goal::at_most(
+            "p99 of the load generator's delay",
+            peak.lateness.ms(99.0),
+            MAX_LATENESS_P99_MS,
+            "ms",
+        ),
     ]
 }
 
@@ -212,7 +199,6 @@ mod tests {
     use tercet_load::tally::Outcome;
 
     use super::*;
-    use crate::peak::messages::Messages;
 
     /// A second with `answers` answers that take `ms`, and 400 requests with another outcome.
     fn period(answers: u64, ms: u64, others: Option<(Outcome, u64)>) -> Period {
@@ -240,7 +226,7 @@ mod tests {
             (period(90, 200, refused(5)), period(30, 50, None), "median send after the peak"),
             (period(90, 200, refused(5)), period(30, 10, refused(5)), "answers after the peak"),
         ] {
-            let goals = goals(System::Queue, 100.0, [&calm(), &peak, &after], Messages::KINDS);
+            let goals = goals(100.0, [&calm(), &peak, &after], Messages::KINDS);
             let names = goals.into_iter().filter(|goal| !goal.is_met).map(|goal| goal.name);
             assert_eq!(names.collect::<String>(), missed);
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use redpacket_demo::users::CrowdFigures;
 use tercet_cli::output::Record;
 use tercet_load::tally::{Latencies, Tally};
 
@@ -31,8 +32,9 @@ pub(super) struct Period {
     pub(super) answers: [u64; KINDS],
     /// How late the load generator began each request.
     pub(super) lateness: Latencies,
-    /// Events that arrived on the phones' streams.
-    pub(super) events: u64,
+    /// The people who were present, and what they did. Their `answers` are shares that reached a wallet.
+    pub(super) people: u32,
+    pub(super) crowd: CrowdFigures,
     /// The most credits that were in the queue at the end of one of these seconds.
     pub(super) queued_credits: Option<u64>,
     /// Processor time of each node, and of the load generator.
@@ -47,7 +49,8 @@ impl Period {
         for part in parts {
             sum.secs += part.secs;
             sum.not_sent += part.not_sent;
-            sum.events += part.events;
+            sum.people = sum.people.max(part.people);
+            sum.crowd.add(&part.crowd);
             sum.queued_credits = sum.queued_credits.max(part.queued_credits);
             sum.load_cpu_ms += part.load_cpu_ms;
             sum.lateness.add(&part.lateness);
@@ -126,9 +129,6 @@ impl Period {
         row.figure("refusal_p50_ms", total.refusals.ms(50.0), 1, " ms")
             .wide()
             .figure("refusal_p99_ms", total.refusals.ms(99.0), 1, " ms")
-            .with("queued_credits", self.queued_credits)
-            .figure("events_per_s", self.per_s(self.events), 0, "")
-            .wide()
             .figure("server_cpu_us", self.server_cores() * 1e6 / self.goodput(), 0, " µs")
             .figure("load_cpu_us", load_cores * 1e6 / self.offered(), 0, " µs")
             .figure("server_cores", self.server_cores(), 2, "")

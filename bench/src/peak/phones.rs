@@ -1,70 +1,41 @@
-//! The requests of simulated users at a peak. Each is sent once, with a payment password, while some
-//! users hold an event stream open.
+//! A crowd of people with phones as a workload. Its result is the shares that reach a wallet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::Rng as _;
-use redpacket_client::phone::PhoneError;
 use redpacket_demo::sets::{Sets, queue_client};
-use redpacket_demo::users::{
-    Attempts, CreditWait, EventStreams, PaymentResults, SimulatedUsers, UserAction, UserSettings,
-};
+use redpacket_demo::users::{CreditWait, Crowd, LineFigures, SimulatedUsers, UserSettings};
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
-use tercet_cli::output;
+use tercet_cli::output::{self, Record};
 use tercet_client::Client;
-use tercet_load::tally::Outcome;
+use tercet_load::tally::{Latencies, Tally};
+use tokio::time::{Instant, sleep_until};
 
-use super::period::RequestKinds;
-use super::workload::{REPLY_TIMEOUT, Workload};
+use super::period::{Figure as _, Period};
+use super::workload::Workload;
 use crate::goal::Goal;
 
-const USERS_PER_CHAT: usize = 50;
-/// Out of this many requests, one sends a packet, three open one, and the rest only read. Source:
-/// the request mix that WeChat has published for New Year's Eve.
-const REQUEST_MIX_TOTAL: u32 = 94;
-/// The status of the refusals "the packet is empty" and "the packet has expired".
-const CONFLICT: u16 = 409;
+const PEOPLE_PER_CHAT: usize = 20;
 
-/// The kinds of requests. An open that finds the packet empty counts as a read.
-const OPEN: usize = 0;
-const SEND: usize = 1;
-const READ: usize = 2;
-
-/// What the phones do.
+/// What the people do.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct PhoneSettings {
-    /// The requests of the phones.
-    #[arg(long, value_enum, default_value_t)]
-    mix: RequestMix,
-    /// Users that hold an event stream of their chat open. Units: percent.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(..=100))]
-    streams: u8,
-    /// Set no payment passwords.
-    #[arg(long)]
-    without_passwords: bool,
+    /// The mean pause between two packets of one person. Units: seconds.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    send_every_secs: u64,
     /// Let each phone call a random node, instead of one of its own set.
     #[arg(long)]
     without_routing: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-enum RequestMix {
-    /// 1 % send a packet, 3 % open one, and 96 % only read.
-    #[default]
-    NewYear,
-    /// Every request sends a packet.
-    Sends,
 }
 
 /// The phones of all users.
 #[derive(Debug)]
 pub(super) struct Phones {
     users: Arc<SimulatedUsers>,
-    mix: RequestMix,
-    streams: Mutex<EventStreams>,
+    crowd: Crowd,
     sets: Sets,
     queues: Client,
     /// Known after the check.
@@ -72,95 +43,102 @@ pub(super) struct Phones {
 }
 
 impl Phones {
-    /// Signs up at least `count` users, and opens their streams.
+    /// Registers at least `count` users.
     pub(super) async fn start(
         cluster: &ClusterFile,
         count: usize,
         settings: PhoneSettings,
-        seed: u64,
     ) -> Result<Arc<Self>, Error> {
-        let chats = count.div_ceil(USERS_PER_CHAT);
         let sets = Sets::of(cluster).await?;
         output::note(&format!(
-            "Signing up {} users; app nodes: {}, sets: {}",
-            chats * USERS_PER_CHAT,
+            "Registering {count} users; app nodes: {}, sets: {}",
             cluster.app.len(),
             sets.count
         ));
+
         let user_settings = UserSettings {
-            chats,
-            users_per_chat: USERS_PER_CHAT,
-            attempts: Attempts::One { timeout: REPLY_TIMEOUT },
-            has_pay_passwords: !settings.without_passwords,
+            chats: count.div_ceil(PEOPLE_PER_CHAT),
+            users_per_chat: PEOPLE_PER_CHAT,
+            has_account_passwords: false,
+            has_pay_passwords: true,
             is_routed: !settings.without_routing,
-            seed,
+            seed: rand::random(),
         };
         let users = SimulatedUsers::sign_up(cluster, user_settings).await?;
-        let streams = EventStreams::open(&users, settings.streams.into()).await?;
+
+        let crowd = Crowd::new(&users, Some(Duration::from_secs(settings.send_every_secs)));
         Ok(Arc::new(Self {
             users,
-            mix: settings.mix,
-            streams: Mutex::new(streams),
+            crowd,
             sets,
             queues: queue_client(cluster)?,
             waits: Mutex::default(),
         }))
     }
 
-    /// Closes the streams, and compares every account with the replies.
-    async fn check_accounts(&self, cluster: &ClusterFile) -> Result<PaymentResults, Error> {
-        output::note("The load has ended. Checking every account");
-        self.streams.lock().close();
-        let results = self.users.check(cluster).await?;
-        self.waits.lock().clone_from(&results.differences.waits);
-        Ok(results)
-    }
-
-    fn next_action(&self) -> UserAction {
-        let draw = self.users.rng().random_range(0..REQUEST_MIX_TOTAL);
-        match (self.mix, draw) {
-            (RequestMix::Sends, _) | (_, 0) => self.users.send_action(),
-            (_, 1..=3) => self.users.open_action(),
-            _ => self.users.read_action(),
-        }
-    }
-
-    async fn next_request(&self) -> (usize, Outcome) {
-        let action = self.next_action();
-        let (kind, open) = match action {
-            UserAction::Send { .. } => (SEND, None),
-            UserAction::Open { user, packet } => (OPEN, Some((user, packet))),
-            _ => (READ, None),
+    /// The second that has just ended.
+    fn take_period(&self, people: u32) -> Period {
+        let crowd = self.crowd.take_figures();
+        let mut period =
+            Period { secs: 1, people, answers: [crowd.shares, 0, 0], ..Period::default() };
+        period.requests[0] = Tally {
+            answered: crowd.requests - crowd.told_to_wait - crowd.failures,
+            not_applied: crowd.told_to_wait,
+            failed: crowd.failures,
+            last_error: crowd.last_error.clone(),
+            ..Tally::default()
         };
-        let (kind, outcome) = classify(kind, self.users.perform(action).await);
-        if let (Outcome::NotApplied, Some((user, packet))) = (&outcome, open) {
-            // Otherwise an overload would use up the opens, and so change the mix.
-            self.users.postpone_open(user, packet);
-        }
-        (kind, outcome)
+        Period { crowd, ..period }
     }
 }
 
+/// A percentile of the latencies of those who were let in.
+pub(super) fn latency_ms(line: &LineFigures, percentile: f64) -> Option<f64> {
+    let mut latencies = Latencies::default();
+    line.latencies.iter().for_each(|latency| latencies.record(*latency, 1));
+    latencies.ms(percentile)
+}
+
 impl Workload for Phones {
-    fn kinds(&self) -> RequestKinds {
-        let (main, main_name) = match self.mix {
-            RequestMix::NewYear => (OPEN, "open"),
-            RequestMix::Sends => (SEND, "send"),
-        };
-        let fields = [
-            ["opens_per_s", "open_p50_ms", "open_p99_ms"],
-            ["sends_per_s", "send_p50_ms", "send_p99_ms"],
-            ["reads_per_s", "read_p50_ms", "read_p99_ms"],
-        ];
-        RequestKinds { fields, main, main_name }
+    fn describe(&self, period: &Period, row: Record) -> Record {
+        let crowd = &period.crowd;
+        row.with("people", period.people)
+            .figure("shares_per_s", period.goodput(), 0, "")
+            .figure("packets_per_s", period.per_s(crowd.senders.latencies.len() as u64), 1, "")
+            .figure("tap_p50_ms", latency_ms(&crowd.tappers, 50.0), 0, " ms")
+            .figure("tap_p99_ms", latency_ms(&crowd.tappers, 99.0), 0, " ms")
+            .figure("send_p99_ms", latency_ms(&crowd.senders, 99.0), 0, " ms")
+            .wide()
+            .figure("wait_to_tap_s", crowd.tappers.longest_wait.as_secs_f64(), 1, " s")
+            .figure("wait_to_send_s", crowd.senders.longest_wait.as_secs_f64(), 1, " s")
+            .figure("requests_per_s", period.offered(), 0, "")
+            .figure("told_to_wait_per_s", period.per_s(crowd.told_to_wait), 0, "")
+            .wide()
+            .figure("events_per_s", period.per_s(crowd.events), 0, "")
+            .wide()
+            .with("failed", crowd.failures)
+            .with("queued_credits", period.queued_credits)
+            .figure("cpu_per_share_us", period.server_cores() * 1e6 / period.goodput(), 0, " µs")
+            .figure("server_cores", period.server_cores(), 2, "")
+            .figure("load_cores", period.per_s(period.load_cpu_ms) / 1000.0, 2, "")
+            .wide()
     }
 
-    fn request(&self) -> BoxFuture<'_, (usize, Outcome)> {
-        Box::pin(self.next_request())
-    }
+    /// The people of the last second stay until the next run.
+    fn run(self: Arc<Self>, loads: Vec<u32>, _: u32) -> BoxFuture<'static, Vec<Period>> {
+        Box::pin(async move {
+            let mut end = Instant::now();
+            self.crowd.take_figures();
 
-    fn events(&self) -> u64 {
-        self.streams.lock().events()
+            let mut seconds = Vec::new();
+            for people in loads {
+                self.crowd.set_people(people as usize);
+                end += Duration::from_secs(1);
+                sleep_until(end).await;
+                seconds.push(self.take_period(people));
+            }
+            seconds
+        })
     }
 
     fn queued_credits(&self) -> BoxFuture<'_, Option<u64>> {
@@ -172,23 +150,13 @@ impl Workload for Phones {
     }
 
     fn check<'a>(&'a self, cluster: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {
-        Box::pin(async { Ok(Goal::accounting(&self.check_accounts(cluster).await?)) })
-    }
-}
+        Box::pin(async {
+            self.crowd.disperse().await;
+            output::note("The load has ended. Checking every account");
 
-/// The kind as which a request counts, and its outcome.
-fn classify(kind: usize, result: Result<(), PhoneError>) -> (usize, Outcome) {
-    let outcome = match result {
-        Ok(()) => Outcome::Answered,
-        Err(PhoneError::Refused { status: CONFLICT, .. }) if kind != SEND => {
-            return (READ, Outcome::Answered);
-        }
-        Err(PhoneError::NotApplied { .. }) => Outcome::NotApplied,
-        Err(PhoneError::TimedOut) => Outcome::TimedOut,
-        Err(PhoneError::Unknown { reason }) => Outcome::Unknown(reason),
-        Err(error @ (PhoneError::Refused { .. } | PhoneError::NotSent { .. })) => {
-            Outcome::Failed(error.to_string())
-        }
-    };
-    (kind, outcome)
+            let results = self.users.check(cluster).await?;
+            self.waits.lock().clone_from(&results.differences.waits);
+            Ok(Goal::accounting(&results))
+        })
+    }
 }

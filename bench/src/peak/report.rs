@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use tercet_cli::error::Error;
 use tercet_cli::output::{self, Output, Record};
 
-use super::period::{Period, RequestKinds};
+use super::period::Period;
+use super::workload::Workload;
 use crate::goal::Goal;
 
 /// Where results go.
@@ -34,7 +35,7 @@ pub(super) struct Report {
 #[derive(Clone, Debug)]
 pub(super) struct Phase {
     pub(super) name: String,
-    /// The requests that are offered in each second.
+    /// The requests that are offered, or the people who are present, in each second.
     pub(super) rates: Vec<u32>,
 }
 
@@ -81,7 +82,7 @@ impl Report {
         &mut self,
         phases: &[Phase],
         mut seconds: &[Period],
-        kinds: RequestKinds,
+        workload: &dyn Workload,
     ) -> Vec<Period> {
         let (mut second_rows, mut phase_rows, mut periods) = (Vec::new(), Vec::new(), Vec::new());
         for Phase { name, rates } in phases {
@@ -89,10 +90,10 @@ impl Report {
             let row = Record::default().with("phase", name.as_str());
             for second in own {
                 second_rows
-                    .push(second.describe(row.clone().with("second", second_rows.len()), kinds));
+                    .push(workload.describe(second, row.clone().with("second", second_rows.len())));
             }
             let period = Period::sum(own);
-            phase_rows.push(period.describe(row, kinds));
+            phase_rows.push(workload.describe(&period, row));
             periods.push(period);
         }
         self.table("seconds", &second_rows);

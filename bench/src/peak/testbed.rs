@@ -19,7 +19,7 @@ use super::messages::Messages;
 use super::period::Period;
 use super::phones::{PhoneSettings, Phones};
 use super::report::{Report, ReportSettings, whole};
-use super::workload::{PHONE_CONNECTIONS, SDK_CONNECTIONS, Workload, offer};
+use super::workload::{SDK_CONNECTIONS, Workload, offer};
 use crate::goal::Goal;
 use crate::limits::{CALL_TIMEOUT, raise_open_file_limit};
 use crate::temporary_cluster::TemporaryCluster;
@@ -41,7 +41,7 @@ const MAX_RECOVERY_SECS: u32 = 20;
 pub(super) enum System {
     /// The queue server, through SQS: sends, receives and deletes of single messages of 1 KiB.
     Queue,
-    /// The payment server, through the phones' HTTP API. Its queue nodes are not capped.
+    /// The payment server, with people who send and open packets. Its queue nodes are not capped.
     App,
 }
 
@@ -69,16 +69,18 @@ pub(super) struct TestbedSettings {
     /// Processor time of each node: at least 0.1, or 0 for no cap. Caps need root. Units: cores.
     #[arg(long, default_value_t = MIN_CORES, value_parser = parse_cores)]
     pub(super) cores: f64,
-    /// How long each rate is offered. Units: seconds.
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(2..=600))]
-    pub(super) secs: u32,
-    /// The connections of all clients together. A request that finds none free is not sent
-    /// [default: 1024 for the queue, 8192 for the app].
-    #[arg(long, value_parser = value_parser!(u32).range(1..=16_000))]
-    connections: Option<u32>,
-    /// Users of the app for each node.
-    #[arg(long, default_value_t = 200, value_parser = value_parser!(u16).range(1..))]
+    /// How long each load lasts. Units: seconds [default: 4 for the queue, 15 for the app].
+    #[arg(long, value_parser = value_parser!(u32).range(2..=600))]
+    secs: Option<u32>,
+    /// The connections of all clients of the queue together. A request that finds none free is not sent.
+    #[arg(long, default_value_t = SDK_CONNECTIONS, value_parser = value_parser!(u32).range(1..=16_000))]
+    connections: u32,
+    /// Users of the app for each node. No more people can come.
+    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u16).range(1..))]
     users_per_node: u16,
+    /// Sets of the app [default: one for each node].
+    #[arg(long, value_parser = value_parser!(u8).range(1..))]
+    sets: Option<u8>,
     /// The nodes' --timer-scale. A capped node is slow, which must not start an election.
     #[arg(long, default_value_t = 5, value_name = "FACTOR")]
     timer_scale: u64,
@@ -113,6 +115,11 @@ impl TestbedSettings {
         Report::new(&self.report, format!("{command}-{}", self.system.name()))
     }
 
+    /// How long each load lasts. People take their time, so they need longer to show a trend.
+    pub(super) fn secs(&self) -> u32 {
+        self.secs.unwrap_or(if self.system == System::App { 15 } else { 4 })
+    }
+
     /// Describes the cap, for titles.
     pub(super) fn cap_text(&self) -> String {
         if self.cores > 0.0 { format!("{} cores each", self.cores) } else { "no cap".to_owned() }
@@ -132,7 +139,8 @@ impl TestbedSettings {
                 LocalClusterOptions { nodes: Some(nodes.into()), queue_shards, flags, ..options }
             }
             System::App => {
-                let (app_nodes, sets) = (Some(nodes.into()), Some(nodes.into()));
+                let app_nodes = Some(nodes.into());
+                let sets = Some(self.sets.unwrap_or(nodes).into());
                 LocalClusterOptions { app: true, app_nodes, sets, flags, ..options }
             }
         }
@@ -152,28 +160,22 @@ impl TestbedSettings {
         let temporary = TemporaryCluster { parent: self.dir.clone(), options, volume_mib: None };
         let measure = async move |directory: &ClusterDir| {
             let cluster = directory.cluster()?;
+            let users = u32::from(size.nodes_for_users) * u32::from(self.users_per_node);
             let workload: Arc<dyn Workload> = match self.system {
                 System::Queue => Messages::start(&cluster, nodes).await?,
-                System::App => {
-                    let users =
-                        usize::from(size.nodes_for_users) * usize::from(self.users_per_node);
-                    Phones::start(&cluster, users, self.phones, rand::random()).await?
-                }
+                System::App => Phones::start(&cluster, users as usize, self.phones).await?,
             };
             let measured = cluster.of(self.system.node_kind()).to_vec();
             if let Some(caps) = &mut caps {
                 caps.apply(measured.iter().map(|node| node.pid))?;
             }
-            let (directory, secs) = (directory.clone(), self.secs);
             let testbed = Testbed {
-                directory,
+                directory: directory.clone(),
                 workload,
                 nodes: measured,
-                secs,
-                connections: self.connections.unwrap_or(match self.system {
-                    System::Queue => SDK_CONNECTIONS,
-                    System::App => PHONE_CONNECTIONS,
-                }),
+                secs: self.secs(),
+                connections: self.connections,
+                max_load: if self.system == System::App { users } else { u32::MAX },
             };
             let result = measure(&testbed).await?;
             drop(caps);
@@ -190,13 +192,21 @@ pub(super) struct Testbed {
     pub(super) workload: Arc<dyn Workload>,
     /// The nodes of the measured system.
     nodes: Vec<NodeEntry>,
-    secs: u32,
+    pub(super) secs: u32,
     connections: u32,
+    /// The app has no more users.
+    max_load: u32,
 }
 
 impl Testbed {
     /// As [`offer`].
     pub(super) async fn offer(&self, rates: Vec<u32>) -> Result<Vec<Period>, Error> {
+        if let Some(people) = rates.iter().find(|load| **load > self.max_load) {
+            return Err(Error::InvalidArgument(format!(
+                "the run needs {people} people, and there are {} users; raise --users-per-node, or lower --cores",
+                self.max_load
+            )));
+        }
         offer(Arc::clone(&self.workload), &self.directory, rates, self.connections).await
     }
 
@@ -205,10 +215,10 @@ impl Testbed {
         self.offer((0..secs).map(|_| whole(rate)).collect()).await
     }
 
-    /// The measurements at the highest rate that the nodes keep up with. The search begins at `start`
+    /// The measurements at the highest rate that the queue's nodes keep up with. The search begins at `start`
     /// requests per second.
     pub(super) async fn find_capacity(&self, start: f64) -> Result<Period, Error> {
-        let kinds = self.workload.kinds();
+        let kinds = Messages::KINDS;
         let keeps_up = |period: &Period, rate: f64| {
             period.goodput() >= MIN_ANSWERED_SHARE * rate
                 && period.latency_ms(kinds.main, 50.0) <= Some(MAX_MEDIAN_MS)

@@ -1,6 +1,4 @@
-//! Offers the requests of a workload in an open loop, and tallies each second.
-//!
-//! The rate depends on the schedule only: late replies and `Retry-After` do not lower it.
+//! Applies the load of a workload, and tallies each second.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,35 +8,31 @@ use parking_lot::Mutex;
 use redpacket_demo::users::CreditWait;
 use tercet_cli::cluster_dir::{ClusterDir, ClusterFile};
 use tercet_cli::error::Error;
+use tercet_cli::output::Record;
 use tercet_load::engine::{Caller, Load, Rate, RunningLoad, Turn};
 use tercet_load::tally::Outcome;
 use tokio::sync::Semaphore;
 use tokio::time::sleep_until;
 
-use super::period::{Period, RequestKinds};
+use super::period::Period;
 use crate::goal::Goal;
 use crate::temporary_cluster::{NodeUsage, own_cpu_ms};
 
 /// A client waits this long for a reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The connections of all clients together: the bounded pools of SDKs, and phones, which have none in common.
+/// The connections of all clients together: the bounded pools of SDKs.
 pub(super) const SDK_CONNECTIONS: u32 = 1_024;
-pub(super) const PHONE_CONNECTIONS: u32 = 8_192;
 /// The requests of this time start together. A thread switch for each would cost as much as the
 /// servers' work.
 const TICK: Duration = Duration::from_millis(1);
 
-/// A source of requests.
+/// Clients of one of the servers.
 pub(super) trait Workload: Send + Sync + 'static {
-    fn kinds(&self) -> RequestKinds;
+    /// Appends the figures of a period to a row.
+    fn describe(&self, period: &Period, row: Record) -> Record;
 
-    /// Makes one attempt of the next request. Returns the index of its kind, and its outcome.
-    fn request(&self) -> BoxFuture<'_, (usize, Outcome)>;
-
-    /// Events that have arrived on all streams.
-    fn events(&self) -> u64 {
-        0
-    }
+    /// Applies `loads[n]` in second `n`: a number of requests, or of people. Returns a period for each second.
+    fn run(self: Arc<Self>, loads: Vec<u32>, connections: u32) -> BoxFuture<'static, Vec<Period>>;
 
     /// The credits that wait in the queue now, if the workload has any and the queue answers.
     fn queued_credits(&self) -> BoxFuture<'_, Option<u64>> {
@@ -54,23 +48,45 @@ pub(super) trait Workload: Send + Sync + 'static {
     fn check<'a>(&'a self, cluster: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>>;
 }
 
-/// Offers `rates[n]` requests in second `n`, and waits for the last replies. Returns a period for
-/// each second.
+/// A source of single requests.
+pub(super) trait Requests: Send + Sync + 'static {
+    /// Makes one attempt of the next request. Returns the index of its kind, and its outcome.
+    fn request(&self) -> BoxFuture<'_, (usize, Outcome)>;
+}
+
+/// Offers `rates[n]` requests in second `n`, and waits for the last replies. The rate depends on the
+/// schedule only: late replies and `Retry-After` do not lower it.
+pub(super) async fn run_open_loop(
+    requests: Arc<dyn Requests>,
+    rates: Vec<u32>,
+    connections: u32,
+) -> Vec<Period> {
+    let (offer, load) = Offer::start(requests, rates, connections);
+    load.finish().await;
+    std::mem::take(&mut *offer.seconds.lock())
+}
+
+/// As [`Workload::run`], with what the nodes have used in each second.
 pub(super) async fn offer(
     workload: Arc<dyn Workload>,
     directory: &ClusterDir,
-    rates: Vec<u32>,
+    loads: Vec<u32>,
     connections: u32,
 ) -> Result<Vec<Period>, Error> {
-    let secs = rates.len();
+    let secs = loads.len();
     let mut samples = vec![CounterSample::take(&*workload, directory).await?];
-    let (offer, load) = Offer::start(Arc::clone(&workload), rates, connections);
-    for second in (1..).take(secs) {
-        sleep_until((load.start() + Duration::from_secs(second)).into()).await;
-        samples.push(CounterSample::take(&*workload, directory).await?);
-    }
-    load.finish().await;
-    let mut seconds = std::mem::take(&mut *offer.seconds.lock());
+    let start = Instant::now();
+    let sample = async {
+        for second in (1..).take(secs) {
+            sleep_until((start + Duration::from_secs(second)).into()).await;
+            samples.push(CounterSample::take(&*workload, directory).await?);
+        }
+        Ok::<_, Error>(())
+    };
+    let (mut seconds, sampled) =
+        tokio::join!(Arc::clone(&workload).run(loads, connections), sample);
+    sampled?;
+
     for (period, (before, after)) in seconds.iter_mut().zip(samples.iter().zip(&samples[1..])) {
         for node in &after.nodes {
             let cpu_ms = NodeUsage::cpu_ms_between(&before.nodes, std::slice::from_ref(node));
@@ -78,7 +94,6 @@ pub(super) async fn offer(
         }
         period.load_cpu_ms = after.load_cpu_ms - before.load_cpu_ms;
         period.queued_credits = after.queued_credits;
-        period.events = after.events - before.events;
     }
     Ok(seconds)
 }
@@ -87,7 +102,6 @@ pub(super) async fn offer(
 struct CounterSample {
     nodes: Vec<NodeUsage>,
     load_cpu_ms: u64,
-    events: u64,
     queued_credits: Option<u64>,
 }
 
@@ -97,7 +111,6 @@ impl CounterSample {
         Ok(Self {
             nodes,
             load_cpu_ms: own_cpu_ms(),
-            events: workload.events(),
             queued_credits: workload.queued_credits().await,
         })
     }
@@ -105,7 +118,7 @@ impl CounterSample {
 
 /// Makes the requests of one schedule, and counts each in its second.
 struct Offer {
-    workload: Arc<dyn Workload>,
+    requests: Arc<dyn Requests>,
     start: Instant,
     /// For each second, the number of requests that are scheduled before its end.
     ends: Vec<u64>,
@@ -117,7 +130,7 @@ struct Offer {
 
 impl Offer {
     fn start(
-        workload: Arc<dyn Workload>,
+        requests: Arc<dyn Requests>,
         rates: Vec<u32>,
         connections: u32,
     ) -> (Arc<Self>, RunningLoad) {
@@ -126,7 +139,7 @@ impl Offer {
             ends.push(ends.last().unwrap_or(&0) + u64::from(*rate));
         }
         let offer = Arc::new(Self {
-            workload,
+            requests,
             ends,
             connections: Semaphore::new(connections as usize),
             seconds: Mutex::new(vec![Period { secs: 1, ..Period::default() }; rates.len()]),
@@ -147,7 +160,7 @@ impl Caller for Offer {
                 self.seconds.lock()[scheduled].not_sent += 1;
                 return;
             };
-            let (kind, outcome) = self.workload.request().await;
+            let (kind, outcome) = self.requests.request().await;
             let latency = turn.intended.elapsed();
             let arrival = usize::try_from(self.start.elapsed().as_secs()).unwrap_or(usize::MAX);
             let mut seconds = self.seconds.lock();
@@ -163,27 +176,18 @@ impl Caller for Offer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peak::messages::Messages;
 
     /// A server that answers nothing before a certain time.
     struct StalledServer {
         until: Instant,
     }
 
-    impl Workload for StalledServer {
-        fn kinds(&self) -> RequestKinds {
-            Messages::KINDS
-        }
-
+    impl Requests for StalledServer {
         fn request(&self) -> BoxFuture<'_, (usize, Outcome)> {
             Box::pin(async {
                 sleep_until(self.until.into()).await;
                 (0, Outcome::Answered)
             })
-        }
-
-        fn check<'a>(&'a self, _: &'a ClusterFile) -> BoxFuture<'a, Result<Goal, Error>> {
-            unreachable!("the test has no cluster")
         }
     }
 
@@ -191,7 +195,7 @@ mod tests {
     async fn stalled_server_gets_every_request_and_shows_its_delay() {
         let server = StalledServer { until: Instant::now() + Duration::from_millis(2100) };
         let (offer, load) =
-            Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0], PHONE_CONNECTIONS);
+            Offer::start(Arc::new(server), vec![50, 500, 0, 0, 0, 0], SDK_CONNECTIONS);
         load.finish().await;
         let seconds = offer.seconds.lock();
         let offered: Vec<f64> = seconds.iter().map(Period::offered).collect();

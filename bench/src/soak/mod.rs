@@ -66,10 +66,10 @@ pub(crate) struct Soak {
     /// Send and open red packets instead of SQS messages.
     #[arg(long)]
     payments: bool,
-    /// Duration of the load. Units: seconds [default: 3600, or 1200 with --payments].
-    #[arg(long, value_parser = value_parser!(u64).range(5..=604_800))]
-    secs: Option<u64>,
-    /// Messages, or requests of users, per second [default: half of the measured capacity].
+    /// Duration of the load. Units: seconds.
+    #[arg(long, default_value_t = 3600, value_parser = value_parser!(u64).range(5..=604_800))]
+    secs: u64,
+    /// Messages, or red packets, per second [default: half of the measured capacity].
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// The faults that strike in turn; without a value, none [default: all].
@@ -89,11 +89,11 @@ pub(crate) struct Soak {
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u16).range(1..=8192))]
     #[arg(conflicts_with = "payments")]
     consumers: u16,
-    /// Visibility timeout of messages, and the longest delay. With --payments, the longest lifetime
-    /// of a packet. Units: seconds.
+    /// Visibility timeout of messages, and the longest delay. With --payments, the lifetime of the
+    /// few packets that do not live for a day. Units: seconds.
     #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(3..=60))]
     timeout_secs: u64,
-    /// Simulated users.
+    /// People with a phone.
     #[arg(long, default_value_t = 2000, value_parser = value_parser!(u16).range(1..))]
     #[arg(requires = "payments")]
     users: u16,
@@ -183,8 +183,8 @@ impl Soak {
         self.faults.as_deref().unwrap_or(Fault::value_variants())
     }
 
-    fn duration(&self) -> Duration {
-        Duration::from_secs(self.secs.unwrap_or(if self.payments { 1200 } else { 3600 }))
+    const fn duration(&self) -> Duration {
+        Duration::from_secs(self.secs)
     }
 
     /// The length of a measurement of capacity or idle load.

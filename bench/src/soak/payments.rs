@@ -1,12 +1,11 @@
-//! The payment workload of a soak test: simulated users send red packets, open them and look at
-//! them. Every packet ends during the run, either empty or with a refund.
+//! The payment workload of a soak test: a crowd watches its chats and taps each packet. An operation
+//! lets one of its people send one. Packets live for a day, so those with shares left pile up.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
-use redpacket_client::phone::PhoneError;
-use redpacket_demo::users::{Attempts, SimulatedUsers, UserAction, UserSettings};
+use redpacket_demo::users::{Crowd, SimulatedUsers, UserSettings};
 use serde_json::Value;
 use tercet_cli::cluster_dir::ClusterFile;
 use tercet_cli::error::Error;
@@ -19,23 +18,25 @@ use super::goals::WorkloadTerms;
 use super::{Pace, Soak, Workload};
 use crate::goal::Goal;
 
-const USERS_PER_CHAT: usize = 20;
-/// One in this many requests sends a packet. The others open one, or read if none is left to open.
-const SEND_ONE_IN: u32 = 8;
-/// One in this many packets has fewer openers than shares, and expires with a refund.
-const REFUND_ONE_IN: u32 = 4;
+const USERS_PER_CHAT: u32 = 20;
+/// One in this many packets has more shares than its chat has members, and so stays live.
+const UNFINISHED_ONE_IN: u64 = 8;
+/// One in this many also has a short lifetime, and ends with a refund.
+const REFUND_ONE_IN: u64 = 8 * UNFINISHED_ONE_IN;
 /// Opens with an unknown outcome are repeated at this interval, while their packets are still kept.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const RECORD_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Sends and reads. Only sends have a latency.
+/// The steps. Only sends count as operations.
 const SEND: usize = 0;
-const OPEN: usize = 1;
+const TAP: usize = 1;
 
 /// The users, and what they have paid and received.
 #[derive(Debug)]
 pub(super) struct PaymentWorkload {
     users: Arc<SimulatedUsers>,
-    max_lifetime_ms: u64,
+    crowd: Crowd,
+    short_lifetime_ms: u64,
     steps: [Recorder; 2],
 }
 
@@ -43,15 +44,18 @@ impl Workload for PaymentWorkload {
     fn terms(&self) -> WorkloadTerms {
         WorkloadTerms {
             name: "payments",
-            operation: "request",
-            steps: ["send", "open"],
+            operation: "packet",
+            steps: ["send", "tap"],
             steps_per_operation: 1.0,
             keeps_journal: true,
         }
     }
 
     fn start(self: Arc<Self>, _: Option<Pace>) -> JoinSet<()> {
+        self.crowd.set_people(usize::MAX);
+
         let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(&self).record_taps());
         tasks.spawn(async move {
             loop {
                 sleep(REPEAT_INTERVAL).await;
@@ -75,46 +79,67 @@ impl Workload for PaymentWorkload {
 
 impl Caller for PaymentWorkload {
     fn call(&self, turn: Turn) -> BoxFuture<'_, ()> {
-        Box::pin(self.operate(turn.intended))
+        Box::pin(self.operate(turn))
     }
 }
 
 impl PaymentWorkload {
     pub(super) async fn prepare(settings: &Soak, cluster: &ClusterFile) -> Result<Self, Error> {
         let user_settings = UserSettings {
-            chats: usize::from(settings.users).div_ceil(USERS_PER_CHAT),
-            users_per_chat: USERS_PER_CHAT,
-            attempts: Attempts::UntilKnown,
-            has_pay_passwords: false,
+            chats: usize::from(settings.users).div_ceil(USERS_PER_CHAT as usize),
+            users_per_chat: USERS_PER_CHAT as usize,
+            has_account_passwords: false,
+            has_pay_passwords: true,
             is_routed: false,
             seed: rand::random(),
         };
         let users = SimulatedUsers::sign_up(cluster, user_settings).await?;
-        Ok(Self { users, max_lifetime_ms: settings.timeout_secs * 1000, steps: Default::default() })
+        Ok(Self {
+            crowd: Crowd::new(&users, None),
+            users,
+            short_lifetime_ms: settings.timeout_secs * 1000,
+            steps: Default::default(),
+        })
     }
 
-    async fn operate(&self, intended: Instant) {
-        let action = self.next_action();
-        let step = match action {
-            UserAction::Send { .. } => Some(SEND),
-            UserAction::Open { .. } => Some(OPEN),
-            _ => None,
-        };
-        let result = match self.users.perform(action).await {
-            // A refusal is a valid reply: the packet may be empty.
-            Err(PhoneError::Refused { .. }) => Ok(()),
-            result => result,
-        };
-        match (result, step) {
-            (Ok(()), Some(step)) => self.steps[step].record(intended.elapsed(), 1),
-            (Ok(()), None) => self.steps[SEND].count(1),
-            (Err(error), step) => self.steps[step.unwrap_or(SEND)].fail(&error),
+    async fn operate(&self, turn: Turn) {
+        let pages = self.crowd.pages();
+        let page = &pages[rand::random_range(0..pages.len())];
+
+        let is_unfinished = turn.number.is_multiple_of(UNFINISHED_ONE_IN);
+        let mut packet = page.new_packet(if is_unfinished {
+            USERS_PER_CHAT + 1
+        } else {
+            rand::random_range(2..=8)
+        });
+        if turn.number.is_multiple_of(REFUND_ONE_IN) {
+            packet.lifetime_ms = self.short_lifetime_ms;
+        }
+
+        match page.send(&packet).await {
+            Ok(_) => self.steps[SEND].record(turn.intended.elapsed(), 1),
+            Err(error) => self.steps[SEND].fail(&error),
+        }
+    }
+
+    async fn record_taps(self: Arc<Self>) {
+        loop {
+            sleep(RECORD_INTERVAL).await;
+
+            let figures = self.crowd.take_figures();
+            for latency in figures.tappers.latencies {
+                self.steps[TAP].record_latency(latency, 1);
+            }
+            if let Some(error) = figures.last_error {
+                (0..figures.failures).for_each(|_| self.steps[TAP].fail(&error));
+            }
         }
     }
 
     async fn account(&self, cluster: &ClusterFile) -> Result<(Goal, Value), Error> {
+        self.crowd.disperse().await;
         self.users.repeat_unanswered_opens().await;
-        sleep(Duration::from_millis(self.max_lifetime_ms)).await;
+        sleep(Duration::from_millis(self.short_lifetime_ms)).await;
         let refunds = self.users.expect_refunds();
         let results = self.users.check(cluster).await?;
         let is_met = results.errors().is_empty() && results.totals.shares > 0 && refunds > 0;
@@ -123,20 +148,5 @@ impl PaymentWorkload {
         let mut json = results.json();
         json["refunds"] = refunds.into();
         Ok((Goal::new("accounting", is_met, detail), json))
-    }
-
-    fn next_action(&self) -> UserAction {
-        if !rand::random_ratio(1, SEND_ONE_IN) {
-            return self.users.open_action();
-        }
-        let mut action = self.users.send_action();
-        if let UserAction::Send { packet, openers, .. } = &mut action {
-            packet.lifetime_ms =
-                rand::random_range(self.max_lifetime_ms / 3..=self.max_lifetime_ms);
-            if rand::random_ratio(1, REFUND_ONE_IN) {
-                openers.truncate(openers.len() / 2);
-            }
-        }
-        action
     }
 }

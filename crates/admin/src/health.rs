@@ -173,6 +173,7 @@ impl HealthReport {
                     .to_owned(),
             );
         }
+        self.add_undeliverable_credits(statuses().map(|it| it.undeliverable_credits).sum());
         for set in Placement::from_statuses(statuses())
             .unserved_units(&responding.iter().map(|(node, _)| *node).collect())
         {
@@ -198,7 +199,17 @@ impl HealthReport {
             let replicas: Vec<NodeReplica> = replicas.collect();
             let missing = missing.as_ref().filter(|missing| missing.shards.contains(&shard));
             let recover = missing.map_or("tercet recover", |missing| &missing.command);
-            self.add_shard(&format!("{kind}shard {shard}"), &replicas, &responding, recover);
+            let name = shard_name(kind, shard, is_app(statuses()));
+            self.add_shard(&name, &replicas, &responding, recover);
+        }
+    }
+
+    fn add_undeliverable_credits(&mut self, count: u64) {
+        if count > 0 {
+            self.warnings.push(format!(
+                "credits that cannot arrive in their accounts: {count}; list them with: \
+                 redpacket-app ledger suspense list"
+            ));
         }
     }
 
@@ -357,6 +368,16 @@ fn problem_of_disk(status: &StatusReply) -> Option<Problem<'static>> {
 fn is_app<'a>(statuses: impl Iterator<Item = &'a StatusReply>) -> bool {
     let mut replicas = statuses.flat_map(|status| &status.shards);
     replicas.any(|replica| matches!(replica.kind(), ShardKind::Ledger | ShardKind::Packets))
+}
+
+/// The operator of the payment server thinks in sets. Each has a ledger shard and then a packet shard.
+fn shard_name(kind: &str, shard: u32, is_app: bool) -> String {
+    if !is_app || shard == 0 {
+        return format!("{kind}shard {shard}");
+    }
+
+    let content = if shard % 2 == 1 { "ledger" } else { "packets" };
+    format!("{kind}shard {shard} ({content} of set {})", (shard - 1) / 2)
 }
 
 fn most_common_cluster_id(nodes: &[NodeState]) -> u64 {

@@ -401,6 +401,57 @@ impl Placement {
         if is_better { smaller_plan } else { plan }
     }
 
+    /// Changes the voters of the directory, so that it outlives the machines of any one of `units`. The
+    /// plan is empty if that is the case, or cannot be reached with `nodes` and their zones.
+    #[must_use]
+    pub fn spread_over_units(mut self, units: &Self, nodes: &BTreeSet<String>) -> Vec<ReplicaMove> {
+        let mut plan = Vec::new();
+        // This ends, because each move lowers the excess.
+        while let Some(members) = self.shards.get(&DIRECTORY)
+            && units.excess_of(&members.voters) > 0
+        {
+            let Some(next) = self.unit_move(members, units, nodes) else { return Vec::new() };
+            self.add_to_plan(&mut plan, next);
+        }
+        plan
+    }
+
+    /// How many of `voters` the shards have beyond a minority of them, in total.
+    fn excess_of(&self, voters: &BTreeSet<String>) -> usize {
+        let minority = voters.len().saturating_sub(1) / 2;
+        let shared = self.shards.values().map(|it| it.voters.intersection(voters).count());
+        shared.map(|count| count.saturating_sub(minority)).sum()
+    }
+
+    /// A move that takes a voter of the directory out of a unit with too many.
+    fn unit_move(
+        &self,
+        members: &ShardMembers,
+        units: &Self,
+        nodes: &BTreeSet<String>,
+    ) -> Option<ReplicaMove> {
+        let excess = units.excess_of(&members.voters);
+        let crowding = self.crowding(members, None, None);
+        for remove in members.voters.intersection(nodes) {
+            for add in nodes.difference(&members.voters) {
+                let mut voters = members.voters.clone();
+                voters.remove(remove);
+                voters.insert(add.clone());
+
+                let keeps_zones = self.crowding(members, Some(add), Some(remove)) <= crowding;
+                if keeps_zones && units.excess_of(&voters) < excess {
+                    let add = Some(add.clone());
+                    return Some(ReplicaMove {
+                        shard: DIRECTORY,
+                        add,
+                        remove: Some(remove.clone()),
+                    });
+                }
+            }
+        }
+        None
+    }
+
     fn resize(
         &mut self,
         shard: u32,
@@ -611,6 +662,19 @@ mod tests {
         directory.shards =
             directory.shards.into_values().map(|members| (DIRECTORY, members)).collect();
         assert_eq!(describe(&directory.spread_voters(&names(nodes))), "0: -a2, 0: -a3");
+    }
+
+    #[test]
+    fn the_directory_leaves_the_machines_of_the_first_set_once_there_are_three_sets() {
+        let sets = ["a1 b1 c1", "a2 b2 c2", "a3 b3 c3"];
+        for (count, expected) in [(1, ""), (2, ""), (3, "0: +a2 -a1, 0: +b3 -b1")] {
+            let nodes = sets[..count].join(" ");
+            let mut directory = zoned(&sets[..1], &nodes);
+            directory.shards = directory.shards.into_values().map(|it| (DIRECTORY, it)).collect();
+
+            let plan = directory.spread_over_units(&zoned(&sets[..count], &nodes), &names(&nodes));
+            assert_eq!(describe(&plan), expected);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 compile_error!("the tests need `--cfg tokio_unstable`; unset RUSTFLAGS, or add that flag to it");
 
 mod blocking;
+mod client_threads;
 mod fair_pool;
 #[cfg(feature = "simulation")]
 pub mod simulation;
@@ -16,6 +17,7 @@ mod tcp;
 use tokio::task::JoinHandle;
 
 pub use blocking::{is_simulated, run_blocking, run_in_background, run_in_place, run_on_thread};
+pub use client_threads::ClientThreads;
 pub use fair_pool::FairPool;
 pub use tcp::{TcpListener, TcpStream};
 

@@ -53,7 +53,7 @@ pub(crate) enum AccountCommand {
         #[command(flatten)]
         account: AccountArgument,
     },
-    /// Set the maximum balance of an account. A higher balance is kept, but cannot grow.
+    /// Set the maximum balance of an account. A higher balance is kept, and grows only by refunds.
     #[command(
         after_help = "Example: redpacket-app account set-limit 0000000000000000000000000000000a 1000.00"
     )]

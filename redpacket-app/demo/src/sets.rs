@@ -27,7 +27,7 @@ pub struct Sets {
 }
 
 /// A client of the HTTP API of all app nodes.
-pub(crate) fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> {
+pub fn phone_client(cluster: &ClusterFile) -> Result<PhoneClient, Error> {
     let addresses = cluster.app.iter().map(|node| node.http.clone()).collect();
     let client = PhoneClient::new(addresses, &connection::connector()).map_err(|_| Error::NoApp)?;
     Ok(client.with_timeout(CALL_TIMEOUT))

@@ -14,7 +14,7 @@
 //! counted it and the target has not.
 //!
 //! If the target cannot credit a transfer, it returns the money. A share of a packet cannot return
-//! to its escrow, so it stays in the target's suspense account until an operator resolves it. So do
+//! to its escrow, so it stays in the target's suspense account until it is retried. So do
 //! the refund of an order and a reversal.
 //!
 //! Invariant: a target refuses a well-formed payment only for temporary reasons, because a refused

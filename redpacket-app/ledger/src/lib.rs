@@ -104,5 +104,5 @@ pub use state::{BalanceSums, LedgerCounts};
 pub use statement::{
     EntryKind, StatementLine, StatementOrder, StatementPage, StatementQuery, StatementTail,
 };
-pub use suspense::SuspenseItem;
+pub use suspense::{Obstacle, SuspenseItem};
 pub use view::LedgerView;

@@ -202,7 +202,7 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
 }
 
 /// The customer that owns an account row or a pending credit row. Returns `None` for all other
-/// rows, because a change of those does not affect what a client displays.
+/// rows.
 #[must_use]
 pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
     let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {

@@ -2,8 +2,8 @@
 //!
 //! An account may be closed, unknown, or at its maximum balance. Its credit must neither be lost
 //! nor block the credits after it, so the money moves to the suspense account, which is the
-//! ledger's own account for such money. It stays there as a [`SuspenseItem`] until an operator
-//! retries the credit. This is rare, because an account with pending credits cannot be closed.
+//! ledger's own account for such money. It stays there as a [`SuspenseItem`] until the server or
+//! an operator retries the credit.
 
 use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
@@ -37,6 +37,37 @@ pub struct SuspenseItem {
 }
 
 impl Tagged for SuspenseItem {}
+
+/// Why an account cannot take a [`SuspenseItem`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The account is at its maximum balance. Its owner can make room.
+    AccountFull,
+    /// The amount alone is above the maximum balance.
+    AmountTooLarge,
+    /// The account is closed, or the money was suspended for another reason than a lack of room.
+    AccountUnusable,
+}
+
+impl SuspenseItem {
+    /// What keeps the money from `account`, the current row of its payee.
+    pub(crate) fn obstacle(&self, account: Option<&Account>) -> Option<Obstacle> {
+        let customer = account.and_then(Account::customer).filter(|it| it.is_open());
+        let (Some(account), Some(customer)) = (account, customer) else {
+            return Some(Obstacle::AccountUnusable);
+        };
+
+        if self.reason != Refusal::MaxBalanceExceeded {
+            Some(Obstacle::AccountUnusable)
+        } else if account.check_max_balance(self.money.amount).is_ok() {
+            None
+        } else if self.money.amount > customer.max_balance {
+            Some(Obstacle::AmountTooLarge)
+        } else {
+            Some(Obstacle::AccountFull)
+        }
+    }
+}
 
 /// A payment that is about to be credited to a customer's account in this shard.
 #[derive(Clone, Copy, Debug)]

@@ -5,12 +5,13 @@ use tercet_machine::{Layout, LoadError, RowSource, TimestampMs, prefix_end};
 
 use crate::account::{Account, AccountKey};
 use crate::hold::ActiveHold;
-use crate::idempotency::{IdempotencyKey, StoredResult};
+use crate::idempotency::{Fingerprint, IdempotencyKey, StoredResult};
 use crate::ids::{AccountId, JournalNumber, OrderId, PendingCreditKey, TransferId};
 use crate::journal::{JournalEntry, JournalPage};
 use crate::journal_reader::JournalReader;
 use crate::limits::{MAX_PAGE_ITEMS, MAX_PENDING_CREDITS_PER_ACCOUNT};
 use crate::money::Fen;
+use crate::operation::Operation;
 use crate::order::{Merchant, Order};
 use crate::password::PasswordHash;
 use crate::pending_credit::PendingCredit;
@@ -18,7 +19,7 @@ use crate::row_key::RowKey;
 use crate::spending_limit::SpendingLimit;
 use crate::state::State;
 use crate::statement::{self, StatementPage, StatementQuery};
-use crate::suspense::SuspenseItem;
+use crate::suspense::{Obstacle, SuspenseItem};
 use crate::{buckets, rows};
 
 /// The rows of a shard. Every read fails if the store fails or a row is damaged.
@@ -118,6 +119,15 @@ impl<'a> LedgerView<'a> {
         buckets::find(&value, last_byte).map_err(|error| LoadError::row(bucket.as_slice(), error))
     }
 
+    /// Whether this operation, with the same id and the same terms, has moved money.
+    pub fn is_booked(&self, operation: &Operation) -> Result<bool, LoadError> {
+        let Some(key) = operation.idempotency_key() else { return Ok(false) };
+        let Some(stored) = self.transfer(key)? else { return Ok(false) };
+
+        let has_same_terms = stored.fingerprint == Fingerprint::of(&rows::bytes_of(operation));
+        Ok(has_same_terms && stored.effect.journal_number().is_some())
+    }
+
     /// A hold that has not ended.
     pub fn hold(&self, hold: TransferId) -> Result<Option<ActiveHold>, LoadError> {
         self.get(rows::hold(hold))
@@ -179,6 +189,16 @@ impl<'a> LedgerView<'a> {
     ) -> Result<Vec<(JournalNumber, SuspenseItem)>, LoadError> {
         let from = rows::suspense_item(after.next());
         self.page(from.as_slice(), &prefix_end(&[rows::SUSPENSE_ITEM]), limit.min(MAX_PAGE_ITEMS))
+    }
+
+    /// The money that the journal entry `number` has suspended, unless it was retried since.
+    pub fn suspense_item(&self, number: JournalNumber) -> Result<Option<SuspenseItem>, LoadError> {
+        self.get(rows::suspense_item(number))
+    }
+
+    /// Why the account of `item` cannot take it now, or `None` if it can.
+    pub fn obstacle(&self, item: &SuspenseItem) -> Result<Option<Obstacle>, LoadError> {
+        Ok(item.obstacle(self.account(AccountKey::Customer(item.account))?.as_ref()))
     }
 
     /// The account to which an operator has booked a suspense item, if it is not the one that the money was for.

@@ -29,6 +29,16 @@ pub enum Invariant {
     Luckiest,
 }
 
+/// The live packets that [`audit_since`] reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LivePackets {
+    /// All of them. A packet lives for a day, so they can be very many.
+    #[default]
+    All,
+    /// Those with a share that is not credited. The others are read once they have ended.
+    Uncredited,
+}
+
 /// A violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvariantViolation {
@@ -107,6 +117,7 @@ pub fn audit(source: &dyn RowSource, visit: PacketVisitor<'_>) -> Result<AuditRe
 pub fn audit_since(
     source: &dyn RowSource,
     settled: u64,
+    live: LivePackets,
     visit: PacketVisitor<'_>,
 ) -> Result<AuditReport, LoadError> {
     let mut report = AuditReport::default();
@@ -117,26 +128,45 @@ pub fn audit_since(
             visit(&view)
         })
     };
+
     // These keys have a time or a number, and then the packet.
-    for from in [&[rows::EXPIRY][..], &[rows::REFUND], &rows::settled_after(settled)] {
+    if live == LivePackets::All {
+        visit_keys(source, &[rows::EXPIRY], &mut |(_, id): (u64, PacketId)| {
+            check_if(id, &|_| true)
+        })?;
+    }
+    for from in [&[rows::REFUND][..], &rows::settled_after(settled)] {
         visit_keys(source, from, &mut |(_, id): (u64, PacketId)| check_if(id, &|_| true))?;
     }
-    // Any other packet that is not settled has an uncredited share. Its first one selects it.
+
+    // Any other packet is selected by its first uncredited share.
     visit_keys(source, &[rows::UNCREDITED], &mut |(key, number): (ListCursor, u16)| {
         check_if(key.packet, &|view| {
             let first = (1..).zip(&view.shares).find(|(_, share)| !share.is_credited());
-            matches!(view.progress.phase, PacketPhase::SoldOut | PacketPhase::Refunded)
-                && first.is_some_and(|(first, _): (u16, _)| first == number)
+            let was_read = match view.progress.phase {
+                PacketPhase::Live => live == LivePackets::All,
+                PacketPhase::RefundPending => true,
+                PacketPhase::SoldOut | PacketPhase::Refunded => false,
+            };
+            !was_read && first.is_some_and(|(first, _): (u16, _)| first == number)
         })
     })?;
-    let unsettled = |PacketCounts { live, uncredited, refunds, fen, .. }| {
-        ([live, uncredited, refunds], [fen.left, fen.uncredited, fen.refunding])
-    };
+
     let stored = read::counts(source)?;
-    let counts_match = unsettled(stored) == unsettled(report.counts);
+    if live == LivePackets::Uncredited {
+        report.counts.live = stored.live;
+        report.counts.fen.left = stored.fen.left;
+    }
+    let counts_match = unsettled(&stored) == unsettled(&report.counts);
     let what = "the stored counts differ from the packets that are not settled";
     report.check(None, counts_match, (Invariant::Sums, what));
     Ok(AuditReport { counts: stored, ..report })
+}
+
+/// The numbers and amounts of what is not settled.
+fn unsettled(counts: &PacketCounts) -> impl PartialEq + use<> {
+    let PacketCounts { live, uncredited, refunds, fen, .. } = *counts;
+    ([live, uncredited, refunds], [fen.left, fen.uncredited, fen.refunding])
 }
 
 fn read_packet(

@@ -27,6 +27,7 @@
 )]
 
 mod audit;
+mod change;
 mod chat;
 mod claim;
 mod command;
@@ -53,7 +54,8 @@ mod sizes;
 pub mod sweep;
 mod user;
 
-pub use audit::{AuditReport, Invariant, InvariantViolation, audit, audit_since};
+pub use audit::{AuditReport, Invariant, InvariantViolation, LivePackets, audit, audit_since};
+pub use change::Change;
 pub use chat::{Chat, ChatMember};
 pub use claim::{Claim, Credit, CreditState, Refund, Share};
 pub use command::{Command, OpenPacket, OrphanedPayment, Reply};
@@ -72,5 +74,4 @@ pub use redpacket_types::{
 };
 pub use refusal::Refusal;
 pub use result_cache::{CachedResult, ResultCache};
-pub use rows::id_of_row;
 pub use user::{User, YearTotals, year_of};

@@ -103,17 +103,39 @@ pub fn received(
     }
     let mut items = Vec::with_capacity(cursors.len());
     for (cursor, item) in cursors.iter().zip(packet_items(source, user.set(), &cursors)?) {
-        let PacketItem { packet, progress } = item;
-        let Receipt { claim, is_luckiest } = match progress {
-            Some(progress) => Receipt {
-                claim: rows::read_existing(source, &rows::claim(cursor.packet, user))?,
-                is_luckiest: progress.luckiest(&packet) == Some(user),
-            },
-            None => rows::read_existing(source, &rows::receipt(cursor.packet, user))?,
-        };
-        items.push((*cursor, ReceivedItem { packet, claim, is_luckiest }));
+        let received = received_item(source, user, cursor.packet, item)?;
+        let received = received.ok_or_else(|| rows::missing(&rows::claim(cursor.packet, user)))?;
+        items.push((*cursor, received));
     }
     Ok(ListPage { items, next })
+}
+
+/// A packet as the lists of the set `home` have it, unless it is dropped.
+pub fn packet_item(
+    source: &dyn RowSource,
+    home: SetId,
+    id: PacketId,
+) -> Result<Option<PacketItem>, LoadError> {
+    let Some(packet) = rows::read(source, &rows::packet_in(home, id))? else { return Ok(None) };
+    let progress = if id.set() == home { rows::read(source, &rows::progress(id))? } else { None };
+    Ok(Some(PacketItem { packet, progress }))
+}
+
+/// The share that `user` has of the packet `id`, as in [`received`].
+pub fn received_item(
+    source: &dyn RowSource,
+    user: UserId,
+    id: PacketId,
+    PacketItem { packet, progress }: PacketItem,
+) -> Result<Option<ReceivedItem>, LoadError> {
+    let receipt = match progress {
+        Some(progress) => {
+            let is_luckiest = progress.luckiest(&packet) == Some(user);
+            rows::read(source, &rows::claim(id, user))?.map(|claim| Receipt { claim, is_luckiest })
+        }
+        None => rows::read(source, &rows::receipt(id, user))?,
+    };
+    Ok(receipt.map(|Receipt { claim, is_luckiest }| ReceivedItem { packet, claim, is_luckiest }))
 }
 
 /// Members of a chat of this set in the order of their ids, starting after the user `after`.

@@ -61,18 +61,6 @@ const CHAT_COUNTER: u8 = 0x52;
 const DROPPED_COPIES: u8 = 0x53;
 const LOST_NOTICES: u8 = 0x54;
 
-/// The id of the user, chat or packet that follows the tag in the key of a row. `None` for orders,
-/// indexes by time and counts.
-#[must_use]
-pub fn id_of_row(key: &[u8]) -> Option<u128> {
-    match key.split_first()? {
-        (&(USER..=CHAT_OF | LOGIN | CHAT_COPY | PACKET..=RECEIPT | SENT..=LUCKIEST), id) => {
-            id.first_chunk().map(|id| u128::from_be_bytes(*id))
-        }
-        _ => None,
-    }
-}
-
 /// Writes a key: its tag, then the layout of each part.
 macro_rules! key {
     ($tag:expr $(, $part:expr)+) => {{
@@ -252,8 +240,12 @@ pub(crate) fn read_existing<T: Layout>(source: &dyn RowSource, key: &[u8]) -> Re
 }
 
 fn decode_existing<T: Layout>(key: &[u8], value: Option<Bytes>) -> Result<T, LoadError> {
-    let missing = DecodeError::Invalid("row: an index refers to it, but it is missing");
-    decode(key, &value.ok_or_else(|| LoadError::row(key, missing))?)
+    decode(key, &value.ok_or_else(|| missing(key))?)
+}
+
+/// The error for a row that has to exist.
+pub(crate) fn missing(key: &[u8]) -> LoadError {
+    LoadError::row(key, DecodeError::Invalid("row: an index refers to it, but it is missing"))
 }
 
 /// Decodes the value of a row.

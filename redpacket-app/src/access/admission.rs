@@ -1,23 +1,26 @@
 //! Admission control: every request of a phone passes it before it is processed.
 //!
 //! It has the rate limits of users and addresses, the operator's degradation, and the
-//! [load shedder](super::load_shedding). No request waits in it.
+//! [waiting room](super::waiting_room). No request waits in it.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use redpacket_packets::UserId;
 use tercet_proto::child_span;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
-use crate::access::degradation::Degradation;
-use crate::access::load_shedding::{LoadShedder, RequestClass, RunningRequest};
-use crate::access::rate_limits::KeyedRateLimiter;
-use crate::config::Config;
+use crate::access::waiting_room::{Visit, WaitingRoom};
 use crate::failure::Failure;
-use crate::limits::{MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
+use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_REQUESTS_IN_FLIGHT, RATE_BURST};
+use crate::overload::degradation::Degradation;
+use crate::overload::rate_limits::KeyedRateLimiter;
+use crate::overload::{LoadMonitor, RequestClass, RunningRequest};
 
-/// A request that is being processed. Dropping it frees its permit.
+/// A request that is being processed, until this is dropped.
 pub(crate) struct AdmittedRequest {
     _running: RunningRequest,
     /// See [`crate::sets::Sets::permit_to_wait`].
@@ -25,7 +28,7 @@ pub(crate) struct AdmittedRequest {
 }
 
 impl AdmittedRequest {
-    /// Holds a second permit for as long as the request is processed.
+    /// Holds a permit for as long as the request is processed.
     pub(crate) fn holding(self, waiting: Option<OwnedSemaphorePermit>) -> Self {
         Self { _waiting: waiting, ..self }
     }
@@ -45,9 +48,22 @@ fn rate_limit_key(address: IpAddr) -> Option<IpAddr> {
     (!key.is_loopback()).then_some(key)
 }
 
+/// The operator's rate limits. 0 means no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestRates {
+    pub(crate) user_per_s: u32,
+    pub(crate) address_per_s: u32,
+    pub(crate) address_new_users_per_minute: u32,
+    pub(crate) new_users_per_minute: u32,
+    pub(crate) address_sign_ins_per_minute: u32,
+}
+
 /// Admission control of a node.
 pub(crate) struct AdmissionControl {
-    pub(crate) shedder: LoadShedder,
+    load: LoadMonitor,
+    waiting_room: Mutex<WaitingRoom>,
+    /// The requests of each class that were refused for lack of capacity.
+    shed: [AtomicU64; RequestClass::NAMES.len()],
     users: KeyedRateLimiter<UserId>,
     addresses: KeyedRateLimiter<IpAddr>,
     new_users_by_address: KeyedRateLimiter<IpAddr>,
@@ -57,14 +73,20 @@ pub(crate) struct AdmissionControl {
 }
 
 impl AdmissionControl {
-    pub(crate) fn new(config: &Config, degradation: Arc<Degradation>) -> Self {
+    pub(crate) fn new(
+        rates: RequestRates,
+        load: LoadMonitor,
+        degradation: Arc<Degradation>,
+    ) -> Self {
         Self {
-            shedder: LoadShedder::default(),
-            users: KeyedRateLimiter::per_second(config.user_rate(), RATE_BURST),
-            addresses: KeyedRateLimiter::per_second(config.address_rate, RATE_BURST),
-            new_users_by_address: KeyedRateLimiter::per_minute(config.address_new_users_per_minute),
-            new_users: KeyedRateLimiter::per_minute(config.new_users_per_minute),
-            sign_ins_by_address: KeyedRateLimiter::per_minute(config.address_sign_ins_per_minute),
+            load,
+            waiting_room: Mutex::new(WaitingRoom::new(Instant::now())),
+            shed: Default::default(),
+            users: KeyedRateLimiter::per_second(rates.user_per_s, RATE_BURST),
+            addresses: KeyedRateLimiter::per_second(rates.address_per_s, RATE_BURST),
+            new_users_by_address: KeyedRateLimiter::per_minute(rates.address_new_users_per_minute),
+            new_users: KeyedRateLimiter::per_minute(rates.new_users_per_minute),
+            sign_ins_by_address: KeyedRateLimiter::per_minute(rates.address_sign_ins_per_minute),
             degradation,
         }
     }
@@ -90,18 +112,39 @@ impl AdmissionControl {
         address.and_then(rate_limit_key).map_or(Ok(()), |key| self.sign_ins_by_address.check(&key))
     }
 
-    /// Admits a request. Errors: `Busy`.
+    /// Admits a request. `subject` is the id of the packet or order that it is about, or empty. Errors: `Busy`.
     pub(crate) fn admit(
         &self,
         class: RequestClass,
         user: UserId,
+        subject: &str,
     ) -> Result<AdmittedRequest, Failure> {
         let _span = child_span!("access.enter");
         self.users.check(&user)?;
         self.degradation.check(class)?;
-        self.shedder.check(class, user)?;
-        let running = self.shedder.begin(class, MAX_REQUESTS_IN_FLIGHT)?;
+
+        let running = self.load.begin_request();
+        if let Some(after_ms) = self.time_to_wait_ms(Visit::new(class, user, subject)) {
+            self.shed[class as usize].fetch_add(1, Ordering::Relaxed);
+            self.load.record_refusal();
+            return Err(Failure::Busy { after_ms });
+        }
         Ok(AdmittedRequest { _running: running, _waiting: None })
+    }
+
+    fn time_to_wait_ms(&self, visit: Option<Visit>) -> Option<u64> {
+        if self.load.running() > MAX_REQUESTS_IN_FLIGHT {
+            return Some(BUSY_RETRY_AFTER_MS);
+        }
+
+        let delay = self.load.delay();
+        let wait = self.waiting_room.lock().enter(visit?, delay, Instant::now()).err()?;
+        Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// The requests of each class that were refused for lack of capacity since the start.
+    pub(crate) fn shed(&self) -> impl Iterator<Item = u64> {
+        self.shed.iter().map(|count| count.load(Ordering::Relaxed))
     }
 }
 
@@ -110,6 +153,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
+    use crate::config::Config;
 
     fn admission(flags: &str) -> AdmissionControl {
         let line = format!(
@@ -117,11 +161,15 @@ mod tests {
              --member 1=127.0.0.1:1 --queue 127.0.0.1:4 {flags}"
         );
         let config = Config::try_parse_from(line.split_whitespace()).expect("the flags are valid");
-        AdmissionControl::new(&config, Arc::new(Degradation::load(&config.data)))
+        AdmissionControl::new(
+            config.request_rates(),
+            LoadMonitor::new(),
+            Arc::new(Degradation::load(&config.data)),
+        )
     }
 
-    #[test]
-    fn registrations_are_limited_by_address_and_in_total() {
+    #[tokio::test]
+    async fn registrations_are_limited_by_address_and_in_total() {
         let admission = admission("--address-new-users-per-minute 3 --new-users-per-minute 8");
         let accepted_registrations = |address: &str, count: usize| {
             let address = address.parse().ok();
@@ -145,8 +193,8 @@ mod tests {
         );
     }
 
-    #[test]
-    fn sign_ins_are_limited_by_address() {
+    #[tokio::test]
+    async fn sign_ins_are_limited_by_address() {
         let admission = admission("--address-sign-ins-per-minute 3");
         let accepted = |address: &str| {
             (0..9).filter(|_| admission.check_sign_in(address.parse().ok()).is_ok()).count()
@@ -154,8 +202,8 @@ mod tests {
         assert_eq!((accepted("192.0.2.1"), accepted("192.0.2.2")), (3, 3));
     }
 
-    #[test]
-    fn requests_are_limited_by_address() {
+    #[tokio::test]
+    async fn requests_are_limited_by_address() {
         let admission = admission("--address-rate 1");
         let accepted = |host: u8| {
             (0..9).filter(|_| admission.check_address([192, 0, 2, host].into()).is_ok()).count()

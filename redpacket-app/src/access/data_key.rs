@@ -1,4 +1,4 @@
-//! Gets the cluster's data key from the directory; see [`super::keys`]. The first node to start creates it.
+//! Gets the cluster's data key from the directory; see [`crate::keys`]. The first node to start creates it.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use bytes::Bytes;
 use redpacket_packets::directory::{DirectoryCommand, DirectoryMachine};
 use tokio::time::sleep;
 
-use super::keys::{DataKey, Fingerprint, SessionKeys};
 use crate::failure::Failure;
+use crate::keys::{DataKey, Fingerprint, SessionKeys};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::shard::Shard;
 

@@ -1,9 +1,8 @@
 //! Reads and changes logins, and checks that a session has not been ended. A *login* is the record
 //! with a user's username, credentials and sessions.
 //!
-//! Every request needs that check. Its result is cached, and the login is read again from local
-//! rows only when [`ChangeCounters`] shows that a row of the user has changed. So a session ends on
-//! each node of the user's set as soon as the node has applied the change.
+//! Every request needs that check. It reads a local row, so a session ends on each node of the user's
+//! set as soon as the node has applied the change.
 
 use std::sync::Arc;
 
@@ -18,33 +17,18 @@ use crate::failure::{Failure, RequestError, after_commit, unexpected};
 use crate::limits::{
     COMMAND_TIMEOUT, MAX_CACHE_KEYS, MAX_DEVICE_NAME_CHARS, MAX_LOGIN_WRITE_ATTEMPTS,
 };
-use crate::packet::change_counters::ChangeCounters;
 use crate::sets::SetShards;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CachedSession {
-    /// The session is active. The value is the user's change counter just before the login was
-    /// read; the entry is stale once the counter differs.
-    Active(u64),
-    /// The session has ended. This never changes.
-    Ended,
-}
 
 pub(crate) struct Logins {
     shards: Arc<SetShards>,
-    changes: Arc<ChangeCounters>,
     session_ms: u64,
-    /// The result of the last check, by session id.
-    cache: Mutex<LruCache<u128, CachedSession>>,
+    /// The ids of sessions that were found to have ended.
+    ended: Mutex<LruCache<u128, ()>>,
 }
 
 impl Logins {
-    pub(crate) fn new(
-        shards: Arc<SetShards>,
-        changes: Arc<ChangeCounters>,
-        session_ms: u64,
-    ) -> Self {
-        Self { shards, changes, session_ms, cache: Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)) }
+    pub(crate) fn new(shards: Arc<SetShards>, session_ms: u64) -> Self {
+        Self { shards, session_ms, ended: Mutex::new(LruCache::sparse(MAX_CACHE_KEYS)) }
     }
 
     /// The current login of a user; an empty one if there is none.
@@ -117,25 +101,14 @@ impl Logins {
 
     /// Whether an earlier check has found that the session has ended.
     pub(crate) fn is_cached_as_ended(&self, session: &UserSession) -> bool {
-        self.cache.lock().peek(&session.id) == Some(&CachedSession::Ended)
+        self.ended.lock().contains(&session.id)
     }
 
     /// Whether the session is active according to the local replica. Errors: `NotApplied`.
     pub(crate) fn is_active_locally(&self, session: &UserSession) -> Result<bool, Failure> {
-        // Read the change counter before the login, so that a change during the read is noticed by
-        // the next call.
-        let active = CachedSession::Active(self.changes.sum(&[session.user.0]));
-        if self.cache.lock().get(&session.id) == Some(&active) {
-            return Ok(true);
-        }
-        let directory = &self.shards.packets;
-        let login = directory.read_local(|state| read::login(state.rows, session.user))?;
-        let is_active =
-            login.is_some_and(|login| login.sessions.iter().any(|stored| stored.id == session.id));
-        if is_active {
-            self.cache.lock().put(session.id, active);
-        }
-        Ok(is_active)
+        let login =
+            self.shards.packets.read_local(|state| read::login(state.rows, session.user))?;
+        Ok(login.is_some_and(|login| login.sessions.iter().any(|stored| stored.id == session.id)))
     }
 
     /// Checks that the session is active. Refuses: `BadToken` if it has ended. Errors:
@@ -149,7 +122,7 @@ impl Logins {
         if self.is_active_locally(session)? {
             return Ok(());
         }
-        self.cache.lock().put(session.id, CachedSession::Ended);
+        self.ended.lock().put(session.id, ());
         Err(RequestError::BadToken.into())
     }
 }

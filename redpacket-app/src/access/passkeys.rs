@@ -35,11 +35,12 @@ use webauthn_rp::{
     RegistrationServerState,
 };
 
-use crate::access::keys::SigningKeys;
+use crate::access::Access;
 use crate::access::logins::{Logins, device_name};
 use crate::access::session::UserSession;
 use crate::access::sign_in::check_unchanged;
 use crate::failure::{Failure, RequestError};
+use crate::keys::SigningKeys;
 use crate::sets::Sets;
 
 /// The purpose for which the state of a sign-in is signed.
@@ -213,7 +214,7 @@ impl Passkeys {
         if !sets.exists(user.set()).await? {
             return Err(rejected("unknown passkey"));
         }
-        let set = sets.home(user.set()).await?;
+        let set = sets.home::<Access>(user.set()).await?;
         let session = set.logins.begin_session(user, device, |login| {
             let passkey = login.passkeys.iter_mut().find(|passkey| passkey.id == id);
             let passkey = passkey.ok_or_else(|| rejected("unknown passkey"))?;
@@ -318,7 +319,7 @@ mod tests {
     #[test]
     fn ceremony_is_valid_for_one_purpose_and_one_cluster() {
         let [ours, theirs] = [1, 2].map(|key| {
-            Passkeys::new(None, crate::access::keys::ClusterKeys::derived_from(&[key]).passkeys)
+            Passkeys::new(None, crate::keys::ClusterKeys::derived_from(&[key]).passkeys)
         });
         let ceremony = ours.sign(b"one", vec![7]);
         assert_eq!(ours.verify(b"one", &ceremony).map(|state| state.state), Ok(vec![7].into()));

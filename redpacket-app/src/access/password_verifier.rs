@@ -9,16 +9,16 @@ use std::sync::Arc;
 use argon2::password_hash::{Error, PasswordHash as PhcString, SaltString};
 use argon2::{Argon2, PasswordHasher as _, PasswordVerifier as _};
 use bytes::Bytes;
-use redpacket_ledger::{Operation, PasswordAttempt, PasswordCheck, Refusal};
+use redpacket_ledger::{PasswordAttempt, PasswordCheck, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::failure::{Failure, RequestError};
 use crate::limits::{
-    BUSY_RETRY_AFTER_MS, COMMAND_TIMEOUT, MAX_PASSWORD_CHECKS, MAX_PASSWORDS_WAITING,
-    PASSWORD_PERMIT_TIMEOUT,
+    BUSY_RETRY_AFTER_MS, MAX_PASSWORD_CHECKS, MAX_PASSWORDS_WAITING, PASSWORD_PERMIT_TIMEOUT,
 };
 use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::tenpay::password_attempts::{clear_attempts, submit_attempt};
 
 /// Hashes and verifies the passwords with which users sign in.
 pub(crate) struct PasswordVerifier {
@@ -90,28 +90,6 @@ impl PasswordVerifier {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(busy()),
         }
-    }
-}
-
-/// Has the ledger accept or count an attempt. Refuses: as its `CheckPassword`. Errors: `Busy`,
-/// `NotApplied`.
-pub(crate) async fn submit_attempt(
-    ledger_writer: &LedgerWriter,
-    attempt: PasswordAttempt,
-) -> Result<(), Failure> {
-    let check = Operation::CheckPassword(attempt);
-    match ledger_writer.execute(check, COMMAND_TIMEOUT).await {
-        // The attempt may be counted, but the call that needs the password did not happen.
-        Err(Failure::Unknown(reason)) => Err(Failure::NotApplied(reason)),
-        checked => checked.map(drop),
-    }
-}
-
-/// Resets an attempt counter. If that fails, the next correct password resets it.
-pub(crate) async fn clear_attempts(ledger_writer: &LedgerWriter, counter: PasswordCheck) {
-    let clear = Operation::ClearPasswordChecks(counter);
-    if let Err(failure) = ledger_writer.execute(clear, COMMAND_TIMEOUT).await {
-        tracing::debug!(%failure, "cannot clear the count of attempts");
     }
 }
 

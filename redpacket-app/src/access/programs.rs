@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::access::keys::{check_secret, read_secret};
+use crate::keys::{check_secret, read_secret};
 
 /// The SHA-256 of each credential, by the program's name.
 #[derive(Clone, Default)]
@@ -60,7 +60,7 @@ fn digest(credential: &str) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::keys::write_secret;
+    use crate::keys::write_secret;
 
     #[test]
     fn program_is_found_by_its_credential_and_weak_ones_are_refused() {

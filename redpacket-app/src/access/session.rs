@@ -15,9 +15,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use redpacket_packets::UserId;
 use tercet_machine::TimestampMs;
 
-use crate::access::keys::SigningKeys;
 use crate::access::programs::ProgramCredentials;
 use crate::failure::RequestError;
+use crate::keys::SigningKeys;
 
 /// Length of the signed part of a token: the user, the end and the session id.
 const BODY_BYTES: usize = 40;
@@ -29,14 +29,6 @@ pub(crate) struct UserSession {
     /// End of the session. Using it does not extend it.
     pub(crate) ends: TimestampMs,
     pub(crate) id: u128,
-}
-
-/// The user whom a session token names. Nothing is verified.
-pub(crate) fn claimed_user(token: &str) -> Option<UserId> {
-    // Four digits are three bytes.
-    let mut start = [0; 18];
-    URL_SAFE_NO_PAD.decode_slice(token.get(..24)?, &mut start).ok()?;
-    Some(UserId(u128::from_be_bytes(*start.first_chunk()?)))
 }
 
 /// Creates and verifies tokens.
@@ -128,7 +120,7 @@ impl SessionTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::keys::ClusterKeys;
+    use crate::keys::ClusterKeys;
 
     const PROGRAM: &str = "reports.0123456789abcdef0123456789abcdef";
 

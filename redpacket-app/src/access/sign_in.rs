@@ -18,12 +18,11 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::access::session::UserSession;
-use crate::app::App;
+use crate::access::{Access, AccessNode};
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::ids::derive_id;
 use crate::limits::{ACCOUNT_PASSWORD_CHARS, SIGN_IN_COUNT_SLOTS, USERNAME_BYTES};
 use crate::pay::payment_passwords::check_strength;
-use crate::sets::Set;
 
 /// Scope of the attempt counters for account passwords. Payment passwords use scope 0.
 const ACCOUNT_PASSWORD_SCOPE: u128 = 1;
@@ -49,29 +48,29 @@ pub(crate) struct SignInForm {
 
 impl SignInForm {
     /// The user whom the form names, if that user exists. It is not authenticated.
-    pub(crate) fn named_user(&self, app: &App) -> Option<UserId> {
-        app.sets.find_username_locally(&parse_username(&self.username).ok()?).ok()?
+    pub(crate) fn named_user(&self, node: &AccessNode) -> Option<UserId> {
+        node.sets.find_username_locally(&parse_username(&self.username).ok()?).ok()?
     }
 }
 
 /// Creates a user with a wallet and a login.
 ///
 /// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `UsernameTaken`,
-/// `LockedOut`; as [`Set::register`]. Errors: `Busy`.
+/// `LockedOut`; as `RedPacket::register`. Errors: `Busy`.
 pub(crate) async fn sign_up(
-    app: &App,
+    node: &AccessNode,
     form: &SignInForm,
     address: Option<IpAddr>,
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     check_new_password(&form.password, &username)?;
     let recovery_hash = recovery_hash(&form.recovery_code)?;
-    app.check_funding(form.fund_fen, None)?;
+    node.check_funding(form.fund_fen, None)?;
     // The row of a username stays, so everything that could refuse the user is checked first.
     Command::RegisterUser { user: UserId(0), name: form.name.clone() }.check_sizes()?;
-    app.admission.check_new_user(address)?;
-    let user = app.sets.claim_username(&username).await?;
-    let set = app.sets.home(user.set()).await?;
+    node.admission.check_new_user(address)?;
+    let user = node.sets.claim_username(&username).await?;
+    let set = node.sets.home::<Access>(user.set()).await?;
     // The username is taken only once its user has a login. Until then, any sign-up completes it.
     let login = set.logins.get(user).await?;
     if login.revision > 0 && login.recovery_hash != recovery_hash {
@@ -86,7 +85,7 @@ pub(crate) async fn sign_up(
     }
     let password_hash = set.account_passwords.hash(&form.password).await?;
     // The login is written last, so an account with a login is always complete.
-    match set.register(user, &form.name, form.fund_fen).await {
+    match set.red_packet.register(user, &form.name, form.fund_fen).await {
         Err(failure) if failure == Refusal::AlreadyExists.into() => {
             Err(Refusal::UsernameTaken.into())
         }
@@ -108,13 +107,13 @@ pub(crate) async fn sign_up(
 
 /// Begins a session by password. Refuses: `UsernameInvalid`, `LockedOut`, `SignInFailed`.
 pub(crate) async fn sign_in(
-    app: &App,
+    node: &AccessNode,
     form: &SignInForm,
     address: Option<IpAddr>,
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
-    app.admission.check_sign_in(address)?;
-    let (set, user_and_login) = find_login(app, &username).await?;
+    node.admission.check_sign_in(address)?;
+    let (set, user_and_login) = find_login(node, &username).await?;
     let hash = match &user_and_login {
         Some((_, login)) => login.password_hash.clone(),
         None => Bytes::from_static(UNMATCHABLE_HASH.as_bytes()),
@@ -133,19 +132,19 @@ pub(crate) async fn sign_in(
 /// Refuses: `UsernameInvalid`, `AccountPasswordWeak`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
 /// `LockedOut`.
 pub(crate) async fn recover(
-    app: &App,
+    node: &AccessNode,
     form: &SignInForm,
     address: Option<IpAddr>,
 ) -> Result<UserSession, Failure> {
     let username = parse_username(&form.username)?;
     check_new_password(&form.password, &username)?;
     let (code_hash, new_code_hash) = recovery_hashes(&form.recovery_code, &form.new_recovery_code)?;
-    app.admission.check_sign_in(address)?;
-    let (set, found) = find_login(app, &username).await?;
+    node.admission.check_sign_in(address)?;
+    let (set, found) = find_login(node, &username).await?;
     let (user, found) = found.ok_or(RequestError::RecoveryCodeWrong)?;
     let session = if found.recovery_hash == code_hash {
         let password_hash = set.account_passwords.hash(&form.password).await?;
-        let now = app.now();
+        let now = node.now();
         let session = set.logins.begin_session(user, &form.device, |login| {
             if login.recovery_hash == new_code_hash {
                 let reason = "another attempt of this recovery came first: retry";
@@ -181,14 +180,14 @@ pub(crate) async fn recover(
 /// The set of a username, with the user and the login if they exist. The attempts on an unknown
 /// username are counted in a set that its hash selects.
 async fn find_login(
-    app: &App,
+    node: &AccessNode,
     username: &str,
-) -> Result<(Arc<Set>, Option<(UserId, Login)>), Failure> {
-    let Some(user) = app.sets.find_username(username).await? else {
-        let number = derive_id(&[username.as_bytes()]) % u128::from(app.sets.count().max(1));
-        return Ok((app.sets.home(SetId(u16::try_from(number).unwrap_or(0))).await?, None));
+) -> Result<(Arc<Access>, Option<(UserId, Login)>), Failure> {
+    let Some(user) = node.sets.find_username(username).await? else {
+        let number = derive_id(&[username.as_bytes()]) % u128::from(node.sets.count().max(1));
+        return Ok((node.sets.home(SetId(u16::try_from(number).unwrap_or(0))).await?, None));
     };
-    let set = app.sets.home(user.set()).await?;
+    let set = node.sets.home::<Access>(user.set()).await?;
     let login = set.logins.get(user).await?;
     // A sign-up that was interrupted has no login yet.
     Ok((set, (login.revision > 0).then_some((user, login))))
@@ -196,7 +195,7 @@ async fn find_login(
 
 /// Checks the password of a signed-in user, before a change of credentials. Returns the login.
 /// Refuses: `LockedOut`, `SignInFailed`.
-pub(crate) async fn confirm(set: &Set, user: UserId, password: &str) -> Result<Login, Failure> {
+pub(crate) async fn confirm(set: &Access, user: UserId, password: &str) -> Result<Login, Failure> {
     let login = set.logins.get(user).await?;
     let counter = session_attempt_counter(user);
     if login.password_hash.is_empty()
@@ -211,7 +210,7 @@ pub(crate) async fn confirm(set: &Set, user: UserId, password: &str) -> Result<L
 /// attacker with the old password may have added one. Refuses: as [`confirm`];
 /// `AccountPasswordWeak`.
 pub(crate) async fn change_password(
-    set: &Set,
+    set: &Access,
     (user, current_session): (UserId, Option<u128>),
     password: &str,
     new_password: &str,
@@ -237,14 +236,14 @@ pub(crate) async fn change_password(
 /// Replaces the recovery code. The code can reset the payment password, so the payment password is
 /// required too. Refuses: `RecoveryCodeWrong`; as [`confirm`]; `PasswordNeeded`, `PasswordWrong`.
 pub(crate) async fn replace_recovery_code(
-    set: &Set,
+    set: &Access,
     user: UserId,
     (password, pay_password): (&str, &str),
     new_code: &str,
 ) -> Result<(), Failure> {
     let new_code_hash = recovery_hash(new_code)?;
     let confirmed = confirm(set, user, password).await?;
-    set.passwords.check_if_set(user, pay_password).await?;
+    set.pay.passwords.check_if_set(user, pay_password).await?;
     let update = set.logins.update(user, |login, _| {
         check_unchanged(login, &confirmed.password_hash)?;
         login.recovery_hash = new_code_hash;
@@ -259,7 +258,7 @@ pub(crate) async fn replace_recovery_code(
 /// Refuses: `PasswordWeak`, `PasswordCommon`, `RecoveryCodeWrong`, `RecoveryCodeReused`,
 /// `LockedOut`.
 pub(crate) async fn reset_pay_password(
-    set: &Set,
+    set: &Access,
     user: UserId,
     (code, new_code): (&str, &str),
     pay_password: &str,
@@ -281,14 +280,14 @@ pub(crate) async fn reset_pay_password(
     use_code.await?;
     if !is_unfinished {
         // The repeat of a complete reset has the password that was set, and changes nothing.
-        return set.passwords.check(user, pay_password).await.map_err(|failure| {
+        return set.pay.passwords.check(user, pay_password).await.map_err(|failure| {
             let is_wrong = [RequestError::PasswordWrong, RequestError::PasswordMissing]
                 .into_iter()
                 .any(|error| failure == error.into());
             if is_wrong { RequestError::RecoveryCodeWrong.into() } else { failure }
         });
     }
-    set.passwords.reset(user, pay_password).await.map_err(after_commit)?;
+    set.pay.passwords.reset(user, pay_password).await.map_err(after_commit)?;
     let finish = set.logins.update(user, |login, _| {
         login.unfinished_reset = [0; 32];
         Ok(())

@@ -1,5 +1,5 @@
 //! Checks the credentials of a call before its body is read, for HTTP and gRPC alike. Each protocol
-//! says which [`Access`] its calls require.
+//! says which [`Requirement`] its calls require.
 //!
 //! The handlers then check that a token or key is still in use, and that it belongs to the user or
 //! merchant in the request.
@@ -36,7 +36,7 @@ const _: () = assert!(2 * MAX_ANONYMOUS_SHARE_BYTES <= MAX_ANONYMOUS_BYTES);
 
 /// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum Requirement {
     /// Everyone.
     Open,
     /// Signed-in users, and programs.
@@ -138,14 +138,14 @@ impl Authentication {
     /// Refuses: `BadToken`, `OperatorNeeded`. Errors: "not applied" while the node is starting.
     pub(super) fn check(
         &self,
-        access: Access,
+        requirement: Requirement,
         path: &str,
         headers: &HeaderMap,
         peer: &PeerInfo,
     ) -> Result<Caller<'_>, Failure> {
-        let caller = match access {
-            Access::Operator if self.is_backup(path, headers) => Ok(Caller::Operator),
-            _ => self.identify(access, token_in(headers), peer),
+        let caller = match requirement {
+            Requirement::Operator if self.is_backup(path, headers) => Ok(Caller::Operator),
+            _ => self.identify(requirement, token_in(headers), peer),
         };
         match &caller {
             Ok(caller) => caller.protect(peer),
@@ -162,28 +162,28 @@ impl Authentication {
 
     fn identify(
         &self,
-        access: Access,
+        requirement: Requirement,
         token: Option<&str>,
         peer: &PeerInfo,
     ) -> Result<Caller<'_>, Failure> {
-        match access {
-            Access::Open => Ok(Caller::Anonymous),
-            Access::User => {
+        match requirement {
+            Requirement::Open => Ok(Caller::Anonymous),
+            Requirement::User => {
                 let app = started(&self.app_cell)?;
-                match app.sessions.authenticate(token, app.now())? {
+                match app.access.sessions.authenticate(token, app.access.now())? {
                     Some(session) => Ok(Caller::User(session.user)),
-                    None => Ok(Caller::Program(app.sessions.check_program(token)?)),
+                    None => Ok(Caller::Program(app.access.sessions.check_program(token)?)),
                 }
             }
-            Access::Merchant => {
-                let keys = &started(&self.app_cell)?.keys;
+            Requirement::Merchant => {
+                let keys = &started(&self.app_cell)?.pay.keys;
                 let (merchant, _) = merchant_keys::authenticate(&keys.merchants, token)?;
                 Ok(Caller::Merchant(merchant))
             }
-            Access::Program => {
-                Ok(Caller::Program(started(&self.app_cell)?.sessions.check_program(token)?))
+            Requirement::Program => {
+                Ok(Caller::Program(started(&self.app_cell)?.access.sessions.check_program(token)?))
             }
-            Access::Operator => {
+            Requirement::Operator => {
                 let is_member = |node| Ok(started(&self.app_cell)?.replica.is_member(node));
                 if may_operate(peer, self.is_plain, is_member)? {
                     Ok(Caller::Operator)

@@ -45,8 +45,7 @@ use crate::limits::{FORWARDED_PART_BYTES, STREAM_IDLE_TIMEOUT, STREAM_READ_WAIT}
 use crate::sets::{Forwarded, PeerCall, Repetition, Sets};
 
 /// The headers that handlers read.
-const FORWARDED_HEADERS: [HeaderName; 3] =
-    [header::AUTHORIZATION, header::CONTENT_TYPE, HeaderName::from_static("last-event-id")];
+const FORWARDED_HEADERS: [HeaderName; 2] = [header::AUTHORIZATION, header::CONTENT_TYPE];
 
 type Headers = Vec<(Bytes, Bytes)>;
 
@@ -143,7 +142,7 @@ pub(super) async fn forward(
 struct RequestHead {
     method: axum::http::Method,
     uri: axum::http::Uri,
-    headers: [Option<HeaderValue>; 3],
+    headers: [Option<HeaderValue>; 2],
     address: Option<IpAddr>,
 }
 
@@ -299,7 +298,9 @@ impl ForwardedRequests {
             Protocol::Http => None,
         };
         let _in_flight = self.shutdown.track();
-        sets.led_here(forwarded.set)?;
+        if !sets.is_led_here(forwarded.set) {
+            return None;
+        }
         let request = Request::builder().method(forwarded.method.as_str()).uri(forwarded.uri);
         let mut request = request.body(Body::from(forwarded.body)).ok()?;
         *request.headers_mut() = decode_headers(forwarded.headers);

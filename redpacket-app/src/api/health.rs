@@ -11,9 +11,10 @@ use tercet_proto::admin::v1::{ShardKind, StatusReply};
 use tercet_proto::limits::HEALTH_STATUS_TIMEOUT;
 use tercet_replica::{Leader, RaftNode};
 
+use crate::set::Set;
 use crate::sets::PeerCall;
 use crate::sets::Sets;
-use crate::sets::hosting::is_packet_shard;
+use crate::sets::is_packet_shard;
 
 /// Payment nodes are named a1, a2 and so on, to distinguish them from queue nodes.
 pub(crate) fn node_name(node: u64) -> String {
@@ -41,10 +42,11 @@ pub(crate) fn status(
         _ if is_packet_shard(shard) => ShardKind::Packets,
         _ => ShardKind::Ledger,
     };
-    let served = sets.map(Sets::all_local).unwrap_or_default();
+    let served = sets.map(Sets::all_local::<Set>).unwrap_or_default();
     StatusReply {
         lacks_queue: served.iter().any(|set| set.queues.is_unanswered()),
         has_other_backup: served.iter().any(|set| set.queues.has_other_backup()),
+        undeliverable_credits: served.iter().map(|set| set.tenpay.suspended.undeliverable()).sum(),
         ..tercet_monitoring::node_status(replica, identity, node_name, kind)
     }
 }

@@ -5,15 +5,16 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use tercet_net::Shutdown;
+use tercet_net::{Shutdown, TlsIdentity};
 use tercet_proto::Message as _;
 use tercet_replica::{ForwardedCallHandler, RaftNode, ShardError};
+use tercet_runtime::ClientThreads;
 
 use super::forwarding::ForwardedRequests;
 use super::health;
 use crate::app::AppCell;
+use crate::hosting::call_table;
 use crate::sets::PeerCall;
-use tercet_net::TlsIdentity;
 
 /// Serves the other nodes until it is dropped.
 pub(crate) struct PeerService {
@@ -21,6 +22,7 @@ pub(crate) struct PeerService {
     identity: TlsIdentity,
     app_cell: AppCell,
     requests: ForwardedRequests,
+    phone_threads: Arc<ClientThreads>,
 }
 
 impl PeerService {
@@ -28,6 +30,7 @@ impl PeerService {
         replica: &Arc<RaftNode>,
         identity: TlsIdentity,
         app_cell: &AppCell,
+        phone_threads: &Arc<ClientThreads>,
         shutdown: Shutdown,
     ) -> Arc<Self> {
         let requests = ForwardedRequests::new(app_cell, shutdown);
@@ -36,6 +39,7 @@ impl PeerService {
             identity,
             app_cell: Arc::clone(app_cell),
             requests,
+            phone_threads: Arc::clone(phone_threads),
         });
         replica.set_forwarded_call_handler(Arc::new(Handler { service: Arc::downgrade(&service) }));
         service
@@ -49,7 +53,12 @@ impl PeerService {
                 let sets = self.app_cell.get().map(|app| &*app.sets);
                 Some(health::status(&self.replica, &self.identity, sets).encode_to_vec().into())
             }
-            PeerCall::Set => Some(self.app_cell.get()?.sets.answer(body).await),
+            PeerCall::Set => {
+                let app = self.app_cell.get()?;
+                // It counts for the delay only. Calls that wait for one set must not keep all phones out.
+                drop(app.load.begin_request());
+                Some(app.sets.answer(body, call_table::run).await)
+            }
             PeerCall::Request => self.requests.run(&self.app_cell.get()?.sets, body).await,
             PeerCall::ReadStream => self.requests.read_stream(body).await,
             PeerCall::CloseStream => {
@@ -69,7 +78,19 @@ impl ForwardedCallHandler for Handler {
     fn run(&self, message: Bytes) -> BoxFuture<'_, Result<Bytes, ShardError>> {
         Box::pin(async move {
             let Some(service) = self.service.upgrade() else { return Ok(Bytes::new()) };
-            Ok(service.answer(&message).await.unwrap_or_default())
+            if matches!(PeerCall::decode(&message), Some((PeerCall::Status, _))) {
+                return Ok(service.answer(&message).await.unwrap_or_default());
+            }
+
+            // The other calls do the work of phones, so there are as many as there are phones.
+            let threads = Arc::clone(&service.phone_threads);
+            let answer =
+                Box::pin(async move { service.answer(&message).await.unwrap_or_default() });
+            match threads.run(answer).await {
+                Some(reply) => Ok(reply),
+                // The outcome is unknown, and any reply would claim to know it.
+                None => std::future::pending().await,
+            }
         })
     }
 }

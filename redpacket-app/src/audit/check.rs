@@ -17,7 +17,7 @@ use redpacket_ledger::{
 };
 use redpacket_packets::SetId;
 use redpacket_packets::read::{self, PacketView};
-use redpacket_packets::{CreditState, PacketId, PacketPhase, retention};
+use redpacket_packets::{CreditState, LivePackets, PacketId, PacketPhase, retention};
 use tercet_machine::{LoadError, RowSource, ShardId, TimestampMs};
 
 use crate::audit::checkpoint::Checkpoint;
@@ -53,6 +53,7 @@ pub(super) struct AuditScope {
     pub(super) set: SetId,
     /// A claim that has been neither booked nor queued for this long is late.
     pub(super) late_after_ms: u64,
+    pub(super) live: LivePackets,
 }
 
 struct Checker<'a, G> {
@@ -96,6 +97,11 @@ pub(super) fn check(
     }
     let issued: i128 = reached.sums.values().map(|sums| -sums.issue).sum();
     report.add_note(1, format!("{issued} fen issued"));
+    let suspended: i128 = reached.sums.values().map(|sums| sums.suspense).sum();
+    if suspended != 0 {
+        report.add_note(1, format!("{suspended} fen wait in suspense for their accounts"));
+    }
+
     let next = Checkpoint { ledger: reached, settled: Some(settled) };
     let uncredited: u64 = report.counts.iter().map(|counts| counts.uncredited).sum();
     report.add_note(9, format!("{uncredited} claims not credited yet"));
@@ -151,6 +157,7 @@ impl<G: AuditedShards> Checker<'_, G> {
         self.has_caught_up = false;
         let counts = read::counts(rows)?;
         let total = counts.packets.saturating_sub(counts.dropped.max(settled.unwrap_or(0)));
+        let live = self.scope.live;
         let mut done = 0;
         let mut visit = |view: &PacketView| {
             done += 1;
@@ -158,7 +165,7 @@ impl<G: AuditedShards> Checker<'_, G> {
             self.check_packet(view, now)
         };
         let audit = match settled {
-            Some(settled) => redpacket_packets::audit_since(rows, settled, &mut visit)?,
+            Some(settled) => redpacket_packets::audit_since(rows, settled, live, &mut visit)?,
             None => redpacket_packets::audit(rows, &mut visit)?,
         };
         for violation in &audit.violations {

@@ -14,7 +14,7 @@ use tercet_machine::{LoadError, ShardId};
 use super::Report;
 use crate::failure::Failure;
 use crate::limits::{CLEARING_READ_ATTEMPTS, MAX_SETS_IN_FLIGHT};
-use crate::sets::{LedgerShard, Set, SetCall, SetShards};
+use crate::sets::{LedgerShard, SetCall, SetShards};
 
 /// A clearing account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, bilrost::Message)]
@@ -54,10 +54,11 @@ pub(crate) struct GetClearing {
 }
 
 impl SetCall for GetClearing {
+    type Service = SetShards;
     type Reply = Clearing;
 
-    async fn run(self, set: &Set) -> Result<Clearing, Failure> {
-        read(&set.shards, self.peer).await
+    async fn run(self, shards: &SetShards) -> Result<Clearing, Failure> {
+        read(shards, self.peer).await
     }
 }
 

@@ -10,9 +10,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{JobState, Report};
+use crate::audit::Auditor;
 use crate::failure::Failure;
 use crate::limits::{AUDIT_POLL, MAX_CLUSTER_AUDITS, MAX_SETS_IN_FLIGHT};
-use crate::sets::{Set, SetCall, Sets};
+use crate::sets::{SetCall, Sets};
 
 /// Requests an audit of a set, as [`super::Auditor::request`].
 #[derive(bilrost::Message)]
@@ -22,10 +23,11 @@ pub(crate) struct AuditSet {
 }
 
 impl SetCall for AuditSet {
+    type Service = Auditor;
     type Reply = JobState;
 
-    async fn run(self, set: &Set) -> Result<JobState, Failure> {
-        set.auditor.request(self.job, self.is_full).await
+    async fn run(self, auditor: &Auditor) -> Result<JobState, Failure> {
+        auditor.request(self.job, self.is_full).await
     }
 }
 

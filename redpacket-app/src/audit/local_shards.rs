@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::try_join;
+use redpacket_packets::LivePackets;
 use tercet_machine::{
     BodyRef, LoadError, RowSource, RowVisitor, ScanRange, ShardId, StoreFailure, TimestampMs,
 };
@@ -17,7 +18,7 @@ use crate::audit::check::{AuditScope, AuditedShards};
 use crate::failure::Failure;
 use crate::limits::{AUDIT_PAUSE_FACTOR, AUDIT_SLOW_FOR, AUDIT_STEP_ROWS, MAX_AUDIT_PAUSE};
 use crate::sets::SetShards;
-use crate::sets::hosting::is_packet_shard;
+use crate::sets::is_packet_shard;
 
 /// How far the running audit is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,9 +55,11 @@ impl<'a> LocalShards<'a> {
         let shards = &self.auditor.shards;
         // A read-only or held set does not queue its credits, so none is reported as late.
         let can_mark = !shards.packets.raft.is_read_only() && !shards.is_held();
+        let is_requested = self.auditor.jobs.borrow().is_awaited();
         AuditScope {
             set: shards.id,
             late_after_ms: if can_mark { self.auditor.late_after_ms } else { u64::MAX },
+            live: if is_requested { LivePackets::All } else { LivePackets::Uncredited },
         }
     }
 

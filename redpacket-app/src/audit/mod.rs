@@ -5,6 +5,9 @@
 //! An audit is a *job*, and a replica runs one at a time: periodically and slowly, or at full speed
 //! while an operator waits for it. A job continues from the [`Checkpoint`] of the last one that
 //! found no damage. A *full* audit is one from the empty checkpoint.
+//!
+//! A periodic audit costs as much as what has happened since the last one. So it leaves a live packet
+//! for its end, and until then checks only its credits.
 
 mod check;
 mod checkpoint;
@@ -12,6 +15,7 @@ pub(crate) mod clearing;
 pub(crate) mod cluster;
 mod local_shards;
 mod report;
+pub(crate) mod retention;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +34,7 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::limits::{AUDIT_EVERY, AUDIT_GRACE_MS, AUDIT_POLL, MIN_AUDIT_PAUSE};
 use crate::sets::SetShards;
-use crate::sets::hosting::is_packet_shard;
+use crate::sets::is_packet_shard;
 
 /// The file of the checkpoint, in the data directory. The number of the set follows.
 const FILE_NAME: &str = "audit-checkpoint";

@@ -14,10 +14,11 @@ use redpacket_packets::{
 };
 use tercet_machine::{LoadError, RowSource, TimestampMs};
 
-use crate::access::keys::HmacKey;
 use crate::failure::{self, Failure, after_commit, unexpected};
+use crate::keys::HmacKey;
 use crate::limits::{CHAT_NOTICE_TIMEOUT, COMMAND_TIMEOUT};
-use crate::sets::{PacketShard, Set, SetCall, SetShards};
+use crate::packet::RedPacket;
+use crate::sets::{PacketShard, SetCall, SetShards};
 
 const CHAT_UNKNOWN: failure::Refusal = failure::Refusal::Packets(Refusal::ChatUnknown);
 
@@ -65,11 +66,12 @@ pub(crate) struct UseChat {
 }
 
 impl SetCall for UseChat {
+    type Service = RedPacket;
     type Reply = ChatView;
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<ChatView, Failure> {
-        let (Self { chat, user, action }, chats) = (self, &set.chats);
+    async fn run(self, red_packet: &RedPacket) -> Result<ChatView, Failure> {
+        let (Self { chat, user, action }, chats) = (self, &red_packet.chats);
         let command = match action {
             ChatAction::Read { code } => return chats.read(chat, user, code).await,
             ChatAction::Create { name, owner_name } => {
@@ -77,7 +79,7 @@ impl SetCall for UseChat {
             }
             ChatAction::Join { code, name } => {
                 // The time is not refreshed: the command checks the expiry.
-                let read = set
+                let read = red_packet
                     .shards
                     .packets
                     .read_linearizable(|state| read::chat_in(state.rows, chat.set(), chat));
@@ -109,15 +111,18 @@ pub(crate) struct LeaveChat {
 }
 
 impl SetCall for LeaveChat {
+    type Service = RedPacket;
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<(), Failure> {
+    async fn run(self, red_packet: &RedPacket) -> Result<(), Failure> {
         let Self { chat, user } = self;
-        let successor =
-            set.shards.packets.read_linearizable(|state| read::successor(state.rows, chat, user));
+        let successor = red_packet
+            .shards
+            .packets
+            .read_linearizable(|state| read::successor(state.rows, chat, user));
         let command = Command::LeaveChat { chat, user, successor: successor.await? };
-        match set.chats.change(chat, user, &command).await {
+        match red_packet.chats.change(chat, user, &command).await {
             Err(failure) if failure == Refusal::SuccessorNeeded.into() => {
                 Err(Failure::NotApplied("the members of the chat have changed: retry".to_owned()))
             }
@@ -140,11 +145,12 @@ pub(crate) struct Members {
 }
 
 impl SetCall for ListMembers {
+    type Service = SetShards;
     type Reply = Members;
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<Members, Failure> {
-        let read = set.shards.packets.read_linearizable(|state| {
+    async fn run(self, shards: &SetShards) -> Result<Members, Failure> {
+        let read = shards.packets.read_linearizable(|state| {
             lists::members(state.rows, self.chat, self.after, MAX_PAGE_ITEMS)
         });
         let members = read.await?.into_iter().map(|(user, member)| (user, member.name));
@@ -160,11 +166,12 @@ pub(crate) struct CheckMembers {
 }
 
 impl SetCall for CheckMembers {
+    type Service = SetShards;
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<(), Failure> {
-        let check = set.shards.packets.read_linearizable(|state| {
+    async fn run(self, shards: &SetShards) -> Result<(), Failure> {
+        let check = shards.packets.read_linearizable(|state| {
             for user in &self.users {
                 if !read::is_member(state.rows, self.chat, *user)? {
                     return Err(Refusal::NotMember.into());
@@ -184,11 +191,12 @@ pub(crate) struct GetAudience {
 }
 
 impl SetCall for GetAudience {
+    type Service = SetShards;
     type Reply = Audience;
     const UNKNOWN_SET: failure::Refusal = CHAT_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<Audience, Failure> {
-        set.shards
+    async fn run(self, shards: &SetShards) -> Result<Audience, Failure> {
+        shards
             .packets
             .read_linearizable(|state| read::audience_at(state.rows, self.chat, self.at))
             .await

@@ -24,12 +24,13 @@ use redpacket_packets::{
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use crate::access::degradation::Degradation;
-use crate::access::load_shedding::{LoadShedder, RequestClass};
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT, QUEUE_CONFIRMATION_WAIT};
+use crate::overload::LoadMonitor;
+use crate::overload::degradation::Degradation;
+use crate::packet::RedPacket;
 use crate::queues::Queues;
-use crate::sets::{PacketShard, Set, SetCall};
+use crate::sets::{PacketShard, SetCall};
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 
@@ -63,7 +64,7 @@ pub(crate) enum OpenOutcome {
 }
 tercet_machine::tagged_enum!(OpenOutcome::SoldOut { holders });
 
-/// Checks whether a share is left for a user. Refuses: as [`read::grab`]. Errors: also `Busy`.
+/// Checks whether a share is left for a user. Refuses: as [`read::grab`].
 #[derive(bilrost::Message)]
 pub(crate) struct Grab {
     pub(super) packet: PacketId,
@@ -72,17 +73,14 @@ pub(crate) struct Grab {
 }
 
 impl SetCall for Grab {
+    type Service = RedPacket;
     type Reply = OpenOutcome;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
-    fn priority(&self) -> Option<(RequestClass, UserId)> {
-        Some((RequestClass::Grab, self.user))
-    }
-
     /// A possibly stale local read is enough for "claimed" and "sold out", which never change, and
     /// for "available", which the open checks again.
-    async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
-        let (Self { packet, user, membership }, shard) = (self, &set.shards.packets);
+    async fn run(self, red_packet: &RedPacket) -> Result<OpenOutcome, Failure> {
+        let (Self { packet, user, membership }, shard) = (self, &red_packet.shards.packets);
         let read = || {
             shard.read_local(|state| read::grab(state.rows, packet, user, membership, state.now))
         };
@@ -104,25 +102,21 @@ impl SetCall for Grab {
 }
 
 /// Claims a share, or returns the one that the user has. Refuses: as [`Command::OpenPacket`].
-/// Errors: also `Busy`.
 #[derive(bilrost::Message)]
 pub(crate) struct Open {
     pub(super) open: OpenPacket,
 }
 
 impl SetCall for Open {
+    type Service = RedPacket;
     type Reply = OpenOutcome;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
-    fn priority(&self) -> Option<(RequestClass, UserId)> {
-        Some((RequestClass::Open, self.open.user))
-    }
-
-    async fn run(self, set: &Set) -> Result<OpenOutcome, Failure> {
-        let (Self { open }, opener) = (self, &set.packet_opener);
+    async fn run(self, red_packet: &RedPacket) -> Result<OpenOutcome, Failure> {
+        let (Self { open }, opener) = (self, &red_packet.packet_opener);
         let OpenPacket { packet, user, membership, .. } = open;
         let grab = Grab { packet, user, membership };
-        match grab.run(set).await? {
+        match grab.run(red_packet).await? {
             OpenOutcome::Available { .. } => {}
             OpenOutcome::Claimed { credit, .. } => {
                 return Ok(OpenOutcome::Claimed {
@@ -157,13 +151,13 @@ fn refuse(shard: &PacketShard, packet: PacketId, refusal: Refusal) -> Result<Ope
 
 /// Starts the credits of the claims of one set.
 #[derive(Clone)]
-pub(crate) struct PacketOpener {
-    pub(crate) shard: Arc<PacketShard>,
-    pub(crate) ledger_writer: LedgerWriter,
-    pub(crate) queues: Queues,
-    pub(crate) credit_status: CreditStatusUpdater,
-    pub(crate) degradation: Arc<Degradation>,
-    pub(crate) shedder: LoadShedder,
+pub(super) struct PacketOpener {
+    pub(super) shard: Arc<PacketShard>,
+    pub(super) ledger_writer: LedgerWriter,
+    pub(super) queues: Queues,
+    pub(super) credit_status: CreditStatusUpdater,
+    pub(super) degradation: Arc<Degradation>,
+    pub(super) load: LoadMonitor,
 }
 
 impl PacketOpener {
@@ -183,7 +177,7 @@ impl PacketOpener {
 
     /// Books a credit, or hands it to the queue. In a peak the reply waits for neither, unless the queue is down.
     async fn settle(&self, credit: &Credit) -> CreditProgress {
-        let is_in_peak = self.shedder.is_in_peak();
+        let is_in_peak = self.load.is_in_peak();
         let skips_ledger = (is_in_peak && !self.queues.is_unanswered())
             || self.ledger_writer.is_slow()
             || self.degradation.has_queued_credits();
@@ -198,15 +192,14 @@ impl PacketOpener {
         CreditProgress::Waiting
     }
 
-    /// Tries to book the credit. Returns `None` if it has not left the escrow within a short timeout, or
-    /// is suspended.
+    /// Tries to book the credit. Returns `None` if it has not left the escrow within a short timeout.
     async fn try_book(&self, credit: &Credit) -> Option<CreditProgress> {
         match self.ledger_writer.credit(credit, IMMEDIATE_CREDIT_TIMEOUT).await {
             Ok(Booking::Settled) => {
                 self.credit_status.mark_credited_later(credit.packet, credit.share);
                 Some(CreditProgress::InWallet)
             }
-            Ok(Booking::Redirected) => {
+            Ok(Booking::Suspended) => {
                 self.credit_status.mark_credited_later(credit.packet, credit.share);
                 Some(CreditProgress::LeftEscrow)
             }
@@ -215,7 +208,6 @@ impl PacketOpener {
                 drop(tercet_runtime::spawn(self.clone().follow_delivery(*credit, index)));
                 Some(CreditProgress::LeftEscrow)
             }
-            Ok(Booking::Suspended) => None,
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
                     let (packet, share) = (credit.packet.bits(), credit.share);

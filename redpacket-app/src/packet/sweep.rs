@@ -25,11 +25,11 @@ use tokio::time::sleep;
 
 use crate::failure::Failure;
 use crate::limits::{RESEND_AGAIN_FACTOR, SWEEP_BATCH, SWEEP_EVERY};
+use crate::packet::refunds::PacketRefunds;
 use crate::queues::Queues;
 use crate::sets::PacketShard;
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::credit_worker::CreditWorker;
-use crate::tenpay::packet_refunds::PacketRefunds;
 
 /// The sweep of one packet shard.
 pub(crate) struct ClaimSweep {
@@ -95,8 +95,7 @@ impl ClaimSweep {
             yield_now().await;
         }
         // Resend claims that were queued long ago. Their messages may be gone: the queue may have
-        // lost its data, and a worker acknowledges the message of a credit that the user's account
-        // cannot take.
+        // lost its data.
         let resend_again_ms = (self.queues.take_oldest_credit_ms())
             .saturating_add(self.resend_after_ms)
             .min(self.resend_after_ms.saturating_mul(RESEND_AGAIN_FACTOR));
@@ -108,7 +107,7 @@ impl ClaimSweep {
                 return Ok(());
             }
             if let Err(failure) = self.enqueue(&late).await {
-                // A suspended credit stays late, so the next page waits for the next sweep.
+                // A credit that fails stays late, so the next page waits for the next sweep.
                 return self.book(&late).await.and(Err(failure));
             }
         }

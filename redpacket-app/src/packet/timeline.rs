@@ -45,21 +45,23 @@ pub(crate) fn read_timeline(
     shards.packets.read_local(|state| {
         let mut items = Vec::with_capacity(page.items.len());
         for (cursor, item) in &page.items {
-            items.push((*cursor, with_claims(state.rows, user, cursor.packet, item.clone())?));
+            items
+                .push((*cursor, with_claims(state.rows, Some(user), cursor.packet, item.clone())?));
         }
         Ok::<_, LoadError>(ListPage { items, next: page.next })
     })
 }
 
-/// Adds the claims that `user` may see.
-fn with_claims(
+/// Adds the claims that `viewer` may see. Without one, the item is as all members of its chat see it.
+pub(super) fn with_claims(
     rows: &dyn RowSource,
-    user: UserId,
+    viewer: Option<UserId>,
     packet: PacketId,
     item: PacketItem,
 ) -> Result<TimelineItem, LoadError> {
     let Some(progress) = item.progress else {
-        let Some(receipt) = read::receipt(rows, packet, user)? else {
+        let receipt = viewer.map_or(Ok(None), |user| read::receipt(rows, packet, user))?;
+        let Some((user, receipt)) = viewer.zip(receipt) else {
             return Ok(TimelineItem { item, claims: Vec::new(), luckiest: None });
         };
         let name = read::user(rows, user)?.map(|user| user.name).unwrap_or_default();
@@ -67,13 +69,15 @@ fn with_claims(
         let luckiest = receipt.is_luckiest.then(|| claim.clone());
         return Ok(TimelineItem { item, claims: vec![claim], luckiest });
     };
-    let shares = read::shares(rows, packet)?;
+
+    let shares = if progress.taken == 0 { Vec::new() } else { read::shares(rows, packet)? };
     let claim =
         |share: &Share, at| TimelineClaim { user: share.user, name: share.name.clone(), at };
     let luckiest = progress.luckiest(&item.packet);
     let luckiest = shares.iter().find(|share| Some(share.user) == luckiest);
-    let visible =
-        shares.iter().filter(|share| [share.user, item.packet.terms.sender].contains(&user));
+    let visible = shares
+        .iter()
+        .filter(|share| [share.user, item.packet.terms.sender].map(Some).contains(&viewer));
     let claims = visible.map(|share| claim(share, share.claimed)).collect();
     Ok(TimelineItem { luckiest: luckiest.map(|share| claim(share, progress.ended)), item, claims })
 }

@@ -1,22 +1,31 @@
 //! The state of a user: everything that a phone shows, read at once from local rows.
 //!
-//! Phones get the whole state instead of single events, so there is no event to lose, to store or
-//! to repeat. The state has only the newest items of each list. A payment for an older item is
-//! still noticed, because it changes the balance.
+//! It has only the newest items of each list. A payment for an older item is still noticed, because it
+//! changes the balance.
 
 use std::sync::Arc;
 
-use redpacket_packets::lists::{ListCursor, PacketItem};
+use redpacket_packets::lists::{ListCursor, ListPage, PacketItem};
 use redpacket_packets::{Chat, ChatId, UserId};
 
 use crate::failure::Failure;
 use crate::limits::STATE_ITEMS;
 use crate::packet::lists::{self, PageRequest, ReceivedShare};
+use crate::packet::timeline::{TimelineItem, read_timeline};
 use crate::sets::SetShards;
 use crate::tenpay::accounts::{Accounts, Balance};
 
 /// An item with its cursor.
 pub(crate) type ListedItem<T> = (ListCursor, T);
+
+/// The timeline that a phone shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShownTimeline {
+    None,
+    /// That of the user's direct (one-to-one) packets.
+    Direct,
+    Chat(ChatId),
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserState {
@@ -30,6 +39,8 @@ pub(crate) struct UserState {
     pub(crate) direct: Vec<ListedItem<PacketItem>>,
     /// The first page of the user's chats, each with its newest packet.
     pub(crate) chats: Vec<(ChatId, Chat, Option<ListedItem<PacketItem>>)>,
+    /// The newest page of the timeline that the phone shows.
+    pub(crate) timeline: Option<ListPage<TimelineItem>>,
 }
 
 /// Reads the state of a user. Fails only if this node cannot read one of its shards.
@@ -37,6 +48,7 @@ pub(crate) fn read_state(
     shards: &Arc<SetShards>,
     accounts: &Accounts,
     user: UserId,
+    shown: ShownTimeline,
 ) -> Result<UserState, Failure> {
     let page = PageRequest { after: None, limit: STATE_ITEMS };
     let mut chats = Vec::new();
@@ -45,28 +57,19 @@ pub(crate) fn read_state(
             lists::of_chat(shards, id, user, PageRequest { after: None, limit: 1 })?.items.pop();
         chats.push((id, chat, newest));
     }
+
+    let timeline = match shown {
+        ShownTimeline::None => None,
+        ShownTimeline::Direct => Some(read_timeline(shards, user, None, page)?),
+        ShownTimeline::Chat(chat) => Some(read_timeline(shards, user, Some(chat), page)?),
+    };
+
     Ok(UserState {
         balance: accounts.local_balance(user.account())?,
         received: lists::received(shards, user, page)?.items,
         sent: lists::sent(shards, user, page)?.items,
         direct: lists::direct_to(shards, user, page)?.items,
         chats,
+        timeline,
     })
-}
-
-impl UserState {
-    /// The sorted ids of the user, packets and chats in this state. An event stream watches these
-    /// ids for changes.
-    pub(crate) fn ids(&self, user: UserId) -> Vec<u128> {
-        let packets = self.sent.iter().chain(&self.direct).map(|(cursor, _)| cursor);
-        let packets = packets.chain(self.received.iter().map(|(cursor, _)| cursor));
-        let newest = self.chats.iter().filter_map(|(.., newest)| newest.as_ref());
-        let packets =
-            packets.chain(newest.map(|(cursor, _)| cursor)).map(|cursor| cursor.packet.bits());
-        let chats = self.chats.iter().map(|(chat, ..)| chat.0);
-        let mut ids: Vec<u128> = packets.chain(chats).chain([user.0]).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
-    }
 }

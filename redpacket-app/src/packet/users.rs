@@ -3,10 +3,11 @@
 use redpacket_packets::{Command, Refusal, UserId, read};
 
 use crate::failure::{self, Failure};
+use crate::packet::RedPacket;
 use crate::packet::chats::commit;
-use crate::sets::{Set, SetCall, SetShards};
+use crate::sets::{SetCall, SetShards};
 
-impl Set {
+impl RedPacket {
     /// Registers a user and opens a wallet with `fund_fen` in it. Refuses: as the packet command
     /// `RegisterUser` and the ledger operation `OpenAccount`.
     pub(crate) async fn register(
@@ -19,7 +20,7 @@ impl Set {
         // without an owner.
         commit(&self.shards.packets, &Command::RegisterUser { user, name: name.to_owned() })
             .await?;
-        self.accounts.open_wallet(user, fund_fen).await
+        self.tenpay.accounts.open_wallet(user, fund_fen).await
     }
 }
 
@@ -40,10 +41,11 @@ pub(crate) struct GetUser {
 }
 
 impl SetCall for GetUser {
+    type Service = SetShards;
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = failure::Refusal::Packets(Refusal::UserUnknown);
 
-    async fn run(self, set: &Set) -> Result<(), Failure> {
-        name_of(&set.shards, self.user).await.map(drop)
+    async fn run(self, shards: &SetShards) -> Result<(), Failure> {
+        name_of(shards, self.user).await.map(drop)
     }
 }

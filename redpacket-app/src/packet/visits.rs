@@ -19,12 +19,12 @@ use redpacket_packets::{
 use tercet_machine::{LoadError, RowSource};
 use tercet_replica::View;
 
-use crate::access::load_shedding::RequestClass;
 use crate::failure::{self, Failure, unexpected};
 use crate::limits::{IMMEDIATE_CREDIT_TIMEOUT, MAX_STALENESS};
+use crate::packet::RedPacket;
 use crate::packet::open::{CreditProgress, Grab, Open, OpenOutcome, PACKET_UNKNOWN};
 use crate::packet::users::name_of;
-use crate::sets::{Set, SetCall};
+use crate::sets::{SetCall, SetShards};
 use crate::tenpay::ledger_writer::status_in_wallet;
 use crate::tenpay::settlement::CreditStatus;
 
@@ -60,9 +60,8 @@ pub(crate) struct PacketDetails {
     pub(crate) own_status: Option<CreditStatus>,
 }
 
-impl Set {
-    /// Whether a share is left for the user. Reserves nothing. Refuses: as [`read::grab`]. Errors:
-    /// `Busy` if the packet's set is overloaded.
+impl RedPacket {
+    /// Whether a share is left for the user. Reserves nothing. Refuses: as [`read::grab`].
     pub(crate) async fn grab(&self, Tap { packet, user }: Tap) -> Result<Grabbed, Failure> {
         if let Some(credit) = self.cached_credit(packet, user)? {
             return Ok(Grabbed::Claimed(credit));
@@ -77,7 +76,7 @@ impl Set {
     }
 
     /// Claims a share. A repeated call returns the same share. Refuses: as
-    /// [`redpacket_packets::Command::OpenPacket`]. Errors: also `Busy`.
+    /// [`redpacket_packets::Command::OpenPacket`].
     pub(crate) async fn open(
         &self,
         Tap { packet, user }: Tap,
@@ -177,18 +176,18 @@ impl Set {
             return CreditStatus::Arrived;
         }
         let is_booked = progress == CreditProgress::LeftEscrow;
-        let can_wait = !self.shedder.is_in_peak() && !self.ledger_writer.is_slow();
+        let can_wait = !self.load.is_in_peak() && !self.tenpay.ledger_writer.is_slow();
         let max_wait =
             if is_booked && can_wait { IMMEDIATE_CREDIT_TIMEOUT } else { Duration::ZERO };
         let status =
-            self.ledger_writer.wait_for_arrival(credit.packet, credit.share, max_wait).await;
+            self.tenpay.ledger_writer.wait_for_arrival(credit.packet, credit.share, max_wait).await;
         if status != CreditStatus::Waiting {
             return status;
         }
         // No money depends on the index, so the reply need not wait for it. An entry costs the ledger as
         // much as the credit, which a peak has put off.
-        if !self.shedder.is_in_peak() {
-            let (pending, credit) = (self.pending.clone(), *credit);
+        if !self.load.is_in_peak() {
+            let (pending, credit) = (self.tenpay.pending.clone(), *credit);
             tercet_runtime::spawn(async move { pending.add_to_index(&credit).await });
         }
         CreditStatus::Waiting
@@ -255,16 +254,13 @@ pub(crate) struct GetPacket {
 }
 
 impl SetCall for GetPacket {
+    type Service = SetShards;
     type Reply = PacketView;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
-    fn priority(&self) -> Option<(RequestClass, UserId)> {
-        Some((RequestClass::Grab, self.user))
-    }
-
-    async fn run(self, set: &Set) -> Result<PacketView, Failure> {
+    async fn run(self, shards: &SetShards) -> Result<PacketView, Failure> {
         let Self { packet, user, membership, may_have_share } = self;
-        let shard = &set.shards.packets;
+        let shard = &shards.packets;
         let read = |state: &View<'_, _>| read::packet(state.rows, packet);
         // A user who has just opened the packet must see the share.
         let is_enough = |view: &PacketView| {
@@ -294,14 +290,14 @@ pub(crate) struct ChatOfPacket {
 }
 
 impl SetCall for GetChatOfPacket {
+    type Service = SetShards;
     type Reply = ChatOfPacket;
     const UNKNOWN_SET: failure::Refusal = PACKET_UNKNOWN;
 
-    async fn run(self, set: &Set) -> Result<ChatOfPacket, Failure> {
-        let read = set
-            .shards
+    async fn run(self, shards: &SetShards) -> Result<ChatOfPacket, Failure> {
+        let read = shards
             .packets
-            .read_linearizable(|state| read::packet_in(state.rows, set.shards.id, self.packet));
+            .read_linearizable(|state| read::packet_in(state.rows, shards.id, self.packet));
         Ok(ChatOfPacket { chat: read.await?.ok_or(Refusal::PacketUnknown)?.terms.kind.chat() })
     }
 }

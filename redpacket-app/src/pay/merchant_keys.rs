@@ -19,8 +19,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use redpacket_ledger::{AccountId, Effect, LedgerView, Operation, PasswordHash, SetPasswordHash};
 
-use crate::access::keys::{ClusterKeys, HmacKey};
 use crate::failure::{Failure, RequestError, unexpected};
+use crate::keys::{ClusterKeys, HmacKey};
 use crate::limits::COMMAND_TIMEOUT;
 use crate::pay::payment_passwords::fingerprint;
 use crate::sets::SetShards;

@@ -29,8 +29,7 @@ use crate::failure::{Failure, after_commit, unexpected};
 use crate::ids::derive_id;
 use crate::limits::{MAX_PAYMENT_ATTEMPTS, SETTLEMENT_TIMEOUT};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
-use crate::sets::SetShards;
-use crate::sets::{Set, SetCall};
+use crate::sets::{SetCall, SetShards};
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
 use crate::tenpay::settlement::await_transfer;
@@ -97,6 +96,35 @@ fn next_attempt(
     Ok(NextAttempt::Repeat(last_returned.unwrap_or_else(|| payment_id(order, payer, 0))))
 }
 
+/// Whether the money of an attempt has come back, or `None` if it has never left. An order's id names
+/// its merchant's set.
+fn was_returned(
+    rows: &dyn RowSource,
+    order: OrderId,
+    id: TransferId,
+) -> Result<Option<bool>, LoadError> {
+    if LedgerView::over(rows).transfer(IdempotencyKey::Client(id))?.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(return_reason(rows, SetId::of(order.0).ledger_shard(), id)?.is_some()))
+}
+
+/// The attempt whose money has left the payer, and has not come back.
+pub(super) fn booked_attempt(
+    rows: &dyn RowSource,
+    order: OrderId,
+    payer: AccountId,
+) -> Result<Option<TransferId>, LoadError> {
+    for id in (0..MAX_PAYMENT_ATTEMPTS).map(|attempt| payment_id(order, payer, attempt)) {
+        match was_returned(rows, order, id)? {
+            None => break,
+            Some(false) => return Ok(Some(id)),
+            Some(true) => {}
+        }
+    }
+    Ok(None)
+}
+
 /// Reads an order in its merchant's set. Refuses: `OrderUnknown`.
 #[derive(bilrost::Message)]
 pub(crate) struct GetOrder {
@@ -104,12 +132,12 @@ pub(crate) struct GetOrder {
 }
 
 impl SetCall for GetOrder {
+    type Service = SetShards;
     type Reply = OrderView;
     const UNKNOWN_SET: failure::Refusal = failure::Refusal::Ledger(Refusal::OrderUnknown);
 
-    async fn run(self, set: &Set) -> Result<OrderView, Failure> {
-        let read = set
-            .shards
+    async fn run(self, shards: &SetShards) -> Result<OrderView, Failure> {
+        let read = shards
             .ledger
             .read_linearizable_with_time(|state| order_view(state.rows, state.now, self.order));
         Ok(read.await?.ok_or(Refusal::OrderUnknown)?)
@@ -220,22 +248,17 @@ impl MerchantOrders {
     ///
     /// Refuses: `OrderUnknown`, `OrderPaid`, `OrderClosed`, `TooRisky`; then as the ledger's
     /// `PayOrder`.
-    pub(crate) async fn pay(
+    pub(super) async fn pay(
         &self,
         order: OrderId,
         payer: AccountId,
     ) -> Result<SettlementState, Failure> {
-        let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
         let view = self.find(order).await?;
         let Order { merchant, money, .. } = view.order;
         let to_shard = SetId::of(merchant.0).ledger_shard();
         let is_open = view.state() == OrderState::Open;
         let read = self.shards.ledger.read_linearizable(|state| {
-            next_attempt(order, is_open, payer, |id| {
-                let stored = LedgerView::over(state.rows).transfer(IdempotencyKey::Client(id))?;
-                let was_returned = || Ok(return_reason(state.rows, to_shard, id)?.is_some());
-                stored.map(|_| was_returned()).transpose()
-            })
+            next_attempt(order, is_open, payer, |id| was_returned(state.rows, order, id))
         });
         let id = match read.await? {
             NextAttempt::Repeat(id) => id,
@@ -256,27 +279,32 @@ impl MerchantOrders {
         let spender = (payer, money.amount.0);
         let reply = self.pending.spend(&self.accounts, spender, Operation::PayOrder(pay)).await?;
         match reply.single()? {
-            Effect::Booked(_) => Ok(SettlementState::Settled),
-            Effect::Sent(_) => self.wait_for_order(&pay, deadline).await.map_err(after_commit),
+            Effect::Booked(_) | Effect::Sent(_) => self.wait_for_merchant(order, id).await,
             other => Err(unexpected(&other)),
         }
     }
 
     /// Waits until a payment to another shard has been accepted there or has come back to the
     /// payer. If it came back, the call is refused with the reason that the merchant's shard gave.
-    async fn wait_for_order(
+    pub(super) async fn wait_for_merchant(
         &self,
-        pay: &PayOrder,
-        deadline: Instant,
+        order: OrderId,
+        id: TransferId,
     ) -> Result<SettlementState, Failure> {
-        let max_wait = deadline.saturating_duration_since(Instant::now());
-        let arrival = await_transfer(&self.shards, pay.merchant, pay.id, max_wait).await;
+        let target = SetId::of(order.0);
+        if target == self.shards.id {
+            return Ok(SettlementState::Settled);
+        }
+
+        let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
+        let arrival = await_transfer(&self.shards, target, id, SETTLEMENT_TIMEOUT).await;
         if !arrival.is_returned {
             return Ok(arrival.state);
         }
         let shard = &self.shards.ledger;
-        let check = || shard.read_local(|state| return_reason(state.rows, pay.to_shard, pay.id));
-        match wait_for_settlement(shard, deadline, check).await? {
+        let check =
+            || shard.read_local(|state| return_reason(state.rows, target.ledger_shard(), id));
+        match wait_for_settlement(shard, deadline, check).await.map_err(after_commit)? {
             Some(reason) => Err(reason.into()),
             None => Ok(SettlementState::InTransit),
         }

@@ -13,6 +13,7 @@ use redpacket_ledger::{
     AccountId, Effect, IdempotencyKey, JournalNumber, LedgerView, Money, Operation, OrderId,
     OrderPayment, OrderState, RefundOrder, Refusal, TransferId,
 };
+use redpacket_packets::SetId;
 use tercet_machine::TimestampMs;
 
 use crate::failure::{Failure, RequestError, after_commit, unexpected};
@@ -140,7 +141,8 @@ impl MerchantOrders {
                 Ok(view(state.unwrap_or(SettlementState::Suspended)))
             }
             Effect::Sent(_) => {
-                Ok(view(await_transfer(&self.shards, payment.payer, id, timeout).await.state))
+                let target = SetId::of(payment.payer.0);
+                Ok(view(await_transfer(&self.shards, target, id, timeout).await.state))
             }
             other => Err(unexpected(&other)),
         }

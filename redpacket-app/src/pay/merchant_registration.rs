@@ -5,9 +5,9 @@ use redpacket_ledger::{AccountId, Effect, Operation, SetMerchant};
 
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::QUEUE_SEND_TIMEOUT;
+use crate::pay::Pay;
 use crate::pay::merchant_profile::{check_name, check_return_url};
 use crate::pay::webhooks::WebhookTarget;
-use crate::sets::Set;
 
 /// The settings of a merchant.
 pub(crate) struct Registration {
@@ -30,11 +30,11 @@ pub(crate) struct MerchantSecrets {
 /// Registers a merchant of this set, or changes its settings. Refuses: `MerchantNameInvalid`,
 /// `ReturnUrlInvalid`; as the ledger's `OpenAccount`; `WebhookUrlInvalid`.
 pub(crate) async fn register(
-    set: &Set,
+    pay: &Pay,
     merchant: AccountId,
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
-    if !registration.name.is_empty() || set.orders.merchant(merchant).await?.name.is_empty() {
+    if !registration.name.is_empty() || pay.orders.merchant(merchant).await?.name.is_empty() {
         check_name(&registration.name)?;
     }
     let return_url = registration.return_url.as_deref().filter(|url| !url.is_empty());
@@ -42,21 +42,21 @@ pub(crate) async fn register(
     if registration.webhook_url.as_ref().is_some_and(|url| url.len() > MAX_WEBHOOK_URL_BYTES) {
         return Err(RequestError::WebhookUrlInvalid.into());
     }
-    set.orders.open_merchant(merchant).await?;
-    configure(set, merchant, registration).await.map_err(after_commit)
+    pay.orders.open_merchant(merchant).await?;
+    configure(pay, merchant, registration).await.map_err(after_commit)
 }
 
 /// Applies a registration to an open account. A repeat completes an interrupted one.
 async fn configure(
-    set: &Set,
+    pay: &Pay,
     merchant: AccountId,
     registration: &Registration,
 ) -> Result<MerchantSecrets, Failure> {
-    let keys = &set.merchant_keys;
+    let keys = &pay.merchant_keys;
     // The queue checks the address.
     if let Some(url) = registration.webhook_url.clone() {
         let generation = keys.generation(merchant, false).await?;
-        set.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
+        pay.webhooks.set_target(&WebhookTarget { merchant, url, generation }).await?;
     }
     let change = Operation::SetMerchant(SetMerchant {
         merchant,
@@ -64,14 +64,14 @@ async fn configure(
         return_url: registration.return_url.clone(),
         webhook_url: registration.webhook_url.clone(),
     });
-    set.ledger_writer.execute_expecting(change, Effect::Updated).await?;
+    pay.tenpay.ledger_writer.execute_expecting(change, Effect::Updated).await?;
     let generation = keys.generation(merchant, registration.renew_keys).await?;
-    let url = set.orders.merchant(merchant).await?.webhook_url;
+    let url = pay.orders.merchant(merchant).await?.webhook_url;
     // For the webhooks that wait for a retry. The old key has ended, so the merchant gets the new one
     // even if the queue is down. The next webhook corrects the subscription.
     if registration.renew_keys && !url.is_empty() {
         let target = WebhookTarget { merchant, url, generation };
-        let _ = tokio::time::timeout(QUEUE_SEND_TIMEOUT, set.webhooks.set_target(&target)).await;
+        let _ = tokio::time::timeout(QUEUE_SEND_TIMEOUT, pay.webhooks.set_target(&target)).await;
     }
     Ok(MerchantSecrets {
         key: keys.key(merchant, generation),

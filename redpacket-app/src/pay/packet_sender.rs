@@ -12,19 +12,20 @@
 
 use std::sync::Arc;
 
-use redpacket_ledger::{Effect, Money, Operation, PasswordAttempt, PayPacket};
+use redpacket_ledger::{Effect, LedgerView, Money, Operation, PasswordAttempt, PayPacket};
 use redpacket_packets::Audience;
 use redpacket_packets::{PacketId, PacketTerms, PacketType, Refusal, check_terms, read};
-use tercet_machine::{Layout as _, LoadError, TimestampMs};
+use tercet_machine::{Layout as _, LoadError, RowSource, TimestampMs};
 
 use crate::failure::{Failure, unexpected};
 use crate::limits::{COMMAND_TIMEOUT, PACKET_CREATION_TIMEOUT};
 use crate::packet::chats::CheckMembers;
 use crate::packet::users::{GetUser, name_of};
+use crate::pay::Pay;
+use crate::pay::entrance::Payment;
 use crate::pay::packet_creator::{NewPayment, PacketCreator};
 use crate::pay::packet_order::{self, PacketOrderState};
 use crate::pay::risk::{PaymentAttempt, RiskCheck};
-use crate::sets::Set;
 use crate::sets::SetShards;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::pending_credits::PendingCredits;
@@ -64,21 +65,39 @@ impl PacketLimits {
     }
 }
 
-impl Set {
-    /// Sends a packet, and checks the sender's payment password.
-    ///
+impl Payment for PacketTerms {
+    type Booking = ();
+    type Receipt = SentPacket;
+
+    fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
+        Ok(LedgerView::over(rows).is_booked(&payment_of(self))?.then_some(()))
+    }
+
     /// Refuses: as [`check_terms`] and [`PacketLimits::check`]; `PasswordNeeded`; as [`PacketSender::send`];
     /// `LockedOut`, `PasswordWrong`.
-    pub(crate) async fn send_packet(
-        &self,
-        terms: PacketTerms,
-        password: &str,
-    ) -> Result<SentPacket, Failure> {
-        check_terms(&terms)?;
-        self.packet_sender.limits.check(&terms)?;
-        let send = |attempt| self.packet_sender.send(terms.clone(), attempt);
-        self.passwords.authorize(terms.sender, password, send).await
+    async fn book(&self, pay: &Pay, password: &str) -> Result<SentPacket, Failure> {
+        check_terms(self)?;
+        let sender = &pay.packet_sender;
+        sender.limits.check(self)?;
+
+        pay.passwords
+            .authorize(self.sender, password, |attempt| sender.send(self.clone(), attempt))
+            .await
     }
+
+    async fn confirm(&self, pay: &Pay, (): ()) -> Result<SentPacket, Failure> {
+        pay.packet_sender.create(self.clone(), None).await
+    }
+}
+
+fn payment_of(terms: &PacketTerms) -> Operation {
+    Operation::PayPacket(PayPacket {
+        order: terms.order,
+        packet: PacketId::of_order(terms.sender, terms.order),
+        payer: terms.payer,
+        money: Money::cny(terms.total.0),
+        details: terms.to_bytes(),
+    })
 }
 
 #[derive(Clone)]
@@ -97,7 +116,7 @@ impl PacketSender {
     ///
     /// Refuses: `AlreadyExists`, `UserUnknown`, `ChatUnknown`, `NotMember`, `TooRisky`; then as the
     /// ledger's `CheckPassword` and `PayPacket`. Each refusal but that of the password uses the order up.
-    pub(crate) async fn send(
+    async fn send(
         &self,
         terms: PacketTerms,
         attempt: PasswordAttempt,
@@ -117,8 +136,18 @@ impl PacketSender {
             Err(failure) => return Err(failure),
         };
         let fence = self.packet_creator.fence()?;
-        let is_new = self.pay(packet, &terms, attempt).await?;
+        let is_new = self.pay(&terms, attempt).await?;
         let paid = audience.filter(|_| is_new).map(|audience| NewPayment { fence, audience });
+        self.create(terms, paid).await
+    }
+
+    /// Creates the packet of a booked payment, unless it exists.
+    async fn create(
+        &self,
+        terms: PacketTerms,
+        paid: Option<NewPayment>,
+    ) -> Result<SentPacket, Failure> {
+        let packet = PacketId::of_order(terms.sender, terms.order);
         match self.packet_creator.create(packet, terms, paid, PACKET_CREATION_TIMEOUT).await {
             Ok(expires) => Ok(SentPacket { packet, expires: Some(expires) }),
             // The payment is refunded: the packet was closed as an orphan.
@@ -199,24 +228,11 @@ impl PacketSender {
     }
 
     /// Returns whether this call has booked the payment, and not an earlier one.
-    async fn pay(
-        &self,
-        packet: PacketId,
-        terms: &PacketTerms,
-        attempt: PasswordAttempt,
-    ) -> Result<bool, Failure> {
-        let payer = terms.payer;
-        let pay = PayPacket {
-            order: terms.order,
-            packet,
-            payer,
-            money: Money::cny(terms.total.0),
-            details: terms.to_bytes(),
-        };
-        let spender = (payer, terms.total.0);
+    async fn pay(&self, terms: &PacketTerms, attempt: PasswordAttempt) -> Result<bool, Failure> {
+        let spender = (terms.payer, terms.total.0);
         let reply = self
             .pending
-            .spend_with_password(&self.accounts, spender, Some(attempt), Operation::PayPacket(pay))
+            .spend_with_password(&self.accounts, spender, Some(attempt), payment_of(terms))
             .await?;
         match reply.single()? {
             effect @ Effect::Booked(_) => Ok(reply.booked_at(effect).is_some()),

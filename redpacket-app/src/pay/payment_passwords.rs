@@ -19,11 +19,11 @@ use redpacket_ledger::{
 use redpacket_packets::UserId;
 
 use super::common_passwords::is_common;
-use crate::access::keys::HmacKey;
-use crate::access::password_verifier::{clear_attempts, submit_attempt};
 use crate::failure::{Failure, RequestError};
+use crate::keys::HmacKey;
 use crate::sets::SetShards;
 use crate::tenpay::ledger_writer::LedgerWriter;
+use crate::tenpay::password_attempts::{clear_attempts, submit_attempt};
 
 const SALT_BYTES: usize = 16;
 

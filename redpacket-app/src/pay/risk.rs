@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use redpacket_ledger::{AccountId, OrderId};
 use tokio::time::timeout;
 
-use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{MAX_RISK_FAIL_OPEN_FEN, MAX_RISK_PAYMENT_FEN, RISK_BURST, RISK_TIMEOUT};
+use crate::overload::rate_limits::KeyedRateLimiter;
 
 /// A payment before it is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

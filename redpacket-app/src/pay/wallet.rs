@@ -2,15 +2,18 @@
 //! withdrawals.
 
 use redpacket_ledger::{
-    Effect, ExternalTransfer, Money, Operation, OrderId, OrderState, Refusal, TransferId,
+    Effect, ExternalTransfer, LedgerView, Money, Operation, OrderId, OrderState, Refusal,
+    TransferId,
 };
 use redpacket_packets::UserId;
+use tercet_machine::{LoadError, RowSource};
 
-use crate::failure::{Failure, unexpected};
+use crate::failure::{Failure, RequestError, unexpected};
 use crate::ids::derive_id;
 use crate::limits::COMMAND_TIMEOUT;
-use crate::pay::merchant_orders::OrderView;
-use crate::sets::Set;
+use crate::pay::Pay;
+use crate::pay::entrance::Payment;
+use crate::pay::merchant_orders::{OrderView, booked_attempt};
 use crate::tenpay::settlement::SettlementState;
 
 /// A top-up or a withdrawal.
@@ -34,11 +37,11 @@ impl From<WalletTransfer> for ExternalTransfer {
 /// An open order is visible to every user, a paid one only to its payer, and a closed one to
 /// nobody. Refuses: `OrderUnknown`.
 pub(crate) async fn order_to_pay(
-    set: &Set,
+    pay: &Pay,
     user: UserId,
     order: OrderId,
 ) -> Result<OrderView, Failure> {
-    let order = set.orders.find(order).await?;
+    let order = pay.orders.find(order).await?;
     let is_visible = match order.state() {
         OrderState::Open => true,
         OrderState::Paid(payment) => payment.payer == user.account(),
@@ -47,35 +50,88 @@ pub(crate) async fn order_to_pay(
     if is_visible { Ok(order) } else { Err(Refusal::OrderUnknown.into()) }
 }
 
-/// Checks the payment password, and pays a merchant's order.
-pub(crate) async fn pay_order(
-    set: &Set,
-    user: UserId,
-    order: OrderId,
-    password: &str,
-) -> Result<SettlementState, Failure> {
-    set.passwords.check(user, password).await?;
-    set.orders.pay(order, user.account()).await
+/// The payment of a merchant's order.
+pub(crate) struct Purchase {
+    pub(crate) user: UserId,
+    pub(crate) order: OrderId,
 }
 
-/// Adds money to a wallet. The caller has checked that this is permitted.
-pub(crate) async fn top_up(set: &Set, transfer: WalletTransfer) -> Result<(), Failure> {
-    match set.ledger_writer.execute(Operation::Fund(transfer.into()), COMMAND_TIMEOUT).await? {
-        Effect::Booked(_) => Ok(()),
-        other => Err(unexpected(&other)),
+impl Payment for Purchase {
+    type Booking = TransferId;
+    type Receipt = SettlementState;
+
+    fn find(&self, rows: &dyn RowSource) -> Result<Option<TransferId>, LoadError> {
+        booked_attempt(rows, self.order, self.user.account())
+    }
+
+    async fn book(&self, pay: &Pay, password: &str) -> Result<SettlementState, Failure> {
+        pay.passwords.check(self.user, password).await?;
+        pay.orders.pay(self.order, self.user.account()).await
+    }
+
+    async fn confirm(&self, pay: &Pay, id: TransferId) -> Result<SettlementState, Failure> {
+        pay.orders.wait_for_merchant(self.order, id).await
     }
 }
 
-/// Checks the payment password, and takes money out of a wallet.
-pub(crate) async fn withdraw(
-    set: &Set,
-    transfer: WalletTransfer,
-    password: &str,
-) -> Result<(), Failure> {
-    set.passwords.check(transfer.user, password).await?;
-    let spender = (transfer.user.account(), transfer.fen);
-    let operation = Operation::Withdraw(transfer.into());
-    match set.pending.spend(&set.accounts, spender, operation).await?.single()? {
+/// Adds money to a wallet. The password is optional, but if one is given, it must be correct.
+pub(crate) struct TopUp {
+    pub(crate) transfer: WalletTransfer,
+    /// Whether the caller may put this amount into a wallet now.
+    pub(crate) permission: Result<(), RequestError>,
+}
+
+impl Payment for TopUp {
+    type Booking = ();
+    type Receipt = ();
+
+    fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
+        Ok(LedgerView::over(rows).is_booked(&Operation::Fund(self.transfer.into()))?.then_some(()))
+    }
+
+    async fn book(&self, pay: &Pay, password: &str) -> Result<(), Failure> {
+        if !password.is_empty() {
+            pay.passwords.check(self.transfer.user, password).await?;
+        }
+        self.permission?;
+
+        let operation = Operation::Fund(self.transfer.into());
+        expect_booked(pay.tenpay.ledger_writer.execute(operation, COMMAND_TIMEOUT).await?)
+    }
+
+    async fn confirm(&self, _: &Pay, (): ()) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Takes money out of a wallet.
+pub(crate) struct Withdrawal(pub(crate) WalletTransfer);
+
+impl Payment for Withdrawal {
+    type Booking = ();
+    type Receipt = ();
+
+    fn find(&self, rows: &dyn RowSource) -> Result<Option<()>, LoadError> {
+        Ok(LedgerView::over(rows).is_booked(&Operation::Withdraw(self.0.into()))?.then_some(()))
+    }
+
+    async fn book(&self, pay: &Pay, password: &str) -> Result<(), Failure> {
+        let Self(transfer) = *self;
+        pay.passwords.check(transfer.user, password).await?;
+
+        let spender = (transfer.user.account(), transfer.fen);
+        let operation = Operation::Withdraw(transfer.into());
+        let reply = pay.tenpay.pending.spend(&pay.tenpay.accounts, spender, operation).await?;
+        expect_booked(reply.single()?)
+    }
+
+    async fn confirm(&self, _: &Pay, (): ()) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+fn expect_booked(effect: Effect) -> Result<(), Failure> {
+    match effect {
         Effect::Booked(_) => Ok(()),
         other => Err(unexpected(&other)),
     }

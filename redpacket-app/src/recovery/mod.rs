@@ -14,7 +14,6 @@ pub(crate) mod payments;
 use std::sync::Arc;
 
 use redpacket_packets::SetId;
-use tercet_machine::ShardId;
 use tercet_replica::RaftNode;
 
 use self::packets::VoidPacket;
@@ -22,28 +21,7 @@ use crate::audit::Report;
 use crate::audit::cluster::{JobProgress, audit_set};
 use crate::failure::Failure;
 use crate::limits::{MAX_LISTED_DIFFERENCES, MAX_UNLOCK_AUDITS};
-use crate::sets::{Set, SetCall, Sets};
-
-/// Asks a set for its read-only shards, the packet shard first.
-#[derive(bilrost::Message)]
-pub(crate) struct GetReadOnly {}
-
-#[derive(bilrost::Message)]
-pub(crate) struct ReadOnly {
-    pub(crate) shards: Vec<ShardId>,
-}
-
-impl SetCall for GetReadOnly {
-    type Reply = ReadOnly;
-
-    async fn run(self, set: &Set) -> Result<ReadOnly, Failure> {
-        let (ledger, packets) = (&set.shards.ledger, &set.shards.packets);
-        futures::try_join!(ledger.catch_up(), packets.catch_up())?;
-        let packets = packets.raft.is_read_only().then(|| packets.raft.id());
-        let ledger = ledger.raft.is_read_only().then(|| ledger.raft.id());
-        Ok(ReadOnly { shards: packets.into_iter().chain(ledger).collect() })
-    }
-}
+use crate::sets::{GetReadOnly, ReadOnly, Sets};
 
 /// Something that a recovered set has lost.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use tercet_machine::LoadError;
 use super::payments::book;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::sets::{Set, SetCall, SetShards};
+use crate::sets::{SetCall, SetShards};
 
 /// No claim has this number. Its id pays the rest of an escrow whose refund was booked before.
 const REST_SHARE: u32 = 0;
@@ -38,10 +38,11 @@ pub(crate) struct Description {
 }
 
 impl SetCall for VoidPacket {
+    type Service = SetShards;
     type Reply = Description;
 
-    async fn run(self, set: &Set) -> Result<Description, Failure> {
-        self.describe_and_book(&set.shards).await.map(|text| Description { text })
+    async fn run(self, shards: &SetShards) -> Result<Description, Failure> {
+        self.describe_and_book(shards).await.map(|text| Description { text })
     }
 }
 

@@ -17,7 +17,7 @@ use tercet_machine::{LoadError, ShardId};
 use crate::audit::clearing::{Clearing, GetClearing};
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::sets::{Set, SetCall, SetShards, Sets};
+use crate::sets::{SetCall, SetShards, Sets};
 
 /// Describes each payment with `peer` that `set` has lost, and books it if `books`.
 pub(super) async fn reconcile(
@@ -107,10 +107,10 @@ pub(crate) struct PaymentPage {
 }
 
 impl SetCall for ListPayments {
+    type Service = SetShards;
     type Reply = PaymentPage;
 
-    async fn run(self, set: &Set) -> Result<Self::Reply, Failure> {
-        let shards = &*set.shards;
+    async fn run(self, shards: &SetShards) -> Result<Self::Reply, Failure> {
         let read = shards.ledger.read_linearizable(|state| {
             let ledger = LedgerView::over(state.rows);
             let end = self.before.min(ledger.last_entry()?.next());
@@ -188,10 +188,10 @@ pub(crate) struct Descriptions {
 }
 
 impl SetCall for RepairPayments {
+    type Service = SetShards;
     type Reply = Descriptions;
 
-    async fn run(self, set: &Set) -> Result<Descriptions, Failure> {
-        let shards = &*set.shards;
+    async fn run(self, shards: &SetShards) -> Result<Descriptions, Failure> {
         let read = shards.ledger.read_linearizable(|state| {
             let ledger = LedgerView::over(state.rows);
             self.repairs.iter().map(|repair| complete(&ledger, *repair)).collect::<Result<_, _>>()

@@ -3,14 +3,13 @@
 
 use bilrost::{Message, OwnedMessage};
 use bytes::Bytes;
-use redpacket_packets::{SetId, UserId};
+use futures::future::BoxFuture;
+use redpacket_packets::SetId;
 use tercet_machine::decode_exactly;
 use tercet_proto::traces;
 use tracing::Instrument as _;
 
-use super::call_table::{self, Numbered};
-use super::{Repetition, Set, Sets};
-use crate::access::load_shedding::RequestClass;
+use super::{Repetition, Sets};
 use crate::failure::{Failure, Refusal, RequestError, after_commit};
 
 /// What a message from another node is for. This is its first byte.
@@ -44,19 +43,27 @@ impl PeerCall {
     }
 }
 
-/// A call that a set answers from its own shards. It needs a number in [`call_table`].
+/// The number of a call in messages between nodes. `hosting::call_table` assigns it.
+pub(crate) trait Numbered {
+    const NUMBER: u16;
+}
+
+/// Runs the call with a number and a body in a set, and returns its encoded reply.
+type CallTable = fn(&Sets, SetId, u16, Bytes) -> BoxFuture<'_, Result<Bytes, Failure>>;
+
+/// A call that a set answers from its own shards.
 pub(crate) trait SetCall: OwnedMessage + Numbered + Send + Sized {
+    /// The one of the set's [`super::Services`] that answers.
+    type Service: Send + Sync + 'static;
     type Reply: OwnedMessage + Send;
 
     /// The refusal if the set does not exist.
     const UNKNOWN_SET: Refusal = Refusal::Request(RequestError::SetUnknown);
 
-    /// How a call from another node is shed under overload. By default it is not.
-    fn priority(&self) -> Option<(RequestClass, UserId)> {
-        None
-    }
-
-    fn run(self, set: &Set) -> impl Future<Output = Result<Self::Reply, Failure>> + Send;
+    fn run(
+        self,
+        service: &Self::Service,
+    ) -> impl Future<Output = Result<Self::Reply, Failure>> + Send;
 }
 
 #[derive(bilrost::Message)]
@@ -118,7 +125,7 @@ impl CallResult {
 impl Sets {
     /// Runs a call in a set. Refuses: as the call, and [`SetCall::UNKNOWN_SET`].
     pub(crate) async fn call<C: SetCall>(&self, set: SetId, call: C) -> Result<C::Reply, Failure> {
-        if let Some(local) = self.local(set) {
+        if let Some(local) = self.local::<C::Service>(set) {
             let _waiting = self.permit_to_wait(set)?;
             return Box::pin(call.run(&local)).await;
         }
@@ -138,26 +145,30 @@ impl Sets {
     }
 
     /// Answers the body of a [`PeerCall::Set`].
-    pub(crate) async fn answer(&self, body: Bytes) -> Bytes {
+    pub(crate) async fn answer(&self, body: Bytes, table: CallTable) -> Bytes {
         let result = match decode_exactly(body) {
             Ok(CallEnvelope { set, number, body, traceparent }) => {
-                let Some(set) = self.led_here(set) else { return Bytes::new() };
+                if !self.is_led_here(set) {
+                    return Bytes::new();
+                }
                 let span = tercet_proto::remote_span!(traceparent.as_deref(), "set.call");
-                call_table::run(&set, number, body).instrument(span).await
+                table(self, set, number, body).instrument(span).await
             }
             Err(error) => Err(undecodable_call(error)),
         };
         result.map_or_else(CallResult::from, CallResult::Done).encode_to_bytes()
     }
-}
 
-/// Decodes a call, runs it and encodes its reply.
-pub(super) async fn run_encoded<C: SetCall>(set: &Set, body: Bytes) -> Result<Bytes, Failure> {
-    let call: C = decode_exactly(body).map_err(undecodable_call)?;
-    if let Some((class, user)) = call.priority() {
-        set.shedder.check(class, user)?;
+    /// Decodes a call, runs it and encodes its reply.
+    pub(crate) async fn run_encoded<C: SetCall>(
+        &self,
+        set: SetId,
+        body: Bytes,
+    ) -> Result<Bytes, Failure> {
+        let call: C = decode_exactly(body).map_err(undecodable_call)?;
+        let service = self.local::<C::Service>(set).ok_or(Failure::Elsewhere(set))?;
+        Ok(call.run(&service).await?.encode_to_bytes())
     }
-    Ok(call.run(set).await?.encode_to_bytes())
 }
 
 fn undecodable_call(error: impl std::fmt::Display) -> Failure {

@@ -4,10 +4,9 @@ use futures::future::try_join_all;
 use redpacket_packets::directory::{ClaimUsername, DirectoryCommand, user_named};
 use redpacket_packets::{SetId, UserId};
 
-use super::Sets;
+use super::{GetReadOnly, Sets};
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::recovery::GetReadOnly;
 
 /// Sets count as being of one size if their usernames differ by at most this.
 const MAX_EVEN_DIFFERENCE: u64 = 50;

@@ -9,15 +9,14 @@
 //! set's packet shard: it passes on a whole request (see `api::forwarding`), or makes a [`SetCall`].
 
 mod call;
-mod call_table;
 mod directory;
-pub(crate) mod hosting;
-mod set;
+mod shards;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Extensions;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use redpacket_packets::SetId;
@@ -27,8 +26,10 @@ use tercet_replica::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(crate) use self::call::{PeerCall, SetCall};
-pub(crate) use self::set::{LedgerShard, PacketShard, Set, SetShards};
+pub(crate) use self::call::{Numbered, PeerCall, SetCall};
+pub(crate) use self::shards::{
+    GetReadOnly, LedgerShard, PacketShard, ReadOnly, SetShards, is_packet_shard,
+};
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{
     BUSY_RETRY_AFTER_MS, FORMER_LEADER_GRACE, FORWARD_TIMEOUT, MAX_WAITING_FOR_SETS,
@@ -44,10 +45,41 @@ pub(crate) struct Sets {
     replica: Arc<RaftNode>,
     directory: Arc<Shard<DirectoryMachine>>,
     /// The sets that this node serves.
-    local: RwLock<BTreeMap<SetId, Arc<Set>>>,
+    local: RwLock<BTreeMap<SetId, Services>>,
     /// Permits of the requests that wait for a set without a leader. They are few, so that such a
     /// set leaves the node's capacity to the others.
     waiting: Arc<Semaphore>,
+}
+
+/// What a set runs on this node, by type. So a system finds its own part of another set, and this module
+/// need not know the systems above it.
+#[derive(Default)]
+pub(crate) struct Services(Extensions);
+
+impl Services {
+    pub(crate) fn with<S: Send + Sync + 'static>(mut self, service: &Arc<S>) -> Self {
+        self.0.insert(Arc::clone(service));
+        self
+    }
+
+    fn get<S: Send + Sync + 'static>(&self) -> Option<Arc<S>> {
+        let service = self.0.get().cloned();
+        debug_assert!(service.is_some(), "{} is no service of a set", std::any::type_name::<S>());
+        service
+    }
+}
+
+/// This node serves a set until this is dropped. The services refer to [`Sets`], so they would otherwise
+/// never be freed.
+pub(crate) struct Served<'a> {
+    sets: &'a Sets,
+    set: SetId,
+}
+
+impl Drop for Served<'_> {
+    fn drop(&mut self) {
+        self.sets.local.write().remove(&self.set);
+    }
 }
 
 /// Whether a forwarded message is sent again if it may have arrived.
@@ -102,32 +134,41 @@ impl Sets {
         Ok(u32::from(set.0) < self.count())
     }
 
-    /// The sets that this node serves.
-    pub(crate) fn all_local(&self) -> Vec<Arc<Set>> {
-        self.local.read().values().cloned().collect()
+    /// Serves a set on this node.
+    pub(crate) fn serve(&self, set: SetId, services: Services) -> Served<'_> {
+        self.local.write().insert(set, services);
+        Served { sets: self, set }
     }
 
-    /// A set, if this node serves it.
-    pub(crate) fn local(&self, set: SetId) -> Option<Arc<Set>> {
-        self.local.read().get(&set).cloned()
+    /// A service of each set that this node serves.
+    pub(crate) fn all_local<S: Send + Sync + 'static>(&self) -> Vec<Arc<S>> {
+        self.local.read().values().filter_map(Services::get).collect()
+    }
+
+    /// A service of a set, if this node serves that set.
+    pub(crate) fn local<S: Send + Sync + 'static>(&self, set: SetId) -> Option<Arc<S>> {
+        self.local.read().get(&set)?.get()
     }
 
     /// Whether this node serves a set, and its replicas know their leaders.
     pub(crate) fn can_serve_here(&self, set: SetId) -> bool {
-        self.local(set).is_some_and(|set| {
-            set.shards.ledger.raft.leader().is_some() && set.shards.packets.raft.leader().is_some()
+        self.local::<SetShards>(set).is_some_and(|shards| {
+            shards.ledger.raft.leader().is_some() && shards.packets.raft.leader().is_some()
         })
     }
 
-    /// The set for a message that another node has sent to its leader. A former leader refuses such
-    /// a message, because the sender would otherwise never look for the new one.
-    pub(crate) fn led_here(&self, set: SetId) -> Option<Arc<Set>> {
-        self.local(set).filter(|set| !set.shards.packets.raft.is_led_elsewhere())
+    /// Whether this node takes a message that another has sent to the leader of a set. A former leader
+    /// refuses it, because the sender would otherwise never look for the new one.
+    pub(crate) fn is_led_here(&self, set: SetId) -> bool {
+        self.local::<SetShards>(set).is_some_and(|shards| !shards.packets.raft.is_led_elsewhere())
     }
 
-    /// The set that serves a request. Call this before the request changes anything. Refuses:
+    /// A service of the set that serves a request. Call this before the request changes anything. Refuses:
     /// `SetUnknown`. Errors: `Elsewhere`, after which the request starts anew on another node.
-    pub(crate) async fn home(&self, set: SetId) -> Result<Arc<Set>, Failure> {
+    pub(crate) async fn home<S: Send + Sync + 'static>(
+        &self,
+        set: SetId,
+    ) -> Result<Arc<S>, Failure> {
         match self.local(set) {
             Some(local) => Ok(local),
             None if self.exists(set).await? => Err(Failure::Elsewhere(set)),

@@ -3,8 +3,7 @@
 //!
 //! ```text
 //!  message: packet, share ──> read the claim ──> none, or already credited ──> ack
-//!     └──> book ── settled ────> update the status ──> ack
-//!            ├──── suspended ──> ack
+//!     └──> book ── booked ─────> update the status ──> ack
 //!            └──── not yet ────> list it as a pending credit ──> redelivery, with a growing delay
 //! ```
 //!
@@ -15,10 +14,8 @@
 //! message books at most what is due anyway. Messages without a claim are dropped: the periodic
 //! sweep ([`crate::packet::sweep`]) sends real claims again.
 //!
-//! A credit is acknowledged only when it is booked and its status updated, or when it is suspended.
-//! A credit is *suspended* if the user's account cannot take it; the money then waits in the
-//! suspense account for an operator. That may take days, and the sweep keeps resending the credit,
-//! so unacknowledged messages would pile up in the queue.
+//! A credit that the wallet cannot take is booked to the suspense account of the wallet's set. From
+//! then on it has a message in that set's queue; see [`super::suspense`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,34 +23,55 @@ use std::time::Duration;
 use redpacket_ledger::ShareId;
 use redpacket_packets::Credit;
 use tercet_client::Delivery;
-use tercet_machine::Layout as _;
 
-use crate::access::load_shedding::LoadShedder;
 use crate::failure::Failure;
 use crate::limits::{MAX_PEAK_PAUSE, WORKER_CREDIT_TIMEOUT, WORKER_DELIVERY_TIMEOUT};
-use crate::queues::CREDITS;
+use crate::overload::LoadMonitor;
+use crate::queues::{CREDITS, QueuedCredit};
+use crate::tenpay::Tenpay;
 use crate::tenpay::credit_status::CreditStatusUpdater;
 use crate::tenpay::ledger_writer::{Booking, LedgerWriter};
 use crate::tenpay::pending_credits::PendingCredits;
+use crate::tenpay::suspense::SuspendedCredits;
 
 pub(crate) struct CreditWorker {
-    pub(crate) ledger_writer: LedgerWriter,
-    pub(crate) credit_status: CreditStatusUpdater,
-    pub(crate) pending: PendingCredits,
-    pub(crate) shedder: LoadShedder,
+    ledger_writer: LedgerWriter,
+    credit_status: CreditStatusUpdater,
+    pending: PendingCredits,
+    suspended: Arc<SuspendedCredits>,
+    load: LoadMonitor,
 }
 
 impl CreditWorker {
+    pub(crate) fn new(tenpay: &Tenpay, load: LoadMonitor) -> Self {
+        let ledger_writer = tenpay.ledger_writer.for_workers();
+        Self {
+            pending: PendingCredits::new(Arc::clone(&tenpay.shards), ledger_writer.clone()),
+            ledger_writer,
+            credit_status: tenpay.credit_status.clone(),
+            suspended: Arc::clone(&tenpay.suspended),
+            load,
+        }
+    }
+
     /// Processes one message. After an error the queue delivers the message again.
     pub(crate) async fn handle(self: Arc<Self>, delivery: Delivery) -> Result<(), Failure> {
-        let Ok(share) = ShareId::from_bytes(&delivery.message.body) else {
-            tracing::warn!(queue = CREDITS, "dropped a message without a share");
-            return Ok(());
-        };
         // In a peak the node's time is for the opens. The backlog drains afterwards.
         let now_ms = tercet_replica::system_wall_nanos() / 1_000_000;
         let age = Duration::from_millis(now_ms.saturating_sub(delivery.message.enqueued_ms));
-        self.shedder.wait_out_peak(MAX_PEAK_PAUSE.saturating_sub(age)).await;
+        self.load.wait_for_spare_time(MAX_PEAK_PAUSE.saturating_sub(age)).await;
+
+        match QueuedCredit::decode(&delivery.message.body) {
+            Some(QueuedCredit::Claimed(share)) => self.book_share(share).await,
+            Some(QueuedCredit::Suspended(number)) => self.suspended.retry(number).await,
+            None => {
+                tracing::warn!(queue = CREDITS, "dropped a message without a share");
+                Ok(())
+            }
+        }
+    }
+
+    async fn book_share(&self, share: ShareId) -> Result<(), Failure> {
         let Some((credit, state)) = self.credit_status.find(share).await? else {
             let (packet, share) = (share.packet.bits(), share.share);
             tracing::warn!(packet, share, "dropped a credit without a claim");
@@ -74,12 +92,8 @@ impl CreditWorker {
             {
                 Err(Failure::NotApplied("the credit is in transit to another set".to_owned()))
             }
-            Ok(Booking::Settled | Booking::Redirected | Booking::Sent { .. }) => {
+            Ok(Booking::Settled | Booking::Suspended | Booking::Sent { .. }) => {
                 self.credit_status.mark_credited(credit).await
-            }
-            Ok(Booking::Suspended) => {
-                tracing::error!(packet, share, "credit suspended: its account cannot take it");
-                Ok(())
             }
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::{
-    BatchItem, CreditShare, Effect, IdempotencyKey, JournalNumber, LedgerView, Money, Operation,
+    BatchItem, CreditShare, Effect, IdempotencyKey, LedgerView, Money, Obstacle, Operation,
     RefundPacket, ShareId,
 };
 use redpacket_packets::{Credit, Refund};
@@ -26,17 +26,13 @@ use tercet_proto::traces;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, unexpected};
-use crate::limits::COMMAND_TIMEOUT;
-use crate::limits::IMMEDIATE_CREDIT_TIMEOUT;
+use crate::ids::ledger_share;
+use crate::limits::{COMMAND_TIMEOUT, IMMEDIATE_CREDIT_TIMEOUT};
 use crate::sets::SetShards;
 use crate::tenpay::batcher::{LedgerBatcher, LedgerReply};
 use crate::tenpay::settlement::CreditStatus;
 use crate::tenpay::settlement::{SettlementState, wait_for_settlement};
-
-/// The ledger's id of a share.
-pub(crate) fn ledger_share(credit: &Credit) -> ShareId {
-    ShareId { packet: credit.packet, share: u32::from(credit.share) }
-}
+use crate::tenpay::suspense;
 
 /// Whether an operation begins something. The others finish or undo what has begun, or protect an
 /// account, so they continue while disks are nearly full.
@@ -60,9 +56,7 @@ const fn is_new_business(operation: &Operation) -> bool {
 pub(crate) enum Booking {
     /// It is in the user's account.
     Settled,
-    /// An operator has booked it to another account.
-    Redirected,
-    /// The user's account cannot take it, and it waits for an operator.
+    /// The user's account could not take it, so it went to the suspense account. It may have left that since.
     Suspended,
     /// It is for another set, and was in the outbox after the log entry at `index`.
     Sent { index: u64 },
@@ -117,14 +111,7 @@ impl LedgerWriter {
         match reply.single()? {
             Effect::Booked(_) => Ok(Booking::Settled),
             Effect::Sent(_) => Ok(Booking::Sent { index: reply.index }),
-            // An operator may have moved it since.
-            Effect::InSuspense(_) => {
-                match status_in_wallet(&self.shards, credit.packet, credit.share)? {
-                    CreditStatus::Arrived => Ok(Booking::Settled),
-                    CreditStatus::Redirected => Ok(Booking::Redirected),
-                    CreditStatus::Waiting => Ok(Booking::Suspended),
-                }
-            }
+            Effect::InSuspense(_) => Ok(Booking::Suspended),
             other => Err(unexpected(&other)),
         }
     }
@@ -153,9 +140,9 @@ impl LedgerWriter {
         max_wait: Duration,
     ) -> CreditStatus {
         let (shard, key) = (&self.shards.ledger, arrival_key(self.shards.id, packet, share));
-        let check = || shard.read_local(|state| settlement_state(state.rows, key));
-        let state = wait_for_settlement(shard, Instant::now() + max_wait, check).await;
-        credit_status(state.ok().flatten())
+        let check = || shard.read_local(|state| credit_status(state.rows, key));
+        let status = wait_for_settlement(shard, Instant::now() + max_wait, check).await;
+        status.ok().flatten().unwrap_or(CreditStatus::Waiting)
     }
 
     /// Refunds the unclaimed amount of a packet to its payer. Errors: as [`Self::credit`].
@@ -226,39 +213,40 @@ pub(crate) fn status_in_wallet(
     share: u16,
 ) -> Result<CreditStatus, Failure> {
     let key = arrival_key(shards.id, packet, share);
-    Ok(credit_status(shards.ledger.read_local(|state| settlement_state(state.rows, key))?))
+    let status = shards.ledger.read_local(|state| credit_status(state.rows, key))?;
+    Ok(status.unwrap_or(CreditStatus::Waiting))
 }
 
-const fn credit_status(state: Option<SettlementState>) -> CreditStatus {
-    match state {
-        Some(SettlementState::Settled) => CreditStatus::Arrived,
-        Some(SettlementState::Redirected) => CreditStatus::Redirected,
-        Some(SettlementState::InTransit | SettlementState::Suspended) | None => {
-            CreditStatus::Waiting
-        }
-    }
+/// The status of a credit in the user's shard, or `None` if it has not arrived there. A credit that
+/// the user's account cannot take goes to the suspense account, and from there to that account or
+/// to another one.
+fn credit_status(
+    rows: &dyn RowSource,
+    key: IdempotencyKey,
+) -> Result<Option<CreditStatus>, LoadError> {
+    let view = LedgerView::over(rows);
+    let Some(stored) = view.transfer(key)? else { return Ok(None) };
+    let Effect::InSuspense(number) = stored.effect else { return Ok(Some(CreditStatus::Arrived)) };
+
+    Ok(Some(match suspense::read_item(rows, number)? {
+        Some((_, None)) => CreditStatus::Waiting,
+        Some((_, Some(Obstacle::AccountFull))) => CreditStatus::WalletFull,
+        Some((_, Some(_))) => CreditStatus::NeedsOperator,
+        None if view.redirection(number)?.is_some() => CreditStatus::Redirected,
+        None => CreditStatus::Arrived,
+    }))
 }
 
-/// The state of a credit in the user's shard, or `None` if it has not arrived there. A credit that
-/// the user's account cannot take goes to the suspense account. An operator
-/// moves it from there to that account or to another one.
+/// The state of a transfer in its target's shard, or `None` if it has not arrived there.
 pub(crate) fn settlement_state(
     rows: &dyn RowSource,
     key: IdempotencyKey,
 ) -> Result<Option<SettlementState>, LoadError> {
-    let view = LedgerView::over(rows);
-    let Some(stored) = view.transfer(key)? else { return Ok(None) };
-    let Effect::InSuspense(number) = stored.effect else {
-        return Ok(Some(SettlementState::Settled));
-    };
-    // Read the first item from `number` on, to see whether this credit is still in the list.
-    let suspended = view.suspense_items(JournalNumber(number.0.saturating_sub(1)), 1)?;
-    let is_suspended = suspended.first().is_some_and(|(first, _)| *first == number);
-    Ok(Some(if is_suspended {
-        SettlementState::Suspended
-    } else if view.redirection(number)?.is_some() {
-        SettlementState::Redirected
-    } else {
-        SettlementState::Settled
+    Ok(credit_status(rows, key)?.map(|status| match status {
+        CreditStatus::Arrived => SettlementState::Settled,
+        CreditStatus::Redirected => SettlementState::Redirected,
+        CreditStatus::Waiting | CreditStatus::WalletFull | CreditStatus::NeedsOperator => {
+            SettlementState::Suspended
+        }
     }))
 }

@@ -22,14 +22,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure;
 use crate::failure::Failure;
+use crate::ids::ledger_share;
 use crate::limits::{
     COMMAND_TIMEOUT, MAX_CREDITS_PER_PAYMENT, PENDING_CREDITS_TIMEOUT, PENDING_INDEX_TIMEOUT,
 };
-use crate::sets::SetShards;
-use crate::sets::{Set, SetCall};
+use crate::sets::{SetCall, SetShards};
+use crate::tenpay::Tenpay;
 use crate::tenpay::accounts::Accounts;
 use crate::tenpay::batcher::LedgerReply;
-use crate::tenpay::ledger_writer::{LedgerWriter, ledger_share};
+use crate::tenpay::ledger_writer::LedgerWriter;
 use crate::tenpay::settlement::CreditStatus;
 
 /// Pending credits of one account that are booked concurrently.
@@ -45,16 +46,17 @@ pub(crate) struct BookCredit {
 }
 
 impl SetCall for BookCredit {
+    type Service = Tenpay;
     type Reply = ();
     const UNKNOWN_SET: failure::Refusal = failure::Refusal::Packets(Refusal::ClaimUnknown);
 
-    async fn run(self, set: &Set) -> Result<(), Failure> {
+    async fn run(self, tenpay: &Tenpay) -> Result<(), Failure> {
         let is_same = |credit: &Credit| {
             (credit.user.account(), Money::cny(credit.fen.0)) == (self.account, self.money)
         };
-        let credit = set.credit_status.find(self.share).await?.map(|(credit, _)| credit);
+        let credit = tenpay.credit_status.find(self.share).await?.map(|(credit, _)| credit);
         let credit = credit.filter(is_same).ok_or(Refusal::ClaimUnknown)?;
-        set.ledger_writer.credit(&credit, PENDING_CREDITS_TIMEOUT).await.map(drop)
+        tenpay.ledger_writer.credit(&credit, PENDING_CREDITS_TIMEOUT).await.map(drop)
     }
 }
 

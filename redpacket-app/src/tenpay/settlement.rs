@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use redpacket_ledger::{AccountId, Effect, IdempotencyKey, LedgerView, TransferId};
+use redpacket_ledger::{Effect, IdempotencyKey, LedgerView, TransferId};
 use redpacket_packets::SetId;
 use tercet_machine::{LoadError, ShardId};
 use tokio::time::timeout;
@@ -15,8 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
 use crate::limits::SETTLEMENT_TIMEOUT;
-use crate::sets::LedgerShard;
-use crate::sets::{Set, SetCall, SetShards};
+use crate::sets::{LedgerShard, SetCall, SetShards};
 use crate::tenpay::ledger_writer::settlement_state;
 
 /// The progress of a credit, payment or refund.
@@ -34,14 +33,24 @@ pub(crate) enum SettlementState {
 }
 
 /// What a user is told about the credit of a share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CreditStatus {
     /// The claim is stored, and a worker will book its credit.
-    Waiting = 0,
+    Waiting,
+    /// A worker will book it once the wallet has room.
+    WalletFull,
+    /// The wallet is closed, or the share alone is above its limit.
+    NeedsOperator,
     /// The wallet has the money.
-    Arrived = 1,
+    Arrived,
     /// The wallet could not take it, and an operator has booked it to another account.
-    Redirected = 2,
+    Redirected,
+}
+
+impl CreditStatus {
+    pub(crate) const fn is_final(self) -> bool {
+        matches!(self, Self::Arrived | Self::Redirected)
+    }
 }
 
 /// Repeats `check` whenever the shard has applied an entry, until it returns a value. Returns `None`
@@ -86,11 +95,11 @@ impl Arrival {
 }
 
 impl SetCall for AwaitTransfer {
+    type Service = SetShards;
     type Reply = Arrival;
 
-    async fn run(self, set: &Set) -> Result<Arrival, Failure> {
-        let (shard, key) =
-            (&set.shards.ledger, IdempotencyKey::IncomingTransfer(self.source, self.id));
+    async fn run(self, shards: &SetShards) -> Result<Arrival, Failure> {
+        let (shard, key) = (&shards.ledger, IdempotencyKey::IncomingTransfer(self.source, self.id));
         let deadline =
             Instant::now() + Duration::from_millis(self.max_wait_ms).min(SETTLEMENT_TIMEOUT);
         let check = || {
@@ -106,16 +115,16 @@ impl SetCall for AwaitTransfer {
     }
 }
 
-/// Asks the set of `payee` for a transfer that this set has sent, and waits up to `max_wait` for
+/// Asks the set `target` for a transfer that this set has sent, and waits up to `max_wait` for
 /// it. If that set does not answer, the transfer is reported as in transit.
 pub(crate) async fn await_transfer(
     shards: &SetShards,
-    payee: AccountId,
+    target: SetId,
     id: TransferId,
     max_wait: Duration,
 ) -> Arrival {
     let max_wait_ms = u64::try_from(max_wait.as_millis()).unwrap_or(u64::MAX);
     let call = AwaitTransfer { source: shards.id.ledger_shard(), id, max_wait_ms };
-    let arrival = timeout(SETTLEMENT_TIMEOUT, shards.sets.call(SetId::of(payee.0), call)).await;
+    let arrival = timeout(SETTLEMENT_TIMEOUT, shards.sets.call(target, call)).await;
     arrival.ok().and_then(Result::ok).unwrap_or(Arrival::IN_TRANSIT)
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use redpacket_ledger::{
-    AccountKey, EntryKind, IdempotencyKey, LedgerView, OrderId, StatementLine, TransferId,
+    AccountKey, EntryKind, IdempotencyKey, JournalNumber, LedgerView, OrderId, StatementLine,
+    TransferId,
 };
 use redpacket_packets::{Packet, SetId};
 use redpacket_packets::{PacketId, credit_id, read, refund_id};
@@ -13,8 +14,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::ORDER_SUBJECT_TIMEOUT;
-use crate::sets::SetShards;
-use crate::sets::{Set, SetCall};
+use crate::sets::{SetCall, SetShards};
 
 /// The subject of a line. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
@@ -111,10 +111,11 @@ pub(crate) struct OrderSubjects {
 }
 
 impl SetCall for GetOrderSubjects {
+    type Service = SetShards;
     type Reply = OrderSubjects;
 
-    async fn run(self, set: &Set) -> Result<OrderSubjects, Failure> {
-        let subjects = self.orders.into_iter().map(|order| order_subject(&set.shards, order));
+    async fn run(self, shards: &SetShards) -> Result<OrderSubjects, Failure> {
+        let subjects = self.orders.into_iter().map(|order| order_subject(shards, order));
         Ok(OrderSubjects { subjects: subjects.collect::<Result<_, _>>()? })
     }
 }
@@ -124,7 +125,7 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
     if let Some(order) = order_of(line) {
         return order_subject(shards, order);
     }
-    let packet = match (line.entry.key, line.entry.credit) {
+    let packet = match (original_key(shards, line)?, line.entry.credit) {
         (IdempotencyKey::Order(_), AccountKey::Escrow(packet))
         | (IdempotencyKey::Refund(packet), _) => packet,
         (IdempotencyKey::Credit(share) | IdempotencyKey::IncomingShare(_, share), _) => {
@@ -147,6 +148,26 @@ pub(crate) fn subject_of(shards: &SetShards, line: &StatementLine) -> Result<Lin
             title: terms.greeting,
             sender_name,
         })
+    })
+}
+
+/// The key of a line's entry. For money that has waited in the suspense account, it is that of the entry
+/// that put it there, whose number is the memo.
+fn original_key(shards: &SetShards, line: &StatementLine) -> Result<IdempotencyKey, Failure> {
+    let entry = &line.entry;
+    let (AccountKey::Suspense(_), IdempotencyKey::Client(_), Ok(number)) =
+        (entry.debit, entry.key, u64::try_from(entry.memo).map(JournalNumber))
+    else {
+        return Ok(entry.key);
+    };
+
+    shards.ledger.read_local(|state| {
+        let view = LedgerView::over(state.rows);
+        // The packet is no business of an account that it was not for.
+        if view.redirection(number)?.is_some() {
+            return Ok(entry.key);
+        }
+        view.journal_entry(number).map(|original| original.map_or(entry.key, |it| it.key))
     })
 }
 

@@ -20,7 +20,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::failure::{Failure, RequestError, after_commit};
 use crate::limits::{COMMAND_TIMEOUT, MAX_CONCURRENT_PAYERS, PENDING_CREDITS_TIMEOUT};
-use crate::sets::{Set, SetCall, SetShards, Sets};
+use crate::sets::{SetCall, SetShards, Sets};
+use crate::tenpay::Tenpay;
 
 /// Whether the transfer is linked to the next one, and the transfer. Linked transfers form a
 /// *chain*, which is booked completely or not at all.
@@ -99,12 +100,13 @@ impl TransferResult {
 }
 
 impl SetCall for BookTransfers {
+    type Service = Tenpay;
     type Reply = TransferResults;
 
-    async fn run(self, set: &Set) -> Result<TransferResults, Failure> {
-        let mut answers = execute(set, &self.transfers, BatchAttempt::First).await?;
+    async fn run(self, tenpay: &Tenpay) -> Result<TransferResults, Failure> {
+        let mut answers = execute(tenpay, &self.transfers, BatchAttempt::First).await?;
         if answers.iter().any(is_underfunded) {
-            retry_underfunded(set, &self.transfers, &mut answers).await.map_err(after_commit)?;
+            retry_underfunded(tenpay, &self.transfers, &mut answers).await.map_err(after_commit)?;
         }
         let result = |(answer, at): TimedResult| TransferResult {
             effect: answer.ok(),
@@ -144,11 +146,11 @@ enum BatchAttempt {
 }
 
 async fn execute(
-    set: &Set,
+    tenpay: &Tenpay,
     transfers: &[LinkedTransfer],
     attempt: BatchAttempt,
 ) -> Result<Vec<TimedResult>, Failure> {
-    let SetShards { id, sets, .. } = &*set.shards;
+    let SetShards { id, sets, .. } = &*tenpay.shards;
     // This brings the number of sets up to date if a credit account needs it.
     sets.exists(
         transfers.iter().map(|(_, transfer)| SetId::of(transfer.credit.0)).max().unwrap_or(*id),
@@ -160,7 +162,7 @@ async fn execute(
         is_first_attempt,
         operation: operation_among(*id, count, transfer),
     };
-    let reply = set
+    let reply = tenpay
         .ledger_writer
         .execute_batch(transfers.iter().map(item).collect(), COMMAND_TIMEOUT)
         .await?;
@@ -177,7 +179,7 @@ fn is_underfunded((answer, _): &TimedResult) -> bool {
 /// Books the pending credits of payers with insufficient funds, then executes their transfers, and
 /// the chains that contain them, once more. These answers are final.
 async fn retry_underfunded(
-    set: &Set,
+    tenpay: &Tenpay,
     transfers: &[LinkedTransfer],
     answers: &mut [TimedResult],
 ) -> Result<(), Failure> {
@@ -189,8 +191,8 @@ async fn retry_underfunded(
         let owed = owed.entry(*debit).or_default();
         *owed = owed.saturating_add(money.amount.0);
     }
-    book_pending(set, owed).await?;
-    let new_answers = execute(set, &transfers, BatchAttempt::Final).await?;
+    book_pending(tenpay, owed).await?;
+    let new_answers = execute(tenpay, &transfers, BatchAttempt::Final).await?;
     for (index, answer) in indexes.into_iter().zip(new_answers) {
         if let Some(slot) = answers.get_mut(index) {
             *slot = answer;
@@ -217,8 +219,8 @@ fn underfunded_chains(transfers: &[LinkedTransfer], answers: &[TimedResult]) -> 
 
 /// Books pending credits until each payer's balance covers the amount in `owed`. Gives up without
 /// an error after `PENDING_CREDITS_TIMEOUT`.
-async fn book_pending(set: &Set, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
-    let (pending, since) = (&set.pending, Instant::now());
+async fn book_pending(tenpay: &Tenpay, owed: BTreeMap<AccountId, i64>) -> Result<(), Failure> {
+    let (pending, since) = (&tenpay.pending, Instant::now());
     let payers = owed.into_iter().map(|(payer, fen)| pending.settle_for_payment(payer, fen, since));
     let booking =
         futures::stream::iter(payers).buffer_unordered(MAX_CONCURRENT_PAYERS).try_collect::<()>();

@@ -71,14 +71,14 @@ fn take_packet(node: &Node, user: u128, packet: u128) -> [(u16, u16); 3] {
     [shown, call("/api/grab"), call("/api/open")].map(|response| response.status_and_code())
 }
 
-/// The states in the event stream of a phone that shows the chat.
-fn states(node: &Node, user: u128) -> impl Iterator<Item = Value> + use<> {
+/// The data in the event stream of a phone that shows the chat.
+pub(crate) fn states(node: &Node, user: u128) -> impl Iterator<Item = Value> + use<> {
     let mut stream = TcpStream::connect(&node.http).expect("the node listens");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     let path = format!("/api/events?user={}&chat={}", hex_id(user), hex_id(CHAT));
     write!(stream, "GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n").expect("sent");
     // Keep-alive comments count as lines too, so the wait ends.
-    let lines = BufReader::new(stream).lines().map_while(Result::ok).take(32);
+    let lines = BufReader::new(stream).lines().map_while(Result::ok).take(64);
     lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok())
 }
 

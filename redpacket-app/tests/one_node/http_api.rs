@@ -280,69 +280,18 @@ fn new_event_stream_replaces_the_oldest() {
 }
 
 #[test]
-fn event_stream_sends_a_state_only_after_a_change() {
+fn the_state_has_a_cursor_for_the_chats_that_it_leaves_out() {
     let node = Node::start(&["--open-registration"]);
-    node.register(1, 500);
-    let listen = |last_event_id: &str| {
-        let mut stream = TcpStream::connect(&node.http).expect("the node listens");
-        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time-out can be set");
-        let path = format!("/api/events?user={}", hex_id(1));
-        let headers = format!("host: localhost\r\nlast-event-id: {last_event_id}\r\n");
-        write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n").expect("the request is sent");
-        stream
-    };
-    // Reads the next event: its id and the state.
-    let read_event = |stream: &mut TcpStream| {
-        let mut received = String::new();
-        let mut buffer = [0; 4096];
-        while !received.split_once("event: state").is_some_and(|(_, rest)| rest.contains("\n\n")) {
-            let read = stream.read(&mut buffer).expect("an event in time");
-            assert!(read > 0, "the stream stays open: {received}");
-            received.push_str(&String::from_utf8_lossy(&buffer[..read]));
-        }
-        let field = |name: &str| {
-            received.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
-        };
-        let state: Value = serde_json::from_str(&field("data: ")).expect("a state");
-        (field("id: "), state)
-    };
-    let mut stream = listen("");
-    let (first_id, state) = read_event(&mut stream);
-    assert_eq!(state["balance"]["balance_fen"], 500);
-    drop(stream);
-
-    // The state changes while the client is disconnected. The client then reconnects with the id of
-    // the old state.
+    node.register(1, 0);
     for chat in (9..).take(CHATS) {
         let chat = json!({ "user": hex_id(1), "chat": hex_id(chat), "name": "chat" });
         assert_eq!(node.post("/api/chats", &chat, None).status, 200);
     }
-    let (second_id, state) = read_event(&mut listen(&first_id));
-    assert_eq!(state["chats"][0]["name"], "chat");
-    let count = |chats: &Value| chats.as_array().map_or(0, Vec::len);
+
+    let state = crate::chats::states(&node, 1).next().expect("the first state");
     let next = state["chats_next"].as_str().expect("the state has a cursor for the other chats");
     let rest = node.get(&format!("/api/chats?user={}&cursor={next}", hex_id(1)), None).body;
-    assert_eq!(
-        (count(&state["chats"]), count(&rest["chats"])),
-        (100, CHATS - 100),
-        "none is left out"
-    );
+    let counts = [&state, &rest].map(|page| page["chats"].as_array().map_or(0, Vec::len));
+    assert_eq!(counts, [100, CHATS - 100], "none is left out");
     assert_eq!((&rest["chats"][0]["chat"], &rest["next"]), (&json!(hex_id(109)), &json!("")));
-    assert_ne!(first_id, second_id);
-
-    // A client that reconnects with the id of the current state gets no event until the next
-    // change.
-    let mut stream = listen(&second_id);
-    let packet = json!({
-        "user": hex_id(1), "order": hex_id(0x500), "kind": "lucky", "chat": hex_id(9),
-        "total_fen": 100, "shares": 1,
-    });
-    assert_eq!(node.post("/api/send", &packet, None).status, 200);
-    let (third_id, state) = read_event(&mut stream);
-    assert_ne!(second_id, third_id, "a known state is not sent again");
-    assert!(
-        state["balance"]["balance_fen"] == 400
-            || state["sent"][0]["packet"] == hex_id(packet_of(1, 0x500)),
-        "{state}"
-    );
 }

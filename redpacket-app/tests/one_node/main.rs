@@ -12,6 +12,7 @@ mod bad_inputs;
 mod chats;
 mod closed_registration;
 mod codes;
+mod events;
 mod grpc_helpers;
 mod http_api;
 mod ledger;

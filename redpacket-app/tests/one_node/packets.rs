@@ -65,7 +65,7 @@ async fn packets_are_sent_opened_and_audited() {
 }
 
 #[tokio::test]
-async fn lists_the_statement_and_events_show_a_packet() {
+async fn lists_and_the_statement_show_a_packet() {
     let (node, _) = start(&["--open-registration"]).await;
     // With retries, because a busy node may reject lists.
     let phone = node.phone_with_retries();
@@ -81,16 +81,8 @@ async fn lists_the_statement_and_events_show_a_packet() {
     let ann = phone.sign_in(account.username, account.password).await.expect("signed in");
     let chat = phone.create_chat(&ann, CHAT.to_be_bytes(), "chat").await.expect("created");
     assert_eq!(phone.chat(&ann, chat.chat).await.as_ref(), Ok(&chat));
-    let mut events = phone.events(&ann, Some(chat.chat)).await.expect("a stream");
     let packet = phone.send(&ann, &lucky_packet(0x500, 100, 1), "").await.expect("sent").packet;
     phone.open(&ann, packet, "").await.expect("opened");
-    loop {
-        let event = tokio::time::timeout(WAIT_TIMEOUT, events.next()).await.expect("in time");
-        let state = event.expect("the stream is open").state().expect("a state");
-        if state.received.iter().any(|received| received.packet == packet) {
-            break;
-        }
-    }
 
     let sent = phone.sent(&ann, Page::default()).await.expect("listed");
     assert_eq!((sent.packets[0].packet, sent.packets[0].state), (packet, PacketState::SoldOut));

@@ -1,6 +1,6 @@
 //! Passwords at the same moment, and what a payment password costs.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::codes::{LOCKED_OUT, PAY_PASSWORD_WRONG, SIGN_IN_FAILED};
 use crate::http_api::hex_id;
@@ -65,6 +65,59 @@ fn correct_payment_passwords_at_once_all_pass_and_guesses_get_five_answers() {
     assert_eq!(at_once(2, |number| pay(200 + number, PAY_PASSWORD)), [LOCKED_OUT; 2]);
     let balance = node.get(&format!("/api/balance?user={}", hex_id(1)), None);
     assert_eq!(balance.body["balance_fen"], 960);
+}
+
+/// Places an order of a new merchant, and returns its id.
+fn place_order(node: &Node, merchant: u128) -> Value {
+    let merchant = hex_id(merchant);
+    let registered =
+        node.post("/api/merchant/register", &json!({ "merchant": merchant, "name": "Shop" }), None);
+    let order = json!({ "merchant": merchant, "number": "1", "amount_fen": 10, "subject": "tea" });
+    let placed = node.post("/api/merchant/orders", &order, registered.body["key"].as_str());
+    assert_eq!(placed.status, 200, "{placed:?}");
+    placed.body["order"]["order"].clone()
+}
+
+#[test]
+fn a_booked_payment_is_never_reported_as_refused() {
+    let mut node = start();
+    let user = hex_id(1);
+    let packet = json!({
+        "user": user, "order": hex_id(7), "kind": "direct", "recipients": [hex_id(2)],
+        "total_fen": 10, "shares": 1, "pay_password": PAY_PASSWORD,
+    });
+    let mut payments = vec![("/api/send", packet)];
+    for (path, id) in [("/api/withdraw", 1), ("/api/top-up", 2)] {
+        payments.push((
+            path,
+            json!({ "user": user, "id": hex_id(id), "amount_fen": 10, "password": PAY_PASSWORD }),
+        ));
+    }
+    for merchant in [50, 1 << 112 | 50] {
+        payments.push(("/api/pay", json!({ "user": user, "order": place_order(&node, merchant), "password": PAY_PASSWORD })));
+    }
+
+    let changes: [fn(&mut Node); 4] = [
+        |_| {},
+        |node| {
+            let change = json!({ "user": hex_id(1), "current_password": PAY_PASSWORD, "password": "246802" });
+            assert_eq!(node.post("/api/pay-password", &change, None).status, 200);
+        },
+        |node| assert!((1..9).any(|number| send(node, 1, number, "000000") == LOCKED_OUT)),
+        |node| node.restart(&["--open-registration", "--max-share-fen", "5"]),
+    ];
+    for (step, change) in changes.into_iter().enumerate() {
+        change(&mut node);
+        for (path, payment) in &payments {
+            let reply = node.post(path, payment, None);
+            assert_eq!(reply.status, 200, "{path} after change {step}: {reply:?}");
+        }
+    }
+
+    let (path, mut larger) = payments.swap_remove(1);
+    larger["amount_fen"] = 11.into();
+    assert_eq!(node.post(path, &larger, None).status, 403, "other terms are no repeat");
+    assert_eq!(node.get(&format!("/api/balance?user={user}"), None).body["balance_fen"], 970);
 }
 
 #[test]

@@ -60,11 +60,7 @@ fn packet_needs_the_payment_password_if_there_is_one() {
     let sent = send(1, 0x700, PASSWORD);
     assert_eq!((sent.status, balance()), (200, Some(700)));
     assert_eq!(send(1, 0x700, PASSWORD).body, sent.body, "a repeat is the same payment");
-    assert_eq!(
-        send(1, 0x700, "").status_and_code(),
-        (403, PAY_PASSWORD_NEEDED),
-        "a repeat needs the password too"
-    );
+    assert_eq!(send(1, 0x700, "").body, sent.body, "a repeat needs no password");
     assert_eq!(send(2, 0x800, "").status, 200, "another user needs no password");
     let large = json!({
         "user": hex_id(1), "order": hex_id(0x900), "kind": "lucky", "chat": hex_id(9),

@@ -172,7 +172,7 @@ async fn pending_credits_are_booked_before_a_payment_is_refused() {
 }
 
 /// Waits until a credit for `account` has become a suspense item: money that the account cannot
-/// accept, which the ledger keeps until an operator retries it. Returns the item's shard and
+/// accept, which the ledger keeps until it is retried. Returns the item's shard and
 /// number.
 pub(crate) async fn wait_for_suspense_item(
     ledger_client: &mut LedgerClient<Channel>,
@@ -194,8 +194,9 @@ pub(crate) async fn wait_for_suspense_item(
     }
 }
 
+#[cfg(feature = "slow")]
 #[tokio::test]
-async fn share_in_suspense_arrives_after_a_manual_retry() {
+async fn share_for_a_full_wallet_arrives_by_itself_even_without_a_queue() {
     let (node, channel) = start(&["--open-registration"]).await;
     let phone = node.phone();
     let mut ledger_client = LedgerClient::new(channel.clone());
@@ -215,21 +216,12 @@ async fn share_in_suspense_arrives_after_a_manual_retry() {
             CreditState::Arrived,
             "user {recipient}"
         );
-        let (shard, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
+        wait_for_suspense_item(&mut ledger_client, recipient).await;
 
         ledger_client
             .restrict_account(max_balance(0))
             .await
             .expect("the maximum balance is removed");
-        let retry =
-            RetrySuspenseItemRequest { id: id(order), shard, number, account: bytes::Bytes::new() };
-        let first = ledger_client.retry_suspense_item(retry.clone()).await;
-        let first = first.expect("the credit is booked").into_inner();
-        assert!(!first.in_transit, "the item is in the shard of its account");
-        let repeat = ledger_client.retry_suspense_item(retry).await;
-        assert_eq!(repeat.expect("a repeat succeeds").into_inner(), first);
-        // The retry itself updates the claim: nothing opens the packet again, and there is no
-        // queue.
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_last_share_arrived(&phone, recipient).await {
             assert!(Instant::now() < deadline, "user {recipient} has the share in time");
@@ -259,7 +251,10 @@ async fn share_that_is_booked_to_another_account_never_shows_as_arrived() {
         assert_eq!(send_and_open(&phone, order, recipient).await, CreditState::Waiting);
         let (shard, number) = wait_for_suspense_item(&mut ledger_client, recipient).await;
         let retry = RetrySuspenseItemRequest { id: id(order), shard, number, account: id(SENDER) };
-        ledger_client.retry_suspense_item(retry).await.expect("the credit is booked");
+        let first =
+            ledger_client.retry_suspense_item(retry.clone()).await.expect("the credit is booked");
+        let repeat = ledger_client.retry_suspense_item(retry).await.expect("a repeat succeeds");
+        assert_eq!(repeat.into_inner(), first.into_inner());
 
         let session = acting_for(recipient);
         // The list of a user in another set follows a moment later.

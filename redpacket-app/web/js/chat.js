@@ -7,37 +7,14 @@ import { shortTime, yuan } from "./format.js";
 import { navigate, session, soldOutPackets, useStore, userState } from "./state.js";
 import { t } from "./text.js";
 import { Avatar, Icon, LoadMore, Loading, Screen, useLoad } from "./ui.js";
+import { withOlderPage } from "./user-state.js";
 
 /** A longer pause between two messages shows the time. */
 const TIME_GAP_MS = 5 * 60_000;
 
-const idOf = (item) => item.packet.packet;
-
-/** Adds the newest page to a timeline. If they do not overlap, packets between may be missing. */
-function withNewest(timeline, page) {
-  const ids = new Set(page.items.map(idOf));
-  const older = timeline?.items.filter((item) => !ids.has(idOf(item))) ?? [];
-  if (older.length === (timeline?.items.length ?? 0)) return page;
-  return { items: [...page.items, ...older], next: timeline.next };
-}
-
-function useTimeline(chat) {
-  const [timeline, setTimeline] = useState(/** @type {any} */ (null));
-  const { data: first, error } = useLoad(() => get("/api/timeline", { chat }));
-  const state = useStore(userState);
-  const pushed = state?.timelineChat === chat ? state.timeline : null;
-  const newest = pushed ?? first;
-  useEffect(() => {
-    if (newest) setTimeline((known) => withNewest(known, newest));
-  }, [newest]);
-  async function loadOlder() {
-    const cursor = timeline.next;
-    const page = await get("/api/timeline", { chat, cursor });
-    setTimeline((known) =>
-      known.next === cursor ? { items: [...known.items, ...page.items], next: page.next } : known,
-    );
-  }
-  return { timeline, error, loadOlder };
+async function loadOlder(chat, cursor) {
+  const page = await get("/api/timeline", { chat, cursor });
+  userState.set(withOlderPage(userState.value, cursor, page));
 }
 
 /** The packet and the notices about it, each with its time. */
@@ -83,7 +60,8 @@ function PacketCard({ item, user, onOpen }) {
   if (isOpened) status = t("opened");
   else if (state !== "live") status = t(state);
   else if (!item.is_for_user) status = t("forOthers");
-  const open = () => (isOpened ? navigate(`packet/${packet.packet}`) : onOpen(packet));
+  const open = () =>
+    isOpened ? navigate(`packet/${packet.packet}`) : onOpen({ packet, isFaded: status !== "" });
   return html`
     <div class="message ${packet.sender === user ? "own" : ""}">
       <${Avatar} id=${packet.sender} name=${packet.sender_name} />
@@ -105,10 +83,12 @@ function PacketCard({ item, user, onOpen }) {
 export function Chat({ args: [chat] }) {
   const user = session.value.user;
   const isDirect = chat === "direct";
-  const { timeline, error, loadOlder } = useTimeline(chat);
-  const listed = userState.value?.chats.find((own) => own.chat === chat);
-  const loadInfo = async () => (isDirect || listed ? null : get("/api/chat", { chat }));
-  const { data: loaded } = useLoad(loadInfo);
+  const state = useStore(userState);
+  const timeline = state?.timelineChat === chat ? state.timeline : null;
+  const listed = state?.chats.find((own) => own.chat === chat);
+  const isUnlisted = state !== null && !isDirect && !listed;
+  const loadInfo = async () => (isUnlisted ? get("/api/chat", { chat }) : null);
+  const { data: loaded, error } = useLoad(loadInfo, [isUnlisted]);
   const info = listed ?? loaded;
   const [envelope, setEnvelope] = useState(/** @type {any} */ (null));
 
@@ -142,11 +122,11 @@ export function Chat({ args: [chat] }) {
       footer=${!isDirect && send}
     >
       <div class="timeline">
-        ${timeline?.next && html`<${LoadMore} cursor=${timeline.next} load=${loadOlder} />`}
+        ${timeline?.next && html`<${LoadMore} cursor=${timeline.next} load=${() => loadOlder(chat, timeline.next)} />`}
         ${timeline ? html`<div role="log">${messages.map(show)}</div>` : html`<${Loading} error=${error} />`}
         ${timeline?.items.length === 0 && html`<p class="empty">${t("noPackets")}</p>`}
       </div>
     <//>
-    ${envelope && html`<${Envelope} key=${envelope.packet} packet=${envelope} onClose=${() => setEnvelope(null)} />`}
+    ${envelope && html`<${Envelope} key=${envelope.packet.packet} ...${envelope} onClose=${() => setEnvelope(null)} />`}
   `;
 }

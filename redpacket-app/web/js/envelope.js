@@ -1,11 +1,11 @@
-// The envelope: checks whether a share is left, then opens it.
+// The envelope: opens a packet. A grab may tell before that no share is left, but nothing waits for it.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
-import { post, sleep } from "./api.js";
+import { post, postOnce, sleep } from "./api.js";
 import { yuan } from "./format.js";
 import { lastOpened, navigate, preferences, session, showToast, soldOutPackets } from "./state.js";
 import { ERROR, errorText, t } from "./text.js";
-import { Avatar, Dialog, Icon, useLoad } from "./ui.js";
+import { Avatar, Dialog, Icon, WaitingNotice } from "./ui.js";
 
 export const COVERS = ["red", "gold", "night", "spring"];
 const OPEN_TIMEOUT_MS = 60_000;
@@ -35,11 +35,21 @@ function celebrate() {
   setTimeout(() => audio.close(), 1000);
 }
 
-export function Envelope({ packet, onClose }) {
+/** The reply to a grab, `{refusal}` if it is refused, or `{}` if it has failed; null before that. */
+function useGrab(packet) {
+  const [grab, setGrab] = useState(/** @type {any} */ (null));
+  useLayoutEffect(() => {
+    postOnce("/api/grab", { packet }).then(setGrab, ({ refusal }) =>
+      setGrab(refusal ? { refusal } : {}),
+    );
+  }, []);
+  return grab;
+}
+
+/** `isFaded`: the chat shows that the user can get no share. */
+export function Envelope({ packet, isFaded, onClose }) {
   const route = `packet/${packet.packet}`;
-  const { data: grab, error: grabError } = useLoad(() =>
-    post("/api/grab", { packet: packet.packet }),
-  );
+  const grab = useGrab(packet.packet);
   const [{ phase, error: openError }, setStatus] = useState(
     /** @type {any} */ ({ phase: "closed" }),
   );
@@ -47,8 +57,7 @@ export function Envelope({ packet, onClose }) {
   const isShown = useRef(true);
   useLayoutEffect(() => () => void (isShown.current = false), []);
   useEffect(() => {
-    if (grab?.claim) navigate(route);
-    else form.current?.elements[0].focus();
+    if (grab?.claim && phase === "closed") navigate(route);
   }, [grab]);
 
   async function open(event) {
@@ -75,12 +84,13 @@ export function Envelope({ packet, onClose }) {
     }
   }
 
-  const error = openError ?? grabError;
+  const error = openError ?? (grab?.refusal && phase === "closed" ? grab : null);
   useEffect(() => {
     if (error?.refusal !== ERROR.soldOut || soldOutPackets.value.includes(packet.packet)) return;
     soldOutPackets.set([packet.packet, ...soldOutPackets.value].slice(0, MAX_SOLD_OUT_PACKETS));
   }, [error]);
-  const canOpen = grab && !grab.claim && !FINAL_ERRORS.includes(error?.refusal);
+  const canOpen = (grab !== null || !isFaded) && !FINAL_ERRORS.includes(error?.refusal);
+  useEffect(() => form.current?.elements[0].focus(), [canOpen]);
   const title = t("packetFrom", packet.sender_name);
   return html`
     <${Dialog} label=${title} look="envelope ${phase}" onClose=${onClose}>
@@ -89,13 +99,14 @@ export function Envelope({ packet, onClose }) {
           <h2><${Avatar} id=${packet.sender} name=${packet.sender_name} />${title}</h2>
           <p class="envelope-greeting">${packet.greeting || t("defaultGreeting")}</p>
           <p role="alert">${error && errorText(error)}</p>
+          ${phase === "opening" && html`<${WaitingNotice} />`}
         </div>
         ${
           canOpen &&
           html`
             <form ref=${form} onSubmit=${open}>
               ${
-                grab.has_passphrase &&
+                packet.has_passphrase &&
                 html`
                   <input
                     name="passphrase"

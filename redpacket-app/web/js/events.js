@@ -1,7 +1,8 @@
 // The stream of the user's state. EventSource cannot send a token, so it is read with fetch.
 
-import { backoffMs, handleEndedSession } from "./api.js";
+import { backoffMs, handleEndedSession, waitInLine } from "./api.js";
 import { isOffline, userState } from "./state.js";
+import { applyEvent } from "./user-state.js";
 
 /** The server sends a comment every 15 seconds. */
 const MAX_SILENCE_MS = 40_000;
@@ -26,7 +27,8 @@ async function* readEvents(body) {
  * Returns the function that stops it.
  */
 export function subscribeToState(caller, chat) {
-  let [isStopped, lastId, failures] = [false, "", 0];
+  let isStopped = false;
+  let failures = 0;
   let connection = new AbortController();
   let wake = () => {};
 
@@ -35,21 +37,23 @@ export function subscribeToState(caller, chat) {
     let silence = setTimeout(() => connection.abort(), MAX_SILENCE_MS);
     try {
       const query = new URLSearchParams({ user: caller.user, chat });
-      const headers = { authorization: `Bearer ${caller.token}`, "last-event-id": lastId };
+      const headers = { authorization: `Bearer ${caller.token}` };
       const { signal } = connection;
       const response = await fetch(`/api/events?${query}`, { headers, signal, cache: "no-store" });
       if (response.status === 401) return handleEndedSession(caller);
       // The chat is invalid or not the user's. Its screen shows the reason.
       if (chat && [400, 403].includes(response.status)) return void (chat = "");
+      if (response.status === 429) return await waitInLine((await response.json()).retry_after_ms);
       isOffline.set(!response.ok);
       if (!response.ok) return;
-      for await (const { id, data } of readEvents(response.body)) {
+      for await (const { event, data } of readEvents(response.body)) {
         clearTimeout(silence);
         silence = setTimeout(() => connection.abort(), MAX_SILENCE_MS);
         failures = 0;
         if (!data || isStopped) continue;
-        lastId = id;
-        userState.set({ ...JSON.parse(data), timelineChat: chat });
+        userState.set(
+          applyEvent(userState.value, event, JSON.parse(data), { user: caller.user, chat }),
+        );
       }
     } catch {
       if (!isStopped) isOffline.set(true);
@@ -76,6 +80,6 @@ export function subscribeToState(caller, chat) {
     isStopped = true;
     listeners.abort();
     connection.abort();
-    isOffline.set(!navigator.onLine);
+    isOffline.set(false);
   };
 }

@@ -2,7 +2,7 @@
 
 import { html, render, useEffect, useLayoutEffect, useState } from "../vendor/preact.js";
 import * as account from "./account.js";
-import { get } from "./api.js";
+import { getPublic } from "./api.js";
 import { Chat } from "./chat.js";
 import * as chats from "./chats.js";
 import { subscribeToState } from "./events.js";
@@ -66,7 +66,8 @@ function SignedIn({ session }) {
     return () => removeEventListener("hashchange", update);
   }, []);
   const [name, ...args] = parseRoute(hash);
-  const chat = (name === "chat" && args[0]) || "";
+  // The stream stays with the last chat, to which most users return.
+  const chat = (name === "chat" && args[0]) || state.userState.value?.timelineChat || "";
   useEffect(() => subscribeToState(session, chat), [session.token, chat]);
   useConfirmation(session.user);
   const payment = useStore(state.activePayment);
@@ -126,12 +127,11 @@ async function prepareOffline() {
 }
 
 state.userState.subscribe(announceArrivals);
-state.isOffline.set(!navigator.onLine);
 addEventListener("offline", () => state.isOffline.set(true));
 addEventListener("online", () => state.session.value || state.isOffline.set(false));
 render(html`<${App} />`, document.body);
 // If these fail, the results of the last visit stay.
-get("/api/settings").then(
+getPublic("/api/settings").then(
   (settings) => state.serverSettings.set(settings),
   () => {},
 );

@@ -8,7 +8,7 @@ import { lastOpened, preferences, session, setPreference, useStore, userState } 
 import { t } from "./text.js";
 import { Avatar, Icon, Loading, Row, Screen, useLoad } from "./ui.js";
 
-/** The event stream has only the user's newest packets, and may be stale behind a partition. */
+/** The event stream does not tell of the claims of others, and has only the user's newest shares. */
 const POLL_MS = 3000;
 const COUNT_UP_MS = 700;
 
@@ -83,15 +83,15 @@ export function Packet({ args: [id] }) {
     claims.some((claim) => claim.user === user && claim.credit === "waiting");
   const { data: details, error } = useLoad(
     () => get("/api/packet", { packet: id, opened: lastOpened.value?.packet.packet === id }),
-    [state],
+    [],
     (details) => (isChanging(details) ? POLL_MS : 0),
   );
   const opened = lastOpened.value?.packet.packet === id ? lastOpened.value : null;
   const packet = details?.packet ?? opened?.packet;
   // The sources differ in age. A credit that has arrived in one of them has arrived.
   const versions = [
-    details?.claims.find((claim) => claim.user === user),
     state?.received.find((item) => item.packet === id)?.claim,
+    details?.claims.find((claim) => claim.user === user),
     opened?.claim,
   ].filter(Boolean);
   const claim =
@@ -124,7 +124,7 @@ export function Packet({ args: [id] }) {
                 <p class="credit ${claim.credit}" role="status">
                   <${Icon}
                     name=${claim.credit === "arrived" ? "check" : "clock"}
-                  />${t(claim.credit)}
+                  />${t(claim.reason || claim.credit)}
                 </p>
               `
             }

@@ -16,14 +16,24 @@ import {
   unconfirmedPayments,
   useStore,
   userState,
+  waitingCalls,
 } from "./state.js";
 import { ERROR, t } from "./text.js";
-import { Dialog, Icon, InputError, Loading, Select, describeError, useLoad } from "./ui.js";
+import {
+  Dialog,
+  Icon,
+  InputError,
+  Loading,
+  Select,
+  WaitingNotice,
+  describeError,
+  useLoad,
+} from "./ui.js";
 
 const PIN_DIGITS = 6;
 const PAYMENT_TIMEOUT_MS = 40_000;
 const CONFIRM_EVERY_MS = 5000;
-/** Refusals that come before the server looks at the payment: an earlier attempt may be booked. */
+/** Refusals that leave the payment's id unused. An earlier attempt may still be under way. */
 const INCONCLUSIVE = [ERROR.sessionEnded, ERROR.lockedOut, ERROR.pinWrong];
 
 const call = (path, fields) => post(path, fields, PAYMENT_TIMEOUT_MS);
@@ -114,6 +124,7 @@ export function useConfirmation(user) {
     const isBooked = TYPES[payment?.type]?.isBooked;
     if (!isBooked) return;
     const timer = setInterval(async () => {
+      if (waitingCalls.value.some((call) => !call.mayHaveHappened)) return;
       const isDone = await isBooked(payment).catch(() => false);
       if (isDone && storedPayment(user)?.id === payment.id) finish(payment, "paymentConfirmed");
     }, CONFIRM_EVERY_MS);
@@ -184,7 +195,10 @@ export function PaymentSheet({ payment }) {
       await send({ ...payment, source }, pin);
     } catch (error) {
       setStatus({ error });
-      if (activePayment.value?.id !== payment.id && error.isFinal) showToast(describeError(error));
+      const hasFailed = storedPayment(payment.user)?.id !== payment.id && !error.mayHaveHappened;
+      if (activePayment.value?.id !== payment.id && (error.isFinal || hasFailed)) {
+        showToast(describeError(error));
+      }
     }
   }
   function close() {
@@ -219,6 +233,7 @@ export function PaymentSheet({ payment }) {
       ${payment.merchant && html`<p class="payee">${t("payee", payment.merchant)}</p>`}
       ${hasSource && html`<${Select} label=${t("payWith")} value=${source} options=${sources} onChange=${setSource} />`}
       ${usesTestCard && html`<p class="hint centered">${t("testCardHint")}</p>`}
+      ${isBusy && html`<${WaitingNotice} look="hint centered" />`}
       <p class="error" role="alert">${message}</p>
       ${
         error?.isFinal

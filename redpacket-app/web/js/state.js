@@ -68,9 +68,11 @@ export const preferences = new PersistentStore("preferences", {
 export const serverSettings = new PersistentStore("serverSettings", {});
 /** The ids of the newest packets that a tap has found sold out. Only a packet's set knows that. */
 export const soldOutPackets = new PersistentStore("soldOutPackets", []);
-/** The last event of /api/events; null before the first one. */
+/** The result of the events of /api/events; null before the first one. */
 export const userState = new Store(null);
 export const isOffline = new Store(false);
+/** When each call that waits in line is sent again, as `{until}` in milliseconds since 1970. */
+export const waitingCalls = new Store([]);
 /** The payment in the payment sheet; null: the sheet is closed. */
 export const activePayment = new Store(null);
 /** `{packet, claim}` of the last open. It is shown even if the packet cannot be loaded. */

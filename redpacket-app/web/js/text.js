@@ -24,6 +24,13 @@ const TEXTS = {
   yuan: ["yuan", "元"],
   failed: ["That did not work", "操作没有成功"],
   busy: ["The service is busy. Try again in a moment", "现在人太多了，请稍后再试"],
+  leaveLine: ["Leave the line", "退出排队"],
+  leftLine: ["You have left the line", "已退出排队"],
+  paymentInLine: ["{0} will be paid when it is your turn", "轮到你时将支付 {0}"],
+  inLine: [
+    "It is very busy, and you are in line. Next try in {0} s",
+    "现在人太多了，正在排队，{0} 秒后自动重试",
+  ],
   noResponse: ["No response. Check your connection and try again", "没有响应，请检查网络后重试"],
 
   // Sign-in and account
@@ -208,6 +215,14 @@ const TEXTS = {
   youGot: ["You got {0}", "你领到 {0}"],
   arrived: ["Arrived in your wallet", "已存入零钱"],
   waiting: ["Waiting: it is safe and on its way", "等待到账：钱是安全的，正在路上"],
+  "wallet-full": [
+    "Waiting: your wallet is full. It arrives by itself once you spend or withdraw enough",
+    "等待到账：零钱已达上限，消费或提现后将自动到账",
+  ],
+  "needs-operator": [
+    "Waiting: it is safe, but your wallet cannot take it. Please contact support",
+    "等待到账：钱是安全的，但零钱无法入账，请联系客服",
+  ],
   redirected: [
     "Your wallet could not take it, so it was paid to another account",
     "零钱无法入账，已转入其他账户",
@@ -402,6 +417,7 @@ export function t(key, ...values) {
 
 /** The text for an error of a call. */
 export function errorText(error) {
+  if (error.hasLeftLine) return t("leftLine");
   if (!error.refusal) return t(error.retryAfterMs ? "busy" : "noResponse");
   const known = Object.values(ERRORS).find(([number]) => number === error.refusal);
   return known ? String(known[1 + languageIndex()]) : `${t("failed")} (${error.refusal})`;

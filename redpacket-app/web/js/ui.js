@@ -3,10 +3,18 @@
 import { html, useEffect, useId, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { get } from "./api.js";
 import { yuan } from "./format.js";
-import { activePayment, isOffline, session, unconfirmedPayments, useStore } from "./state.js";
+import {
+  activePayment,
+  isOffline,
+  session,
+  unconfirmedPayments,
+  useStore,
+  waitingCalls,
+} from "./state.js";
 import { errorText, t } from "./text.js";
 
 const RELOAD_AFTER_ERROR_MS = 3000;
+const COUNTDOWN_MS = 250;
 
 const ICONS = {
   back: "M15 4l-8 8 8 8",
@@ -38,12 +46,33 @@ export function Avatar({ id, name }) {
   return html`<span class="avatar color-${color}" data-letter=${letter} aria-hidden="true" />`;
 }
 
+/** Counts down while a call waits in line. */
+export function WaitingNotice({ look = "" }) {
+  const calls = useStore(waitingCalls);
+  const [, setNow] = useState(0);
+  useEffect(() => {
+    if (calls.length === 0) return;
+    const timer = setInterval(() => setNow(Date.now()), COUNTDOWN_MS);
+    return () => clearInterval(timer);
+  }, [calls]);
+  if (calls.length === 0) return null;
+
+  const next = Math.min(...calls.map(({ until }) => until));
+  const seconds = Math.max(1, Math.ceil((next - Date.now()) / 1000));
+  const leave = () => waitingCalls.value.forEach((call) => call.leave());
+  return html`<p class=${look}>
+    <span role="timer">${t("inLine", seconds)}</span>
+    <button class="leave" onClick=${leave}>${t("leaveLine")}</button>
+  </p>`;
+}
+
 /** A screen with its title bar. `back` is a route, `tab` the name of its tab. */
 export function Screen({ title, back, action, tab, look = "", footer, children }) {
   const heading = useRef(/** @type {HTMLElement | null} */ (null));
   const offline = useStore(isOffline);
   const payment = useStore(unconfirmedPayments)[session.value?.user];
   const isPaying = useStore(activePayment) !== null;
+  const isSending = useStore(waitingCalls).some(({ path }) => path === "/api/send");
   // Screen readers announce the new screen by its heading.
   useLayoutEffect(() => heading.current?.focus({ preventScroll: true }), []);
   useEffect(() => void (document.title = title), [title]);
@@ -61,12 +90,13 @@ export function Screen({ title, back, action, tab, look = "", footer, children }
           ${action}
         </div>
         <div role="status">${offline && html`<p class="banner">${t("offline")}</p>`}</div>
+        <${WaitingNotice} look="banner" />
         ${
           payment &&
           !isPaying &&
           html`
             <button class="banner" onClick=${() => activePayment.set(payment)}>
-              ${t("unconfirmedPayment", yuan(payment.fen))}
+              ${t(isSending ? "paymentInLine" : "unconfirmedPayment", yuan(payment.fen))}
             </button>
           `
         }
@@ -184,7 +214,8 @@ export function useLoad(load, dependencies = [], pollMs = (_data) => 0) {
     load().then(
       (data) => finish({ data }, pollMs(data)),
       (error) => {
-        const delay = error.outcome === "refused" ? 0 : RELOAD_AFTER_ERROR_MS;
+        const delay =
+          error.outcome === "refused" ? 0 : (error.retryAfterMs ?? RELOAD_AFTER_ERROR_MS);
         finish(({ data }) => ({ data, error }), delay);
       },
     );

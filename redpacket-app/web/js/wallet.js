@@ -11,13 +11,21 @@ import { Field, Form, Icon, InputError, Loading, Row, Screen, useLoad } from "./
 /** The event stream may be stale behind a partition, so waiting credits and open orders are polled. */
 const POLL_MS = 5000;
 
+const sumOf = (shares) => shares.reduce((sum, { claim }) => sum + claim.fen, 0);
+
 export function Wallet() {
-  const pushed = useStore(userState)?.balance;
+  const state = useStore(userState);
+  const pushed = state?.balance;
+  const waiting = state?.received.filter(({ claim }) => claim.credit === "waiting") ?? [];
+  const blocked = waiting.filter(({ claim }) => claim.reason);
+  const blockedFen = sumOf(blocked);
   const { data: balance, error } = useLoad(
     () => get("/api/balance"),
     [JSON.stringify(pushed)],
     (balance) => (balance.pending_credits > 0 ? POLL_MS : 0),
   );
+  // The balance does not count a share for which the wallet has only just got room.
+  const pendingFen = Math.max(balance?.pending_fen ?? 0, sumOf(waiting) - blockedFen);
   return html`
     <${Screen} title=${t("wallet")} tab="wallet">
       ${
@@ -26,7 +34,8 @@ export function Wallet() {
               <div class="summary balance" role="status">
                 <span>${t("balance")}</span>
                 <p class="amount">${yuan(balance.balance_fen)}</p>
-                ${balance.pending_credits > 0 && html`<span>${t("pendingCredits", yuan(balance.pending_fen))}</span>`}
+                ${pendingFen > 0 && html`<span>${t("pendingCredits", yuan(pendingFen))}</span>`}
+                ${blockedFen > 0 && html`<span>${yuan(blockedFen)} · ${t(blocked[0].claim.reason)}</span>`}
               </div>
             `
           : html`<${Loading} error=${error} />`

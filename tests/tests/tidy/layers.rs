@@ -47,6 +47,29 @@ const SERVICE_LAYERS: Layers = Layers {
         &["test_server"],
     ],
 };
+/// The same for the payment server, with its four systems in the middle.
+const APP_LAYERS: Layers = Layers {
+    folder: "redpacket-app/src/",
+    path: &["crate", "::"],
+    modules: &[
+        &["failure", "ids", "limits"],
+        &["keys", "overload", "queues", "retry_budget"],
+        &["shard"],
+        &["sets"],
+        &["tenpay"],
+        &["packet"],
+        &["pay"],
+        &["access"],
+        &["config"],
+        &["audit", "restore", "tls_setup"],
+        &["recovery"],
+        &["app"],
+        &["set"],
+        &["hosting"],
+        &["api"],
+        &["node", "main"],
+    ],
+};
 /// The only file of the servers that reads the wall clock.
 const CLOCK_FILE: &str = "crates/replica/src/cluster_clock.rs";
 /// Directories with code that the simulation of whole nodes runs.
@@ -105,7 +128,10 @@ fn check_protobuf(file: &SourceFile) -> Vec<String> {
 }
 
 fn check_imports(file: &SourceFile) -> Vec<String> {
-    [CORE_LAYERS, SERVICE_LAYERS].iter().flat_map(|layers| upward_imports(file, layers)).collect()
+    [CORE_LAYERS, SERVICE_LAYERS, APP_LAYERS]
+        .iter()
+        .flat_map(|layers| upward_imports(file, layers))
+        .collect()
 }
 
 fn upward_imports(file: &SourceFile, layers: &Layers) -> Vec<String> {

@@ -24,6 +24,8 @@ pub(super) const QUEUE_KEY_FILE: &str = "app-queue.key";
 pub(super) const SITE_CERTIFICATE_FILE: &str = "site.pem";
 pub(super) const HAPROXY_TEMPLATE: &str = include_str!("haproxy.cfg");
 const HAPROXY_GRPC_TEMPLATE: &str = include_str!("haproxy-grpc.cfg");
+/// Keeps each phone at one node, which has its place in line during a peak.
+const HAPROXY_PHONE_AFFINITY: &str = "  balance hdr(authorization)\n  hash-type consistent\n";
 /// That of a queue node. The load balancer has another, because it may run on the same host.
 const PUBLIC_GRPC_PORT: u16 = 7001;
 /// No node sees the certificate of a load balancer, so none can warn of its end. It outlives those of the
@@ -201,6 +203,8 @@ impl Renderer<'_> {
             config += &lines(tier.nodes.iter().map(|Node { number, host, .. }| {
                 format!("  server node{number} {host}:{PUBLIC_GRPC_PORT} track tercet/node{number}")
             }));
+        } else {
+            config += HAPROXY_PHONE_AFFINITY;
         }
 
         Ok(Files::from([

@@ -152,6 +152,26 @@ pub(super) async fn live_nodes(members: &Members<'_>) -> Result<BTreeSet<String>
 /// Changes the voters of the directory, so that no zone has a majority of them.
 pub(super) async fn spread_directory(members: &Members<'_>) -> Result<(), Error> {
     let moves = directory(members).await?.spread_voters(&live_nodes(members).await?);
+    change_directory_voters(members, moves).await?;
+    spread_directory_over_sets(members).await
+}
+
+/// Changes the voters of the payment server's directory, so that users can sign up while the machines
+/// of one set are down.
+pub(super) async fn spread_directory_over_sets(members: &Members<'_>) -> Result<(), Error> {
+    let sets = placement(&members.statuses().await);
+    if sets.shards_per_unit() == 1 {
+        return Ok(());
+    }
+
+    let moves = directory(members).await?.spread_over_units(&sets, &live_nodes(members).await?);
+    change_directory_voters(members, moves).await
+}
+
+async fn change_directory_voters(
+    members: &Members<'_>,
+    moves: Vec<ReplicaMove>,
+) -> Result<(), Error> {
     for ReplicaMove { shard, add, remove } in moves {
         if let Some(node) = &add {
             members.change(shard, ShardChange::Promote { node }).await?;

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 
 use super::members::{Members, ShardChange};
 use super::placement::{
-    apply_moves, live_nodes, responding_nodes, wait_for_placement, warn_of_zones,
+    apply_moves, live_nodes, responding_nodes, spread_directory_over_sets, wait_for_placement,
+    warn_of_zones,
 };
 use crate::admin::{known_shards, placement};
 use crate::cluster_dir::{ClusterFile, NodeKind};
@@ -43,6 +44,7 @@ pub async fn add_unit(
     for shard in first..first + placement.shards_per_unit() {
         members.shard_members(shard).await?;
     }
+    spread_directory_over_sets(&members).await?;
     warn_of_zones(&members).await;
     Ok(NewUnit { number: placement.unit_of(first), nodes })
 }
@@ -85,6 +87,7 @@ pub async fn move_unit(
         )));
     }
     moved?;
+    spread_directory_over_sets(&members).await?;
     warn_of_zones(&members).await;
     Ok(())
 }

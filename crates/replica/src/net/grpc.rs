@@ -15,6 +15,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tercet_machine::{FORMAT_VERSION, ShardId};
 use tercet_net::{CertName, CertReloader, Connector, PeerInfo, TlsIdentity};
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status, Streaming};
@@ -77,6 +78,8 @@ pub struct GrpcTransport {
     links: Arc<Links>,
     store_ids: Arc<StoreIds>,
     pub(crate) traffic: Arc<PeerTraffic>,
+    /// Connections run where the node was opened, also if a task of another runtime needs them first.
+    runtime: Option<Handle>,
 }
 
 impl GrpcTransport {
@@ -88,11 +91,12 @@ impl GrpcTransport {
 
     /// As [`Self::new`], with the links and the identity of a node.
     pub(crate) fn over(links: Arc<Links>, store_ids: Arc<StoreIds>) -> Self {
-        Self { links, store_ids, traffic: Arc::default() }
+        Self { links, store_ids, traffic: Arc::default(), runtime: Handle::try_current().ok() }
     }
 
     /// The channel of one class to a peer. It connects at its first call.
     fn channel(&self, class: ConnectionClass, link: &Arc<Link>) -> Result<Channel, TransportError> {
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
         self.links.channel(link, class).map_err(|error| TransportError::Unreachable {
             address: link.address.clone(),
             reason: error.to_string(),
@@ -111,6 +115,7 @@ impl GrpcTransport {
             return Ok(multiplexer.calls());
         }
         let channel = self.channel(class, link)?;
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
         let open = |requests| open_forward_stream(channel, requests);
         Ok(multiplexers.entry(class).insert_entry(Multiplexer::new(address, open)).get().calls())
     }

@@ -2,7 +2,7 @@
 //!
 //! A credit is in suspense if it could not be booked, because the recipient's account is closed,
 //! unknown or at its maximum balance. The money waits in the suspense account of a shard until
-//! an operator retries the credit.
+//! the account has room, or an operator books the credit to another one.
 
 mod client;
 

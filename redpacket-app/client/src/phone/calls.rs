@@ -11,8 +11,8 @@ use super::error::PhoneError;
 use super::events::EventStream;
 use super::hex_id::{hex, optional_hex};
 use super::replies::{
-    Balance, Chat, Claim, Grabbed, OrderToPay, PacketDetails, PacketOrder, ReceivedList, Sent,
-    SentList, Session, Settings, Statement, Timeline,
+    Balance, Chat, Claim, Grabbed, Member, OrderToPay, PacketDetails, PacketOrder, ReceivedList,
+    Sent, SentList, Session, Settings, Statement, Timeline,
 };
 use super::requests::{NewPacket, Page, SignUp};
 use crate::transfer::Id;
@@ -30,6 +30,16 @@ struct Opened {
 #[derive(Deserialize)]
 struct OrderPaid {
     is_arrived: bool,
+}
+
+#[derive(Deserialize)]
+struct Account {
+    has_pay_password: bool,
+}
+
+#[derive(Deserialize)]
+struct Members {
+    members: Vec<Member>,
 }
 
 /// Accounts and sessions.
@@ -70,7 +80,13 @@ impl PhoneClient {
         self.post(session, "/api/sign-out", json!({})).await.map(drop)
     }
 
-    /// Opens the user's event stream. Its states include the newest packets of `chat`.
+    /// Whether the user has set a payment password.
+    pub async fn has_pay_password(&self, session: &Session) -> Result<bool, PhoneError> {
+        let Account { has_pay_password } = self.get(session, "/api/account", "").await?.parse()?;
+        Ok(has_pay_password)
+    }
+
+    /// Opens the user's event stream. Its state includes the newest packets of `chat`.
     pub async fn events(
         &self,
         session: &Session,
@@ -116,6 +132,13 @@ impl PhoneClient {
     /// A chat of which the user is a member.
     pub async fn chat(&self, session: &Session, chat: Id) -> Result<Chat, PhoneError> {
         self.get(session, "/api/chat", &format!("&chat={}", hex(chat))).await?.parse()
+    }
+
+    /// The first 100 members of a chat.
+    pub async fn members(&self, session: &Session, chat: Id) -> Result<Vec<Member>, PhoneError> {
+        let query = format!("&chat={}", hex(chat));
+        let Members { members } = self.get(session, "/api/members", &query).await?.parse()?;
+        Ok(members)
     }
 
     /// The packets that were sent to a chat since the user joined it.
@@ -178,9 +201,11 @@ impl PhoneClient {
         Ok(claim)
     }
 
-    /// A packet with its claims.
+    /// A packet with its claims, for a user who has just opened it.
     pub async fn packet(&self, session: &Session, packet: Id) -> Result<PacketDetails, PhoneError> {
-        self.get(session, "/api/packet", &format!("&packet={}", hex(packet))).await?.parse()
+        self.get(session, "/api/packet", &format!("&packet={}&opened=true", hex(packet)))
+            .await?
+            .parse()
     }
 
     /// As [`Self::packet`], for a user who has not just opened it. The reply may be a second old, and

@@ -147,7 +147,10 @@ impl PhoneClient {
                 return Err(if may_have_happened { error.after_unknown_attempt() } else { error });
             }
             may_have_happened |= error.may_have_happened();
-            self.leave_node(index);
+            // A node that names a time keeps the caller's place in line.
+            if !matches!(error, PhoneError::NotApplied { retry_after: Some(_), .. }) {
+                self.leave_node(index);
+            }
             sleep(pause).await;
         }
     }

@@ -18,9 +18,9 @@ pub use client::PhoneClient;
 pub use error::PhoneError;
 pub use events::{Event, EventStream};
 pub use replies::{
-    Balance, Chat, Claim, CreditState, Grabbed, MerchantOrder, MerchantOrderState, OrderToPay,
-    Packet, PacketDetails, PacketOrder, PacketOrderState, PacketState, Received, ReceivedList,
-    Sent, SentList, Session, Settings, Statement, StatementLine, StatementLineKind, Timeline,
-    TimelineItem, UserState, YearTotals,
+    Balance, Chat, Claim, CreditState, Grabbed, Member, MerchantOrder, MerchantOrderState,
+    OrderToPay, Packet, PacketDetails, PacketOrder, PacketOrderState, PacketState, Received,
+    ReceivedList, Sent, SentList, Session, Settings, Statement, StatementLine, StatementLineKind,
+    Timeline, TimelineItem, UserState, YearTotals,
 };
 pub use requests::{NewPacket, PacketKind, Page, SignUp};

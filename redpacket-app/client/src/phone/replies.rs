@@ -63,6 +63,16 @@ pub struct Chat {
     pub invitation: Option<Id>,
 }
 
+/// A member of a chat.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Member {
+    /// The user.
+    #[serde(deserialize_with = "id")]
+    pub user: Id,
+    /// The user's name.
+    pub name: String,
+}
+
 /// A packet that is paid for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Sent {
@@ -139,6 +149,8 @@ pub struct Claim {
     pub claimed_ms: u64,
     /// The state of its credit.
     pub credit: CreditState,
+    /// Why the credit waits, if that is not just a matter of time: `wallet-full` or `needs-operator`.
+    pub reason: String,
     /// The id of the credit in the ledger.
     #[serde(deserialize_with = "id")]
     pub credit_id: Id,
@@ -291,7 +303,7 @@ pub struct Timeline {
     pub next: String,
 }
 
-/// The content of an event.
+/// Everything that a phone shows.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct UserState {
     /// `None` until the node has the user's wallet.

@@ -6,19 +6,19 @@
 //! cannot be booked at once, its credit goes through the queue and arrives later.
 //!
 //! ```text
-//!  sign_up ─> actions, which a load chooses ─> reference_model ─> accounts ─> results
+//!  sign_up ─> small_load, or a crowd of pages ─> reference_model ─> accounts ─> results
 //! ```
 
 mod accounts;
+mod crowd;
+mod page;
 mod reference_model;
 mod results;
 mod sign_up;
 mod small_load;
-mod streams;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
@@ -27,12 +27,13 @@ use rand::seq::IndexedRandom as _;
 use redpacket_client::Id;
 use redpacket_client::phone::{NewPacket, PacketKind, Page, PhoneClient, PhoneError, Session};
 
+pub use self::crowd::{Crowd, CrowdFigures, LineFigures};
+pub use self::page::SimulatedPage;
 pub use self::reference_model::CreditWait;
 use self::reference_model::ReferenceModel;
 pub use self::reference_model::{PaymentTotals, StatementDifferences};
 pub use self::results::{PaymentResults, seconds};
 pub use self::small_load::SmallLoad;
-pub use self::streams::EventStreams;
 
 /// Packets that users look at; older ones are forgotten.
 const RECENT_PACKETS: usize = 400;
@@ -44,8 +45,7 @@ const GREETING: &str = "Good luck in the new year";
 
 /// What a user does.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "each variant explains its fields")]
-pub enum UserAction {
+enum UserAction {
     /// Sends a packet to a chat. `openers` are the members that will open it.
     Send { sender: Id, packet: NewPacket, chat: Arc<SimulatedChat>, openers: Vec<Id> },
     /// Takes a share of a packet.
@@ -60,7 +60,7 @@ pub enum UserAction {
 
 /// A chat and its members. The first one is the owner.
 #[derive(Debug)]
-pub struct SimulatedChat {
+struct SimulatedChat {
     id: Id,
     invitation: Id,
     members: Vec<Id>,
@@ -88,27 +88,15 @@ pub struct UserSettings {
     pub chats: usize,
     /// The members of a chat, with its owner.
     pub users_per_chat: usize,
-    /// How often the call of an action is sent.
-    pub attempts: Attempts,
+    /// Whether the users sign up with a password, as on the page. Otherwise they are registered, which
+    /// saves the servers a hash for each.
+    pub has_account_passwords: bool,
     /// Whether each user sets a payment password, and gives it with each packet.
     pub has_pay_passwords: bool,
     /// Whether a phone calls a node of its own set, as behind a load balancer that routes by set.
     pub is_routed: bool,
     /// Seed of the choice of actions.
     pub seed: u64,
-}
-
-/// How often the call of an action is sent. Set-up and checks always repeat their calls.
-#[derive(Clone, Copy, Debug)]
-pub enum Attempts {
-    /// With the same ids, until the outcome is known.
-    UntilKnown,
-    /// Once, so that the servers get exactly the offered rate. An open with an unknown outcome is
-    /// repeated after the load.
-    One {
-        /// After this time the outcome is unknown.
-        timeout: Duration,
-    },
 }
 
 /// The phone of one user.
@@ -126,7 +114,6 @@ struct Phone {
 pub struct SimulatedUsers {
     phones: HashMap<Id, Phone>,
     chats: Vec<Arc<SimulatedChat>>,
-    attempts: Attempts,
     /// Empty if the users have none.
     pay_password: &'static str,
     rng: Mutex<StdRng>,
@@ -141,7 +128,7 @@ pub struct SimulatedUsers {
 
 impl SimulatedUsers {
     /// The source of the random choices. Release it before an action is chosen.
-    pub fn rng(&self) -> MutexGuard<'_, StdRng> {
+    fn rng(&self) -> MutexGuard<'_, StdRng> {
         self.rng.lock()
     }
 
@@ -150,7 +137,7 @@ impl SimulatedUsers {
     }
 
     /// An action that sends a packet with a random amount and a random number of shares.
-    pub fn send_action(&self) -> UserAction {
+    fn send_action(&self) -> UserAction {
         let rng = &mut *self.rng();
         let chat = self.random_chat(rng);
         let shares: u32 = rng.random_range(2..=8);
@@ -171,7 +158,7 @@ impl SimulatedUsers {
 
     /// An action that opens the newest packet that a user has yet to open. Falls back to
     /// [`Self::read_action`].
-    pub fn open_action(&self) -> UserAction {
+    fn open_action(&self) -> UserAction {
         let next_open = self.unopened.lock().pop_back();
         match next_open {
             Some((user, packet)) => UserAction::Open { user, packet },
@@ -180,7 +167,7 @@ impl SimulatedUsers {
     }
 
     /// A read-only action: it reads a recent packet, or lists the packets that a user has opened.
-    pub fn read_action(&self) -> UserAction {
+    fn read_action(&self) -> UserAction {
         let rng = &mut *self.rng();
         let recent = self.recent.lock();
         if recent.is_empty() || rng.random_ratio(1, 10) {
@@ -197,39 +184,23 @@ impl SimulatedUsers {
     }
 
     /// Performs an action, and adds its result to the reference model.
-    pub async fn perform(&self, action: UserAction) -> Result<(), PhoneError> {
+    async fn perform(&self, action: UserAction) -> Result<(), PhoneError> {
         let phone = &self.phones[&action.user()];
-        let client = self.client(phone);
+        let client = &phone.client;
         let session = &phone.session;
         match action {
             UserAction::Send { packet, chat, openers, .. } => {
-                let packet = self.send(&client, session, &packet).await?;
+                let packet = self.send(client, session, &packet).await?;
                 self.unopened.lock().extend(openers.iter().map(|user| (*user, packet)));
                 let mut recent = self.recent.lock();
                 recent.push_front((chat, packet));
                 recent.truncate(RECENT_PACKETS);
                 Ok(())
             }
-            UserAction::Open { packet, .. } => self.open(&client, session, packet).await,
+            UserAction::Open { packet, .. } => self.open(client, session, packet).await,
             UserAction::Grab { packet, .. } => client.grab(session, packet).await.map(drop),
             UserAction::View { packet, .. } => client.look_at(session, packet).await.map(drop),
             UserAction::List { .. } => client.received(session, Page::default()).await.map(drop),
-        }
-    }
-
-    /// Makes an open the last of those that are still to be made.
-    pub fn postpone_open(&self, user: Id, packet: Id) {
-        self.unopened.lock().push_front((user, packet));
-    }
-
-    /// The client of a user's actions.
-    fn client(&self, phone: &Phone) -> PhoneClient {
-        match self.attempts {
-            Attempts::UntilKnown => phone.client.clone(),
-            // Each call begins at the user's own node, so the load stays even after a restart.
-            Attempts::One { timeout } => {
-                phone.client.starting_at(phone.node).with_timeout(timeout).without_retries()
-            }
         }
     }
 

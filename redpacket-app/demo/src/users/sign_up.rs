@@ -1,4 +1,4 @@
-//! Creates the users' accounts and chats. The servers choose each user's id, and with it the set.
+//! Creates the users' accounts and chats.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -30,13 +30,22 @@ impl SimulatedUsers {
         cluster: &ClusterFile,
         settings: UserSettings,
     ) -> Result<Arc<Self>, Error> {
-        let UserSettings { chats, users_per_chat, attempts, has_pay_passwords, is_routed, seed } =
+        let UserSettings { chats, users_per_chat, has_pay_passwords, is_routed, seed, .. } =
             settings;
         let client = phone_client(cluster)?;
         let pay_password = if has_pay_passwords { PAY_PASSWORD } else { "" };
+        let sets = client.settings().await.map_err(Error::call("read the settings"))?.sets;
         let phones = stream::iter(0..chats * users_per_chat)
-            .map(|number| sign_up(&client, number, pay_password))
-            .buffer_unordered(CONCURRENT_SIGN_UPS);
+            .map(|number| {
+                let set =
+                    (!settings.has_account_passwords).then(|| rand::random_range(0..sets.max(1)));
+                sign_up(&client, number, set, pay_password)
+            })
+            .buffer_unordered(if settings.has_account_passwords {
+                CONCURRENT_SIGN_UPS
+            } else {
+                CONCURRENT_USER_CALLS
+            });
         let mut phones: Vec<Phone> = phones.try_collect().await.map_err(Error::call("sign up"))?;
         if is_routed {
             route_by_set(cluster, &mut phones).await?;
@@ -45,7 +54,6 @@ impl SimulatedUsers {
         let mut users = Self {
             phones: ids.iter().copied().zip(phones).collect::<HashMap<_, _>>(),
             chats: Vec::new(),
-            attempts,
             pay_password,
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             model: Mutex::default(),
@@ -86,10 +94,11 @@ impl SimulatedUsers {
     }
 }
 
-/// Signs up the user with this number. Its node is chosen at random.
+/// Signs up the user with this number, or registers the user in `set`. Its node is chosen at random.
 async fn sign_up(
     client: &PhoneClient,
     number: usize,
+    set: Option<u16>,
     pay_password: &str,
 ) -> Result<Phone, PhoneError> {
     let node = usize::from(rand::random::<u16>());
@@ -101,7 +110,14 @@ async fn sign_up(
         recovery_code: &hex(&rand::random()),
         fund_fen: BALANCE_FEN,
     };
-    let session = client.sign_up(&account).await?;
+    let session = match set {
+        None => client.sign_up(&account).await?,
+        Some(set) => {
+            let user = id_in_set(set, &mut rand::rng());
+            client.register(None, user, account.name, BALANCE_FEN).await?
+        }
+    };
+
     if !pay_password.is_empty() {
         // A repeated call finds the password set, and needs it as the current one.
         client.set_pay_password(&session, pay_password, pay_password).await?;

@@ -12,7 +12,7 @@ use tercet_cli::output;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Attempts, PaymentResults, SimulatedUsers, UserSettings};
+use super::{PaymentResults, SimulatedUsers, UserSettings};
 use crate::sets::hex;
 
 const CHATS: usize = 5;
@@ -50,7 +50,7 @@ impl SmallLoad {
         let settings = UserSettings {
             chats: CHATS,
             users_per_chat: USERS_PER_CHAT,
-            attempts: Attempts::UntilKnown,
+            has_account_passwords: true,
             has_pay_passwords: false,
             is_routed: false,
             seed,

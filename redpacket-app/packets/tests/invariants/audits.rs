@@ -5,7 +5,7 @@ use bilrost::{Message as _, OwnedMessage as _};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use redpacket_packets::{Command, PacketTerms, UserId, audit};
+use redpacket_packets::{Command, LivePackets, PacketTerms, UserId, audit, audit_since};
 use tercet_machine::MemoryStore;
 
 use crate::sets::Sets;
@@ -115,5 +115,22 @@ fn a_changed_amount_is_found() {
             broken.insert(key.clone(), changed.into());
             assert!(!is_clean(&broken), "with another amount in row {key:02x?}");
         }
+    }
+}
+
+#[test]
+fn a_periodic_audit_reads_no_live_packet_in_which_nothing_happens() {
+    let mut shard = TestShard::with_users(3);
+    let packets: Vec<_> = (1..=20).map(|order| shard.send(lucky(order, 300, 3))).collect();
+    assert!(shard.open(packets[7], 2).is_ok());
+
+    for (live, expected) in [(LivePackets::All, 20), (LivePackets::Uncredited, 1)] {
+        let mut read = 0;
+        let report = audit_since(&shard.store, 0, live, &mut |_| {
+            read += 1;
+            Ok(())
+        });
+        assert!(report.expect("the rows can be read").is_clean());
+        assert_eq!(read, expected, "{live:?}");
     }
 }

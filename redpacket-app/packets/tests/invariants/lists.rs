@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use redpacket_packets::limits::{DEFAULT_LIFETIME_MS, MAX_PAGE_ITEMS};
 use redpacket_packets::lists::{self, ListCursor, ListPage};
 use redpacket_packets::read;
-use redpacket_packets::{ChatId, Command, Fen, PacketId, Reply, UserId, id_of_row};
+use redpacket_packets::{Change, ChatId, Command, Fen, PacketId, Reply, UserId};
 use tercet_machine::MemoryStore;
 
 use crate::shard::{CHAT, HOME, SENDER, TestShard, direct, lucky, name, order};
@@ -111,7 +111,7 @@ fn members_and_chats_are_listed_by_id() {
     shard.check();
 }
 
-/// Returns a user's lists as debug text, and a set of ids: the user's own and those in the lists.
+/// Returns what a phone shows of a user's lists as debug text, and a set of ids: the user's own and those in the lists.
 fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
     let sent = lists::sent(store, user, None, 9).expect("rows");
     let direct_packets = lists::direct_to(store, user, None, 9).expect("rows");
@@ -126,6 +126,13 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
         .map(|(chat, _)| read::chat_in(store, HOME, *chat).expect("rows"))
         .collect::<Vec<_>>();
 
+    let shown: Vec<_> = [&sent, &direct_packets]
+        .into_iter()
+        .chain(&newest)
+        .flat_map(|page| &page.items)
+        .map(|(_, item)| (&item.packet, item.progress.map(|it| (it.phase, it.taken))))
+        .collect();
+
     let packets = [&sent, &direct_packets]
         .into_iter()
         .chain(&newest)
@@ -134,22 +141,28 @@ fn lists_of(store: &MemoryStore, user: UserId) -> (String, BTreeSet<u128>) {
         .chain(received.items.iter().map(|(cursor, _)| cursor))
         .map(|cursor| cursor.packet.bits());
     let ids = packets.chain(chats.iter().map(|(chat, _)| chat.0)).chain([user.0]).collect();
-    (format!("{sent:?} {direct_packets:?} {received:?} {newest:?} {chat_rows:?}"), ids)
+    (format!("{shown:?} {received:?} {chat_rows:?}"), ids)
 }
 
-/// The ids in the keys of all rows that differ.
+/// The ids in the changes of all rows that differ.
 fn changed_row_ids(before: &MemoryStore, after: &MemoryStore) -> BTreeSet<u128> {
     let rows_of = |store: &MemoryStore| {
         store.rows().map(|(key, value)| (key.clone(), value.clone())).collect::<BTreeSet<_>>()
     };
     rows_of(before)
         .symmetric_difference(&rows_of(after))
-        .filter_map(|(key, _)| id_of_row(key))
+        .filter_map(|(key, _)| Change::of_row(key))
+        .flat_map(|change| match change {
+            Change::Login(user) | Change::Memberships(user) => vec![user.0],
+            Change::Chat(chat) => vec![chat.0],
+            Change::Claim(packet, user) => vec![packet.bits(), user.0],
+            Change::Packet(packet) => vec![packet.bits()],
+        })
         .collect()
 }
 
 #[test]
-fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
+fn every_change_of_a_list_is_reported() {
     let mut shard = TestShard::with_users(3);
     let (direct_packet, chat_packet) =
         (PacketId::of_order(SENDER, order(1)), PacketId::of_order(SENDER, order(2)));
@@ -205,10 +218,11 @@ fn every_list_change_touches_a_row_keyed_by_the_user_or_a_listed_id() {
         let changed_ids = changed_row_ids(&before, &shard.store);
         for user in [1, 2, 3].map(UserId) {
             let (before_text, ids) = lists_of(&before, user);
-            if lists_of(&shard.store, user).0 != before_text {
+            let (after_text, later_ids) = lists_of(&shard.store, user);
+            if after_text != before_text {
                 changes += 1;
                 assert!(
-                    !changed_ids.is_disjoint(&ids),
+                    !changed_ids.is_disjoint(&(&ids | &later_ids)),
                     "step {number} changes the lists of user {}, but no row with an id from them",
                     user.0
                 );

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use redpacket_packets::limits::DEFAULT_LIFETIME_MS;
 use redpacket_packets::{
-    AccountId, ChatId, Command, Credit, Fen, Login, LoginSession, OpenPacket, OrderId,
+    AccountId, ChatId, Command, Credit, Fen, LivePackets, Login, LoginSession, OpenPacket, OrderId,
     OrphanedPayment, PacketId, PacketPassphraseHash, PacketTerms, PacketType, PacketsMachine,
     Passkey, Refusal, Reply, SetId, UserId, audit, audit_since, read, retention,
 };
@@ -128,8 +128,10 @@ impl TestShard {
         let report = audit(&self.store, &mut |_| Ok(())).expect("the rows can be read");
         assert!(report.is_clean(), "after entry {}: {:?}", self.index, report.violations);
         assert_eq!(&report.counts, self.host.machine().counts());
-        let since = audit_since(&self.store, 0, &mut |_| Ok(())).expect("the rows can be read");
-        assert_eq!(since.violations, []);
+        for live in [LivePackets::All, LivePackets::Uncredited] {
+            let since = audit_since(&self.store, 0, live, &mut |_| Ok(()));
+            assert_eq!(since.expect("the rows can be read").violations, []);
+        }
         let fen = &report.counts.fen;
         let sum = [fen.left, fen.claimed, fen.refunding, fen.refunded].into_iter().sum::<Fen>();
         assert_eq!(sum, fen.sent, "the amounts add up");

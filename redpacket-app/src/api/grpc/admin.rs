@@ -20,6 +20,7 @@ use super::service::ApiService;
 use crate::api::health::{self, node_name};
 use crate::app::App;
 use crate::failure::RequestError;
+use crate::set::Set;
 
 /// Longest wait for a new leader.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,7 +81,7 @@ impl Admin for ApiService {
         _: Request<OutboxStatusRequest>,
     ) -> Result<Response<OutboxStatusReply>, Status> {
         let app = self.app()?;
-        let backlogs = app.sets.all_local().into_iter().flat_map(|set| {
+        let backlogs = app.sets.all_local::<Set>().into_iter().flat_map(|set| {
             let (ledger, packets) = (&set.shards.ledger.raft, &set.shards.packets.raft);
             [(ledger.id(), ledger.outbox_backlog()), (packets.id(), packets.outbox_backlog())]
         });

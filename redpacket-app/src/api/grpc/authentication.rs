@@ -24,7 +24,7 @@ use tercet_proto::outcome::{Hint, not_applied, unknown};
 use tonic::Status;
 
 use super::convert::app_status;
-use crate::api::authentication::{Access, Authentication, head_bytes};
+use crate::api::authentication::{Authentication, Requirement, head_bytes};
 use crate::failure::RequestError;
 use crate::limits::{
     GRPC_BODY_TIMEOUT, GRPC_RETRY_AFTER, GRPC_STREAM_WINDOW_BYTES, MAX_GRPC_OPEN_BYTES,
@@ -45,23 +45,23 @@ const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
 };
 
 /// The access that a call requires, by its path, such as `/redpacket.ledger.v1.Ledger/Transfer`.
-fn access_of(path: &str) -> Access {
+fn requirement_of(path: &str) -> Requirement {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     match (service, method) {
-        ("grpc.health.v1.Health", _) | ("tercet.admin.v1.Admin", "Status") => Access::Open,
+        ("grpc.health.v1.Health", _) | ("tercet.admin.v1.Admin", "Status") => Requirement::Open,
         (ledger_server::SERVICE_NAME, _) | (merchants_server::SERVICE_NAME, "RegisterMerchant") => {
-            Access::Program
+            Requirement::Program
         }
-        (merchants_server::SERVICE_NAME, _) => Access::Merchant,
-        _ => Access::Operator,
+        (merchants_server::SERVICE_NAME, _) => Requirement::Merchant,
+        _ => Requirement::Operator,
     }
 }
 
-const fn max_message_bytes(access: Access) -> usize {
-    match access {
-        Access::Open => MAX_GRPC_OPEN_BYTES,
-        Access::User | Access::Merchant => MAX_REQUEST_BYTES,
-        Access::Program | Access::Operator => MAX_WIRE_BYTES,
+const fn max_message_bytes(requirement: Requirement) -> usize {
+    match requirement {
+        Requirement::Open => MAX_GRPC_OPEN_BYTES,
+        Requirement::User | Requirement::Merchant => MAX_REQUEST_BYTES,
+        Requirement::Program | Requirement::Operator => MAX_WIRE_BYTES,
     }
 }
 
@@ -82,9 +82,9 @@ async fn serve(
 ) -> Result<Response, Status> {
     let peer = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
     let (path, headers) = (request.uri().path(), request.headers());
-    let access = access_of(path);
-    let caller = authentication.check(access, path, headers, &peer).map_err(app_status)?;
-    if access == Access::Open {
+    let requirement = requirement_of(path);
+    let caller = authentication.check(requirement, path, headers, &peer).map_err(app_status)?;
+    if requirement == Requirement::Open {
         peer.protection.count_as_stranger();
     }
     let budget = authentication.budget(caller, peer.names.first(), peer.client_address(headers));
@@ -98,7 +98,7 @@ async fn serve(
     let limits = MessageLimits {
         budget: budget.clone(),
         message_type: SCHEMA.find(path),
-        max_bytes: max_message_bytes(access),
+        max_bytes: max_message_bytes(requirement),
         timeout: GRPC_BODY_TIMEOUT,
     };
     let mut response =
@@ -155,23 +155,23 @@ mod tests {
     #[test]
     fn unlisted_calls_require_an_operator() {
         for (path, expected) in [
-            ("/tercet.admin.v1.Admin/Status", Access::Open),
-            ("/redpacket.admin.v1.Audits/Audit", Access::Operator),
-            ("/tercet.admin.v1.Admin/TransferLeader", Access::Operator),
-            ("/tercet.admin.v1.Admin/Added/Status", Access::Operator),
-            ("/tercet.admin.v1.Admin/", Access::Operator),
-            ("/tercet.admin.v1.Backups/Backup", Access::Operator),
-            ("/redpacket.admin.v1.Degradation/Degrade", Access::Operator),
-            ("/tercet.admin.v1.Added/Status", Access::Operator),
-            ("/redpacket.ledger.v1.Ledger/Fund", Access::Program),
-            ("/redpacket.pay.v1.Merchants/PlaceOrder", Access::Merchant),
-            ("/redpacket.pay.v1.Merchants/RegisterMerchant", Access::Program),
-            ("/grpc.health.v1.Health/Check", Access::Open),
-            ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Operator),
-            ("/", Access::Operator),
-            ("", Access::Operator),
+            ("/tercet.admin.v1.Admin/Status", Requirement::Open),
+            ("/redpacket.admin.v1.Audits/Audit", Requirement::Operator),
+            ("/tercet.admin.v1.Admin/TransferLeader", Requirement::Operator),
+            ("/tercet.admin.v1.Admin/Added/Status", Requirement::Operator),
+            ("/tercet.admin.v1.Admin/", Requirement::Operator),
+            ("/tercet.admin.v1.Backups/Backup", Requirement::Operator),
+            ("/redpacket.admin.v1.Degradation/Degrade", Requirement::Operator),
+            ("/tercet.admin.v1.Added/Status", Requirement::Operator),
+            ("/redpacket.ledger.v1.Ledger/Fund", Requirement::Program),
+            ("/redpacket.pay.v1.Merchants/PlaceOrder", Requirement::Merchant),
+            ("/redpacket.pay.v1.Merchants/RegisterMerchant", Requirement::Program),
+            ("/grpc.health.v1.Health/Check", Requirement::Open),
+            ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Requirement::Operator),
+            ("/", Requirement::Operator),
+            ("", Requirement::Operator),
         ] {
-            assert_eq!(access_of(path), expected, "{path}");
+            assert_eq!(requirement_of(path), expected, "{path}");
         }
     }
 }

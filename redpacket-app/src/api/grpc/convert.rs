@@ -15,7 +15,7 @@ use crate::api::authentication::{CheckedAddress, token_in};
 use crate::api::errors::{HOME_SET, ServiceKind, describe, status_code};
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
-use crate::sets::Set;
+use crate::set::Set;
 
 fn status(failure: &Failure, service: ServiceKind) -> Status {
     let code = match failure {
@@ -72,7 +72,7 @@ pub(super) fn check_address<T>(app: &App, request: &Request<T>) -> Result<(), Fa
     if request.extensions().get::<CheckedAddress>().is_some() {
         return Ok(());
     }
-    address(request).map_or(Ok(()), |address| app.admission.check_address(address))
+    address(request).map_or(Ok(()), |address| app.access.admission.check_address(address))
 }
 
 /// The set of an account. Refuses: `SetUnknown`. Errors: `Elsewhere`.

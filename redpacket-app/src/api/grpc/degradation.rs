@@ -11,8 +11,8 @@ use tonic::{Code, Request, Response, Status};
 use super::audit_log::OperatorCall;
 use super::convert::Reply;
 use super::service::ApiService;
-use crate::access::degradation::DegradationError;
 use crate::failure::RequestError;
+use crate::overload::degradation::DegradationError;
 
 #[tonic::async_trait]
 impl Degradation for ApiService {

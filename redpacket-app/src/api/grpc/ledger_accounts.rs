@@ -31,7 +31,7 @@ pub(super) async fn open(
     let currency = decode::currency(decode::u16_field(request.currency)?);
     let open = OpenAccount { account, kind: decode::customer_kind(request.kind())?, currency };
     let operation = Operation::OpenAccount(open);
-    set.ledger_writer.execute_expecting(operation, Effect::Opened).await?;
+    set.tenpay.ledger_writer.execute_expecting(operation, Effect::Opened).await?;
     Ok(OpenAccountReply { shard: set.shards.id.ledger_shard().0 })
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn restrict(
         is_frozen: request.frozen,
     };
     let operation = Operation::RestrictAccount(restrict);
-    set.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
+    set.tenpay.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
     Ok(RestrictAccountReply {})
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn close(
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
     let operation = Operation::CloseAccount(account);
-    set.ledger_writer.execute_expecting(operation, Effect::Closed).await?;
+    set.tenpay.ledger_writer.execute_expecting(operation, Effect::Closed).await?;
     Ok(CloseAccountReply {})
 }
 
@@ -69,7 +69,8 @@ pub(super) async fn get(
 ) -> Result<GetAccountReply, Failure> {
     let account = decode::account(&request.account)?;
     let set = home_of(app, account).await?;
-    let view = set.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
+    let view =
+        set.tenpay.accounts.read_bounded_stale(account, staleness(request.max_stale_ms)?).await?;
     let customer = view.account.customer();
     Ok(GetAccountReply {
         kind: customer
@@ -130,7 +131,8 @@ pub(super) async fn statement(
         cursor: (request.cursor > 0).then_some(JournalNumber(request.cursor)),
         limit: page_size(request.limit, MAX_LEDGER_PAGE as usize)?,
     };
-    let page = set.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
+    let page =
+        set.tenpay.accounts.statement(account, &query, staleness(request.max_stale_ms)?).await?;
     Ok(StatementReply {
         lines: page.lines.iter().map(|line| encode::statement_line(account, line)).collect(),
         next: page.next.map_or(0, |number| number.0),

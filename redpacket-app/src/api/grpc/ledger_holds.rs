@@ -20,7 +20,7 @@ use super::decode;
 use super::ledger_transfers::book;
 use crate::app::App;
 use crate::failure::{Failure, RequestError, unexpected};
-use crate::sets::Set;
+use crate::set::Set;
 
 pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, Failure> {
     let transfer =
@@ -37,7 +37,7 @@ pub(super) async fn hold(app: &App, request: &HoldRequest) -> Result<HoldReply, 
     let operation =
         Operation::Hold(Hold { id, debit, credit, to_shard, money, hold_ms, code, memo });
     let payer = (debit, money.amount.0);
-    let reply = set.pending.spend(&set.accounts, payer, operation).await?;
+    let reply = set.tenpay.pending.spend(&set.tenpay.accounts, payer, operation).await?;
     match reply.single()? {
         Effect::Held => {}
         other => return Err(unexpected(&other)),
@@ -71,7 +71,7 @@ pub(super) async fn void(app: &App, request: &VoidRequest) -> Result<VoidReply, 
         FoundHold::Ended { .. } => return Err(RequestError::HoldEnded.into()),
     };
     let operation = Operation::VoidHold(VoidHold { id, hold, debit, credit });
-    set.ledger_writer.execute_expecting(operation, Effect::Voided).await?;
+    set.tenpay.ledger_writer.execute_expecting(operation, Effect::Voided).await?;
     Ok(VoidReply {})
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn set(
         is_initial: false,
     };
     let operation = Operation::SetSpendingLimit(limit);
-    set.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
+    set.tenpay.ledger_writer.execute_expecting(operation, Effect::Updated).await?;
     Ok(LimitPaymentsReply {})
 }
 

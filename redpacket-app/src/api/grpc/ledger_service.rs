@@ -205,14 +205,14 @@ impl ApiService {
     /// registration permits.
     fn program_name<T>(&self, request: &Request<T>) -> &str {
         let app = self.app().ok();
-        app.and_then(|app| app.sessions.check_program(convert::token(request)).ok())
+        app.and_then(|app| app.access.sessions.check_program(convert::token(request)).ok())
             .unwrap_or_default()
     }
 
     /// Checks that the caller is a program. Refuses: `BadToken`.
     fn app_for_program<T>(&self, request: &Request<T>) -> Result<&Arc<App>, Status> {
         let app = self.app()?;
-        app.sessions.check_program(convert::token(request)).map_err(ledger_status)?;
+        app.access.sessions.check_program(convert::token(request)).map_err(ledger_status)?;
         Ok(app)
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use redpacket_ledger::{
     AccountId, AccountKey, BatchItem, Currency, Effect, ExternalTransfer, IdempotencyKey,
-    LedgerView, Operation, PaymentId, RetrySuspenseItem,
+    LedgerView, Operation, RetrySuspenseItem,
 };
 use redpacket_proto::ledger::v1::{RetrySuspenseItemRequest, TransferReply, TransferRequest};
 use tercet_machine::TimestampMs;
@@ -13,7 +13,7 @@ use super::decode;
 use crate::app::App;
 use crate::failure::{Failure, unexpected};
 use crate::limits::COMMAND_TIMEOUT;
-use crate::sets::Set;
+use crate::set::Set;
 use crate::tenpay::batcher::LedgerReply;
 use crate::tenpay::transfer_batch::transfer_operation;
 
@@ -32,7 +32,8 @@ pub(super) async fn fund_or_withdraw(
         money: decode::money(fen, currency)?,
         memo: 0,
     };
-    let reply = set.pending.spend(&set.accounts, (account, fen), operation(transfer)).await?;
+    let reply =
+        set.tenpay.pending.spend(&set.tenpay.accounts, (account, fen), operation(transfer)).await?;
     transfer_reply(&set, &reply).await
 }
 
@@ -44,7 +45,7 @@ pub(super) async fn transfer(
     let set = home_of(app, transfer.debit).await?;
     let payer = (transfer.debit, transfer.money.amount.0);
     let operation = transfer_operation(&set.shards, transfer).await?;
-    let reply = set.pending.spend(&set.accounts, payer, operation).await?;
+    let reply = set.tenpay.pending.spend(&set.tenpay.accounts, payer, operation).await?;
     transfer_reply(&set, &reply).await
 }
 
@@ -81,16 +82,7 @@ pub(super) async fn retry_suspense_item(
     let currency = original_target.map_or(Currency::CNY, |(_, currency)| currency);
     let to_shard = set.shards.shard_to_credit(account).await?;
     let retry = RetrySuspenseItem { id, item: item_number, account, to_shard, currency };
-    let reply = book(&set, Operation::RetrySuspenseItem(retry)).await?;
-    if let Some(PaymentId::Share(share)) = item.map(|credit| credit.payment_id)
-        && share.packet.set() == set.shards.id
-        && let Ok(number) = u16::try_from(share.share)
-    {
-        // Update the status now, or the phone would show "waiting" until the sweep queues the
-        // credit again.
-        set.credit_status.mark_credited_later(share.packet, number);
-    }
-    Ok(reply)
+    book(&set, Operation::RetrySuspenseItem(retry)).await
 }
 
 /// The credited account and the currency of the transfer `id`, or `None` if it is not booked. The
@@ -112,7 +104,7 @@ fn find_booked(
 /// Executes an operation that books one journal entry.
 pub(super) async fn book(set: &Set, operation: Operation) -> Result<TransferReply, Failure> {
     let items = vec![BatchItem::single(operation)];
-    let reply = set.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
+    let reply = set.tenpay.ledger_writer.execute_batch(items, COMMAND_TIMEOUT).await?;
     transfer_reply(set, &reply).await
 }
 

@@ -20,7 +20,7 @@ use crate::api::fields::{NewOrder, merchant_number};
 use crate::app::App;
 use crate::failure::{Failure, RequestError};
 use crate::pay::merchant_registration::{self, Registration};
-use crate::sets::Set;
+use crate::set::Set;
 
 #[tonic::async_trait]
 impl Merchants for ApiService {
@@ -29,7 +29,7 @@ impl Merchants for ApiService {
         request: Request<RegisterMerchantRequest>,
     ) -> Reply<RegisterMerchantReply> {
         let app = self.app()?;
-        app.sessions.check_program(convert::token(&request)).map_err(app_status)?;
+        app.access.sessions.check_program(convert::token(&request)).map_err(app_status)?;
         reply(register(app, request.into_inner()).await)
     }
 
@@ -40,21 +40,21 @@ impl Merchants for ApiService {
         let order =
             NewOrder { merchant, number: &number, amount_fen, subject: &subject, lifetime_ms };
         let place = order.check(|number| app.order_id(merchant, number)).map_err(app_status)?;
-        reply(set.orders.place(place).await.map(|order| encode::order(&order)))
+        reply(set.pay.orders.place(place).await.map(|order| encode::order(&order)))
     }
 
     async fn get_order(&self, request: Request<GetOrderRequest>) -> Reply<Order> {
         let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let GetOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
-        reply(set.orders.get(merchant, order).await.map(|order| encode::order(&order)))
+        reply(set.pay.orders.get(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn close_order(&self, request: Request<CloseOrderRequest>) -> Reply<Order> {
         let (app, set, merchant) = self.authorize(&request, |request| &request.merchant).await?;
         let CloseOrderRequest { order, number, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
-        reply(set.orders.close(merchant, order).await.map(|order| encode::order(&order)))
+        reply(set.pay.orders.close(merchant, order).await.map(|order| encode::order(&order)))
     }
 
     async fn refund_order(&self, request: Request<RefundOrderRequest>) -> Reply<Refund> {
@@ -63,7 +63,7 @@ impl Merchants for ApiService {
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
         let refund_number = merchant_number(refund).map_err(app_status)?;
         let refund =
-            set.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
+            set.pay.orders.refund(merchant, order, (refund_number, Money::cny(*amount_fen))).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 
@@ -72,7 +72,7 @@ impl Merchants for ApiService {
         let GetRefundRequest { order, number, refund, .. } = request.get_ref();
         let order = order_id(app, merchant, order, number).map_err(app_status)?;
         let refund_number = merchant_number(refund).map_err(app_status)?;
-        let refund = set.orders.get_refund(merchant, order, refund_number).await;
+        let refund = set.pay.orders.get_refund(merchant, order, refund_number).await;
         reply(refund.map(|refund| encode::refund(order, refund_number, &refund)))
     }
 }
@@ -97,7 +97,7 @@ async fn register(
     let merchant = decode::account(&merchant)?;
     let set = convert::home_of(app, merchant).await?;
     let registration = Registration { name, return_url, webhook_url, renew_keys };
-    let secrets = merchant_registration::register(&set, merchant, &registration).await?;
+    let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     Ok(RegisterMerchantReply { key: secrets.key, webhook_secret: secrets.webhook_secret })
 }
 
@@ -114,7 +114,7 @@ impl ApiService {
         let merchant = decode::account(merchant_field(request.get_ref())).map_err(app_status)?;
         let key = convert::token(request);
         let set = convert::home_of(app, merchant).await.map_err(app_status)?;
-        set.merchant_keys.check(key, merchant).await.map_err(app_status)?;
+        set.pay.merchant_keys.check(key, merchant).await.map_err(app_status)?;
         Ok((app, set, merchant))
     }
 }

@@ -8,7 +8,6 @@ use tercet_telemetry::AuditKind;
 use super::call::HttpCall;
 use super::decode::{self, PhoneCommand, PhoneQuery};
 use super::json::{self, JsonReply, empty_reply, id_to_hex, object, to_hex};
-use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::access::sign_in::{self, SignInForm};
 use crate::api::audit_log::{
@@ -16,7 +15,9 @@ use crate::api::audit_log::{
 };
 use crate::app::App;
 use crate::failure::{Failure, after_commit};
+use crate::overload::RequestClass;
 use crate::packet::users::name_of;
+use crate::set::Set;
 
 /// The body of a `POST`. Each call uses some of the fields.
 #[derive(Default, Deserialize)]
@@ -39,10 +40,10 @@ struct AccountCommand {
 
 async fn session_reply(app: &App, session: UserSession) -> JsonReply {
     // The set may have left this node since. The request must not be forwarded and run again.
-    let set = app.sets.local(session.user.set());
+    let set = app.sets.local::<Set>(session.user.set());
     let set = set.ok_or_else(|| Failure::Unknown("the set has moved: retry".to_owned()))?;
     let name = name_of(&set.shards, session.user).await.map_err(after_commit)?;
-    let (user, token) = (id_to_hex(session.user.0), app.sessions.issue(&session));
+    let (user, token) = (id_to_hex(session.user.0), app.access.sessions.issue(&session));
     json::reply(object! { user: user, name: name, token: token })
 }
 
@@ -81,7 +82,7 @@ pub(super) async fn settings(call: HttpCall) -> JsonReply {
     let app = &call.app;
     let origin = app.origin.as_ref().map(|origin| &origin.url);
     json::reply(
-        object! { origin: origin, sets: app.sets.count(), can_top_up: app.check_funding(1, None).is_ok() },
+        object! { origin: origin, sets: app.sets.count(), can_top_up: app.access.check_funding(1, None).is_ok() },
     )
 }
 
@@ -90,55 +91,60 @@ pub(super) async fn settings(call: HttpCall) -> JsonReply {
 pub(super) async fn register(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
     let app = &call.app;
-    app.sessions.check_program(call.token())?;
+    app.access.sessions.check_program(call.token())?;
     let user = decode::user(&command.user)?;
-    let set = app.sets.home(user.set()).await?;
-    let _admitted = app.admission.admit(RequestClass::List, user)?;
-    app.check_funding(command.fund_fen, call.token())?;
-    set.register(user, &command.name, command.fund_fen).await?;
-    let session = set.logins.begin_session(user, "", |_| Ok(())).await.map_err(after_commit)?;
+    let set = app.sets.home::<Set>(user.set()).await?;
+    let _admitted = app.access.admission.admit(RequestClass::List, user, "")?;
+    app.access.check_funding(command.fund_fen, call.token())?;
+    set.red_packet.register(user, &command.name, command.fund_fen).await?;
+    let session =
+        set.access.logins.begin_session(user, "", |_| Ok(())).await.map_err(after_commit)?;
     json::reply(
-        object! { account: id_to_hex(user.account().0), token: app.sessions.issue(&session) },
+        object! { account: id_to_hex(user.account().0), token: app.access.sessions.issue(&session) },
     )
 }
 
 pub(super) async fn sign_up(call: HttpCall) -> JsonReply {
     let form: SignInForm = call.body()?;
     let app = &call.app;
-    let session = sign_in::sign_up(app, &form, call.address()).await;
+    let session = sign_in::sign_up(&app.access, &form, call.address()).await;
     let session =
-        log_sign_in(&call, ("SignUp", AuditKind::Read), || form.named_user(app), session)?;
+        log_sign_in(&call, ("SignUp", AuditKind::Read), || form.named_user(&app.access), session)?;
     session_reply(app, session).await
 }
 
 pub(super) async fn sign_in(call: HttpCall) -> JsonReply {
     let form: SignInForm = call.body()?;
     let app = &call.app;
-    let session = sign_in::sign_in(app, &form, call.address()).await;
+    let session = sign_in::sign_in(&app.access, &form, call.address()).await;
     let session =
-        log_sign_in(&call, ("SignIn", AuditKind::Read), || form.named_user(app), session)?;
+        log_sign_in(&call, ("SignIn", AuditKind::Read), || form.named_user(&app.access), session)?;
     session_reply(app, session).await
 }
 
 pub(super) async fn recover(call: HttpCall) -> JsonReply {
     let form: SignInForm = call.body()?;
     let app = &call.app;
-    let session = sign_in::recover(app, &form, call.address()).await;
-    let session =
-        log_sign_in(&call, ("Recover", AuditKind::Change), || form.named_user(app), session)?;
+    let session = sign_in::recover(&app.access, &form, call.address()).await;
+    let session = log_sign_in(
+        &call,
+        ("Recover", AuditKind::Change),
+        || form.named_user(&app.access),
+        session,
+    )?;
     session_reply(app, session).await
 }
 
 pub(super) async fn begin_passkey_sign_in(call: HttpCall) -> JsonReply {
-    json::reply(json!(call.app.passkeys.begin_sign_in()?))
+    json::reply(json!(call.app.access.passkeys.begin_sign_in()?))
 }
 
 pub(super) async fn sign_in_with_passkey(call: HttpCall) -> JsonReply {
     let command: AccountCommand = call.body()?;
     let app = &call.app;
-    app.admission.check_sign_in(call.address())?;
+    app.access.admission.check_sign_in(call.address())?;
     let response = (command.ceremony.as_str(), &command.credential);
-    let session = app.passkeys.finish_sign_in(&app.sets, response, &command.device).await;
+    let session = app.access.passkeys.finish_sign_in(&app.sets, response, &command.device).await;
     let session = log_sign_in(&call, ("SignInWithPasskey", AuditKind::Read), || None, session)?;
     session_reply(app, session).await
 }
@@ -148,9 +154,9 @@ pub(super) async fn account(call: HttpCall) -> JsonReply {
     let app = &call.app;
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
     let (login, has_pay_password) =
-        (set.logins.get(user).await?, set.passwords.is_set(user).await?);
+        (set.access.logins.get(user).await?, set.pay.passwords.is_set(user).await?);
     let current_session_id = call.session(user)?.map(|session| session.id);
-    let now = app.now();
+    let now = app.access.now();
     let sessions = login.sessions.iter().filter(|session| now < session.ends).map(|session| {
         object! {
             session: id_to_hex(session.id), device: &session.device,
@@ -182,7 +188,7 @@ pub(super) async fn sign_out(call: HttpCall) -> JsonReply {
         "others" => (current_session_id, true),
         session => (Some(decode::id(session)?), false),
     };
-    let update = set.logins.update(user, |login, _| {
+    let update = set.access.logins.update(user, |login, _| {
         login.sessions.retain(|stored| {
             let is_selected = Some(stored.id) == selected;
             if keeps_only_selected { is_selected } else { !is_selected }
@@ -198,7 +204,8 @@ pub(super) async fn change_password(call: HttpCall) -> JsonReply {
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let caller = (user, call.session(user)?.map(|session| session.id));
     let changed =
-        sign_in::change_password(&set, caller, &command.password, &command.new_password).await;
+        sign_in::change_password(&set.access, caller, &command.password, &command.new_password)
+            .await;
     change_reply(&call, user, "ChangePassword", changed)
 }
 
@@ -207,7 +214,8 @@ pub(super) async fn replace_recovery_code(call: HttpCall) -> JsonReply {
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let passwords = (command.password.as_str(), command.pay_password.as_str());
     let changed =
-        sign_in::replace_recovery_code(&set, user, passwords, &command.new_recovery_code).await;
+        sign_in::replace_recovery_code(&set.access, user, passwords, &command.new_recovery_code)
+            .await;
     change_reply(&call, user, "ReplaceRecoveryCode", changed)
 }
 
@@ -215,7 +223,7 @@ pub(super) async fn reset_pay_password(call: HttpCall) -> JsonReply {
     let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let codes = (command.recovery_code.as_str(), command.new_recovery_code.as_str());
-    let reset = sign_in::reset_pay_password(&set, user, codes, &command.pay_password);
+    let reset = sign_in::reset_pay_password(&set.access, user, codes, &command.pay_password);
     change_reply(&call, user, "ResetPayPassword", reset.await)
 }
 
@@ -223,8 +231,8 @@ pub(super) async fn begin_adding_passkey(call: HttpCall) -> JsonReply {
     let command: AccountCommand = call.body()?;
     let app = &call.app;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
-    let login = sign_in::confirm(&set, user, &command.password).await?;
-    json::reply(json!(app.passkeys.begin_registration(user, &login)?))
+    let login = sign_in::confirm(&set.access, user, &command.password).await?;
+    json::reply(json!(app.access.passkeys.begin_registration(user, &login)?))
 }
 
 pub(super) async fn add_passkey(call: HttpCall) -> JsonReply {
@@ -232,8 +240,11 @@ pub(super) async fn add_passkey(call: HttpCall) -> JsonReply {
     let app = &call.app;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let response = (command.ceremony.as_str(), &command.credential);
-    let changed =
-        app.passkeys.finish_registration(&set.logins, user, response, &command.device).await;
+    let changed = app
+        .access
+        .passkeys
+        .finish_registration(&set.access.logins, user, response, &command.device)
+        .await;
     change_reply(&call, user, "AddPasskey", changed)
 }
 
@@ -241,8 +252,8 @@ pub(super) async fn remove_passkey(call: HttpCall) -> JsonReply {
     let command: AccountCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let remove = async {
-        sign_in::confirm(&set, user, &command.password).await?;
-        let update = set.logins.update(user, |login, _| {
+        sign_in::confirm(&set.access, user, &command.password).await?;
+        let update = set.access.logins.update(user, |login, _| {
             login.passkeys.retain(|passkey| to_hex(&passkey.id) != command.passkey);
             Ok(())
         });

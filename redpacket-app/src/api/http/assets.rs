@@ -46,6 +46,7 @@ const ASSETS: &[(&str, &[u8])] = &[
     asset!("js/statement.js"),
     asset!("js/text.js"),
     asset!("js/ui.js"),
+    asset!("js/user-state.js"),
     asset!("js/wallet.js"),
 ];
 

@@ -12,13 +12,13 @@ use serde::de::DeserializeOwned;
 
 use super::decode;
 use crate::access::admission::AdmittedRequest;
-use crate::access::load_shedding::RequestClass;
 use crate::access::session::UserSession;
 use crate::api::authentication::{CheckedAddress, token_in};
 use crate::app::{App, AppCell, started};
 use crate::failure::{Failure, RequestError};
 use crate::limits::MAX_REQUEST_BYTES;
-use crate::sets::Set;
+use crate::overload::RequestClass;
+use crate::set::Set;
 
 /// A request with the node's services.
 pub(super) struct HttpCall {
@@ -72,7 +72,7 @@ impl HttpCall {
     /// The caller's session, or `None` if the caller has no session, like a trusted program.
     /// Refuses: `BadToken`.
     pub(super) fn session(&self, user: UserId) -> Result<Option<UserSession>, RequestError> {
-        self.app.sessions.check(self.token(), user, self.app.now())
+        self.app.access.sessions.check(self.token(), user, self.app.access.now())
     }
 
     /// Checks that the caller may act for `user`, and passes admission control. Returns the
@@ -84,20 +84,31 @@ impl HttpCall {
         user: &str,
         class: RequestClass,
     ) -> Result<(AdmittedRequest, UserId, Arc<Set>), Failure> {
+        self.admit_for(user, class, "").await
+    }
+
+    /// As [`Self::admit`], for one of the calls about the packet or order `subject`. Whoever was let in for
+    /// one of them need not wait for the others.
+    pub(super) async fn admit_for(
+        &self,
+        user: &str,
+        class: RequestClass,
+        subject: &str,
+    ) -> Result<(AdmittedRequest, UserId, Arc<Set>), Failure> {
         let user = decode::user(user)?;
         let session = self.session(user)?;
-        let set = self.app.sets.home(user.set()).await?;
+        let set = self.app.sets.home::<Set>(user.set()).await?;
         // Reject sessions cached as ended before the user's rate limit is counted, so that a client
         // that was signed out does not use it up.
-        if session.is_some_and(|session| set.logins.is_cached_as_ended(&session)) {
+        if session.is_some_and(|session| set.access.logins.is_cached_as_ended(&session)) {
             return Err(RequestError::BadToken.into());
         }
         let waiting = self.app.sets.permit_to_wait(user.set())?;
-        let admitted = self.app.admission.admit(class, user)?.holding(waiting);
-        // The full session check follows admission: it may read a row, and rejecting a request must
+        let admitted = self.app.access.admission.admit(class, user, subject)?.holding(waiting);
+        // The full session check follows admission: it reads a row, and rejecting a request must
         // be cheap.
         if let Some(session) = session {
-            set.logins.check(&session).await?;
+            set.access.logins.check(&session).await?;
         }
         Ok((admitted, user, set))
     }

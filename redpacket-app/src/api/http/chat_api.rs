@@ -6,17 +6,17 @@ use super::call::HttpCall;
 use super::decode::{self, PhoneCommand, PhoneQuery};
 use super::json::{self, JsonReply, empty_reply, id_to_hex, list, object};
 use super::packet_api::page_request;
-use crate::access::load_shedding::RequestClass;
 use crate::failure::{Failure, RequestError};
+use crate::overload::RequestClass;
 use crate::packet::chats::{ChatAction, InvitationCode, ListMembers};
 use crate::packet::lists;
 use crate::packet::timeline::read_timeline;
 use crate::packet::users::name_of;
-use crate::sets::Set;
+use crate::set::Set;
 
 /// Runs an action of `user`, and replies with the chat as it is afterwards.
 async fn act(set: &Set, chat: ChatId, user: UserId, action: ChatAction) -> JsonReply {
-    json::reply(json::chat_details(chat, set.chats.act(chat, user, action).await?))
+    json::reply(json::chat_details(chat, set.red_packet.chats.act(chat, user, action).await?))
 }
 
 pub(super) async fn create_chat(call: HttpCall) -> JsonReply {
@@ -50,7 +50,7 @@ pub(super) async fn join_chat(call: HttpCall) -> JsonReply {
 pub(super) async fn leave_chat(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::List).await?;
-    set.chats.leave(decode::chat(&command.chat)?, user).await?;
+    set.red_packet.chats.leave(decode::chat(&command.chat)?, user).await?;
     empty_reply()
 }
 

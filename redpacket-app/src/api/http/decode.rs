@@ -56,7 +56,7 @@ pub(super) struct PhoneCommand {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct NewPacket {
     pub(super) user: String,
-    order: String,
+    pub(super) order: String,
     kind: String,
     chat: String,
     recipients: Vec<String>,

@@ -1,177 +1,158 @@
-//! The event stream of a phone (server-sent events). Whenever anything changes that the phone
-//! shows, the stream sends the user's whole state: balance, newest packets and chats.
+//! The event stream of a phone (server-sent events). It begins with the user's whole state, and then
+//! has only what changes. `web/js/user-state.js` puts them together.
 //!
 //! ```text
-//!  id: 5be1…   event: state   data: {"balance": …, "received": […], "chats": […], …}
+//!  event: state      {"balance": …, "received": […], "chats": […], "timeline": …}
+//!  event: packet     an item of a timeline, with only the claims that are new
+//!  event: received   a share of the user
+//!  event: balance
+//!  event: chat
 //! ```
 //!
-//! With the parameter `chat`, the state includes the newest page of that chat's packets, its
-//! *timeline*.
-//!
-//! The id of an event is a digest of the state. A phone that reconnects sends the last one as
-//! `Last-Event-ID`, and gets the state only if it has changed. No events are queued: the next state
-//! is read after the last one was sent.
+//! A phone that reconnects or falls behind gets the whole state again, so no event has to be stored.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::response::sse::{Event, KeepAlive};
-use axum::response::{IntoResponse as _, Sse};
+use axum::body::Body;
+use axum::http::header;
+use axum::response::IntoResponse as _;
+use bytes::Bytes;
 use futures::StreamExt as _;
-use redpacket_packets::lists::ListPage;
-use redpacket_packets::{ChatId, UserId};
+use redpacket_packets::UserId;
 use serde::Serialize;
-use sha2::{Digest as _, Sha256};
 use tercet_net::Shutdown;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Interval, interval_at};
 
 use super::call::HttpCall;
 use super::chat_api::timeline_chat;
 use super::decode::PhoneQuery;
-use super::json::{self, JsonReply, id_to_hex, list, object, to_hex};
-use crate::access::load_shedding::RequestClass;
+use super::json::{self, JsonReply, id_to_hex, list, object};
 use crate::access::session::UserSession;
-use crate::access::subscribers::Subscriber;
-use crate::app::App;
-use crate::failure::{Failure, RequestError};
-use crate::limits::{EVENT_STREAM_LIFETIME, STATE_ITEMS, STATE_READ_EVERY};
-use crate::packet::lists::PageRequest;
-use crate::packet::timeline::{TimelineItem, read_timeline};
-use crate::packet::user_state::{UserState, read_state};
-use crate::sets::Set;
+use crate::limits::{EVENT_KEEPALIVE_EVERY, EVENT_STREAM_LIFETIME, SET_LEADER_TIMEOUT};
+use crate::overload::RequestClass;
+use crate::packet::feed::{Feed, FeedEvent};
+use crate::packet::notifier::PacketUpdate;
+use crate::packet::user_state::{ShownTimeline, UserState};
+use crate::set::Set;
 
-/// Bytes of the digest in an event's id.
-const DIGEST_BYTES: usize = 12;
+const KEEPALIVE: Bytes = Bytes::from_static(b":\n\n");
 
 struct EventStream {
-    app: Arc<App>,
     /// The user's home.
     set: Arc<Set>,
-    subscriber: Subscriber,
+    feed: Feed,
     user: UserId,
     /// Signing this session out ends the stream; its expiry is noticed when the phone reconnects.
     /// It is `None` for a caller without a session, like a trusted program.
     session: Option<UserSession>,
-    /// The timeline that the phone shows. It is `None` if the phone shows none, and `Some(None)`
-    /// for the user's direct (one-to-one) packets.
-    timeline: Option<Option<ChatId>>,
+    keepalive: Interval,
     ends: Instant,
-    /// Time of the next check for changes.
-    next_check: Instant,
-    /// Digest of the state that the phone has.
-    digest: String,
-    /// The users, packets and chats in that state.
-    ids: Vec<u128>,
-    /// The sum of their change counters when the state was read. `None` forces another read.
-    changes: Option<u64>,
 }
 
 pub(super) async fn subscribe(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    let app = &call.app;
-    let shutdown = call.head.extensions.get::<Shutdown>().cloned().unwrap_or_default();
-    // The stream shows whether a credit has arrived, so it is admitted as a money request. Its
-    // permit is released before the stream begins.
-    let (admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
-    let session = call.session(user)?;
-    let timeline = match query.chat.as_str() {
-        "" => None,
-        chat => Some(timeline_chat(&set, user, chat).await?),
+    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
+    let shown = match query.chat.as_str() {
+        "" => ShownTimeline::None,
+        chat => timeline_chat(&set, user, chat)
+            .await?
+            .map_or(ShownTimeline::Direct, ShownTimeline::Chat),
     };
-    drop(admitted);
-    let subscriber = app.subscribers.add(user)?;
-    let last_event_id =
-        call.head.headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+    let subscriber = call.app.access.subscribers.add(user)?;
+
+    let now = Instant::now();
     let stream = EventStream {
-        app: Arc::clone(app),
         set: Arc::clone(&set),
-        subscriber,
+        feed: Feed::new(Arc::clone(&set.red_packet), user, shown),
         user,
-        session,
-        timeline,
-        ends: Instant::now() + EVENT_STREAM_LIFETIME,
-        next_check: Instant::now(),
-        digest: last_event_id.to_owned(),
-        ids: Vec::new(),
-        changes: None,
+        session: call.session(user)?,
+        keepalive: interval_at(now + EVENT_KEEPALIVE_EVERY, EVENT_KEEPALIVE_EVERY),
+        // Phones that have come together do not come back together.
+        ends: now + EVENT_STREAM_LIFETIME.mul_f64(rand::random_range(0.5..1.0)),
     };
-    let events = futures::stream::unfold(stream, |mut stream| async move {
-        let event = stream.next().await?;
-        Some((Ok::<_, Infallible>(event), stream))
+    let events = futures::stream::unfold(Box::new(stream), |mut stream| async move {
+        let events = stream.next().await?;
+        Some((Ok::<_, Infallible>(events), stream))
     });
-    // At a shutdown, or when the set leaves this node, the stream ends. The phone opens another one.
+
+    let shutdown = call.head.extensions.get::<Shutdown>().cloned().unwrap_or_default();
     let end = async move {
         tokio::select! {
             () = shutdown.closing() => {}
             () = set.shards.closed() => {}
+            () = subscriber.replaced() => {}
         }
     };
-    Ok(Sse::new(events.take_until(end)).keep_alive(KeepAlive::default()).into_response())
+    let headers =
+        [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
+    Ok((headers, Body::from_stream(events.take_until(end))).into_response())
 }
 
 impl EventStream {
-    /// Waits for the next state that differs from the last one. Returns `None` when the stream
-    /// ends; then the phone opens another one.
-    async fn next(&mut self) -> Option<Event> {
-        while Instant::now() < self.ends && !self.subscriber.is_replaced() {
-            sleep_until(self.next_check).await;
-            self.next_check = self.subscriber.next_check();
-            if self.changes != Some(self.app.changes.sum(&self.ids))
-                && self.app.admission.shedder.has_room_for(self.user)
-            {
-                self.subscriber.wait_for_read().await;
-                let pause = self.subscriber.check_pause().max(STATE_READ_EVERY);
-                self.next_check = Instant::now() + pause;
-                // A failed read ends the stream, and the phone reconnects. If a shard has halted on
-                // this node, another node can serve the phone. If the session has ended, the new
-                // request is refused.
-                let state = serde_json::to_string(&self.read().ok()?).ok()?;
-                let digest = digest(&state);
-                if digest != self.digest {
-                    self.digest.clone_from(&digest);
-                    return Some(Event::default().event("state").id(digest).data(state));
-                }
+    /// Waits for what is sent next. Returns `None` when the stream ends. The phone then opens another
+    /// one, which another node may serve, or which is refused because the session has ended.
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            let events = tokio::select! {
+                events = self.feed.next() => events.ok()?,
+                _ = self.keepalive.tick() => return self.goes_on().then_some(KEEPALIVE),
+            };
+
+            let mut encoded = Vec::new();
+            for event in events {
+                encoded.extend_from_slice(&self.encode(event)?);
+            }
+            if !encoded.is_empty() {
+                return Some(encoded.into());
             }
         }
-        None
     }
 
-    /// Reads the state as JSON, and records which ids to watch for changes. Refuses: `BadToken` if
-    /// the session has ended.
-    fn read(&mut self) -> Result<impl Serialize + use<>, Failure> {
-        let changes = self.app.changes.sum(&self.ids);
-        if let Some(session) = &self.session
-            && !self.set.logins.is_active_locally(session)?
-        {
-            return Err(RequestError::BadToken.into());
-        }
-        let state = read_state(&self.set.shards, &self.set.accounts, self.user)?;
-        let (mut ids, mut timeline) = (state.ids(self.user), None);
-        if let Some(chat) = self.timeline {
-            let page = PageRequest { after: None, limit: STATE_ITEMS };
-            let page = read_timeline(&self.set.shards, self.user, chat, page)?;
-            ids.extend(page.items.iter().map(|(cursor, _)| cursor.packet.bits()));
-            ids.extend(chat.map(|chat| chat.0));
-            timeline = Some(page);
-        }
-        // `changes` was summed over the previous ids. If the state has other ids now, a change to
-        // one of them during the read would be missed, so the state is read once more.
-        self.changes = (ids == self.ids).then_some(changes);
-        self.ids = ids;
-        Ok(encode(state, timeline, self.user))
+    /// A node that is cut off from the leaders would show an old state for as long as the stream lasts.
+    fn goes_on(&self) -> bool {
+        let shards = &self.set.shards;
+        let cut_off_for =
+            shards.packets.raft.unavailable_for().max(shards.ledger.raft.unavailable_for());
+        Instant::now() < self.ends && cut_off_for < SET_LEADER_TIMEOUT
+    }
+
+    /// Returns `None` if the session has ended.
+    fn encode(&self, event: FeedEvent) -> Option<Bytes> {
+        Some(match event {
+            FeedEvent::Login if self.is_signed_in() => Bytes::new(),
+            FeedEvent::Login => return None,
+            FeedEvent::State(state) => encode_event("state", &state_json(*state, self.user)),
+            FeedEvent::Balance(balance) => encode_event("balance", &json::balance(&balance)),
+            FeedEvent::Chat(chat) => encode_event("chat", &json::chat(Arc::unwrap_or_clone(chat))),
+            FeedEvent::Packet(update) => packet_event(&update, self.user),
+            FeedEvent::Received(share) => {
+                encode_event("received", &json::received(*share, self.user))
+            }
+        })
+    }
+
+    fn is_signed_in(&self) -> bool {
+        self.session
+            .is_none_or(|session| self.set.access.logins.is_active_locally(&session) == Ok(true))
     }
 }
 
-fn digest(state: &str) -> String {
-    let hash = Sha256::digest(state.as_bytes());
-    to_hex(hash.get(..DIGEST_BYTES).unwrap_or_default())
+/// The event depends on its user only by whether the packet is for that user.
+fn packet_event(PacketUpdate { cursor, item, events }: &PacketUpdate, user: UserId) -> Bytes {
+    let is_for_user = item.item.packet.terms.kind.is_recipient(user, true);
+    let event = events[usize::from(is_for_user)]
+        .get_or_init(|| encode_event("packet", &json::timeline_item(*cursor, item.clone(), user)));
+    event.clone()
 }
 
-fn encode(
-    state: UserState,
-    timeline: Option<ListPage<TimelineItem>>,
-    user: UserId,
-) -> impl Serialize {
+fn encode_event(name: &str, data: &impl Serialize) -> Bytes {
+    // JSON has no line break, and these types have no key that would fail to encode.
+    let data = serde_json::to_string(data).unwrap_or_default();
+    format!("event: {name}\ndata: {data}\n\n").into()
+}
+
+fn state_json(state: UserState, user: UserId) -> impl Serialize {
     object! {
         balance: state.balance.as_ref().map(json::balance),
         received: list(state.received, |received| json::received(received, user)),
@@ -182,37 +163,6 @@ fn encode(
             chat: id_to_hex(id.0), name: chat.name, members: chat.members,
             newest: newest.map(json::listed_packet),
         }),
-        timeline: timeline.map(|page| json::timeline(page, user)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn equal_states_have_equal_digests() {
-        let first_digest = digest(r#"{"balance":1}"#);
-        assert_eq!(first_digest.len(), 2 * DIGEST_BYTES);
-        assert_eq!(first_digest, digest(r#"{"balance":1}"#));
-        assert_ne!(first_digest, digest(r#"{"balance":2}"#));
-    }
-
-    #[test]
-    fn empty_state_has_every_field() {
-        let state = UserState {
-            balance: None,
-            received: vec![],
-            sent: vec![],
-            direct: vec![],
-            chats: vec![],
-        };
-        let empty = json!({
-            "balance": null, "received": [], "sent": [], "direct": [], "chats": [], "chats_next": "",
-            "timeline": null,
-        });
-        assert_eq!(json!(encode(state, None, UserId(1))), empty);
+        timeline: state.timeline.map(|page| json::timeline(page, user)),
     }
 }

@@ -110,6 +110,8 @@ pub(super) struct ClaimJson {
     fen: i64,
     claimed_ms: u64,
     credit: &'static str,
+    /// Why the credit waits, if that is not just a matter of time.
+    reason: &'static str,
     credit_id: String,
 }
 
@@ -122,6 +124,7 @@ pub(super) fn own_claim(credit: &Credit, status: Option<CreditStatus>) -> ClaimJ
         fen: credit.fen.0,
         claimed_ms: credit.claimed.0,
         credit: credit_name(status),
+        reason: reason_name(status),
         credit_id: id_to_hex(credit.id().0),
     }
 }
@@ -129,9 +132,19 @@ pub(super) fn own_claim(credit: &Credit, status: Option<CreditStatus>) -> ClaimJ
 const fn credit_name(status: Option<CreditStatus>) -> &'static str {
     match status {
         Some(CreditStatus::Arrived) => "arrived",
-        Some(CreditStatus::Waiting) => "waiting",
+        Some(CreditStatus::Waiting | CreditStatus::WalletFull | CreditStatus::NeedsOperator) => {
+            "waiting"
+        }
         Some(CreditStatus::Redirected) => "redirected",
         None => "",
+    }
+}
+
+const fn reason_name(status: Option<CreditStatus>) -> &'static str {
+    match status {
+        Some(CreditStatus::WalletFull) => "wallet-full",
+        Some(CreditStatus::NeedsOperator) => "needs-operator",
+        _ => "",
     }
 }
 
@@ -148,6 +161,7 @@ fn stored_claim(
         fen: claim.fen.0,
         claimed_ms: claim.claimed.0,
         credit: credit_name(status),
+        reason: reason_name(status),
         credit_id: id_to_hex(credit_id(packet, claim.share).0),
     }
 }
@@ -245,7 +259,11 @@ pub(super) fn timeline(page: ListPage<TimelineItem>, user: UserId) -> impl Seria
     }
 }
 
-fn timeline_item(cursor: ListCursor, item: TimelineItem, user: UserId) -> impl Serialize {
+pub(super) fn timeline_item(
+    cursor: ListCursor,
+    item: TimelineItem,
+    user: UserId,
+) -> impl Serialize {
     let TimelineItem { item, claims, luckiest } = item;
     object! {
         is_for_user: item.packet.terms.kind.is_recipient(user, true),

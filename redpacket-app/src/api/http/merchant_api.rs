@@ -24,7 +24,7 @@ use crate::pay::merchant_orders::OrderView;
 use crate::pay::merchant_refunds::RefundView;
 use crate::pay::merchant_registration::{self, Registration};
 use crate::pay::reconciliation::reconciliation_file;
-use crate::sets::Set;
+use crate::set::Set;
 use crate::tenpay::settlement::SettlementState;
 
 /// The body of a registration.
@@ -83,18 +83,18 @@ fn refund_json(order: OrderId, number: &str, refund: &RefundView) -> impl Serial
 /// Checks the merchant's key. Refuses: `BadId`, `SetUnknown`, `BadToken`. Errors: `Elsewhere`.
 async fn authorize(call: &HttpCall, merchant: &str) -> Result<(AccountId, Arc<Set>), Failure> {
     let merchant = AccountId(decode::id(merchant)?);
-    let set = call.app.sets.home(SetId::of(merchant.0)).await?;
-    set.merchant_keys.check(call.token(), merchant).await?;
+    let set = call.app.sets.home::<Set>(SetId::of(merchant.0)).await?;
+    set.pay.merchant_keys.check(call.token(), merchant).await?;
     Ok((merchant, set))
 }
 
 pub(super) async fn register(call: HttpCall) -> JsonReply {
     let RegistrationFields { merchant, name, return_url, webhook_url, renew_keys } = call.body()?;
-    call.app.sessions.check_program(call.token())?;
+    call.app.access.sessions.check_program(call.token())?;
     let merchant = AccountId(decode::id(&merchant)?);
-    let set = call.app.sets.home(SetId::of(merchant.0)).await?;
+    let set = call.app.sets.home::<Set>(SetId::of(merchant.0)).await?;
     let registration = Registration { name, return_url, webhook_url, renew_keys };
-    let secrets = merchant_registration::register(&set, merchant, &registration).await?;
+    let secrets = merchant_registration::register(&set.pay, merchant, &registration).await?;
     json::reply(object! { key: secrets.key, webhook_secret: secrets.webhook_secret })
 }
 
@@ -109,21 +109,21 @@ pub(super) async fn place_order(call: HttpCall) -> JsonReply {
         lifetime_ms: fields.lifetime_ms,
     };
     let place = order.check(|number| call.app.order_id(merchant, number))?;
-    order_with_link(&call.app, set.orders.place(place).await?)
+    order_with_link(&call.app, set.pay.orders.place(place).await?)
 }
 
 pub(super) async fn order(call: HttpCall) -> JsonReply {
     let fields: MerchantFields = call.query()?;
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
-    order_with_link(&call.app, set.orders.get(merchant, order).await?)
+    order_with_link(&call.app, set.pay.orders.get(merchant, order).await?)
 }
 
 pub(super) async fn close_order(call: HttpCall) -> JsonReply {
     let fields: MerchantFields = call.body()?;
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
-    order_with_link(&call.app, set.orders.close(merchant, order).await?)
+    order_with_link(&call.app, set.pay.orders.close(merchant, order).await?)
 }
 
 pub(super) async fn refund_order(call: HttpCall) -> JsonReply {
@@ -132,7 +132,7 @@ pub(super) async fn refund_order(call: HttpCall) -> JsonReply {
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
     let number = merchant_number(&fields.refund)?;
     let refund =
-        set.orders.refund(merchant, order, (number, Money::cny(fields.amount_fen))).await?;
+        set.pay.orders.refund(merchant, order, (number, Money::cny(fields.amount_fen))).await?;
     json::reply(refund_json(order, number, &refund))
 }
 
@@ -141,7 +141,11 @@ pub(super) async fn refund(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let order = call.app.order_id(merchant, merchant_number(&fields.number)?);
     let number = merchant_number(&fields.refund)?;
-    json::reply(refund_json(order, number, &set.orders.get_refund(merchant, order, number).await?))
+    json::reply(refund_json(
+        order,
+        number,
+        &set.pay.orders.get_refund(merchant, order, number).await?,
+    ))
 }
 
 pub(super) async fn refunds(call: HttpCall) -> JsonReply {
@@ -153,7 +157,7 @@ pub(super) async fn refunds(call: HttpCall) -> JsonReply {
         "" => 0,
         cursor => cursor.parse().map_err(|_| RequestError::BadField)?,
     };
-    let refunds = set.orders.list_refunds(merchant, order, JournalNumber(after), limit).await?;
+    let refunds = set.pay.orders.list_refunds(merchant, order, JournalNumber(after), limit).await?;
     let last = refunds.last().filter(|_| refunds.len() == limit);
     let next = last.map_or_else(String::new, |(entry, ..)| entry.0.to_string());
     let refunds = list(refunds, |(_, number, refund)| refund_json(order, &number, &refund));
@@ -165,7 +169,7 @@ pub(super) async fn orders(call: HttpCall) -> JsonReply {
     let (merchant, set) = authorize(&call, &fields.merchant).await?;
     let limit = page_size(fields.limit, MAX_PAGE_ITEMS)?;
     let after = decode::optional_id(&fields.cursor)?.map(OrderId);
-    let orders = set.orders.list(merchant, after, limit).await?;
+    let orders = set.pay.orders.list(merchant, after, limit).await?;
     let last = orders.last().filter(|_| orders.len() == limit);
     let next = last.map_or_else(String::new, |last| id_to_hex(last.id.0));
     json::reply(object! { orders: list(orders, json::merchant_order), next: next })

@@ -13,8 +13,9 @@ use tercet_machine::ShardId;
 use tercet_monitoring::{add_health_metrics, add_node_metrics, shard_label};
 use tercet_telemetry::{CONTENT_TYPE, Labels, MetricsAccess, MetricsPage};
 
-use crate::access::load_shedding::RequestClass;
 use crate::app::{App, AppCell};
+use crate::overload::RequestClass;
+use crate::set::Set;
 
 /// Serves `/metrics` in the Prometheus text format.
 pub(super) async fn show(
@@ -42,7 +43,7 @@ async fn render(app: &App) -> String {
     add_packets(&mut page, app);
     add_ledger(&mut page, app);
     add_audits(&mut page, app);
-    let dropped = app.dropped_webhooks.load(Ordering::Relaxed);
+    let dropped = app.pay.dropped_webhooks.load(Ordering::Relaxed);
     page.counter("webhooks_dropped", "Webhooks dropped because the queue refused them", dropped);
     page.encode()
 }
@@ -53,18 +54,21 @@ fn by_shard<S, V>(shards: &[(ShardId, S)], value: impl Fn(&S) -> V) -> Vec<(Labe
 }
 
 fn add_admission(page: &mut MetricsPage, app: &App) {
-    let (running, shed) = app.admission.shedder.counts();
     let help = "Time that a task waits for a processor, while many requests do";
-    page.gauge("run_queue_delay_seconds", help, app.admission.shedder.delay().as_secs_f64());
-    page.gauge("requests_in_flight", "Requests of phones in progress", running as u64);
+    page.gauge("run_queue_delay_seconds", help, app.load.delay().as_secs_f64());
+    page.gauge("requests_in_flight", "Requests of phones in progress", app.load.running() as u64);
     let classes = RequestClass::NAMES.map(|class| vec![("class", class.to_owned())]);
     let help = "Requests of phones rejected by admission control";
-    page.counters("requests_shed", help, classes.into_iter().zip(shed));
-    page.gauge("subscribers", "Open event streams of phones", app.subscribers.count() as u64);
+    page.counters("requests_shed", help, classes.into_iter().zip(app.access.admission.shed()));
+    page.gauge(
+        "subscribers",
+        "Open event streams of phones",
+        app.access.subscribers.count() as u64,
+    );
 }
 
 fn add_packets(page: &mut MetricsPage, app: &App) {
-    let shards = app.sets.all_local().into_iter().filter_map(|set| {
+    let shards = app.sets.all_local::<Set>().into_iter().filter_map(|set| {
         let shard = &set.shards.packets;
         Some((shard.raft.id(), shard.read_machine(|state| *state.machine.counts()).ok()?))
     });
@@ -83,7 +87,7 @@ fn add_packets(page: &mut MetricsPage, app: &App) {
 }
 
 fn add_ledger(page: &mut MetricsPage, app: &App) {
-    let shards = app.sets.all_local().into_iter().filter_map(|set| {
+    let shards = app.sets.all_local::<Set>().into_iter().filter_map(|set| {
         let shard = &set.shards.ledger;
         let counts = shard.read_machine(|state| {
             let machine = state.machine;
@@ -93,7 +97,14 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
     });
     let shards: Vec<_> = shards.collect();
     let in_suspense = by_shard(&shards, |(items, _, _)| *items);
-    page.gauges("ledger_suspense_items", "Credits that wait for an operator", in_suspense);
+    page.gauges("ledger_suspense_items", "Credits that an account could not take", in_suspense);
+    page.gauges(
+        "ledger_undeliverable_credits",
+        "Credits in suspense that cannot arrive unless an operator acts, at the leader",
+        app.sets.all_local::<Set>().into_iter().map(|set| {
+            (shard_label(set.shards.id.ledger_shard()), set.tenpay.suspended.undeliverable())
+        }),
+    );
     let entries = by_shard(&shards, |(_, last, _)| last.0);
     page.counters("ledger_journal_entries", "Entries of the journal", entries);
     let published = by_shard(&shards, |(_, _, published)| published.0);
@@ -101,8 +112,8 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
     page.gauges(
         "ledger_orphaned_payments",
         "Payments for packets that were never created and that cannot be refunded",
-        app.sets.all_local().into_iter().filter_map(|set| {
-            Some((shard_label(set.shards.id.ledger_shard()), set.orphaned_payments.stuck()?))
+        app.sets.all_local::<Set>().into_iter().filter_map(|set| {
+            Some((shard_label(set.shards.id.ledger_shard()), set.pay.orphaned_payments.stuck()?))
         }),
     );
 }
@@ -110,7 +121,7 @@ fn add_ledger(page: &mut MetricsPage, app: &App) {
 /// The worst age and duration among this node's sets, and the sums of their rows and discrepancies.
 fn add_audits(page: &mut MetricsPage, app: &App) {
     let (mut age, mut audits) = (Duration::ZERO, Vec::new());
-    for set in app.sets.all_local() {
+    for set in app.sets.all_local::<Set>() {
         let audit = set.auditor.completed();
         age = age.max(audit.as_ref().map_or(set.auditor.started, |audit| audit.began).elapsed());
         audits.extend(audit);

@@ -71,7 +71,7 @@ pub(crate) async fn serve(
     if is_local {
         router = router.layer(from_fn(refuse_cross_site));
     }
-    server::serve((listener, acceptor), limiter, (router, app_cell), shutdown).await;
+    server::serve((listener, acceptor), limiter, router, shutdown).await;
     Ok(())
 }
 

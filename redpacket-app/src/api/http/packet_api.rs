@@ -11,18 +11,19 @@ use tokio::time::Instant;
 use super::call::HttpCall;
 use super::decode::{self, NewPacket, PhoneCommand, PhoneQuery};
 use super::json::{self, JsonReply, id_to_hex, list, object};
-use crate::access::load_shedding::RequestClass;
 use crate::api::fields::page_size;
 use crate::failure::{Failure, RequestError};
+use crate::overload::RequestClass;
 use crate::packet::lists::{self, PageRequest};
 use crate::packet::visits::{Grabbed, Tap};
 use crate::pay::packet_order;
-use crate::sets::Set;
+use crate::set::Set;
 
 pub(super) async fn send(call: HttpCall) -> JsonReply {
     let packet: NewPacket = call.body()?;
-    let (_admitted, sender, set) = call.admit(&packet.user, RequestClass::Send).await?;
-    let send = set.send_packet(packet.terms(sender)?, &packet.pay_password);
+    let (_admitted, sender, set) =
+        call.admit_for(&packet.user, RequestClass::Send, &packet.order).await?;
+    let send = set.pay.submit(packet.terms(sender)?, &packet.pay_password);
     let sent = traces::run(child_span!("pay.send"), send).await?;
     json::reply(object! {
         packet: id_to_hex(sent.packet.bits()),
@@ -40,10 +41,11 @@ pub(super) async fn order(call: HttpCall) -> JsonReply {
 
 pub(super) async fn grab(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Grab).await?;
+    let (_admitted, user, set) =
+        call.admit_for(&command.user, RequestClass::Grab, &command.packet).await?;
     let tap = Tap { packet: decode::packet(&command.packet)?, user };
     let (shares_left, claim, has_passphrase) =
-        match traces::run(child_span!("packet.grab"), set.grab(tap)).await? {
+        match traces::run(child_span!("packet.grab"), set.red_packet.grab(tap)).await? {
             Grabbed::Available { shares, needs_passphrase } => (shares, None, needs_passphrase),
             Grabbed::Claimed(credit) => (0, Some(json::own_claim(&credit, None)), false),
         };
@@ -52,11 +54,12 @@ pub(super) async fn grab(call: HttpCall) -> JsonReply {
 
 pub(super) async fn open(call: HttpCall) -> JsonReply {
     let command: PhoneCommand = call.body()?;
-    let (_admitted, user, set) = call.admit(&command.user, RequestClass::Open).await?;
+    let (_admitted, user, set) =
+        call.admit_for(&command.user, RequestClass::Open, &command.packet).await?;
     let tap = Tap { packet: decode::packet(&command.packet)?, user };
     let passphrase = decode::passphrase(&command.passphrase);
     let is_guess = passphrase.is_some();
-    let guesses = &call.app.guesses;
+    let guesses = &call.app.access.guesses;
     if is_guess {
         if guesses.is_locked(&user, Instant::now()) {
             return Err(RequestError::LockedOut.into());
@@ -65,7 +68,8 @@ pub(super) async fn open(call: HttpCall) -> JsonReply {
         // requests allow no additional guesses.
         guesses.count(user, Instant::now());
     }
-    let opened = traces::run(child_span!("packet.open"), set.open(tap, passphrase)).await;
+    let opened =
+        traces::run(child_span!("packet.open"), set.red_packet.open(tap, passphrase)).await;
     if is_guess && opened != Err(Refusal::WrongPassphrase.into()) {
         guesses.uncount(&user);
     }
@@ -75,11 +79,10 @@ pub(super) async fn open(call: HttpCall) -> JsonReply {
 
 pub(super) async fn packet(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
-    // The reply also shows whether a credit has arrived, so this call has the priority of a grab
-    // instead of that of a list.
-    let (_admitted, user, set) = call.admit(&query.user, RequestClass::Grab).await?;
+    let (_admitted, user, set) =
+        call.admit_for(&query.user, RequestClass::Grab, &query.packet).await?;
     let tap = Tap { packet: decode::packet(&query.packet)?, user };
-    let details = set.packet_details(tap, query.opened.unwrap_or(true)).await?;
+    let details = set.red_packet.packet_details(tap, query.opened.unwrap_or(true)).await?;
     json::reply(json::details(details, user))
 }
 

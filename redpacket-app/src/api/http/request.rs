@@ -1,4 +1,4 @@
-//! Middleware of the HTTP API: load shedding, the address rate limit, authentication, and reading
+//! Middleware of the HTTP API: the address rate limit, authentication, and reading
 //! the body.
 
 use std::net::Ipv4Addr;
@@ -13,42 +13,26 @@ use tercet_net::{
 };
 
 use super::error::ErrorResponse;
-use crate::access::load_shedding::RequestClass;
-use crate::access::session::claimed_user;
-use crate::api::authentication::{Access, Authentication, CheckedAddress, head_bytes, token_in};
-use crate::app::{App, AppCell};
+use crate::api::authentication::{Authentication, CheckedAddress, Requirement, head_bytes};
+use crate::app::AppCell;
 use crate::failure::{Failure, RequestError};
 use crate::limits::{BUSY_RETRY_AFTER_MS, MAX_REQUEST_BYTES};
 
 static BODIES: BodyReader = BodyReader::new(MAX_REQUEST_BYTES);
 
 /// The credentials that a path requires. An unlisted one requires a session token.
-pub(super) fn access_of(path: &str) -> Access {
+pub(super) fn requirement_of(path: &str) -> Requirement {
     match path {
         "/api/settings"
         | "/api/sign-up"
         | "/api/sign-in"
         | "/api/sign-in/challenge"
         | "/api/sign-in/passkey"
-        | "/api/recover" => Access::Open,
-        "/api/register" | "/api/merchant/register" => Access::Program,
-        _ if path.starts_with("/api/merchant/") => Access::Merchant,
-        _ => Access::User,
+        | "/api/recover" => Requirement::Open,
+        "/api/register" | "/api/merchant/register" => Requirement::Program,
+        _ if path.starts_with("/api/merchant/") => Requirement::Merchant,
+        _ => Requirement::User,
     }
-}
-
-/// Sheds the frequent calls of phones before anything is parsed or verified, because under overload
-/// most of a node's time goes into refusals. Errors: `Busy`.
-pub(super) fn shed(app: &App, request: &Request) -> Result<(), Failure> {
-    let class = match request.uri().path() {
-        "/api/open" => RequestClass::Open,
-        "/api/grab" | "/api/packet" => RequestClass::Grab,
-        "/api/send" => RequestClass::Send,
-        "/api/received" | "/api/sent" | "/api/timeline" => RequestClass::List,
-        _ => return Ok(()),
-    };
-    let user = token_in(request.headers()).and_then(claimed_user);
-    user.map_or(Ok(()), |user| app.admission.shedder.check(class, user))
 }
 
 /// Authenticates a request, and only then reads its body, which is charged until the call is
@@ -59,9 +43,9 @@ pub(super) async fn authenticate(
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     let (parts, body) = request.into_parts();
-    let access = access_of(parts.uri.path());
+    let requirement = requirement_of(parts.uri.path());
     let peer = parts.extensions.get::<PeerInfo>().cloned().unwrap_or_default();
-    let caller = authentication.check(access, parts.uri.path(), &parts.headers, &peer)?;
+    let caller = authentication.check(requirement, parts.uri.path(), &parts.headers, &peer)?;
     // The memory budget is keyed by the client's address and not by its certificate, because on
     // this port a certificate usually belongs to a proxy.
     let client = parts.extensions.get::<CheckedAddress>().map(|checked| checked.0);
@@ -129,7 +113,7 @@ pub(super) async fn check_address(
     if let Some(app) = cell.get() {
         // A connection that is already closed has no address, and sends no request.
         let client = peer.client_address(request.headers()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-        app.admission.check_address(client)?;
+        app.access.admission.check_address(client)?;
         request.extensions_mut().insert(CheckedAddress(client));
     }
     Ok(next.run(request).await)

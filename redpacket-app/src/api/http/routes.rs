@@ -115,7 +115,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::api::authentication::Access;
+    use crate::api::authentication::Requirement;
     use crate::api::http::request;
 
     /// The OpenAPI description of the HTTP API.
@@ -155,9 +155,13 @@ mod tests {
             let method = method_of(&route);
             let path = route.path;
             let is_public = contract["paths"][path][method]["security"] == Value::Array(Vec::new());
-            assert_eq!(request::access_of(path) == Access::Open, is_public, "{method} {path}");
+            assert_eq!(
+                request::requirement_of(path) == Requirement::Open,
+                is_public,
+                "{method} {path}"
+            );
         }
-        assert_eq!(request::access_of("/api/added"), Access::User);
+        assert_eq!(request::requirement_of("/api/added"), Requirement::User);
     }
 
     #[test]

@@ -3,17 +3,12 @@
 //! response unread.
 
 use axum::Router;
-use axum::response::IntoResponse as _;
-use futures::future::{Either, ready};
 use hyper_util::rt::TokioIo;
 use tercet_net::{
     Acceptor, ConnectionLimiter, HttpLimits, Incoming, ServerConnection, Shutdown, TcpListener,
     serve_http_connection,
 };
 
-use super::ErrorResponse;
-use super::request::shed;
-use crate::app::AppCell;
 use crate::limits::{HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEADER_BYTES};
 
 /// Accepts and serves connections until the shutdown. Each request has the [`Shutdown`] and its
@@ -21,31 +16,21 @@ use crate::limits::{HTTP_CONNECTION_TIMEOUTS, HTTP_HEADER_TIMEOUT, MAX_HTTP_HEAD
 pub(super) async fn serve(
     (listener, acceptor): (TcpListener, Acceptor),
     limiter: ConnectionLimiter,
-    (router, app_cell): (Router, AppCell),
+    router: Router,
     shutdown: Shutdown,
 ) {
     let incoming = Incoming::new(listener, acceptor, limiter, HTTP_CONNECTION_TIMEOUTS);
-    let serve = |connection| {
-        serve_connection(connection, router.clone(), app_cell.clone(), shutdown.clone())
-    };
+    let serve = |connection| serve_connection(connection, router.clone(), shutdown.clone());
     incoming.serve_each(&shutdown, serve).await;
 }
 
 /// At the shutdown, a request in flight is still answered.
-async fn serve_connection(
-    connection: ServerConnection,
-    router: Router,
-    app_cell: AppCell,
-    shutdown: Shutdown,
-) {
+async fn serve_connection(connection: ServerConnection, router: Router, shutdown: Shutdown) {
     let peer = connection.peer().clone();
     let respond = |mut request: axum::extract::Request| {
-        if let Some(Err(busy)) = app_cell.get().map(|app| shed(app, &request)) {
-            return Either::Left(ready(ErrorResponse::from(busy).into_response()));
-        }
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(shutdown.clone());
-        Either::Right(tercet_net::route(&router, request))
+        tercet_net::route(&router, request)
     };
     let limits =
         HttpLimits { header_timeout: HTTP_HEADER_TIMEOUT, max_header_bytes: MAX_HTTP_HEADER_BYTES };
@@ -84,12 +69,7 @@ mod tests {
         let address = listener.local_addr().expect("the listener is bound");
         let acceptor = Acceptor::new("http", None, Protocol::Http, true);
         let limiter = ConnectionLimiter::new(2, 0);
-        tokio::spawn(serve(
-            (listener, acceptor),
-            limiter,
-            (router, AppCell::default()),
-            Shutdown::default(),
-        ));
+        tokio::spawn(serve((listener, acceptor), limiter, router, Shutdown::default()));
 
         let scenario = async {
             let mut authenticated = TcpStream::connect(address).await.expect("connect");

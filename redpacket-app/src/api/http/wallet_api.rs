@@ -12,10 +12,10 @@ use super::account_api::change_reply;
 use super::call::HttpCall;
 use super::decode::{self, PhoneQuery};
 use super::json::{self, JsonReply, empty_reply, id_to_hex, object};
-use crate::access::load_shedding::RequestClass;
 use crate::api::fields::page_size;
 use crate::failure::RequestError;
-use crate::pay::wallet::{self, WalletTransfer};
+use crate::overload::RequestClass;
+use crate::pay::wallet::{self, Purchase, TopUp, WalletTransfer, Withdrawal};
 use crate::tenpay::settlement::SettlementState;
 use crate::tenpay::statement::{kind_name, subjects_of, transfer_id};
 
@@ -58,7 +58,7 @@ fn kinds_of(category: &str) -> Result<Vec<EntryKind>, RequestError> {
 pub(super) async fn balance(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
-    json::reply(json::balance(&set.accounts.read(user.account()).await?.balance))
+    json::reply(json::balance(&set.tenpay.accounts.read(user.account()).await?.balance))
 }
 
 pub(super) async fn statement(call: HttpCall) -> JsonReply {
@@ -72,7 +72,7 @@ pub(super) async fn statement(call: HttpCall) -> JsonReply {
         limit: page_size(filter.limit, MAX_PAGE_ITEMS)?,
         ..StatementQuery::default()
     };
-    let page = set.accounts.statement(user.account(), &query, Duration::ZERO).await?;
+    let page = set.tenpay.accounts.statement(user.account(), &query, Duration::ZERO).await?;
     let mut lines = Vec::with_capacity(page.lines.len());
     for (line, subject) in page.lines.iter().zip(subjects_of(&set.shards, &page.lines).await?) {
         lines.push(object! {
@@ -91,8 +91,8 @@ pub(super) async fn statement(call: HttpCall) -> JsonReply {
 pub(super) async fn order(call: HttpCall) -> JsonReply {
     let query: PhoneQuery = call.query()?;
     let (_admitted, user, set) = call.admit(&query.user, RequestClass::Money).await?;
-    let order = wallet::order_to_pay(&set, user, OrderId(decode::id(&query.order)?)).await?;
-    let has_password = set.passwords.is_set(user).await?;
+    let order = wallet::order_to_pay(&set.pay, user, OrderId(decode::id(&query.order)?)).await?;
+    let has_password = set.pay.passwords.is_set(user).await?;
     json::reply(object! { order: json::merchant_order(order), has_password: has_password })
 }
 
@@ -100,28 +100,23 @@ pub(super) async fn pay(call: HttpCall) -> JsonReply {
     let command: WalletCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let order = OrderId(decode::id(&command.order)?);
-    let state = wallet::pay_order(&set, user, order, &command.password).await?;
+    let state = set.pay.submit(Purchase { user, order }, &command.password).await?;
     json::reply(object! { is_arrived: state == SettlementState::Settled })
 }
 
 pub(super) async fn set_password(call: HttpCall) -> JsonReply {
     let command: WalletCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
-    let changed = set.passwords.set(user, &command.current_password, &command.password).await;
+    let changed = set.pay.passwords.set(user, &command.current_password, &command.password).await;
     change_reply(&call, user, "SetPayPassword", changed)
 }
 
-/// Tops up a wallet. The payment password is optional here, but if one is given, it must be
-/// correct.
 pub(super) async fn top_up(call: HttpCall) -> JsonReply {
     let command: WalletCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
-    if !command.password.is_empty() {
-        set.passwords.check(user, &command.password).await?;
-    }
-    call.app.check_funding(command.amount_fen, call.token())?;
+    let permission = call.app.access.check_funding(command.amount_fen, call.token());
     let transfer = WalletTransfer { user, key: decode::id(&command.id)?, fen: command.amount_fen };
-    wallet::top_up(&set, transfer).await?;
+    set.pay.submit(TopUp { transfer, permission }, &command.password).await?;
     empty_reply()
 }
 
@@ -129,6 +124,6 @@ pub(super) async fn withdraw(call: HttpCall) -> JsonReply {
     let command: WalletCommand = call.body()?;
     let (_admitted, user, set) = call.admit(&command.user, RequestClass::Money).await?;
     let transfer = WalletTransfer { user, key: decode::id(&command.id)?, fen: command.amount_fen };
-    wallet::withdraw(&set, transfer, &command.password).await?;
+    set.pay.submit(Withdrawal(transfer), &command.password).await?;
     empty_reply()
 }

@@ -223,7 +223,8 @@ impl Cluster {
 
     /// Returns the violated invariants and the next checkpoint.
     fn audit(&self, from: &Checkpoint) -> (Vec<u32>, Checkpoint) {
-        let scope = AuditScope { set: CHAT.set(), late_after_ms: LATE_AFTER_MS };
+        let scope =
+            AuditScope { set: CHAT.set(), late_after_ms: LATE_AFTER_MS, live: LivePackets::All };
         self.rows_read.set(0);
         let (report, next) = check(self, &scope, from.clone()).expect("the rows are read");
         let broken = report.items.iter().filter(|item| item.violations > 0);

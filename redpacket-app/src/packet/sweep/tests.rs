@@ -15,11 +15,12 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
+use crate::overload::LoadMonitor;
 use crate::queues;
 use crate::sets::{SetShards, Sets};
 use crate::shard::{AppMachine, Shard};
-use crate::tenpay::ledger_writer::LedgerWriter;
-use crate::tenpay::pending_credits::PendingCredits;
+use crate::tenpay::Tenpay;
+use crate::tenpay::accounts::InitialLimits;
 
 const SET: SetId = SetId(0);
 /// If each of these refunds waited for its timeout, they would take four minutes.
@@ -84,20 +85,14 @@ async fn refunds_that_hang_do_not_delay_credits() {
     let queue = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let queue_address = queue.local_addr().expect("a bound address").to_string();
     let client = queues::connect(&[queue_address], None, None).expect("a valid address");
-    let ledger_writer = LedgerWriter::start(Arc::clone(&shards)).for_workers();
-    let credit_status = CreditStatusUpdater::start(Arc::clone(shard));
-    let credit_worker = Arc::new(CreditWorker {
-        ledger_writer: ledger_writer.clone(),
-        credit_status: credit_status.clone(),
-        pending: PendingCredits::new(Arc::clone(&shards), ledger_writer.clone()),
-        shedder: crate::access::load_shedding::LoadShedder::default(),
-    });
+    let queues = Queues::new(client, SET);
+    let tenpay = Tenpay::start(&shards, &queues, InitialLimits::default());
     let sweep = ClaimSweep {
         shard: Arc::clone(shard),
-        queues: Queues::new(client, SET),
-        credit_status,
-        credit_worker,
-        refunds: PacketRefunds { ledger_writer },
+        queues,
+        credit_status: tenpay.credit_status.clone(),
+        credit_worker: Arc::new(CreditWorker::new(&tenpay, LoadMonitor::new())),
+        refunds: PacketRefunds { ledger_writer: tenpay.ledger_writer.for_workers() },
         resend_after_ms: 1,
     };
     let (_stop, stopped) = watch::channel(false);

@@ -84,7 +84,7 @@ fn full_disks_on_all_nodes_make_both_servers_unavailable_but_leave_them_ready() 
         "unavailable",
         "node 1: the disk is nearly full; free or add space",
         "queue shard 1: sends are refused",
-        "app shard 1: sends are refused",
+        "app shard 1 (ledger of set 0): sends are refused",
     ];
     wait_for(&reasons, || output_text(&cluster.run(&["cluster", "health"])));
     for (kind, health) in [("queue", "tercet_cluster_health 2"), ("app", "app_cluster_health 2")] {

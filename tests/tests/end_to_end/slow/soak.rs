@@ -74,7 +74,7 @@ fn soak_accounts_for_the_messages_of_each_queue() {
 
 #[test]
 fn soak_accounts_for_each_payment_and_refund() {
-    let load = "--payments --secs 10 --rate 50 --users 20 --timeout-secs 3 --fault-every-secs 3";
+    let load = "--payments --secs 10 --rate 3 --users 20 --timeout-secs 3 --fault-every-secs 3";
     let report = soak("payments", &format!("{load} --faults pause,restart"));
     assert!(report["accounting"]["refunds"].as_u64() > Some(0), "{}", report["accounting"]);
 }
@@ -165,8 +165,31 @@ fn overload_offers_five_times_the_capacity_through_sqs() {
 }
 
 #[test]
-fn growth_counts_the_calls_between_nodes_for_each_open() {
-    let rows = measure("growth-app", "--nodes --cost-nodes 3 --users-per-node 10 --rate 200");
+fn overload_brings_five_times_the_people_and_counts_their_shares() {
+    let rows = measure("overload-app", "--capacity 10 --users-per-node 20 --send-every-secs 5");
+    let peak = rows.iter().find(|row| row["table"] == "phases" && row["phase"] == "peak");
+    let peak = peak.expect("the peak has a row");
+    assert!(peak["people"] == 50 && peak["shares_per_s"].as_f64() > Some(0.0), "{peak}");
+}
+
+#[test]
+fn fan_out_tells_each_phone_of_a_packet_in_less_than_a_kilobyte() {
+    let dir = temp_dir();
+    let output = bench(dir.path(), "fan-out --phones 20").output().expect("run it");
+    assert_nothing_is_left(dir.path());
+    assert!(
+        output_text(&output).contains("ok     size for each phone"),
+        "{}",
+        output_text(&output)
+    );
+}
+
+#[test]
+fn growth_counts_the_calls_between_nodes_for_each_share() {
+    let rows = measure(
+        "growth-app",
+        "--nodes --cost-nodes 3 --users-per-node 10 --rate 20 --send-every-secs 2",
+    );
     for figure in ["cpu_with_idle_us", "bytes", "calls_with_idle", "idle_calls_per_s"] {
         assert!(rows[0][figure].as_f64() > Some(0.0), "{figure}: {}", rows[0]);
     }

@@ -31,3 +31,4 @@ mod scenarios;
 mod seeds;
 #[cfg(feature = "slow")]
 mod set_moves;
+mod streams;

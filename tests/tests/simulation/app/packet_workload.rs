@@ -19,6 +19,7 @@ use super::accounts::{CHAT, OWNER, users_of};
 use super::history::{Outcome, PacketPurchase, Posting};
 use super::ledger_workload::random_timeout;
 use super::run::Run;
+use super::streams::Watcher;
 use crate::harness::admin::connector;
 use crate::harness::server::Server;
 use crate::harness::world::pause;
@@ -73,6 +74,15 @@ impl Phones {
         let joins = sessions.values().map(|session| client.join_chat(session, CHAT_ID, invitation));
         try_join_all(joins).await.map_err(|error| error.to_string())?;
         Ok(Self { run: Rc::clone(run), client, sessions, invitation, sent: RefCell::default() })
+    }
+
+    /// Opens the streams of the chat's owner, and of a user of the last set, who may leave the chat.
+    pub(crate) fn watch(&self) -> [Rc<Watcher>; 2] {
+        let member = self.sessions.values().next_back().expect("there are users");
+        [
+            Watcher::start(&self.run, &self.sessions[&OWNER], Some(CHAT_ID)),
+            Watcher::start(&self.run, member, None),
+        ]
     }
 
     /// A client that begins at a random node.

@@ -2,6 +2,8 @@
 //! that, and then learns of the packet long before it learns of the booking.
 //!
 //! Invariant: no node says that the share has arrived, and in the end each says where it went.
+//!
+//! In a second scenario the wallet gets room instead, and the share arrives without an operator.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -89,8 +91,8 @@ impl Scenario {
         }
     }
 
-    /// Lets the recipient open a packet, and books the suspended share to the sender.
-    async fn redirect_share(&mut self) -> Id {
+    /// Lets the recipient open a packet.
+    async fn suspend_share(&self) -> Id {
         let packet = NewPacket {
             order: 0x500_u128.to_be_bytes(),
             kind: PacketKind::Direct,
@@ -103,6 +105,12 @@ impl Scenario {
         let packet = phone.send(&self.sender, &packet, "").await.expect("a send").packet;
         phone.open(&self.recipient, packet, "").await.expect("an open");
         sleep(SETTLING_TIME).await;
+        packet
+    }
+
+    /// Books a suspended share to the sender.
+    async fn redirect_share(&mut self) -> Id {
+        let packet = self.suspend_share().await;
         let shard = SET.ledger_shard().0;
         let list = ListSuspenseItemsRequest { shard, after: 0, limit: 0 };
         let items = self.ledger.list_suspense_items(list).await.expect("a list").into_inner().items;
@@ -134,7 +142,32 @@ impl Scenario {
         world.report(format!("progress: node {node} does not tell of the redirection"));
     }
 
-    async fn run(mut self) {
+    /// Each node is cut off in turn while the share waits, so the ledger changes its leader.
+    async fn make_room(mut self) {
+        self.suspend_share().await;
+        for node in 1..=3 {
+            let others = (1..=3).filter(|other| *other != node).collect();
+            self.cluster.inject(Fault::Links(Links::cut(vec![node], others)));
+            sleep(SETTLING_TIME).await;
+            self.cluster.heal_all();
+        }
+        sleep(SETTLING_TIME).await;
+
+        let restrict = RestrictAccountRequest {
+            account: bytes(RECIPIENT.0),
+            ceiling_fen: Some(100),
+            frozen: None,
+        };
+        self.ledger.restrict_account(restrict).await.expect("a higher limit");
+        sleep(CATCH_UP_TIMEOUT).await;
+
+        let balance = phone_client([1, 2, 3]).balance(&self.recipient).await.expect("a wallet");
+        if balance.balance_fen != 10 {
+            self.cluster.world.report(format!("progress: a wallet with room has {balance:?}"));
+        }
+    }
+
+    async fn redirect(mut self) {
         self.cluster.inject(Fault::Links(Links::cut(vec![LAGGING_NODE], vec![1, 2])));
         sleep(SETTLING_TIME).await;
         self.fill_ledger().await;
@@ -147,16 +180,21 @@ impl Scenario {
     }
 }
 
-fn run_scenario(seed: u64) -> Report {
+fn run_scenario(seed: u64, run: impl AsyncFnOnce(Scenario) + Send + 'static) -> Report {
     run_world(seed, String::new(), async move |world| {
         let plan = Plan::quiet(seed);
         let _queue = Cluster::start(&world, plan.queue);
-        Scenario::start(Cluster::start(&world, plan.app)).await.run().await;
+        run(Scenario::start(Cluster::start(&world, plan.app)).await).await;
         Summary::default()
     })
 }
 
 #[test]
 fn a_node_that_lags_does_not_say_that_a_redirected_share_has_arrived() {
-    assert_holds(2, run_scenario);
+    assert_holds(2, |seed| run_scenario(seed, Scenario::redirect));
+}
+
+#[test]
+fn a_share_arrives_once_when_its_wallet_has_room() {
+    assert_holds(1, |seed| run_scenario(seed, Scenario::make_room));
 }

@@ -50,6 +50,7 @@ impl Run {
         nemesis: impl AsyncFnOnce(&Cluster),
     ) -> Result<Counts, String> {
         let (phones, probes) = self.set_up().await.map_err(|error| format!("set-up: {error}"))?;
+        let watchers = phones.watch();
         self.world.begin(Phase::Faults);
         let mut clients = ledger_workload::start(self);
         clients.extend(packet_workload::start(&Rc::new(phones)));
@@ -66,6 +67,10 @@ impl Run {
             self.world.report(format!("progress: work is still pending after the faults: {work}"));
         }
         join(self.app.check_recovery(), self.queue.check_recovery()).await;
+        for watcher in watchers {
+            watcher.check().await;
+        }
+
         let state = final_state::read_all(self).await?;
         let history = self.history.borrow();
         invariants::check(&history, &state).into_iter().for_each(|it| self.world.report(it));

@@ -146,7 +146,9 @@ fn check_honesty(cluster: &Cluster, result: &NodeResult, reasons: &[String]) {
     for (unit, failures) in result.failures.iter().filter(|(_, failures)| failures.len() == ROUNDS)
     {
         let mut subjects = vec![format!("node {node} "), format!("node {node}:")];
-        subjects.extend(cluster.plan.shards_of(*unit).map(|shard| format!("shard {shard}:")));
+        for shard in cluster.plan.shards_of(*unit) {
+            subjects.extend([format!("shard {shard}:"), format!("shard {shard} (")]);
+        }
         // A shard that commits now and then has no problem of its own, and the cause is another node.
         if cluster.faults().has_gray_failure() {
             subjects.push("node ".to_owned());

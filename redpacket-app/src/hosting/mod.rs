@@ -1,5 +1,8 @@
 //! Starts and stops the services of a set as its replicas come to this node and leave it.
 
+pub(crate) mod call_table;
+mod workers;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +16,11 @@ use tercet_replica::{RaftGroup, RaftNode, Replicas, StartError};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{Set, SetShards, Sets};
 use crate::app::App;
+use crate::set::Set;
+use crate::sets::{SetShards, is_packet_shard};
 use crate::shard::Shard;
 use crate::tenpay::journal_publisher::JournalEncoder;
-use crate::workers;
 
 /// Time for the workers of a set to finish.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -28,11 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Host {
     ledgers: Replicas<LedgerMachine>,
     packets: Replicas<PacketsMachine>,
-}
-
-/// Whether a shard has the packets of its set, and not the ledger.
-pub(crate) fn is_packet_shard(shard: ShardId) -> bool {
-    SetId::of_shard(shard).is_some_and(|set| set.packet_shard() == shard)
 }
 
 fn is_ledger_shard(shard: ShardId) -> bool {
@@ -150,9 +148,8 @@ async fn serve(
 ) -> SetId {
     let (id, set) = (shards.id, Arc::new(Set::new(app, Arc::new(shards))));
     let (stop_workers, workers_stop) = watch::channel(false);
-    let mut workers = workers::start(&app.config, &set, encode, &workers_stop);
-    app.sets.local.write().insert(id, Arc::clone(&set));
-    let served = Served { sets: &app.sets, id };
+    let mut workers = workers::start(app, &set, encode, &workers_stop);
+    let served = app.sets.serve(id, set.services());
     tracing::info!(set = id.0, "serving the set");
     tokio::select! {
         () = set.shards.closed() => tracing::info!(set = id.0, "the set has left this node"),
@@ -167,17 +164,4 @@ async fn serve(
     // A closed replica stays listed for a moment.
     sleep(POLL_INTERVAL).await;
     id
-}
-
-/// Removes a set from the local ones when it is dropped. The set refers to them, so it would
-/// otherwise never be freed.
-struct Served<'a> {
-    sets: &'a Sets,
-    id: SetId,
-}
-
-impl Drop for Served<'_> {
-    fn drop(&mut self) {
-        self.sets.local.write().remove(&self.id);
-    }
 }

@@ -3,16 +3,11 @@
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use redpacket_packets::SetId;
 
-use super::Set;
-use super::call::run_encoded;
 use crate::failure::Failure;
+use crate::sets::{self, Numbered, Sets};
 use crate::{audit, packet, pay, recovery, tenpay};
-
-/// The number of a call in messages between nodes.
-pub(crate) trait Numbered {
-    const NUMBER: u16;
-}
 
 macro_rules! set_calls {
     ($($number:literal => $call:ty,)+) => {
@@ -21,9 +16,9 @@ macro_rules! set_calls {
         })+
 
         /// Runs the call with this number, and returns its encoded reply.
-        pub(super) fn run(set: &Set, number: u16, body: Bytes) -> BoxFuture<'_, Result<Bytes, Failure>> {
+        pub(crate) fn run(sets: &Sets, set: SetId, number: u16, body: Bytes) -> BoxFuture<'_, Result<Bytes, Failure>> {
             match number {
-                $($number => run_encoded::<$call>(set, body).boxed(),)+
+                $($number => sets.run_encoded::<$call>(set, body).boxed(),)+
                 _ => ready(Err(Failure::NotApplied(format!("this node lacks the call {number}")))).boxed(),
             }
         }
@@ -48,7 +43,7 @@ set_calls! {
     15 => pay::merchant_orders::GetOrder,
     16 => audit::cluster::AuditSet,
     17 => audit::clearing::GetClearing,
-    18 => recovery::GetReadOnly,
+    18 => sets::GetReadOnly,
     19 => recovery::payments::ListPayments,
     20 => recovery::payments::RepairPayments,
     21 => recovery::packets::VoidPacket,

@@ -1,6 +1,6 @@
 //! Rate limits by key, such as a user or an address, and a limit for guessed passphrases.
 //!
-//! Load shedding protects the node from the total load. These limits keep a single client from
+//! The waiting room protects the node from the total load. These limits keep a single client from
 //! using up the capacity of all others.
 //!
 //! State is kept only for the most recently used keys, so a client cannot exhaust memory by

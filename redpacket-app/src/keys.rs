@@ -9,7 +9,7 @@
 //! Invariant: nothing that is stored, or that a merchant keeps, depends on a session key.
 //!
 //! A node may have several session keys. The first signs and encrypts, and all are accepted. They never
-//! leave the node. Programs have credentials of their own, see [`super::programs`].
+//! leave the node. Programs have credentials of their own, see `access::programs`.
 
 #[cfg(test)]
 use std::fs::Permissions;

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::access::load_shedding::RequestClass;
-use crate::access::rate_limits::KeyedRateLimiter;
 use crate::failure::Failure;
+use crate::overload::RequestClass;
+use crate::overload::rate_limits::KeyedRateLimiter;
 
 const FILE_NAME: &str = "degradation";
 /// Retry-after time of a request that is turned off.

@@ -3,7 +3,7 @@
 //! | where | tasks |
 //! |---|---|
 //! | each node of the set | consumers of "credits" and "packet-paid"; audit |
-//! | leader of the ledger shard | outbox relay, journal publisher, search for orphaned payments |
+//! | leader of the ledger shard | outbox relay, journal publisher, search for orphaned payments, sweep of the suspense account |
 //! | leader of the packet shard | sweep of claims and refunds, dropping of old packets |
 //!
 //! While a restored set is held, only the audit runs, and the watch of the queue.
@@ -20,18 +20,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::config::Config;
+use crate::app::App;
+use crate::audit::retention;
 use crate::limits::WORKER_CONCURRENCY;
-use crate::packet::retention;
+use crate::packet::refunds::PacketRefunds;
 use crate::packet::sweep::ClaimSweep;
 use crate::pay::orphaned_payments::OrphanSearch;
+use crate::pay::outbox_relay;
 use crate::queues::{CREDITS, DEAD_WEBHOOKS, PACKET_PAID, Queues};
-use crate::sets::{Set, SetShards};
+use crate::set::Set;
+use crate::sets::SetShards;
 use crate::tenpay::credit_worker::CreditWorker;
 use crate::tenpay::journal_publisher::{JournalEncoder, JournalPublisher};
-use crate::tenpay::outbox_relay;
-use crate::tenpay::packet_refunds::PacketRefunds;
-use crate::tenpay::pending_credits::PendingCredits;
 
 /// Pause after a consumer has failed.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -40,18 +40,19 @@ const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELEASE_POLL: Duration = Duration::from_millis(250);
 
 /// Starts the tasks of a set.
-pub(crate) fn start(
-    config: &Config,
+pub(super) fn start(
+    app: &App,
     set: &Set,
     encode: JournalEncoder,
     stop: &watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let mut workers = Workers { tasks: JoinSet::new(), shards: &set.shards, stop };
-    let Set { queues, credit_status, .. } = set;
+    let config = &app.config;
+    let Set { queues, pay, tenpay, .. } = set;
     let (ledger, packets) = (|| Arc::clone(&set.shards.ledger), || Arc::clone(&set.shards.packets));
     // The default outbox stream carries packet payments; `ORDER_EVENTS` carries webhooks.
     for stream in [OutboxStream::default(), ORDER_EVENTS] {
-        let (queues, webhooks) = (queues.clone(), set.webhooks.clone());
+        let (queues, webhooks) = (queues.clone(), pay.webhooks.clone());
         workers.spawn(outbox_relay::relay(ledger(), stream, queues, webhooks, stop.clone()));
     }
     if let Some(topic) = &config.journal_topic {
@@ -59,11 +60,11 @@ pub(crate) fn start(
         workers
             .spawn(JournalPublisher { shard: ledger(), queues, topic, encode }.run(stop.clone()));
     }
-    let packet_creator = set.packet_sender.packet_creator.clone();
+    let packet_creator = pay.packet_sender.packet_creator.clone();
     let search = OrphanSearch {
         shard: ledger(),
         packet_creator: packet_creator.clone(),
-        payments: set.orphaned_payments.clone(),
+        payments: pay.orphaned_payments.clone(),
     };
     workers.spawn(search.run(stop.clone()));
 
@@ -71,22 +72,17 @@ pub(crate) fn start(
     let checkpoints = set.auditor.checkpoints();
     workers.spawn(retention::run(packets(), config.packet_retention_ms, checkpoints, stop.clone()));
 
-    let ledger_writer = set.ledger_writer.for_workers();
-    let credit_worker = Arc::new(CreditWorker {
-        pending: PendingCredits::new(Arc::clone(&set.shards), ledger_writer.clone()),
-        ledger_writer: ledger_writer.clone(),
-        credit_status: credit_status.clone(),
-        shedder: set.shedder.clone(),
-    });
+    let credit_worker = Arc::new(CreditWorker::new(tenpay, app.load.clone()));
     let sweep = ClaimSweep {
         shard: packets(),
         queues: queues.clone(),
-        credit_status: credit_status.clone(),
+        credit_status: tenpay.credit_status.clone(),
         credit_worker: Arc::clone(&credit_worker),
-        refunds: PacketRefunds { ledger_writer },
+        refunds: PacketRefunds { ledger_writer: tenpay.ledger_writer.for_workers() },
         resend_after_ms: config.resend_after_ms,
     };
     workers.spawn(sweep.run(stop.clone()));
+    workers.spawn(Arc::clone(&tenpay.suspended).run(stop.clone()));
 
     workers.spawn(consume(queues.clone(), CREDITS, stop.clone(), move |delivery| {
         Arc::clone(&credit_worker).handle(delivery)

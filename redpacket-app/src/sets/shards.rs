@@ -1,0 +1,73 @@
+//! The two shards of a set on this node.
+
+use std::sync::Arc;
+
+use redpacket_ledger::{AccountId, LedgerMachine};
+use redpacket_packets::{PacketsMachine, SetId};
+use tercet_machine::ShardId;
+
+use super::{SetCall, Sets};
+use crate::failure::Failure;
+use crate::shard::Shard;
+
+/// The shard with the accounts of a set.
+pub(crate) type LedgerShard = Shard<LedgerMachine>;
+/// The shard with the users, chats and packets of a set.
+pub(crate) type PacketShard = Shard<PacketsMachine>;
+
+/// This node's replicas of a set, and the way to the other sets.
+pub(crate) struct SetShards {
+    pub(crate) id: SetId,
+    pub(crate) ledger: Arc<LedgerShard>,
+    pub(crate) packets: Arc<PacketShard>,
+    pub(crate) sets: Arc<Sets>,
+}
+
+impl SetShards {
+    /// The ledger shard to which this one sends money for `account`. For an id that names no set it
+    /// is this one, which refuses the unknown account.
+    pub(crate) async fn shard_to_credit(&self, account: AccountId) -> Result<ShardId, Failure> {
+        let set = SetId::of(account.0);
+        Ok(if self.sets.exists(set).await? { set } else { self.id }.ledger_shard())
+    }
+
+    /// Whether the set was restored from a backup, and is not released yet.
+    pub(crate) fn is_held(&self) -> bool {
+        self.ledger.raft.is_restored() || self.packets.raft.is_restored()
+    }
+
+    /// Completes when one of the replicas is closed, as after the set has moved to other nodes.
+    pub(crate) async fn closed(&self) {
+        tokio::select! {
+            () = self.ledger.raft.wait_closed() => {}
+            () = self.packets.raft.wait_closed() => {}
+        }
+    }
+}
+
+/// Whether a shard has the packets of its set, and not the ledger.
+pub(crate) fn is_packet_shard(shard: ShardId) -> bool {
+    SetId::of_shard(shard).is_some_and(|set| set.packet_shard() == shard)
+}
+
+/// Asks a set for its read-only shards, the packet shard first.
+#[derive(bilrost::Message)]
+pub(crate) struct GetReadOnly {}
+
+#[derive(bilrost::Message)]
+pub(crate) struct ReadOnly {
+    pub(crate) shards: Vec<ShardId>,
+}
+
+impl SetCall for GetReadOnly {
+    type Service = SetShards;
+    type Reply = ReadOnly;
+
+    async fn run(self, shards: &SetShards) -> Result<ReadOnly, Failure> {
+        let (ledger, packets) = (&shards.ledger, &shards.packets);
+        futures::try_join!(ledger.catch_up(), packets.catch_up())?;
+        let packets = packets.raft.is_read_only().then(|| packets.raft.id());
+        let ledger = ledger.raft.is_read_only().then(|| ledger.raft.id());
+        Ok(ReadOnly { shards: packets.into_iter().chain(ledger).collect() })
+    }
+}
