@@ -101,8 +101,8 @@ impl QueueMachine {
                 self.apply_to(queue, |queue| queue.receive(context, options, rows))
             }
             Command::Settle { queue, settlements } => {
-                let incoming = self.incoming_migration(queue);
-                self.apply_to(queue, |queue| queue.settle(context, &settlements, incoming, rows))
+                let awaited = self.incoming_migration(queue).map(|it| it.awaited_below);
+                self.apply_to(queue, |queue| queue.settle(context, &settlements, awaited, rows))
             }
             Command::Purge { queue } => {
                 let purge = |queue: &mut Queue| {

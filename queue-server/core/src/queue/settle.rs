@@ -19,7 +19,6 @@ use crate::model::reply::Reply;
 use crate::parts::in_flight::Lease;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
-use crate::shard::migrations::IncomingMigration;
 
 impl Queue {
     /// Retains or erases an acked message, which is neither ready nor leased any more.
@@ -156,12 +155,13 @@ impl Queue {
         }
     }
 
-    /// See [`crate::Command::Settle`]. Each settlement has its own result.
+    /// See [`crate::Command::Settle`]. Each settlement has its own result. During a migration, the
+    /// message of a delivery below `awaited_below` may not have arrived yet.
     pub(crate) fn settle(
         &mut self,
         context: &Context,
         settlements: &[Settlement],
-        incoming: Option<IncomingMigration>,
+        awaited_below: Option<DeliveryNumber>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         let mut extended_to = None;
@@ -180,7 +180,7 @@ impl Queue {
 
         let mut results = Vec::with_capacity(settlements.len());
         for settlement in settlements {
-            let may_arrive = incoming.is_some_and(|it| settlement.receipt < it.awaited_below);
+            let may_arrive = awaited_below.is_some_and(|number| settlement.receipt < number);
             results.push(match self.settle_one(context, *settlement, rows) {
                 // A consumer takes a missing message for deleted.
                 Err(Refusal::MessageMissing) if may_arrive => Some(Refusal::QueueMigrating),
