@@ -22,7 +22,7 @@ pub(crate) struct ClearingAccount {
     pub(crate) sent: u64,
     pub(crate) received: u64,
     /// What the set owes to the other one.
-    balance_fen: i64,
+    pub(crate) balance_fen: i64,
 }
 
 /// What one set has booked with another.

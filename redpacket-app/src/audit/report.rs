@@ -86,7 +86,7 @@ impl Report {
         self.items.iter().any(|item| item.violations > 0 && item.number != LATE_CLAIMS)
     }
 
-    pub(super) fn add_violation(&mut self, number: u32, detail: String) {
+    pub(crate) fn add_violation(&mut self, number: u32, detail: String) {
         if let Some(item) = self.items.iter_mut().find(|item| item.number == number) {
             item.violations += 1;
             if item.details.len() < MAX_AUDIT_DETAILS {

@@ -80,7 +80,13 @@ impl Unlock {
             }
         }
         for (set, shards) in recovered {
-            let report = self.audit(set, &mut result).await?;
+            let mut report = self.audit(set, &mut result).await?;
+            for &peer in ids.iter().filter(|peer| **peer != set) {
+                for text in payments::compare_amounts(&self.sets, set, peer).await? {
+                    report.add_violation(1, text);
+                }
+            }
+
             if report.is_ok() && report.uncompared.is_empty() && !unbooked.contains(&set) {
                 // The packet shard is first. If this is interrupted, it queues its unpaid claims,
                 // so the next audit does not report them as late.

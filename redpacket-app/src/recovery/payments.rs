@@ -5,9 +5,11 @@
 //! What the recovered set had sent is booked first. A transfer that it had received may be reversed,
 //! and that reversal needs a serial number that the other set has not seen.
 
+use std::ops::RangeInclusive;
+
 use redpacket_ledger::limits::{MAX_PAGE_ITEMS, MAX_REPAIRS};
 use redpacket_ledger::{
-    Account, AccountBody, AccountId, AccountKey, Command, IdempotencyKey, JournalEntry,
+    Account, AccountBody, AccountId, AccountKey, Command, Currency, IdempotencyKey, JournalEntry,
     JournalNumber, LedgerView, LostPayment, OrderId, OrderState, PAYMENT_CODE, PaymentId,
     REFUND_CODE, Repair, ReplyBody, UNKNOWN_ACCOUNT,
 };
@@ -90,6 +92,61 @@ async fn find_lost(
     let received =
         received.into_iter().rev().take(usize::try_from(lost_received).unwrap_or(usize::MAX));
     Ok(sent.into_iter().rev().chain(received).collect())
+}
+
+/// Describes each currency in which the two sets disagree on what they owe each other. An audit
+/// compares that only while nothing is in transit, but payments to a read-only set stay in transit.
+pub(super) async fn compare_amounts(
+    sets: &Sets,
+    set: SetId,
+    peer: SetId,
+) -> Result<Vec<String>, Failure> {
+    let other = sets.call(peer, GetClearing { peer: set.ledger_shard() }).await?;
+    let own = sets.call(set, GetClearing { peer: peer.ledger_shard() }).await?;
+
+    let mut texts = Vec::new();
+    for (&currency, own) in &own.accounts {
+        let other = other.account(currency);
+        // Either a ledger has moved on between the two reads, or an audit reports these counts.
+        if own.received > other.sent || other.received > own.sent {
+            continue;
+        }
+
+        let leaving = sum_sent(sets, set, peer, currency, other.received + 1..=own.sent).await?;
+        let coming = sum_sent(sets, peer, set, currency, own.received + 1..=other.sent).await?;
+        let gap = i128::from(own.balance_fen) + i128::from(other.balance_fen) - leaving - coming;
+        if gap != 0 {
+            texts.push(format!("its books and those of set {peer} differ by {gap} fen"));
+        }
+    }
+    Ok(texts)
+}
+
+/// The sum of the payments from one set to another that have these serial numbers.
+async fn sum_sent(
+    sets: &Sets,
+    from: SetId,
+    to: SetId,
+    currency: Currency,
+    serials: RangeInclusive<u64>,
+) -> Result<i128, Failure> {
+    let mut sum = 0;
+    let mut missing = serials.clone().count();
+    let mut before = JournalNumber(u64::MAX);
+    while missing > 0 && before > JournalNumber(1) {
+        let page = sets.call(from, ListPayments { peer: to.ledger_shard(), before }).await?;
+        for repair in page.repairs {
+            if let Repair::Received(payment) | Repair::Returned(payment) = repair
+                && payment.money.currency == currency
+                && serials.contains(&payment.serial)
+            {
+                sum += i128::from(payment.money.amount.0);
+                missing = missing.saturating_sub(1);
+            }
+        }
+        before = page.first;
+    }
+    Ok(sum)
 }
 
 /// Reads the page of the journal before an entry. Replies with the number of its first entry, and
