@@ -12,7 +12,7 @@ const CREDITS_QUEUE = "credits-0";
 /** The messages in the queues of credits. */
 async function waitingCredits(tercet) {
   const { stdout } = await tercet("queue", "list", "-o", "json");
-  const queues = JSON.parse(stdout).filter(({ name }) => name.startsWith("credits-"));
+  const queues = JSON.parse(stdout).filter(({ queue }) => queue.startsWith("credits-"));
   return queues.reduce((sum, queue) => sum + queue.visible + queue.in_flight + queue.delayed, 0);
 }
 

@@ -104,7 +104,10 @@ fn a_booked_payment_is_never_reported_as_refused() {
             assert_eq!(node.post("/api/pay-password", &change, None).status, 200);
         },
         |node| assert!((1..9).any(|number| send(node, 1, number, "000000") == LOCKED_OUT)),
-        |node| node.restart(&["--open-registration", "--max-share-fen", "5"]),
+        |node| {
+            node.restart(&["--open-registration", "--max-share-fen", "5"]);
+            node.wait_until_ready();
+        },
     ];
     for (step, change) in changes.into_iter().enumerate() {
         change(&mut node);

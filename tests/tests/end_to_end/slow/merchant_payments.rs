@@ -370,7 +370,7 @@ async fn check_parallel_attempts(app: &AppConnections) {
         let calls = (1..=30_u8).map(|number| {
             let phone = app.phone.starting_at(number.into()).without_retries();
             let session = app.session(USER);
-            async move { phone.withdraw(&session, [number; 16], 1, password).await }
+            async move { phone.withdraw(&session, rand::random(), 1, password).await }
         });
         let replies = calls.collect::<JoinSet<_>>().join_all().await;
         replies.into_iter().filter_map(|reply| reply.err()?.refusal()).collect()

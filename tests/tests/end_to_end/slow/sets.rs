@@ -264,7 +264,7 @@ async fn create_chat(phones: &[Phone], number: u128) -> String {
     chat
 }
 
-/// Reads an event stream up to the first state with this value at the JSON pointer `path`.
+/// Reads an event stream up to the first event with this value at the JSON pointer `path`.
 async fn wait_for_event(events: &mut BufReader<TcpStream>, path: &str, expected: Value) {
     let (mut lines, mut last) = (events.lines(), Value::Null);
     while last.pointer(path) != Some(&expected) {
@@ -345,11 +345,11 @@ async fn nodes_serve_the_users_of_sets_that_they_do_not_store() {
         BufReader::new(ben.connect("GET events", json!({ "chat": chat })).await.expect("connect"));
     wait_for_event(&mut events, "/chats/0/members", json!(2)).await;
     let packet = ann.send(&chat, 1, 2).await;
-    wait_for_event(&mut events, "/timeline/items/0/packet/packet", packet["packet"].clone()).await;
+    wait_for_event(&mut events, "/packet/packet", packet["packet"].clone()).await;
     assert_eq!(ben.ok("POST grab", packet.clone()).await["shares_left"], 2);
     let share = ben.open(&packet).await;
     assert_eq!((ben.open(&packet).await, ann.open(&packet).await), (share, PACKET_FEN - share));
-    wait_for_event(&mut events, "/balance/balance_fen", json!(INITIAL_FEN + share)).await;
+    wait_for_event(&mut events, "/balance_fen", json!(INITIAL_FEN + share)).await;
     let details = async || ben.ok("GET packet", packet.clone()).await["packet"]["state"].take();
     eventually("the packet", json!("sold-out"), details).await;
     let received =
