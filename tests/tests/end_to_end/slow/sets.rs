@@ -353,7 +353,7 @@ async fn nodes_serve_the_users_of_sets_that_they_do_not_store() {
     let details = async || ben.ok("GET packet", packet.clone()).await["packet"]["state"].take();
     eventually("the packet", json!("sold-out"), details).await;
     let received =
-        async || ben.ok("GET received", json!({})).await["received"][0]["claim"]["fen"].take();
+        async || ben.ok("GET received", json!({})).await["received"][0]["claim"]["fen"].clone();
     eventually("the received share", json!(share), received).await;
 
     pay_merchant(away_from(0), &ben).await;
