@@ -43,7 +43,7 @@ pub enum AccountKey {
     /// net amount that has entered the ledger through this shard.
     #[bilrost(4)]
     Issue(Currency),
-    /// Money that could not be credited to its account, until an operator retries it.
+    /// Money that could not be credited to its account, until a retry books it.
     #[bilrost(5)]
     Suspense(Currency),
 }

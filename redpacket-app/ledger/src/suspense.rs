@@ -3,7 +3,7 @@
 //! An account may be closed, unknown, or at its maximum balance. Its credit must neither be lost
 //! nor block the credits after it, so the money moves to the suspense account, which is the
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until the server or
-//! an operator retries the credit.
+//! the server or an operator retries the credit.
 
 use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
