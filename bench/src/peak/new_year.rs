@@ -28,6 +28,8 @@ pub(super) const FIRST_PEOPLE: f64 = 100.0;
 const GROWTH: f64 = 1.5;
 /// A line has formed if more than this share of the senders have to wait.
 const MAX_DELAYED_SHARE: f64 = 0.5;
+/// The rate still grows if a step exceeds the best one so far by this factor.
+const MIN_RATE_GROWTH: f64 = 1.1;
 /// The people in the peak and after it, as multiples of the capacity.
 const PEAK_LOAD: f64 = 5.0;
 const LOW_LOAD: f64 = 0.3;
@@ -71,8 +73,8 @@ impl Evening {
         self.add(testbed, "step", people, testbed.secs).await
     }
 
-    /// Lets more and more people come, until they stand in line. Returns the step with the best rate, and
-    /// the capacity.
+    /// Lets more and more people come, until the rate stops growing. Returns the step with the best rate,
+    /// and the capacity. A line alone proves nothing, because one slow second can start it.
     pub(super) async fn find_capacity(
         &mut self,
         testbed: &Testbed,
@@ -82,15 +84,17 @@ impl Evening {
         let mut calm_steps = Vec::new();
         loop {
             let step = self.step(testbed, people).await?;
+            let has_grown = step.goodput() > MIN_RATE_GROWTH * best.goodput();
             if step.goodput() > best.goodput() {
                 best = step.clone();
             }
 
             let senders = &step.crowd.senders;
-            if senders.delayed as f64 >= MAX_DELAYED_SHARE * senders.latencies.len() as f64 {
+            if (senders.delayed as f64) < MAX_DELAYED_SHARE * senders.latencies.len() as f64 {
+                calm_steps.push(step);
+            } else if !has_grown {
                 break;
             }
-            calm_steps.push(step);
             people *= GROWTH;
         }
 
