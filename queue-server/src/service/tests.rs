@@ -101,6 +101,46 @@ async fn a_receive_of_too_many_messages_is_refused_also_in_a_queue_for_large_mes
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
+    let node = TestNode::start().await;
+    let caller = Caller::keyless("test", Origin::LOCAL);
+    node.create("q", QueueAttributes::default()).await;
+
+    let attributes =
+        Some(TopicAttributes { max_message_bytes: Some(1 << 20), ..Default::default() });
+    node.run(CreateTopicRequest { request: None, topic: "t".to_owned(), attributes }).await;
+    let mut subscription = Subscription {
+        endpoint: Some(subscription::Endpoint::Queue("q".to_owned())),
+        ..Default::default()
+    };
+    subscription.set_format(ContentFormat::Sns);
+    let subscribe = SubscribeRequest {
+        topic: "t".to_owned(),
+        name: "s".to_owned(),
+        subscription: Some(subscription),
+        ..Default::default()
+    };
+    node.run(subscribe).await;
+
+    for (byte, count, is_accepted) in
+        [(0, 1 << 20, false), (0, 600_000, true), (0xff, 1 << 20, true)]
+    {
+        let messages =
+            vec![NewPublication { body: vec![byte; count].into(), ..Default::default() }];
+        let publish = PublishRequest { topic: "t".to_owned(), messages, ..Default::default() };
+        assert_eq!(node.service.call(&caller, publish).await.is_ok(), is_accepted, "{count}");
+
+        let receive =
+            ReceiveRequest { queue: "q".to_owned(), as_notifications: true, ..Default::default() };
+        let reply = node.run(receive).await;
+        assert_eq!(reply.messages.len(), usize::from(is_accepted));
+        assert!(
+            tercet_proto::Message::encoded_len(&reply) <= tercet_proto::limits::MAX_REPLY_BYTES
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_large_messages_fits_into_a_reply() {
     let node = TestNode::start().await;
     let attributes = QueueAttributes { max_message_bytes: Some(1 << 20), ..Default::default() };

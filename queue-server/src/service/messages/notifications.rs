@@ -12,8 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use tercet_proto::limits::MAX_REPLY_BYTES;
 use tercet_proto::queue::v1::{ContentFormat, Message};
 use tercet_proto::sqs::sequence_number;
+use tercet_queue_core::limits::MAX_MESSAGE_BYTES_UPPER_BOUND;
 use tercet_queue_core::{Publication, TopicAttributes};
 use tokio::time::timeout;
 
@@ -39,6 +41,30 @@ pub(in crate::service) struct SignRequest {
     certificate: String,
     #[prost(bytes = "bytes", tag = "3")]
     hash: Bytes,
+}
+
+/// Whether the notification of `message` fits into a reply.
+pub(in crate::service) fn fits_into_notification(message: &Publication) -> bool {
+    // The other fields, the headers, and what Base64 adds to binary attributes.
+    const OTHER_BYTES: usize = 512 * 1024;
+
+    let mut bodies = message.protocol_bodies.values().chain([&message.body]);
+    // A body above the limit is refused for that reason.
+    bodies.all(|body| {
+        body.len() > MAX_MESSAGE_BYTES_UPPER_BOUND as usize
+            || max_json_bytes(body) <= MAX_REPLY_BYTES - OTHER_BYTES
+    })
+}
+
+/// The most that `body` takes in a JSON string. Invalid UTF-8 becomes U+FFFD.
+fn max_json_bytes(body: &[u8]) -> usize {
+    let sizes = body.iter().map(|byte| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
+        ..0x20 => 6,
+        0x20..0x80 => 1,
+        0x80.. => 3,
+    });
+    sizes.sum()
 }
 
 /// The consumer for whom a notification is written.

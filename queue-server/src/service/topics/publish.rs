@@ -7,17 +7,20 @@ use tercet_proto::sqs::sent_times;
 use tercet_queue_core::IdempotencyKey;
 use tercet_queue_core::limits::MAX_PREFETCHED_COPIES;
 use tercet_queue_core::{
-    Command, NameKind, NotifyFormat, PublishOptions, Refusal, Reply, TopicCommand, TopicId, is_fifo,
+    Command, NameKind, NotifyFormat, Publication, PublishOptions, Refusal, Reply, TopicCommand,
+    TopicId, is_fifo,
 };
 use tercet_replica::Applied;
 
 use crate::service::access::flows::Rights;
 use crate::service::convert::{self};
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::{ServiceError, ServiceResult, ensure_honoured};
 use crate::service::leader::forwarding::confirm_missing;
 use crate::service::leader::shard_leader::ShardLeader;
 use crate::service::leader::shard_leader::request_id;
-use crate::service::messages::notifications::{PublishedMessage, sign_ahead};
+use crate::service::messages::notifications::{
+    PublishedMessage, fits_into_notification, sign_ahead,
+};
 use crate::service::messages::send::durability;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::service::queues::admin::find_shard;
@@ -48,9 +51,10 @@ pub(in crate::service) async fn publish_in(
         .messages
         .into_iter()
         .map(|message| convert::publication(message, content_dedup, is_fifo));
-    let command =
-        TopicCommand::Publish { topic, messages: messages.collect::<Result<_, _>>()?, options };
-    let mut command = Command::Topic(command);
+    let messages: Vec<_> = messages.collect::<Result<_, _>>()?;
+    check_notification_sizes(leader, topic, &messages)?;
+
+    let mut command = Command::Topic(TopicCommand::Publish { topic, messages, options });
     let applied = match_and_propose(leader, request, &call.topic, &mut command).await?;
     let reply = match applied.reply {
         Reply::Published { ids, sequences, sent } => PublishReply {
@@ -66,6 +70,26 @@ pub(in crate::service) async fn publish_in(
         sign_notifications(leader, &call.topic, &command, &reply);
     }
     Ok(reply)
+}
+
+/// Refuses a message that a queue would get as a notification that fits into no reply.
+fn check_notification_sizes(
+    leader: ShardLeader<'_>,
+    topic: TopicId,
+    messages: &[Publication],
+) -> ServiceResult<()> {
+    if messages.iter().all(fits_into_notification) {
+        return Ok(());
+    }
+
+    let has_notifications = leader.shard.with_machine(|machine| {
+        machine.endpoint_queues(topic).any(|queue| queue.format == NotifyFormat::Sns)
+    })?;
+    ensure_honoured(
+        !has_notifications,
+        "the message has so many control characters that its JSON notification would be too large \
+         to receive; encode it as Base64, or turn on raw message delivery",
+    )
 }
 
 /// Starts to sign the published messages that a queue has got as notifications of SNS.
