@@ -234,13 +234,19 @@ export async function loadOlderPackets({ ben, chen, chat }) {
 
 export async function catchUpAfterOffline({ ann, ben, chat }) {
   await ben.go(`chat/${chat}`);
-  await ben.card("No. 39").waitFor();
+  const old = await ann.sendByApi(chat, { greeting: "Long ago" });
+  await ben.card("Long ago").waitFor();
+  for (let count = 0; count < 21; count++) await ann.sendByApi(chat, { greeting: `Then ${count}` });
+  await ben.card("Then 20").waitFor();
+
   await ben.page.context().setOffline(true);
   await ben.sees("You are offline");
   await ben.inspect("offline");
   // U+2028 ends a line in JavaScript, but not in the event stream.
   await ann.sendByApi(chat, { greeting: "While you were away\u2028from us" });
+  await ben.api("/api/open", { packet: old });
   await ben.page.context().setOffline(false);
   await ben.card("While you were away").waitFor();
+  await ben.card("Long ago").and(ben.page.locator(".faded")).waitFor();
   await ben.page.getByText("You are offline").waitFor({ state: "detached" });
 }

@@ -7,7 +7,7 @@ import { shortTime, yuan } from "./format.js";
 import { navigate, session, soldOutPackets, useStore, userState } from "./state.js";
 import { t } from "./text.js";
 import { Avatar, Icon, LoadMore, Loading, Screen, useLoad } from "./ui.js";
-import { withOlderPage } from "./user-state.js";
+import { withOlderPage, withRefreshedPage } from "./user-state.js";
 
 /** A longer pause between two messages shows the time. */
 const TIME_GAP_MS = 5 * 60_000;
@@ -15,6 +15,12 @@ const TIME_GAP_MS = 5 * 60_000;
 async function loadOlder(chat, cursor) {
   const page = await get("/api/timeline", { chat, cursor });
   userState.set(withOlderPage(userState.value, cursor, page));
+}
+
+async function refresh(chat, cursor) {
+  if (!cursor) return;
+  const page = await get("/api/timeline", { chat, cursor });
+  userState.set(withRefreshedPage(userState.value, cursor, page));
 }
 
 /** The packet and the notices about it, each with its time. */
@@ -90,6 +96,7 @@ export function Chat({ args: [chat] }) {
   const loadInfo = async () => (isUnlisted ? get("/api/chat", { chat }) : null);
   const { data: loaded, error } = useLoad(loadInfo, [isUnlisted]);
   const info = listed ?? loaded;
+  useLoad(() => refresh(chat, timeline?.stale), [timeline?.stale]);
   const [envelope, setEnvelope] = useState(/** @type {any} */ (null));
 
   const messages = (timeline?.items ?? []).toReversed().flatMap((item) => messagesOf(item, user));

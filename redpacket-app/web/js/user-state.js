@@ -46,7 +46,10 @@ function applyPacket(state, item, user) {
   };
 }
 
-/** Keeps the older packets of the timeline, unless packets between may be missing. */
+/**
+ * Keeps the older packets of the timeline, unless packets between may be missing. They may have
+ * changed meanwhile, so the chat reads them again, from the cursor `stale` on.
+ */
 function applyState(known, state, chat) {
   const fresh = { ...state, timelineChat: chat };
   if (known?.timelineChat !== chat || !known.timeline) return fresh;
@@ -54,8 +57,10 @@ function applyState(known, state, chat) {
 
   const ids = new Set(state.timeline.items.map(idOf));
   const older = known.timeline.items.filter((item) => !ids.has(idOf(item)));
-  if (older.length === known.timeline.items.length) return fresh;
-  return { ...fresh, timeline: { ...known.timeline, items: [...state.timeline.items, ...older] } };
+  if (older.length === 0 || older.length === known.timeline.items.length) return fresh;
+
+  const items = [...state.timeline.items, ...older];
+  return { ...fresh, timeline: { ...known.timeline, items, stale: state.timeline.next } };
 }
 
 /** The state after an event of the stream of `user` that has the timeline of `chat`. */
@@ -88,5 +93,15 @@ export function withOlderPage(state, cursor, page) {
   const ids = new Set(page.items.map(idOf));
   const newer = state.timeline.items.filter((item) => !ids.has(idOf(item)));
   const items = [...newer, ...page.items];
-  return { ...state, timeline: { items, next: page.next } };
+  return { ...state, timeline: { ...state.timeline, items, next: page.next } };
+}
+
+/** The state with a newer version of the page that begins at `cursor`. */
+export function withRefreshedPage(state, cursor, page) {
+  if (state?.timeline?.stale !== cursor) return state;
+
+  const fresh = new Map(page.items.map((item) => [idOf(item), item]));
+  const items = state.timeline.items.map((known) => merge(known, fresh.get(idOf(known)) ?? known));
+  const stale = fresh.has(idOf(items.at(-1))) ? "" : page.next;
+  return { ...state, timeline: { ...state.timeline, items, stale } };
 }
