@@ -253,6 +253,7 @@ fn account_record(number: u128, account: &GetAccountReply) -> Record {
         .with_money("balance_fen", account.balance_fen)
         .with_money("held_fen", account.held_fen)
         .with_money("pending_fen", account.pending_fen)
+        .with_money("suspended_fen", account.suspended_fen)
         .with("pending_credits", account.pending_credits)
         .with_money("incoming_fen", account.incoming_fen)
         .with_money("ceiling_fen", account.ceiling_fen)

@@ -177,7 +177,7 @@ fn render(output: Output, reply: &AuditReply, is_complete: bool) -> String {
         .with_money("paid_out", reply.fen_out)
         .with("booked_directly", reply.credits_now)
         .with("booked_from_queue", reply.credits_queued)
-        .with_duration("longest_wait_ms", reply.longest_wait_ms);
+        .with_duration("longest_wait_for_booking_ms", reply.longest_wait_ms);
     if output == Output::Json {
         let mut json = totals.json();
         json["ok"] = audit_passed(reply).into();

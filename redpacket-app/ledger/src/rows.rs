@@ -23,6 +23,7 @@
 //! | 0x21 | deadline, order | empty |
 //! | 0x22 | order, journal number of a refund | the merchant's refund number |
 //! | 0x23 | journal number of a suspense item | the other account that an operator has booked it to |
+//! | 0x24 | account, journal number of a suspense item | its `Fen` |
 
 use bytes::Bytes;
 use tercet_machine::{
@@ -55,6 +56,7 @@ const MERCHANT: u8 = 0x20;
 const ORDER_DEADLINE: u8 = 0x21;
 const ORDER_REFUND: u8 = 0x22;
 const REDIRECTION: u8 = 0x23;
+const SUSPENDED_CREDIT: u8 = 0x24;
 /// The key range of the journal pages. New pages are appended at its end.
 pub(crate) const JOURNAL_PAGES: DenseKeyRange =
     DenseKeyRange { first_byte: JOURNAL, key_bytes: 1 + size_of::<u64>(), is_append_only: true };
@@ -122,6 +124,17 @@ pub(crate) fn pending_credits(account: AccountId) -> RowKey {
 
 pub(crate) fn suspense_item(number: JournalNumber) -> RowKey {
     by_number(SUSPENSE_ITEM, number)
+}
+
+/// The prefix of the index of an account's suspense items.
+pub(crate) fn suspended_credits(account: AccountId) -> RowKey {
+    by_id(SUSPENDED_CREDIT, account.0)
+}
+
+pub(crate) fn suspended_credit(account: AccountId, item: JournalNumber) -> RowKey {
+    let mut key = suspended_credits(account);
+    key.u64(item.0);
+    key
 }
 
 pub(crate) fn redirection(item: JournalNumber) -> RowKey {
@@ -201,11 +214,11 @@ pub(crate) fn bytes_of(value: &impl Layout) -> Bytes {
     out.finish()
 }
 
-/// The customer that owns an account row or a pending credit row. Returns `None` for all other
-/// rows.
+/// The customer that owns an account row, or the row of a credit that waits. Returns `None` for all
+/// other rows.
 #[must_use]
 pub fn account_of_row(key: &[u8]) -> Option<AccountId> {
-    let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT, id @ ..]) = key else {
+    let ([ACCOUNT, CUSTOMER, id @ ..] | [PENDING_CREDIT | SUSPENDED_CREDIT, id @ ..]) = key else {
         return None;
     };
     id.first_chunk().map(|id| AccountId(u128::from_be_bytes(*id)))
@@ -264,6 +277,7 @@ mod tests {
         let table = [
             (account(AccountKey::Customer(id)), Some(id)),
             (pending_credit(&credit), Some(id)),
+            (suspended_credit(id, JournalNumber(1)), Some(id)),
             (password_hash(id), None),
             (account(AccountKey::Escrow(PacketId::new(0x700))), None),
             (statement(id, JournalNumber(1)), None),

@@ -3,7 +3,7 @@
 //! An account may be closed, unknown, or at its maximum balance. Its credit must neither be lost
 //! nor block the credits after it, so the money moves to the suspense account, which is the
 //! ledger's own account for such money. It stays there as a [`SuspenseItem`] until the server or
-//! the server or an operator retries the credit.
+//! an operator retries the credit.
 
 use tercet_machine::{Count as _, Layout, ShardId, Tagged, TimestampMs};
 
@@ -111,6 +111,7 @@ impl Transaction<'_> {
                 let (money, since) = (posting.money, self.context.now);
                 let item = SuspenseItem { source, payment_id, account, money, reason, since };
                 self.put(rows::suspense_item(number), item.to_bytes());
+                self.put(rows::suspended_credit(account, number), money.amount.to_bytes());
                 let items = &mut self.state.counts.suspense_items;
                 *items = items.saturating_add(1);
                 Effect::InSuspense(number)
@@ -183,6 +184,7 @@ impl Transaction<'_> {
             Effect::Sent(self.send_payment(&payment, debit)?)
         };
         self.delete(rows::suspense_item(number));
+        self.delete(rows::suspended_credit(item.account, number));
         if account != item.account {
             self.put(rows::redirection(number), account.to_bytes());
         }

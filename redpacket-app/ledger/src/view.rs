@@ -196,6 +196,19 @@ impl<'a> LedgerView<'a> {
         self.get(rows::suspense_item(number))
     }
 
+    /// The sum of the suspense items that are for `account`.
+    pub fn suspended_amount(&self, account: AccountId) -> Result<Fen, LoadError> {
+        let prefix = rows::suspended_credits(account);
+        let prefix = prefix.as_slice();
+
+        let mut sum: i64 = 0;
+        rows::scan_bytes(self.rows, prefix, &prefix_end(prefix), |key, value| {
+            sum = sum.saturating_add(rows::decode_value::<Fen>(key, value)?.0);
+            Ok(true)
+        })?;
+        Ok(Fen(sum))
+    }
+
     /// Why the account of `item` cannot take it now, or `None` if it can.
     pub fn obstacle(&self, item: &SuspenseItem) -> Result<Option<Obstacle>, LoadError> {
         Ok(item.obstacle(self.account(AccountKey::Customer(item.account))?.as_ref()))

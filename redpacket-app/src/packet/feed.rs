@@ -42,7 +42,7 @@ pub(crate) struct Feed {
     balance: Option<Balance>,
     /// The shares that have not arrived, as the phone has them, the newest first.
     waiting: VecDeque<ListedItem<ReceivedShare>>,
-    /// A share can enter and leave the suspense account without a change of the wallet.
+    /// The status of a share can change without a change of the wallet.
     next_share_check: Instant,
 }
 

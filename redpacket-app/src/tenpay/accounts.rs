@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redpacket_ledger::{
-    Account, AccountKey, Currency, CustomerKind, ExternalTransfer, Fen, JournalNumber, LedgerView,
-    Money, OpenAccount, Operation, PendingCredit, PendingCreditKey, SetSpendingLimit,
-    StatementPage, StatementQuery, TransferId,
+    Account, AccountKey, Currency, CustomerKind, ExternalTransfer, Fen, JournalNumber,
+    LedgerMachine, LedgerView, Money, OpenAccount, Operation, SetSpendingLimit, StatementPage,
+    StatementQuery, TransferId,
 };
 use redpacket_packets::UserId;
+use tercet_machine::{LoadError, RowSource};
 
 use crate::failure::Failure;
 use crate::ids::derive_id;
@@ -26,6 +27,8 @@ pub(crate) struct Balance {
     pub(crate) pending: i64,
     /// Number of pending credits.
     pub(crate) pending_credits: u32,
+    /// Sum of the credits that the account could not take. They wait in the suspense account.
+    pub(crate) suspended: i64,
 }
 
 /// An account with its pending credits.
@@ -95,18 +98,11 @@ impl Accounts {
         account: redpacket_ledger::AccountId,
         max_age: Duration,
     ) -> Result<AccountView, Failure> {
-        let read = self.shards.ledger.read_bounded_stale(max_age, |state| {
-            let view = LedgerView::over(state.rows);
-            let row = view.account(AccountKey::Customer(account))?;
-            Ok::<_, tercet_machine::LoadError>((
-                row,
-                view.pending_credits(account)?,
-                state.machine.journal_end().0,
-            ))
-        });
-        let (row, pending_credits, journal) = read.await?;
-        let account = row.ok_or(redpacket_ledger::Refusal::AccountUnknown)?;
-        Ok(AccountView { account, balance: balance(&account, &pending_credits), journal })
+        let read = self
+            .shards
+            .ledger
+            .read_bounded_stale(max_age, |state| read_account(state.machine, state.rows, account));
+        Ok(read.await?.ok_or(redpacket_ledger::Refusal::AccountUnknown)?)
     }
 
     /// The balance as this node has applied it, or `None` if this node does not have the account
@@ -115,11 +111,11 @@ impl Accounts {
         &self,
         account: redpacket_ledger::AccountId,
     ) -> Result<Option<Balance>, Failure> {
-        self.shards.ledger.read_local(|state| {
-            let view = LedgerView::over(state.rows);
-            let Some(row) = view.account(AccountKey::Customer(account))? else { return Ok(None) };
-            Ok::<_, tercet_machine::LoadError>(Some(balance(&row, &view.pending_credits(account)?)))
-        })
+        let view = self
+            .shards
+            .ledger
+            .read_local(|state| read_account(state.machine, state.rows, account))?;
+        Ok(view.map(|view| view.balance))
     }
 
     /// A page of an account's statement, from a state that is at most `max_age` old. Refuses:
@@ -133,7 +129,7 @@ impl Accounts {
         let read = self.shards.ledger.read_bounded_stale(max_age, |state| {
             let view = LedgerView::over(state.rows);
             let exists = view.account(AccountKey::Customer(account))?.is_some();
-            Ok::<_, tercet_machine::LoadError>((exists, view.statement(account, query)?))
+            Ok::<_, LoadError>((exists, view.statement(account, query)?))
         });
         match read.await? {
             (true, page) => Ok(page),
@@ -142,14 +138,25 @@ impl Accounts {
     }
 }
 
-fn balance(account: &Account, pending_credits: &[(PendingCreditKey, PendingCredit)]) -> Balance {
-    let fen = pending_credits.iter().map(|(_, credit)| credit.money.amount.0);
-    Balance {
+fn read_account(
+    ledger: &LedgerMachine,
+    rows: &dyn RowSource,
+    id: redpacket_ledger::AccountId,
+) -> Result<Option<AccountView>, LoadError> {
+    let view = LedgerView::over(rows);
+    let Some(account) = view.account(AccountKey::Customer(id))? else { return Ok(None) };
+
+    let pending_credits = view.pending_credits(id)?;
+    let pending_fen = pending_credits.iter().map(|(_, credit)| credit.money.amount.0);
+    let has_suspense_items = ledger.counts().suspense_items > 0;
+    let balance = Balance {
         booked: account.balance.0,
         held: account.customer().map_or(0, |customer| customer.held.0),
-        pending: fen.fold(0, i64::saturating_add),
+        pending: pending_fen.fold(0, i64::saturating_add),
         pending_credits: u32::try_from(pending_credits.len()).unwrap_or(u32::MAX),
-    }
+        suspended: if has_suspense_items { view.suspended_amount(id)?.0 } else { 0 },
+    };
+    Ok(Some(AccountView { account, balance, journal: ledger.journal_end().0 }))
 }
 
 /// Id of a user's first funding, so that a repeated registration funds the wallet once.

@@ -217,6 +217,7 @@ async fn share_for_a_full_wallet_arrives_by_itself_even_without_a_queue() {
             "user {recipient}"
         );
         wait_for_suspense_item(&mut ledger_client, recipient).await;
+        assert_eq!(balance(&phone, recipient).await.suspended_fen, SHARE_FEN);
 
         ledger_client
             .restrict_account(max_balance(0))

@@ -28,8 +28,8 @@ const TEXTS = {
   leftLine: ["You have left the line", "已退出排队"],
   paymentInLine: ["{0} will be paid when it is your turn", "轮到你时将支付 {0}"],
   inLine: [
-    "It is very busy, and you are in line. Next try in {0} s",
-    "现在人太多了，正在排队，{0} 秒后自动重试",
+    "There are too many requests, so you are in line. Next try in {0} s",
+    "请求太多，正在排队，{0} 秒后自动重试",
   ],
   noResponse: ["No response. Check your connection and try again", "没有响应，请检查网络后重试"],
 
@@ -215,6 +215,7 @@ const TEXTS = {
   youGot: ["You got {0}", "你领到 {0}"],
   arrived: ["Arrived in your wallet", "已存入零钱"],
   waiting: ["Waiting: it is safe and on its way", "等待到账：钱是安全的，正在路上"],
+  suspended: ["Waiting until your wallet can take it", "等待零钱可以入账"],
   "wallet-full": [
     "Waiting: your wallet is full. It arrives by itself once you spend or withdraw enough",
     "等待到账：零钱已达上限，消费或提现后将自动到账",

@@ -17,15 +17,15 @@ export function Wallet() {
   const state = useStore(userState);
   const pushed = state?.balance;
   const waiting = state?.received.filter(({ claim }) => claim.credit === "waiting") ?? [];
-  const blocked = waiting.filter(({ claim }) => claim.reason);
-  const blockedFen = sumOf(blocked);
+  const reason = waiting.find(({ claim }) => claim.reason)?.claim.reason ?? "suspended";
   const { data: balance, error } = useLoad(
     () => get("/api/balance"),
     [JSON.stringify(pushed)],
     (balance) => (balance.pending_credits > 0 ? POLL_MS : 0),
   );
-  // The balance does not count a share for which the wallet has only just got room.
-  const pendingFen = Math.max(balance?.pending_fen ?? 0, sumOf(waiting) - blockedFen);
+  const suspendedFen = balance?.suspended_fen ?? 0;
+  // The balance does not count a share that the ledger has not heard of yet.
+  const pendingFen = Math.max(balance?.pending_fen ?? 0, sumOf(waiting) - suspendedFen);
   return html`
     <${Screen} title=${t("wallet")} tab="wallet">
       ${
@@ -35,7 +35,7 @@ export function Wallet() {
                 <span>${t("balance")}</span>
                 <p class="amount">${yuan(balance.balance_fen)}</p>
                 ${pendingFen > 0 && html`<span>${t("pendingCredits", yuan(pendingFen))}</span>`}
-                ${blockedFen > 0 && html`<span>${yuan(blockedFen)} · ${t(blocked[0].claim.reason)}</span>`}
+                ${suspendedFen > 0 && html`<span>${yuan(suspendedFen)} · ${t(reason)}</span>`}
               </div>
             `
           : html`<${Loading} error=${error} />`

@@ -43,6 +43,8 @@ pub struct Balance {
     pub pending_fen: i64,
     /// The number of these shares.
     pub pending_credits: u32,
+    /// The credits that wait because the wallet cannot take them.
+    pub suspended_fen: i64,
 }
 
 /// A chat.

@@ -182,6 +182,7 @@ fn a_suspense_item_can_be_retried_once() {
         .collect();
     assert_eq!(reasons, [(3, NOBODY, Refusal::CreditUnknown), (4, EVE, Refusal::CreditClosed)]);
     assert_eq!(shard.host.machine().counts().suspense_items, 2);
+    assert_eq!(suspended_fen(&shard, EVE), 50);
     shard.check();
     assert_eq!(shard.apply(retry(20, 3, NOBODY)), refused(Refusal::CreditUnknown));
     shard.apply(open(NOBODY, redpacket_ledger::Currency::CNY)).expect("the account is opened");
@@ -196,5 +197,10 @@ fn a_suspense_item_can_be_retried_once() {
         "the first result is kept"
     );
     assert_eq!(shard.host.machine().counts().suspense_items, 0);
+    assert_eq!(suspended_fen(&shard, EVE), 0);
     shard.check();
+}
+
+fn suspended_fen(shard: &Shard, account: u128) -> i64 {
+    shard.view().suspended_amount(redpacket_ledger::AccountId(account)).expect("rows decode").0
 }

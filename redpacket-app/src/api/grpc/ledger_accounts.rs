@@ -82,6 +82,7 @@ pub(super) async fn get(
         balance_fen: view.balance.booked,
         held_fen: view.balance.held,
         pending_fen: view.balance.pending,
+        suspended_fen: view.balance.suspended,
         pending_credits: view.balance.pending_credits,
         opened_ms: view.account.opened.0,
         shard: set.shards.id.ledger_shard().0,

@@ -88,6 +88,7 @@ pub(super) fn balance(balance: &Balance) -> impl Serialize + use<> {
         held_fen: balance.held,
         pending_fen: balance.pending,
         pending_credits: balance.pending_credits,
+        suspended_fen: balance.suspended,
     }
 }
 
