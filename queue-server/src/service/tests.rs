@@ -108,7 +108,7 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
 
     let attributes =
         Some(TopicAttributes { max_message_bytes: Some(1 << 20), ..Default::default() });
-    node.run(CreateTopicRequest { request: None, topic: "t".to_owned(), attributes }).await;
+    node.run(CreateTopicRequest { topic: "t".to_owned(), attributes, ..Default::default() }).await;
     let mut subscription = Subscription {
         endpoint: Some(subscription::Endpoint::Queue("q".to_owned())),
         ..Default::default()
@@ -130,8 +130,12 @@ async fn a_notification_fits_into_a_reply_or_its_publish_is_refused() {
         let publish = PublishRequest { topic: "t".to_owned(), messages, ..Default::default() };
         assert_eq!(node.service.call(&caller, publish).await.is_ok(), is_accepted, "{count}");
 
-        let receive =
-            ReceiveRequest { queue: "q".to_owned(), as_notifications: true, ..Default::default() };
+        let receive = ReceiveRequest {
+            queue: "q".to_owned(),
+            max_messages: 1,
+            as_notifications: true,
+            ..Default::default()
+        };
         let reply = node.run(receive).await;
         assert_eq!(reply.messages.len(), usize::from(is_accepted));
         assert!(
