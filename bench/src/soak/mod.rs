@@ -414,6 +414,10 @@ fn step_sample(tally: &Tally) -> StepSample {
 fn progress_text(sample: &SoakSample, terms: WorkloadTerms) -> String {
     let SoakSample { start_s, end_s, failed_calls, .. } = sample;
     let step = |(step, name): (&StepSample, &str)| {
+        // Taps are timed, but not counted.
+        if step.count == 0 && step.p50_ms > 0.0 {
+            return format!("{name} p50 {:.1} ms; ", step.p50_ms);
+        }
         format!(
             "{name} {:.0}/s, p50 {:.1} ms; ",
             step.count as f64 / (end_s - start_s),

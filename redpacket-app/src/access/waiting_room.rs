@@ -8,7 +8,10 @@
 //!
 //! As in WeChat's DAGOR, the unit is a person's whole task and not a single call, and the rate of
 //! admission follows the delay of the run queues. DAGOR ranks people by a hash. Here they take numbers,
-//! so nobody waits longer than those who came before.
+//! so nobody waits much longer than those who came before.
+//!
+//! People come back up to ten seconds after their number was called, or never. So a token bucket keeps the
+//! real entries at the rate: it spreads a burst of latecomers, and gives unused turns to whoever asks.
 //!
 //! There are two lines. That of the senders slows down first, because each new packet makes a whole chat
 //! tap. So a packet that was let in can be opened by everybody.
@@ -33,8 +36,10 @@ const TAPPERS: Pacing = Pacing { max_delay: MAX_DELAY_FOR_TAPS, change_per_s: 0.
 const MAX_TAPS_PER_SEND: f64 = 100.0;
 /// The rate falls at most this many times as fast as it begins to rise.
 const MAX_EXCESS: f64 = 3.0;
-/// It rises at most by this factor from one request to the next.
-const MAX_STEP_FACTOR: f64 = 20.0;
+/// It rises this many times as fast while the node is calm. More would flood the node before the taps show.
+const CALM_HASTE: f64 = 3.0;
+/// When a person comes back whose number is called, but who finds no turn left.
+const LATECOMER_WAIT: Duration = Duration::from_secs(1);
 /// A rate that is this many times what people use is no limit any more.
 const UNUSED_FACTOR: f64 = 3.0;
 /// A line that takes this long tolerates twice the delay, up to `MAX_TOLERANCE` times. A packet makes work for
@@ -138,6 +143,10 @@ struct Line {
     taken: f64,
     /// All numbers up to this one are called. It grows evenly, so it has a fraction.
     called: f64,
+    /// The turns that nobody has used. It is negative after a burst.
+    spare_turns: f64,
+    /// When the last of those who were told to wait should be back.
+    last_return: Instant,
     /// A list that the page reads meanwhile does not use up the place of a tap.
     places: LruCache<(UserId, Purpose), Place>,
     advanced: Instant,
@@ -153,6 +162,8 @@ impl Line {
             entry_rate: 0.0,
             taken: 0.0,
             called: 0.0,
+            spare_turns: 0.0,
+            last_return: now,
             places: LruCache::sparse(MAX_CACHE_KEYS),
             advanced: now,
             calm_since: now,
@@ -174,6 +185,9 @@ impl Line {
         // Turns that nobody takes are kept for a second.
         if let Some(rate) = self.rate {
             self.called = (self.called + rate * elapsed_s).min(self.taken + rate);
+            self.spare_turns = (self.spare_turns + rate * elapsed_s).min(rate + 1.0);
+        } else {
+            self.called = self.taken;
         }
     }
 
@@ -185,15 +199,16 @@ impl Line {
         let excess = (load - 1.0).min(MAX_EXCESS);
 
         let is_unused = self.rate.is_none_or(|rate| rate > UNUSED_FACTOR * self.entry_rate);
-        if is_unused && waiting <= 0.0 {
+        if is_unused && now >= self.last_return {
             return (excess > 0.0).then_some(self.entry_rate);
         }
+        // A rate that people do not use says nothing about what the node can take.
+        if is_unused && excess < 0.0 {
+            return self.rate;
+        }
 
-        // The longer the node is calm, the faster the rate rises. So the line ends soon after the peak.
-        let calm = (now - self.calm_since).saturating_sub(MAX_LULL).min(PLACE_LIFETIME);
-        let haste = 1.0 + calm.as_secs_f64().powi(2);
-        let growth = -excess * self.pacing.change_per_s * haste * elapsed_s;
-        Some(self.rate? * growth.exp().min(MAX_STEP_FACTOR))
+        let haste = if now - self.calm_since > MAX_LULL { CALM_HASTE } else { 1.0 };
+        Some(self.rate? * (-excess * self.pacing.change_per_s * haste * elapsed_s).exp())
     }
 
     fn enter(&mut self, visit: Visit, now: Instant) -> Result<(), Duration> {
@@ -201,15 +216,30 @@ impl Line {
         let place = self.places.pop(&key).filter(|place| now - place.asked < PLACE_LIFETIME);
         if let Some(rate) = self.rate {
             let number = place.map_or_else(|| self.take_number(), |place| place.number);
-            if number > self.called {
+            if let Some(wait) = self.wait_of(number, rate) {
                 self.places.put(key, Place { number, asked: now });
-                let wait = Duration::from_secs_f64((number - self.called) / rate);
-                return Err(wait.clamp(MIN_LINE_RETRY_AFTER, MAX_LINE_RETRY_AFTER));
+                self.last_return = self.last_return.max(now + wait + LATECOMER_WAIT);
+                return Err(wait);
             }
+            self.spare_turns -= 1.0;
         }
 
         self.entry_rate += 1.0;
         Ok(())
+    }
+
+    /// Returns `None` if the person with this number may enter now.
+    fn wait_of(&self, number: f64, rate: f64) -> Option<Duration> {
+        let burst = rate / 2.0;
+        if number <= self.called {
+            return (self.spare_turns < -burst).then_some(LATECOMER_WAIT);
+        }
+        if self.spare_turns >= burst + 1.0 {
+            return None;
+        }
+
+        let wait = Duration::from_secs_f64((number - self.called) / rate);
+        Some(wait.clamp(MIN_LINE_RETRY_AFTER, MAX_LINE_RETRY_AFTER))
     }
 
     fn take_number(&mut self) -> f64 {
@@ -285,6 +315,23 @@ mod tests {
             waiting.retain(|it| room.enter(*it, 2 * MAX_DELAY_FOR_SENDS, now).is_err());
         }
         assert!(waiting.len() < 800, "{} wait", waiting.len());
+    }
+
+    #[test]
+    fn a_lull_does_not_let_the_whole_line_in_at_once() {
+        let start = Instant::now();
+        let mut room = WaitingRoom::new(start);
+        let mut returns: Vec<_> = (0..400).map(|user| (visit(Send, user, "a"), start)).collect();
+
+        for tenths in 0..=100 {
+            let now = start + tenths * SECOND / 10;
+            let delay = if tenths == 0 { OVERLOAD } else { Duration::ZERO };
+            returns.retain_mut(|(visit, at)| {
+                *at > now
+                    || room.enter(*visit, delay, now).inspect_err(|wait| *at = now + *wait).is_err()
+            });
+        }
+        assert!(returns.len() > 350, "{} wait", returns.len());
     }
 
     #[test]
