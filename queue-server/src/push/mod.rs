@@ -27,6 +27,7 @@ mod post;
 mod resolver;
 mod signature;
 mod tls_client;
+mod window;
 mod worker;
 
 pub(crate) use address_filter::AddressFilter;

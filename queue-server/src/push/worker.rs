@@ -7,9 +7,8 @@
 //!                    └── ends when it is idle; the dispatcher starts it again
 //! ```
 //!
-//! A subscriber that hangs therefore blocks only its own worker. After a failure a worker
-//! sends one request at a time until one succeeds, so that a dead endpoint costs a single
-//! connection.
+//! A subscriber that hangs therefore blocks only its own worker. See `window` for the number of
+//! concurrent requests.
 //!
 //! Invariant: a message is posted only under a lease, and a published one is acknowledged only after
 //! a 2xx response.
@@ -21,14 +20,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tercet_machine::RequestId;
 use tercet_net::{Budget, BudgetPermit, SharedBudget};
+use tercet_queue_core::limits::MAX_BATCH;
 use tercet_queue_core::{
     Command, DueWork, LeasedMessage, MessageRow, NotifyFormat, QueueId, QueueMachine, Reply,
-    RetryStrategy, SettleAction, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
+    RetryStrategy, SettleAction, Settlement, SubscriptionAttributes, SubscriptionEndpoint, TopicId,
 };
 use tercet_replica::{RaftGroup, View};
 use tokio::net::lookup_host;
@@ -42,14 +41,13 @@ use super::notification::{Notification, Post, sns_headers};
 use super::post::{POST_TIMEOUT, PushClient};
 use super::resolver::Resolver;
 use super::tls_client::TlsClient;
+use super::window::{USUAL_CONCURRENCY, Window};
 use crate::node::Node;
 use crate::service::Rights;
 use crate::service::metrics::request_counters::CountedRequest;
 use crate::sns::delivery_policy::DeliveryPolicy;
 use crate::sns::{self, SUBJECT, SnsNotification, links};
 
-/// Concurrent requests to one endpoint.
-const MAX_CONCURRENCY: usize = 16;
 /// A subscriber with a rate limit gets its pushes of one second in this many parts.
 const BURSTS_PER_SECOND: u32 = 10;
 /// Memory for the concurrent requests of a node. A team, or a topic without one, gets at most half.
@@ -57,6 +55,8 @@ const MAX_PUSH_BYTES: usize = 256 * 1024 * 1024;
 /// A party that uses this much gets one request at a time for each subscription. So its slow
 /// subscribers leave room for the others.
 const CROWDED_BYTES: usize = MAX_PUSH_BYTES / 4;
+/// From this much on, its subscriptions get only the usual number of requests.
+const BUSY_BYTES: usize = CROWDED_BYTES / 2;
 /// A request counts with its message, but at least with this. Until the message is read, it counts
 /// with the largest one that its topic allows.
 const MIN_BYTES_PER_PUSH: u32 = 64 * 1024;
@@ -310,6 +310,11 @@ struct Push {
 }
 
 impl Push {
+    const fn finish(&self, action: SettleAction, accepted_in: Option<Duration>) -> FinishedPush {
+        let settlement = Settlement { receipt: self.delivery.receipt, message: None, action };
+        FinishedPush { settlement: Some(settlement), accepted_in }
+    }
+
     /// Whether the message is pushed again, and when.
     fn after_failure(&self, error: &PostError) -> SettleAction {
         let Subscriber { topic, name, attributes, policy, .. } = &*self.subscriber;
@@ -329,65 +334,102 @@ impl Push {
     }
 }
 
-/// Reserves `bytes` of a party's share for each of up to `count` requests of one subscription.
-fn reserve(share: &Budget, bytes: usize, count: usize, is_idle: bool) -> Vec<BudgetPermit> {
-    let hold = |index: usize| {
-        let is_allowed = (is_idle && index == 0) || share.used_bytes() < CROWDED_BYTES;
-        is_allowed.then(|| share.hold(bytes))?
-    };
-    (0..count).map_while(hold).collect()
+/// What has become of a push.
+struct FinishedPush {
+    /// `None` leaves the message to the end of its lease.
+    settlement: Option<Settlement>,
+    /// How long the subscriber took to accept it, or `None` if it did not.
+    accepted_in: Option<Duration>,
+}
+
+/// Reserves `bytes` of a party's share for each of up to `count` further requests of a subscription
+/// that has `running` ones.
+fn reserve(share: &Budget, bytes: usize, count: usize, running: usize) -> Vec<BudgetPermit> {
+    let permits = (running..running + count).map_while(|earlier| {
+        let limit = match earlier {
+            0 => usize::MAX,
+            1..USUAL_CONCURRENCY => CROWDED_BYTES,
+            _ => BUSY_BYTES,
+        };
+        (share.used_bytes() < limit).then(|| share.hold(bytes))?
+    });
+    permits.collect()
+}
+
+/// Waits a moment for a push, and returns all that have finished.
+async fn finished_pushes(running: &mut JoinSet<FinishedPush>) -> Vec<FinishedPush> {
+    // The timeout picks up new messages while a request hangs.
+    let first = timeout(POLL_INTERVAL, running.join_next()).await.ok().flatten();
+    first.into_iter().chain(std::iter::from_fn(|| running.try_join_next())).flatten().collect()
 }
 
 impl Pusher {
     /// Posts messages until none is visible. A message that cannot be read, acknowledged or
     /// released is delivered again when its lease expires.
     async fn work(&self, queue: QueueId) {
-        let mut in_flight = FuturesUnordered::new();
-        let (mut concurrency, mut paused_until) = (MAX_CONCURRENCY, Instant::now());
         let Some(cluster_id) = self.node.cluster_id() else { return sleep(RETRY_PAUSE).await };
+        let mut running = JoinSet::new();
+        let mut window = Window::default();
+        let mut paused_until = Instant::now();
+
         loop {
-            let free_slots = concurrency.saturating_sub(in_flight.len());
-            let subscriber = self
-                .shard
-                .read_stale(|view| Subscriber::find(view, queue, &self.node, cluster_id))
-                .ok()
-                .flatten();
-            let is_paused = Instant::now() < paused_until;
-            let is_due = free_slots > 0 && !is_paused && self.has_ready(queue);
-            if let Some(subscriber) = subscriber.filter(|_| is_due) {
-                let rate = subscriber.policy.max_rate().map(NonZeroU32::get);
-                let count = rate.map_or(free_slots, |rate| {
-                    free_slots.min(rate.div_ceil(BURSTS_PER_SECOND) as usize)
-                });
-                let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
-                let bytes = subscriber.bytes_per_push as usize;
-                let permits = reserve(&share, bytes, count, in_flight.is_empty());
-                let pushes = self.receive(&Arc::new(subscriber), permits).await;
-                if let Some(rate) = rate {
-                    paused_until = Instant::now()
-                        + Duration::from_secs_f64(pushes.len() as f64 / f64::from(rate));
-                }
-                in_flight.extend(pushes.into_iter().map(|push| self.deliver(push)));
+            let concurrency = running.len();
+            let mut settlements = Vec::new();
+            for finished in finished_pushes(&mut running).await {
+                window.record(finished.accepted_in, concurrency);
+                settlements.extend(finished.settlement);
             }
-            // The timeout picks up new messages while a request hangs.
-            match timeout(POLL_INTERVAL, in_flight.next()).await {
-                Ok(Some(is_delivered)) => {
-                    concurrency = if is_delivered { MAX_CONCURRENCY } else { 1 }
+
+            // Both commands are proposed at once, so that they share a log entry.
+            let is_paused = Instant::now() < paused_until;
+            let count = if is_paused { 0 } else { window.size().saturating_sub(running.len()) };
+            let settled = join_all(settlements.chunks(MAX_BATCH).map(|it| self.settle(queue, it)));
+            let started = async {
+                let pushes = self.lease(queue, cluster_id, count, running.len()).await;
+                if let Some(rate) = pushes.first().and_then(|it| it.subscriber.policy.max_rate()) {
+                    let pause_s = pushes.len() as f64 / f64::from(rate.get());
+                    paused_until = Instant::now() + Duration::from_secs_f64(pause_s);
                 }
-                Ok(None) if is_paused || Instant::now() < paused_until => {
-                    sleep_until(paused_until).await;
+                for push in pushes {
+                    running.spawn(self.clone().deliver(push));
                 }
-                Ok(None) => {
-                    // Visible messages could not be received. The pause prevents a busy loop.
-                    if self.has_ready(queue) {
-                        self.record_suspension(queue).await;
-                        sleep(RETRY_PAUSE).await;
-                    }
-                    return;
-                }
-                Err(_) => {}
+            };
+            futures::join!(settled, started);
+
+            if running.is_empty() && is_paused {
+                sleep_until(paused_until).await;
+            } else if running.is_empty() && settlements.is_empty() {
+                break;
             }
         }
+
+        // Visible messages could not be received. The pause prevents a busy loop.
+        if self.has_ready(queue) {
+            self.record_suspension(queue).await;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Leases up to `count` messages, as far as the subscriber's rate and its party's memory allow.
+    async fn lease(
+        &self,
+        queue: QueueId,
+        cluster_id: u64,
+        count: usize,
+        running: usize,
+    ) -> Vec<Push> {
+        if count == 0 || !self.has_ready(queue) {
+            return Vec::new();
+        }
+        let found =
+            self.shard.read_stale(|view| Subscriber::find(view, queue, &self.node, cluster_id));
+        let Ok(Some(subscriber)) = found else { return Vec::new() };
+
+        let rate = subscriber.policy.max_rate().map_or(u32::MAX, NonZeroU32::get);
+        let count = count.min(MAX_BATCH).min(rate.div_ceil(BURSTS_PER_SECOND) as usize);
+        let share = self.budget.of(&self.node.quotas.party_of(&subscriber.topic));
+        let permits = reserve(&share, subscriber.bytes_per_push as usize, count, running);
+        self.receive(&Arc::new(subscriber), permits).await
     }
 
     /// Tells the state machine now and then that a subscription is suspended, so that its messages do not age.
@@ -525,60 +567,45 @@ impl Pusher {
         Ok(Post { headers, body })
     }
 
-    /// Posts a message, then acknowledges or releases it. Returns whether the subscriber accepted
-    /// it.
-    async fn deliver(&self, push: Push) -> bool {
-        let subscriber = &push.subscriber;
-        let SubscriptionEndpoint::Http { url } = &subscriber.attributes.endpoint else {
-            // The endpoint was changed to a queue. The state machine forwards released messages to
-            // it.
-            let (queue, receipts) = (subscriber.queue, vec![push.delivery.receipt]);
-            self.settle(Command::settle_each(
-                queue,
-                receipts,
-                SettleAction::Release { delay_ms: 0, failed: false },
-            ))
-            .await;
-            return false;
+    /// Posts a message, and decides how it is settled.
+    async fn deliver(self, push: Push) -> FinishedPush {
+        let Subscriber { topic, topic_id, name, attributes, .. } = &*push.subscriber;
+        let SubscriptionEndpoint::Http { url } = &attributes.endpoint else {
+            // The endpoint was changed to a queue. The state machine forwards released messages to it.
+            return push.finish(SettleAction::Release { delay_ms: 0, failed: false }, None);
         };
-        let (shard, topic) = (self.shard.id(), subscriber.topic_id.0);
-        self.node.request_counters().count(shard, topic, CountedRequest::Push);
+
+        let counters = self.node.request_counters();
+        counters.count(self.shard.id(), topic_id.0, CountedRequest::Push);
+        let began = Instant::now();
         let content = match self.to_post(&push).await {
             Ok(content) => content,
-            Err(Unsigned::Failed) => return false,
+            Err(Unsigned::Failed) => return FinishedPush { settlement: None, accepted_in: None },
             Err(Unsigned::Forged) => {
-                let Subscriber { topic, name, queue, .. } = &**subscriber;
                 tracing::warn!(
                     topic,
                     name,
                     "dropped a message that lacks the publisher's signature"
                 );
-                self.settle(Command::settle_each(
-                    *queue,
-                    [push.delivery.receipt],
-                    SettleAction::Ack,
-                ))
-                .await;
                 // The subscriber has not failed, so its other pushes keep their pace.
-                return true;
+                return push.finish(SettleAction::Ack, Some(began.elapsed()));
             }
         };
-        let client =
-            self.client.restricted_to(self.node.quotas.push_destinations(&subscriber.topic));
-        let posted = client.post(url, content).await;
-        if posted.is_ok() {
-            self.node.request_counters().count(shard, topic, CountedRequest::PushSucceeded);
+
+        let client = self.client.restricted_to(self.node.quotas.push_destinations(topic));
+        if let Err(error) = client.post(url, content).await {
+            return push.finish(push.after_failure(&error), None);
         }
-        let action =
-            posted.as_ref().map_or_else(|error| push.after_failure(error), |()| SettleAction::Ack);
-        self.settle(Command::settle_each(subscriber.queue, [push.delivery.receipt], action)).await;
-        posted.is_ok()
+
+        counters.count(self.shard.id(), topic_id.0, CountedRequest::PushSucceeded);
+        push.finish(SettleAction::Ack, Some(began.elapsed()))
     }
 
-    /// Proposes an ack or a release through the current leader, and retries while the lease lasts.
+    /// Proposes acks and releases through the current leader, and retries while the lease lasts.
     /// Both are idempotent. If no attempt succeeds, the message is posted again when its lease
     /// expires.
-    async fn settle(&self, command: Command) {
+    async fn settle(&self, queue: QueueId, settlements: &[Settlement]) {
+        let command = Command::Settle { queue, settlements: settlements.to_vec() };
         let deadline = Instant::now() + LEASE.saturating_sub(POST_TIMEOUT);
         let time_left = || deadline.saturating_duration_since(Instant::now());
         while let Err(error) =
@@ -622,10 +649,10 @@ mod tests {
     fn slow_subscribers_leave_room_for_another_one_of_their_team() {
         const MIB: usize = 1 << 20;
         let share = SharedBudget::new(MAX_PUSH_BYTES, MAX_PUSH_BYTES / 2).of("team");
-        let slow: Vec<_> = (0..50).map(|_| reserve(&share, MIB, MAX_CONCURRENCY, true)).collect();
+        let slow: Vec<_> = (0..50).map(|_| reserve(&share, MIB, MAX_BATCH, 0)).collect();
         assert!(slow.iter().all(|permits| !permits.is_empty()));
-        assert_eq!(reserve(&share, MIB, MAX_CONCURRENCY, false).len(), 0);
-        assert_eq!(reserve(&share, MIB, MAX_CONCURRENCY, true).len(), 1);
+        assert_eq!(reserve(&share, MIB, MAX_BATCH, 1).len(), 0);
+        assert_eq!(reserve(&share, MIB, MAX_BATCH, 0).len(), 1);
     }
 
     #[tokio::test]

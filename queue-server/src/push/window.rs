@@ -1,0 +1,55 @@
+//! How many requests a subscriber gets at the same time.
+//!
+//! A subscriber that takes 200 ms needs 200 of them for 1,000 pushes a second. One that works on a single
+//! request at a time would let so many time out. So the number grows only while the answers are prompt.
+
+use std::time::Duration;
+
+/// The requests for a subscriber at first, and while it is slow.
+pub(super) const USUAL_CONCURRENCY: usize = 16;
+/// The longest time of a prompt answer.
+const PROMPT: Duration = Duration::from_secs(1);
+
+pub(super) struct Window(usize);
+
+impl Default for Window {
+    fn default() -> Self {
+        Self(USUAL_CONCURRENCY)
+    }
+}
+
+impl Window {
+    pub(super) const fn size(&self) -> usize {
+        self.0
+    }
+
+    /// Records how long an accepted request took, or that one has failed. A dead endpoint costs a single
+    /// connection. `running` requests were under way; a window that is not used does not grow.
+    pub(super) fn record(&mut self, accepted_in: Option<Duration>, running: usize) {
+        self.0 = match accepted_in {
+            Some(time) if time <= PROMPT => (self.0 + 1).min(2 * running).max(USUAL_CONCURRENCY),
+            Some(_) => (self.0 / 2).max(USUAL_CONCURRENCY),
+            None => 1,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_prompt_answers_widen_the_window() {
+        let mut window = Window::default();
+        for (count, answer_ms, expected) in [
+            (999, Some(200), 300),
+            (1, Some(1_500), 150),
+            (9, Some(1_500), 16),
+            (1, None, 1),
+            (1, Some(5), 16),
+        ] {
+            (0..count).for_each(|_| window.record(answer_ms.map(Duration::from_millis), 150));
+            assert_eq!(window.size(), expected, "{count} answers in {answer_ms:?} ms");
+        }
+    }
+}
