@@ -13,7 +13,9 @@ use tonic::Status;
 
 use crate::error::BackupError;
 use crate::key::{BackupKey, BackupKeys};
-use crate::limits::{CONCURRENT_CHUNKS, FULL_BACKUP_ATTEMPTS, MAX_BACKUP_TIME, MAX_CHUNK_BYTES};
+use crate::limits::{
+    CONCURRENT_CHUNKS, FULL_BACKUP_ATTEMPTS, MAX_BACKUP_TIME, MAX_CHUNK_BYTES, SOURCE_ATTEMPTS,
+};
 use crate::manifest::{BackupFile, BackupShard, Chunk, Header, encode, manifest_path, shard_name};
 use crate::reader::{Backup, missing_shards};
 use crate::snapshot::{self, Previous, ShardCopy, Snapshot};
@@ -52,6 +54,15 @@ pub async fn create(
     options: CreateOptions,
 ) -> Result<Created, BackupError> {
     let mut result = attempt(cluster, target, keys, options, options.is_full).await;
+
+    // The next survey passes over that source.
+    for _ in 1..SOURCE_ATTEMPTS {
+        if let Err(BackupError::Source(reason)) = &result {
+            tracing::warn!(reason, "a copy has failed; the backup begins again");
+            result = attempt(cluster, target, keys, options, options.is_full).await;
+        }
+    }
+
     // A schedule overtakes a full backup, but reuses no old chunk either, so its work is not repeated.
     for _ in 1..FULL_BACKUP_ATTEMPTS {
         if options.is_full && matches!(result, Err(BackupError::Overtaken(_))) {
@@ -89,7 +100,10 @@ async fn attempt(
     let mut shards = Vec::new();
     let store_all = async {
         for ShardCopy { key: (kind, shard), node, parts } in copies {
-            let files = writer.store(kind, shard, parts).await?;
+            let files = match writer.store(kind, shard, parts).await {
+                Err(BackupError::Cluster(reason)) => return Err(BackupError::Source(reason)),
+                files => files?,
+            };
             shards.push(BackupShard {
                 kind,
                 shard,
@@ -243,7 +257,7 @@ impl<'a> Writer<'a> {
         let path = chunk.path();
         let sealed = self.key.seal(path.as_bytes(), &pieces);
         drop(pieces);
-        self.target.put(&path, sealed, PutMode::Overwrite).await?;
+        self.target.patient().put(&path, sealed, PutMode::Overwrite).await?;
         Ok((file, chunk))
     }
 
@@ -294,11 +308,11 @@ impl<'a> Writer<'a> {
                 .sum(),
         };
         // The number is also free again if another backup has taken it, and has expired since.
-        if self.target.numbers().await?.last().copied().unwrap_or(0) + 1 != self.number {
+        if self.target.patient().numbers().await?.last().copied().unwrap_or(0) + 1 != self.number {
             return Err(BackupError::Overtaken(self.target.to_string()));
         }
         let manifest = encode(&header, shards, self.key);
-        self.target.put(&manifest_path(self.number), manifest, PutMode::Create).await?;
+        self.target.patient().put(&manifest_path(self.number), manifest, PutMode::Create).await?;
         Ok(header)
     }
 }

@@ -67,6 +67,9 @@ pub enum BackupError {
     /// A node or a shard does not answer as it should. Another attempt may succeed.
     #[error("{0}")]
     Cluster(String),
+    /// A node has failed while a shard was copied from it, or has found its replica damaged.
+    #[error("{0}")]
+    Source(String),
     /// A name, a key or a permission is wrong.
     #[error("{0}")]
     Invalid(String),

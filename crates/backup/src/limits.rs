@@ -38,6 +38,10 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a failed request is repeated.
 pub(crate) const REQUEST_RETRIES: usize = 3;
+/// How long it is repeated in the middle of a transfer. A signed request is valid for hardly longer.
+pub(crate) const TRANSFER_RETRY_TIME: Duration = Duration::from_secs(5 * 60);
+/// How many replicas a backup tries, if each fails while it is copied.
+pub(crate) const SOURCE_ATTEMPTS: usize = 3;
 /// The time for one operation on a target, with its retries. A mounted directory can hang, too.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
 /// The largest response of a bucket.

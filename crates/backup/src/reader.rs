@@ -240,7 +240,7 @@ async fn read_chunk(
 ) -> Result<Bytes, BackupError> {
     let path = chunk.path();
     let key = keys.find(&chunk.key)?;
-    let bytes = key.open(path.as_bytes(), target.get(&path).await?);
+    let bytes = key.open(path.as_bytes(), target.patient().get(&path).await?);
     let bytes = bytes.filter(|bytes| bytes.len() as u64 == chunk.bytes);
     bytes.ok_or_else(|| target.damaged(&path, "it is not what was written"))
 }

@@ -12,6 +12,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
@@ -24,7 +25,9 @@ use tokio::time::timeout;
 use crate::bucket::settings_from_env;
 use crate::error::BackupError;
 use crate::http::Connector;
-use crate::limits::{MAX_HEADER_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT};
+use crate::limits::{
+    MAX_HEADER_BYTES, OPERATION_TIMEOUT, REQUEST_RETRIES, REQUEST_TIMEOUT, TRANSFER_RETRY_TIME,
+};
 use crate::manifest::{Header, decode_header, manifest_path};
 
 /// The file by which a backup of an earlier format is recognised.
@@ -99,40 +102,32 @@ impl fmt::Display for Location {
 #[derive(Clone, Debug)]
 pub struct Target {
     store: Arc<dyn ObjectStore>,
+    /// The same store with longer retries; see [`Self::patient`].
+    patient_store: Arc<dyn ObjectStore>,
+    /// The time for one operation, with its retries.
+    timeout: Duration,
     name: Arc<str>,
 }
 
 impl Target {
     /// Opens a target. A directory must exist. A bucket is not contacted yet.
     pub fn open(location: &Location) -> Result<Self, BackupError> {
-        let name = location.to_string();
-        let failed = |reason: String| BackupError::Target { target: name.clone(), reason };
-        let store: Arc<dyn ObjectStore> = match location {
-            Location::Bucket { bucket, prefix } => {
-                let retries = RetryConfig {
-                    max_retries: REQUEST_RETRIES,
-                    retry_timeout: REQUEST_TIMEOUT,
-                    ..RetryConfig::default()
-                };
-                let builder = settings_from_env()
-                    .map_err(failed)?
-                    .with_bucket_name(bucket)
-                    .with_retry(retries);
-                let store = builder.with_http_connector(Connector).build();
-                let prefix = Path::parse(prefix).map_err(|error| failed(error.to_string()))?;
-                Arc::new(PrefixStore::new(
-                    store.map_err(|error| failed(error.to_string()))?,
-                    prefix,
-                ))
-            }
-            Location::Directory(path) => {
-                std::fs::read_dir(path).map_err(|error| failed(error.to_string()))?;
-                let store = LocalFileSystem::new_with_prefix(path);
-                let store = store.map_err(|error| failed(error.to_string()))?;
-                Arc::new(store.with_fsync(true).with_automatic_cleanup(true))
-            }
-        };
-        Ok(Self { store, name: name.into() })
+        Ok(Self {
+            store: open_store(location, REQUEST_RETRIES, REQUEST_TIMEOUT)?,
+            patient_store: open_store(location, usize::MAX, TRANSFER_RETRY_TIME)?,
+            timeout: OPERATION_TIMEOUT,
+            name: location.to_string().into(),
+        })
+    }
+
+    /// The same target, whose requests outlast an outage of minutes. It is for the middle of a transfer.
+    /// The first requests give up soon, so that a wrong setting shows at once.
+    pub(crate) fn patient(&self) -> Self {
+        Self {
+            store: Arc::clone(&self.patient_store),
+            timeout: OPERATION_TIMEOUT + TRANSFER_RETRY_TIME,
+            ..self.clone()
+        }
     }
 
     /// As [`Self::open`], but creates a missing directory.
@@ -233,7 +228,7 @@ impl Target {
         path: &str,
         operation: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BackupError> {
-        let operation = timeout(OPERATION_TIMEOUT, AssertUnwindSafe(operation).catch_unwind());
+        let operation = timeout(self.timeout, AssertUnwindSafe(operation).catch_unwind());
         let mut reason = match operation.await {
             Ok(Ok(Ok(value))) => return Ok(value),
             Ok(Ok(Err(object_store::Error::NotFound { .. }))) => {
@@ -244,7 +239,7 @@ impl Target {
             }
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_panic)) => "the request cannot be built; check the AWS_ variables".to_owned(),
-            Err(_) => format!("no answer about {path} within {} s", OPERATION_TIMEOUT.as_secs()),
+            Err(_) => format!("no answer about {path} within {} s", self.timeout.as_secs()),
         };
         if reason.contains(METADATA_HOST) {
             reason.push_str("; outside EC2, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
@@ -267,6 +262,32 @@ impl Target {
             ))),
             Some(found) => Err(BackupError::OtherFormatVersion { name: self.to_string(), found }),
             None => Ok(()),
+        }
+    }
+}
+
+fn open_store(
+    location: &Location,
+    max_retries: usize,
+    retry_timeout: Duration,
+) -> Result<Arc<dyn ObjectStore>, BackupError> {
+    let failed = |reason: String| BackupError::Target { target: location.to_string(), reason };
+    match location {
+        Location::Bucket { bucket, prefix } => {
+            let retries = RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() };
+            let builder =
+                settings_from_env().map_err(failed)?.with_bucket_name(bucket).with_retry(retries);
+            let store = builder.with_http_connector(Connector).build();
+            let store = store.map_err(|error| failed(error.to_string()))?;
+
+            let prefix = Path::parse(prefix).map_err(|error| failed(error.to_string()))?;
+            Ok(Arc::new(PrefixStore::new(store, prefix)))
+        }
+        Location::Directory(path) => {
+            std::fs::read_dir(path).map_err(|error| failed(error.to_string()))?;
+            let store = LocalFileSystem::new_with_prefix(path);
+            let store = store.map_err(|error| failed(error.to_string()))?;
+            Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
         }
     }
 }
