@@ -34,8 +34,8 @@ pub(crate) struct Node {
     /// A line for each of them whose keys this node could not read at its last attempt.
     pub(crate) issuer_warnings: RwLock<Vec<String>>,
     pub(crate) data_keys: Arc<DataKeys>,
-    /// The content of [`RESTORATION_FILE`]. Empty if this node was not restored.
-    pub(crate) restored_from: String,
+    /// The content of [`RESTORATION_FILE`]. Unset if this node was not restored.
+    pub(crate) restored_from: OnceLock<String>,
     pub(crate) backup_keys: BackupKeys,
     /// It is set if the node has a target for backups.
     pub(crate) backup_scheduler: OnceLock<Scheduler>,
@@ -65,10 +65,9 @@ impl Node {
     ) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let pool = Arc::new(FairPool::new(cores));
-        let restoration = tercet_replica::read_file(&config.data.join(RESTORATION_FILE));
         Self {
             name: config.name(),
-            restored_from: restoration.ok().flatten().unwrap_or_default(),
+            restored_from: OnceLock::new(),
             backup_keys,
             backup_scheduler: OnceLock::new(),
             replica,
@@ -97,7 +96,13 @@ impl Node {
 
     /// Opens the directory and the stored replicas. Later ones open when this node becomes a member.
     pub(crate) async fn open_shards(&self, config: &Config) -> Result<(), StartError> {
-        // This is called once, so neither value is set yet.
+        // This is called once, so no value is set yet.
+        if let Ok(Some(restoration)) =
+            tercet_replica::read_file(&config.data.join(RESTORATION_FILE))
+        {
+            let _ = self.restored_from.set(restoration);
+        }
+
         let _ =
             self.directory.set(self.replica.open_directory(config.shards, config.replicas).await?);
         self.replica.expect_timer_sources();

@@ -52,6 +52,7 @@ pub(crate) fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup 
     ShardBackup {
         shard: ShardId(shard.shard),
         is_behind: shard.is_behind,
+        bytes: shard.chunks().map(|chunk| chunk.bytes).sum(),
         machine,
         files: Box::new(backup.files(shard)),
     }
@@ -76,7 +77,7 @@ mod tests {
             }
         }
         let files = Box::new(move || futures::stream::iter(pieces.clone()).map(Ok).boxed());
-        ShardBackup { shard, is_behind: shard == ShardId::DIRECTORY, machine, files }
+        ShardBackup { shard, is_behind: shard == ShardId::DIRECTORY, bytes: 0, machine, files }
     }
 
     /// Otherwise the queues of that shard would be left out without a word.

@@ -180,7 +180,7 @@ pub(crate) async fn serve(
         Arc::clone(&replica),
         Arc::clone(&tls_listeners),
         cluster_keys,
-        backup_keys,
+        backup_keys.clone(),
     ));
     let data_key_keeper = DataKeyKeeper::new(Arc::clone(&node), &config.data);
     tercet_runtime::spawn(tls_listeners.identity.clone().watch());
@@ -194,7 +194,6 @@ pub(crate) async fn serve(
     replica.set_forwarded_call_handler(Arc::new(ForwardedCalls::new(&service)));
     let authentication = CallAuthentication::new(Arc::clone(&keys), config.keyless)
         .with_operator_certificates(config.operator_certificates);
-    let grpc_server = start_grpc(&service, authentication, grpc, public_grpc, &limiter, &stopped);
     let cmq = Cmq { service: service.clone(), tcp_addresses: config.tcp_routes() };
     let cmq_http = CmqHttp::new(cmq.clone(), Arc::clone(&keys)).router();
     let federation = Federation::new(&config.oidc_issuers, Arc::clone(&keys));
@@ -218,19 +217,23 @@ pub(crate) async fn serve(
         sqs: sqs.with_chaos(chaos).with_federation(federation),
         others,
     };
-    let http_served =
-        http_api.serve((http, tls_listeners.http.clone()), limiter, node.shutdown().clone());
+    let http_served = http_api.serve(
+        (http, tls_listeners.http.clone()),
+        limiter.clone(),
+        node.shutdown().clone(),
+    );
     tercet_runtime::spawn(OptionFuture::from(http_opened).then(|_| http_served));
+
+    // A restore can take hours. The node answers its probes meanwhile, but no peer.
+    if let Some(backup) = &config.restore {
+        restore(&replica, backup, &backup_keys, &config).await?;
+    }
+    let grpc_server = start_grpc(&service, authentication, grpc, public_grpc, &limiter, &stopped);
 
     let serve = async {
         node.open_shards(&config).await?;
         start_scheduler(&node, &config).map_err(io("starting the backups"))?;
-        tercet_runtime::spawn(service.clone().prune());
-        tercet_runtime::spawn(sample_queues(Arc::clone(&node), config.data.clone()));
-        tercet_runtime::spawn(run_schedules(service.clone()));
-        let replace_after = Some(Duration::from_secs(config.replace_after_s))
-            .filter(|replace_after| !replace_after.is_zero());
-        tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
+        start_maintenance(&service, &config);
         tercet_runtime::spawn(push::run(
             Arc::clone(&node),
             push::AddressFilter::new(&config.push_allow),
@@ -256,6 +259,17 @@ pub(crate) async fn serve(
         // Streams that clients keep open end with the process.
         Err(_) => Ok(()),
     }
+}
+
+/// Starts the periodic work of a node whose shards are open.
+fn start_maintenance(service: &QueueService, config: &Config) {
+    tercet_runtime::spawn(service.clone().prune());
+    tercet_runtime::spawn(sample_queues(Arc::clone(service.node()), config.data.clone()));
+    tercet_runtime::spawn(run_schedules(service.clone()));
+
+    let replace_after = Some(Duration::from_secs(config.replace_after_s))
+        .filter(|replace_after| !replace_after.is_zero());
+    tercet_runtime::spawn(node_replacement::run(service.clone(), replace_after));
 }
 
 /// Starts a gRPC server on each listener. The returned future waits for their ends.
@@ -301,7 +315,7 @@ async fn watch_issuers(
     }
 }
 
-/// Opens the data directory, and loads the backup of `--restore` into it.
+/// Checks the backup of `--restore`, and opens the data directory.
 async fn open_replica(
     config: &Config,
     tls_listeners: &TlsListeners,
@@ -318,9 +332,6 @@ async fn open_replica(
     let replica = Arc::new(replica.with_row_store_memory(config.row_store_mib));
     if config.is_dev {
         replica.clock().follow_all_steps();
-    }
-    if let Some(backup) = &config.restore {
-        restore(&replica, backup, backup_keys, config).await?;
     }
     Ok(replica)
 }

@@ -137,24 +137,29 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     );
     let grpc = listen(config.grpc)?;
     let http = listen(config.http)?;
-    let mut grpc = tercet_runtime::spawn(api::grpc::serve(
-        (grpc, tls.grpc.clone()),
-        (limiter.clone(), shutdown.clone()),
-        replica.service(),
-        Arc::clone(&app_cell),
-        Arc::clone(&opened_cell),
-        // The published key of local clusters proves nothing.
-        config.backup_key.as_ref().map(|_| backup_keys).unwrap_or_default(),
-    ));
     // A listener on loopback refuses requests for other host names, which a foreign web page could
     // send. With `--plain` it may be behind a proxy, and then such requests are valid.
     let is_local = config.http.ip().is_loopback() && !config.plain;
     let mut http = phone_threads.spawn(api::http::serve(
         (http, is_local),
         tls.http.clone(),
-        (limiter, shutdown.clone()),
+        (limiter.clone(), shutdown.clone()),
         Arc::clone(&app_cell),
         metrics_access,
+    ));
+
+    // A restore can take hours. The node answers its probes meanwhile, but no peer.
+    if let Some(backup) = &config.restore {
+        restore(&replica, backup, &backup_keys, &config).await?;
+    }
+    let mut grpc = tercet_runtime::spawn(api::grpc::serve(
+        (grpc, tls.grpc.clone()),
+        (limiter, shutdown.clone()),
+        replica.service(),
+        Arc::clone(&app_cell),
+        Arc::clone(&opened_cell),
+        // The published key of local clusters proves nothing.
+        config.backup_key.as_ref().map(|_| backup_keys).unwrap_or_default(),
     ));
 
     let (directory, host, keys) = tokio::select! {
@@ -210,7 +215,7 @@ async fn serve(config: Config, mut stop: LocalBoxFuture<'static, ()>) -> Result<
     result
 }
 
-/// Opens the data directory, and loads the backup of `--restore` into it.
+/// Checks the backup of `--restore`, and opens the data directory.
 async fn open_replica(
     config: &Config,
     tls: &TlsSetup,
@@ -236,12 +241,7 @@ async fn open_replica(
         zone: config.zone.clone(),
         shards_per_unit: SHARDS_PER_SET,
     };
-    let replica =
-        RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib);
-    if let Some(backup) = &config.restore {
-        restore(&replica, backup, backup_keys, config).await?;
-    }
-    Ok(replica)
+    Ok(RaftNode::open_on(volume, replica_config)?.with_row_store_memory(config.row_store_mib))
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, NodeError> {

@@ -53,6 +53,7 @@ fn shard_backup(backup: &Backup, shard: &BackupShard) -> ShardBackup {
     ShardBackup {
         shard: ShardId(shard.shard),
         is_behind: shard.is_behind,
+        bytes: shard.chunks().map(|chunk| chunk.bytes).sum(),
         machine,
         files: Box::new(backup.files(shard)),
     }

@@ -35,7 +35,8 @@ pub fn find_losses(statuses: &[&StatusReply], lost: &BTreeSet<String>) -> Vec<Sh
             let replicas = status.shards.iter().filter(move |replica| replica.shard == shard);
             replicas.map(|replica| (&status.node, replica))
         });
-        let usable = replicas.filter(|(_, it)| it.last_index > 0 && it.role() != Role::Stopped);
+        let usable = replicas
+            .filter(|(_, it)| it.last_index > 0 && it.role() != Role::Stopped && !it.damaged);
         let best = usable.max_by_key(|(_, it)| (it.last_term, it.last_index, it.applied_index));
         // The best replica may have missed the removal of a voter, which has deleted its replica since.
         let without_replica = statuses.iter().filter(|status| !has_replica(status, shard));
@@ -138,6 +139,16 @@ mod tests {
         let missing = MissingMajority::find(&nodes).expect("two of five voters are left");
         assert_eq!(missing.shards, [1, 2]);
         assert_eq!(missing.command, "tercet recover --lost 1,2 --dry-run");
+    }
+
+    #[test]
+    fn a_damaged_replica_is_no_survivor() {
+        let mut damaged = node("4", 8, 90);
+        damaged.shards[0].damaged = true;
+        let lost = ["1", "2", "3"].map(str::to_owned).into();
+
+        let loss = find_losses(&[&damaged, &node("5", 8, 80)], &lost).remove(0);
+        assert_eq!(loss.survivor.map(|it| it.node).as_deref(), Some("5"));
     }
 
     #[test]

@@ -50,6 +50,18 @@ pub struct Halted {
     pub reason: HaltReason,
 }
 
+impl Halted {
+    /// The entry that another replica must have applied to take the place of this one.
+    #[must_use]
+    pub const fn required_index(&self) -> LogIndex {
+        match self.reason {
+            // The entry itself may not exist yet.
+            HaltReason::Damaged(_) => LogIndex(self.index.0.saturating_sub(1)),
+            HaltReason::Unreadable(_) | HaltReason::Panicked(_) => self.index,
+        }
+    }
+}
+
 impl core::fmt::Display for Halted {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "entry {} cannot be applied: {}", self.index.0, self.reason)
@@ -63,6 +75,8 @@ pub enum HaltReason {
     Unreadable(DecodeError),
     /// The state machine panicked with this message.
     Panicked(String),
+    /// The rows of this replica are damaged in this way.
+    Damaged(String),
 }
 
 impl From<DecodeError> for HaltReason {
@@ -76,6 +90,10 @@ impl core::fmt::Display for HaltReason {
         match self {
             Self::Unreadable(error) => write!(f, "this build cannot read it: {error}"),
             Self::Panicked(message) => write!(f, "the state machine panicked: {message}"),
+            Self::Damaged(damage) => write!(
+                f,
+                "the rows are damaged, and wait for a copy from an intact replica: {damage}"
+            ),
         }
     }
 }

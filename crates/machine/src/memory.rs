@@ -44,7 +44,9 @@ impl MemoryStore {
         }
         for (body, change) in changes.bodies() {
             match change {
-                BodyChange::Keep(bytes) => self.bodies.insert(body, bytes),
+                BodyChange::Keep(bytes) | BodyChange::Share(_, bytes) => {
+                    self.bodies.insert(body, bytes)
+                }
                 BodyChange::Drop => self.bodies.remove(&body),
             };
         }

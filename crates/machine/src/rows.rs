@@ -86,6 +86,8 @@ pub trait RowSource {
 pub enum BodyChange {
     /// Store these bytes. They are a slice of the log entry that contained them.
     Keep(Bytes),
+    /// As `Keep`, for one of several equal bodies; see [`Rows::share_body`].
+    Share(BodyRef, Bytes),
     /// The body is not needed any more.
     Drop,
 }
@@ -154,7 +156,7 @@ pub struct Rows {
     /// Deletions of bodies are committed before insertions, because a deleted body can be stored
     /// again in the same batch.
     dropped_bodies: BTreeSet<BodyRef>,
-    kept_bodies: BTreeMap<BodyRef, Bytes>,
+    kept_bodies: BTreeMap<BodyRef, BodyChange>,
     /// Records for other shards. The host moves them to the outbox after each command.
     posts: Vec<(Destination, Bytes)>,
     /// Records for all streams to a shard. They follow those of `posts`.
@@ -397,7 +399,13 @@ impl Rows {
 
     /// Stores a message body. `body` must be a new number, unless a deleted body is stored again.
     pub fn keep_body(&mut self, body: BodyRef, bytes: Bytes) {
-        self.kept_bodies.insert(body, bytes);
+        self.kept_bodies.insert(body, BodyChange::Keep(bytes));
+    }
+
+    /// As [`Self::keep_body`], but the bytes are stored once for all bodies with the same `content`.
+    /// That number stands for these bytes for ever, and no body has it.
+    pub fn share_body(&mut self, body: BodyRef, content: BodyRef, bytes: Bytes) {
+        self.kept_bodies.insert(body, BodyChange::Share(content, bytes));
     }
 
     /// Deletes a body.
@@ -454,7 +462,7 @@ impl Rows {
     pub fn bodies(&self) -> impl Iterator<Item = (BodyRef, BodyChange)> {
         let dropped = self.dropped_bodies.iter().map(|body| (*body, BodyChange::Drop));
         let kept = self.kept_bodies.iter();
-        dropped.chain(kept.map(|(body, bytes)| (*body, BodyChange::Keep(bytes.clone()))))
+        dropped.chain(kept.map(|(body, change)| (*body, change.clone())))
     }
 
     /// All changes to rows (in no particular order) and to bodies (as in [`Self::bodies`]).
@@ -471,8 +479,6 @@ impl Rows {
         let written =
             written.map(|(key, WrittenRow { value, is_new })| RowChange { key, value, is_new });
         let dropped = self.dropped_bodies.into_iter().map(|body| (body, BodyChange::Drop));
-        let kept = self.kept_bodies.into_iter();
-        let kept = kept.map(|(body, bytes)| (body, BodyChange::Keep(bytes)));
-        (declared.chain(written), dropped.chain(kept))
+        (declared.chain(written), dropped.chain(self.kept_bodies))
     }
 }

@@ -104,6 +104,7 @@ fn shard_status(
         snapshot_index: status.snapshot,
         leader: status.leader.map(name).unwrap_or_default(),
         halted: status.halted.unwrap_or_default(),
+        damaged: status.is_damaged,
         repairing: status.repairing.unwrap_or_default(),
         feature_level: status.feature_level,
         read_only: status.recovery.is_read_only,

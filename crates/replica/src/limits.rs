@@ -165,11 +165,11 @@ pub const MAX_SMALL_BODY_BYTES: usize = 128;
 pub const RELOCATION_BATCH_BYTES: usize = 1024 * 1024;
 /// Bodies that are relocated in one batch. A flush of the rows waits until the batch ends.
 pub const RELOCATION_BATCH_BODIES: usize = 512;
-/// Bodies that the background count of live bytes visits between two pauses.
-pub const COUNT_BATCH_BODIES: u64 = 4096;
-/// The longest pause between two batches of a relocation, or of a count of live bytes.
+/// The shortest time between two attempts to free the space of deleted bodies, while there is enough.
+pub const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause between two batches of a relocation.
 pub const MAX_RELOCATION_PAUSE: Duration = Duration::from_millis(50);
-/// Damaged bodies that a replica can have until they are repaired. With more, the replica stops.
+/// Damaged bodies that a replica can have until they are repaired. With more, it needs a snapshot.
 pub const MAX_QUARANTINED_BODIES: usize = 4_096;
 /// Bodies that are fetched from peers at a time.
 pub const MAX_REPAIRS_AT_ONCE: usize = 16;

@@ -1,8 +1,7 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
 //! All shards are first written to a staging directory and checked, as received snapshots are.
-//! Then each shard is installed, all its
-//! rows are read once, and it gets the members of the new cluster. A node does not
+//! Then each shard is installed, and gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
 //! The shards are placed anew. No node can ask the others yet, so each plans with the zones that the
@@ -17,6 +16,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -39,13 +39,14 @@ use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state::{
     Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, read_checkpoint_topology,
-    snapshot_writer, visit_all,
+    snapshot_writer,
 };
 use crate::volume::Volume;
 
 /// The name of the marker file that exists after a successful restore.
 const RESTORED: &str = "RESTORED";
 const STAGING_DIR: &str = "restoring";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The files of a shard in the order of the export: a name, and the next bytes of that file.
 pub type FilePieces = BoxStream<'static, io::Result<(String, Bytes)>>;
@@ -71,6 +72,8 @@ pub struct ShardBackup {
     pub shard: ShardId,
     /// Whether this copy is older than those of the other shards.
     pub is_behind: bool,
+    /// The size of its files.
+    pub bytes: u64,
     /// The hooks of its state machine.
     pub machine: RestoreHooks,
     /// Begins to read its files.
@@ -108,8 +111,7 @@ impl RaftNode {
     /// shards. Each gets `replicas` replicas. `backup_id` is the same on all nodes. Call it
     /// before any shard is added. Blocks.
     ///
-    /// If a file cannot be read, the node stays blank. If the rows of a shard are damaged, the node
-    /// does not start again until its data directory is emptied.
+    /// If a file is damaged or cannot be read, the node stays blank.
     pub async fn restore(
         &self,
         backup_id: &str,
@@ -214,8 +216,22 @@ async fn stage(
         let dir = staging_dir.join(shard.shard.0.to_string());
         let mut writer = snapshot_writer(dir, budget, shard.machine.dense_keys)?;
         let mut pieces = (shard.files)();
+        let mut loaded_bytes = 0;
+        let mut next_report_at = Instant::now();
+
         while let Some((name, bytes)) = pieces.next().await.transpose()? {
             writer.append(&name, &bytes)?;
+            loaded_bytes += bytes.len() as u64;
+            if Instant::now() >= next_report_at {
+                let total_bytes = shard.bytes;
+                tracing::info!(
+                    shard = shard.shard.0,
+                    loaded_bytes,
+                    total_bytes,
+                    "loading the backup"
+                );
+                next_report_at = Instant::now() + PROGRESS_INTERVAL;
+            }
         }
         writer.finish()
     };
@@ -247,7 +263,7 @@ fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Installs the staged `snapshot` of one shard, checks its rows, and sets the new members.
+/// Installs the staged `snapshot` of one shard, and sets the new members.
 async fn install(
     target: RestoreTarget<'_>,
     shard: &ShardBackup,
@@ -266,8 +282,6 @@ async fn install(
         return Err(failed(&"the node already has data of this shard"));
     }
     rows.install(snapshot).map_err(|error| failed(&error))?;
-    // A backup copies the files as they are. Reading the rows verifies their checksums.
-    visit_all(&rows, &mut |_, _| {}).map_err(|error| failed(&error))?;
     let index = rows.position().map_err(|error| failed(&error))?.applied.map_or(0, |id| id.index);
     let last_applied: LogId = RaftLogId::new(LeaderId { term: 0, node_id: 0 }, index);
     let mut changes = Rows::default();

@@ -4,17 +4,17 @@
 //! Otherwise damage to a message would be found only when the message is read. That may be a month
 //! later, when its other two copies may be lost too.
 //!
-//! One pass reads the closed segments of the log, and then the message bodies in each shard's row
+//! One pass reads the closed segments of the log, and then the files of each shard's row
 //! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
-//! the log is purged up to that entry. If a body in the row store is damaged, the replica stops, as
-//! it does when a client reads that body.
+//! the log is purged up to that entry. If a file of the row store is damaged, the replica gets a
+//! snapshot from another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_machine::ShardId;
+use tercet_machine::{ShardId, StoreFailure};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,6 @@ use crate::cluster_clock::WallClock;
 use crate::limits::{SCRUB_BYTES_PER_S, SCRUB_INITIAL_DELAY, SCRUB_INTERVAL, SCRUB_STEP_BYTES};
 use crate::log::{LogEngine, ScrubPosition};
 use crate::shard::ShardControl;
-use crate::state::StoreScrubStep;
 
 /// How often and how fast a node scrubs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,21 +154,34 @@ impl ScrubTask {
             self.count_and_throttle(step.bytes).await?;
         }
         for shard in (self.config.shards)() {
-            let mut next_start = Some(0);
-            while let Some(from) = next_start {
-                let store = Arc::clone(&shard);
-                let step = run_blocking(move || store.scrub_store(from, SCRUB_STEP_BYTES)).await?;
-                let step = step.unwrap_or_else(|error| {
-                    let id = shard.status().shard.0;
-                    tracing::error!(shard = id, %error, "a stored body is damaged");
-                    self.stats.lock().damaged += 1;
-                    StoreScrubStep::default()
-                });
-                next_start = step.next;
-                self.count_and_throttle(step.bytes).await?;
+            let id = shard.status().shard.0;
+            if let Err(error) = self.scrub_rows(shard).await? {
+                tracing::error!(shard = id, %error, "the scrub of the rows has failed");
+                self.stats.lock().damaged += 1;
             }
         }
         Ok(())
+    }
+
+    /// Verifies the files of a row store, up to the first damaged one.
+    async fn scrub_rows(
+        &mut self,
+        shard: Arc<dyn ShardControl>,
+    ) -> Result<Result<(), StoreFailure>, Stopped> {
+        let mut files = match run_blocking(move || shard.scrub_rows()).await? {
+            Ok(files) => files,
+            Err(failure) => return Ok(Err(failure)),
+        };
+
+        loop {
+            let step;
+            (step, files) = run_blocking(move || (files.next(), files)).await?;
+            match step {
+                Some(Ok(bytes)) => self.count_and_throttle(bytes).await?,
+                Some(Err(failure)) => return Ok(Err(failure)),
+                None => return Ok(Ok(())),
+            }
+        }
     }
 
     /// Reports damaged log entries to their shards.

@@ -31,9 +31,13 @@ impl SetShards {
         Ok(if self.sets.exists(set).await? { set } else { self.id }.ledger_shard())
     }
 
-    /// Whether the set was restored from a backup, and is not released yet.
+    /// Whether the set was restored from a backup, and is not released yet. A halted replica may not
+    /// know, so it counts too.
     pub(crate) fn is_held(&self) -> bool {
-        self.ledger.raft.is_restored() || self.packets.raft.is_restored()
+        self.ledger.raft.is_halted()
+            || self.packets.raft.is_halted()
+            || self.ledger.raft.is_restored()
+            || self.packets.raft.is_restored()
     }
 
     /// Completes when one of the replicas is closed, as after the set has moved to other nodes.

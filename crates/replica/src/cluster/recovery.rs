@@ -63,6 +63,17 @@ impl RaftNode {
         if_empty: EmptyShard,
     ) -> Result<(), MemberError> {
         let invalid = |text: String| Err(MemberError::Invalid(text));
+        // Without its directory this node does not know the other shards.
+        for needed in [ShardId::DIRECTORY, id] {
+            if self.shards.find(needed).is_ok_and(|replica| replica.status().is_damaged) {
+                return invalid(format!(
+                    "the rows of shard {} are damaged on node {}",
+                    needed.0,
+                    self.node()
+                ));
+            }
+        }
+
         let shard_count = self.shard_count();
         let replica = self.shards.find(id).ok().filter(|replica| replica.status().last > 0);
         let replica = match replica {

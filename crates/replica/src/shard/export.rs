@@ -161,6 +161,7 @@ impl<M: Machine> RaftGroup<M> {
         on_index: impl FnOnce(u64) -> Result<(), ShardError>,
     ) -> Result<(u64, Bytes), ShardError> {
         let mut apply_lock = Some(self.0.state.host.read());
+        self.check_intact()?;
         let index = *self.0.state.applied_index.borrow();
         on_index(index)?;
         let hash = hash_rows(|visit| {

@@ -1,6 +1,6 @@
 //! Halted shards. A replica that cannot apply an entry halts before it, for example because the
-//! state machine panics or the entry is of a newer release. Other shards continue. This file gets a
-//! halted replica going again:
+//! state machine panics, the entry is of a newer release, or its rows are damaged. It still stores
+//! entries and votes, and other shards continue. This file gets a halted replica going again:
 //!
 //! ```text
 //!  the leader is halted    it transfers the leadership to a member that has applied the entry,
@@ -8,12 +8,13 @@
 //!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
 //!  all are halted          the shard waits for a release that can apply the entry
 //! ```
+//! Invariant: the rows of a halted replica stay until a verified copy is on its own disk.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tercet_machine::{HaltReason, LogIndex, Machine};
+use tercet_machine::{HaltReason, Halted, Machine};
 use tercet_runtime::run_blocking;
 use tokio::time::Instant;
 
@@ -27,6 +28,10 @@ use crate::state::SnapshotData;
 
 /// The pause between two attempts to transfer the leadership or to get a snapshot.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for a damaged replica, at first and at most. Each attempt costs the leader a checkpoint, so
+/// the pause is half of the time that the replica has been halted.
+const MIN_REPAIR_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a request for a snapshot may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one chunk of the snapshot may take.
@@ -40,10 +45,12 @@ pub(super) async fn run<M: Machine>(shard: RaftGroup<M>) {
 async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
     let mut last_attempt: Option<Instant> = None;
     let mut was_halted = false;
+    let mut halted_since = Instant::now();
     loop {
         // A healthy replica sleeps until it halts.
         if !was_halted {
             shard.0.state.on_halt.notified().await;
+            halted_since = Instant::now();
         }
         shard.0.ticker.tick().await;
         if shard.0.proposals.is_closed() || shard.0.leadership.has_failed(&shard.0.raft) {
@@ -54,12 +61,19 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
         // entry.
         let has_just_halted = !std::mem::replace(&mut was_halted, halted.is_some());
         let Some(halted) = halted.filter(|_| !has_just_halted) else { continue };
-        if last_attempt.is_some_and(|at| at.elapsed() < ATTEMPT_INTERVAL) {
+        let interval = match halted.reason {
+            HaltReason::Damaged(_) if shard.is_leader() => MIN_REPAIR_INTERVAL,
+            HaltReason::Damaged(_) => {
+                (halted_since.elapsed() / 2).clamp(MIN_REPAIR_INTERVAL, MAX_REPAIR_INTERVAL)
+            }
+            HaltReason::Unreadable(_) | HaltReason::Panicked(_) => ATTEMPT_INTERVAL,
+        };
+        if last_attempt.is_some_and(|at| at.elapsed() < interval) {
             continue;
         }
         last_attempt = Some(Instant::now());
         if shard.is_leader() {
-            transfer_halted_leadership(shard, halted.index).await;
+            transfer_halted_leadership(shard, &halted).await;
         } else if !matches!(halted.reason, HaltReason::Unreadable(_)) {
             // The request fails if the leader is halted too.
             let result = request_snapshot(shard).await;
@@ -68,14 +82,18 @@ async fn handle_halts<M: Machine>(shard: &RaftGroup<M>) {
     }
 }
 
-/// Transfers the leadership to a member that has applied entry `index`, or runs a newer release.
-async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, index: LogIndex) {
+/// Transfers the leadership to a member that has applied the entry, or runs a newer release.
+async fn transfer_halted_leadership<M: Machine>(shard: &RaftGroup<M>, halted: &Halted) {
+    let index = halted.required_index();
+    let is_damaged = matches!(halted.reason, HaltReason::Damaged(_));
     let max_feature_level = shard.0.state.metadata.level.supported();
     let voters = shard.status().voters;
     let candidates =
         hello_members(shard).await.into_iter().filter_map(|(node, hello)| Some((hello?, node)));
     let candidates = candidates.filter(|(hello, node)| {
         voters.contains(node)
+            // The other one may be damaged too.
+            && !(is_damaged && hello.declines_leadership)
             && (hello.applied >= index.0 || hello.max_feature_level > max_feature_level)
     });
     let best =

@@ -233,6 +233,17 @@ impl<M: Machine> RaftGroup<M> {
         self.0.state.halted.lock().as_ref().map(ToString::to_string)
     }
 
+    /// Whether this replica applies no entries, and serves no reads.
+    #[must_use]
+    pub fn is_halted(&self) -> bool {
+        self.0.state.halted_at().is_some()
+    }
+
+    /// Fails if the rows are damaged. They may then be empty ones that stand in for the real ones.
+    pub(super) fn check_intact(&self) -> Result<(), StoreFailure> {
+        self.0.state.rows.damage().map_or(Ok(()), |damage| Err(StoreFailure(damage)))
+    }
+
     /// How many voters make a majority.
     fn majority(&self) -> u32 {
         let metrics = self.0.raft.server_metrics();

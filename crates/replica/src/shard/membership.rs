@@ -369,7 +369,7 @@ pub(super) async fn change<M: Machine>(
         }
     }
     if let MemberChange::Demote { node } | MemberChange::Remove { node } = &change
-        && let Some(halted) = shard.0.state.halted_at()
+        && let Some(halted) = shard.0.state.required_index()
         && let Some(address) = member_progress(shard)?.addresses.get(node)
         && hello_at(shard, address).await.is_some_and(|hello| hello.applied >= halted.0)
     {

@@ -13,8 +13,8 @@
 //! one that receives a snapshot, up to `MAX_LOG_RETENTION_FACTOR` times as much is kept. A member
 //! that needs more gets a snapshot.
 //!
-//! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). When
-//! space is short, the row store is compacted too. Neither needs new writes to go on.
+//! All these sizes shrink with the volume and with its free space (see [`crate::volume`]). The row
+//! store is compacted after bodies were deleted, and when space is short. Neither needs new writes.
 //!
 //! The byte limits apply to all shards together. An idle shard is flushed and purged too, because
 //! segments are deleted oldest first: its few old entries would prevent the deletion of all later
@@ -38,12 +38,12 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::RaftGroup;
 use super::membership::is_sending_snapshot;
-use crate::limits::FLUSH_AFTER_LOG_BYTES;
+use crate::limits::{FLUSH_AFTER_LOG_BYTES, RECLAIM_INTERVAL};
 
 /// How often a replica checks what it can purge.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// After it has freed space in the row store, a replica pauses this many times as long as that
-/// took, and at least for [`PURGE_INTERVAL`].
+/// took.
 const RECLAIM_PAUSE_FACTOR: u32 = 4;
 const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
 
@@ -51,10 +51,12 @@ const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Retention {
     next_purge_at: Instant,
     has_stopped: bool,
-    /// The task that frees space in the row store. It returns whether another may free more.
+    /// The task that frees space in the row store. It returns whether it has replaced files.
     reclaim: Option<JoinHandle<bool>>,
     /// The applied and the relocated index when that task began.
     reclaimed_at: Option<(u64, u64)>,
+    /// When the next one may begin, unless space is short.
+    next_reclaim_at: Instant,
 }
 
 impl Default for Retention {
@@ -64,6 +66,7 @@ impl Default for Retention {
             has_stopped: false,
             reclaim: None,
             reclaimed_at: None,
+            next_reclaim_at: Instant::now() + RECLAIM_INTERVAL,
         }
     }
 }
@@ -74,9 +77,17 @@ impl Retention {
         if self.has_stopped {
             return;
         }
-        if let Some(damage) = shard.damage() {
+        if let Some(damage) = shard.0.log.conflict() {
             self.has_stopped = true;
             stop(shard, &damage).await;
+            return;
+        }
+        if shard.0.state.halt_if_damaged() {
+            // It cannot purge its entries, and they would take the space of the other shards.
+            if shard.0.state.metadata.volume.space().snapshot_room() == 0 {
+                self.has_stopped = true;
+                stop(shard, "the rows are damaged, and the disk has no room for a copy").await;
+            }
             return;
         }
         if shard.0.state.unflushed_bytes.load(Ordering::Relaxed) > FLUSH_AFTER_LOG_BYTES {
@@ -94,14 +105,11 @@ impl Retention {
                 |id: &Option<crate::raft_types::LogId>| id.as_ref().map_or(0, |id| id.index);
             (index(&metrics.last_applied), index(&metrics.snapshot), index(&metrics.purged))
         };
-        if shard.0.state.needs_live_count() {
-            count_live_log_bytes(shard);
-        }
         let relocated = shard.0.state.relocated_index.load(Ordering::Relaxed);
         if shard.0.state.relocation_index(&shard.0.log).is_some() {
             flush(shard).await;
         }
-        self.reclaim_if_short(shard, (applied, relocated)).await;
+        self.reclaim_space(shard, (applied, relocated)).await;
         // A damaged entry can be purged only after its bodies are relocated, so a flush is
         // requested that relocates at least up to that entry.
         let damaged =
@@ -132,28 +140,40 @@ impl Retention {
         shard.0.log.purge_limit().fetch_max(purge_limit, Ordering::Relaxed);
     }
 
-    /// If the volume is short of space, frees the space of deleted rows in the background.
+    /// Frees the space of deleted bodies and rows in the background.
     /// `indexes` are the applied and the relocated index.
-    async fn reclaim_if_short<M: Machine>(&mut self, shard: &RaftGroup<M>, indexes: (u64, u64)) {
+    async fn reclaim_space<M: Machine>(&mut self, shard: &RaftGroup<M>, indexes: (u64, u64)) {
         if let Some(task) = self.reclaim.take_if(|task| task.is_finished())
             && task.await.unwrap_or(false)
         {
             self.reclaimed_at = None;
+            // This drops the last snapshot, which has hard links to the old files.
+            flush(shard).await;
         }
-        let volume = &shard.0.state.metadata.volume;
-        let is_unchanged = self.reclaimed_at == Some(indexes);
+
+        let volume = shard.0.state.metadata.volume.clone();
+        let rows = Arc::clone(&shard.0.state.rows);
+        let is_short = volume.space().is_short();
+        let is_due = if is_short {
+            self.reclaimed_at != Some(indexes)
+        } else {
+            rows.has_dead_bodies() && Instant::now() >= self.next_reclaim_at
+        };
         // A checkpoint that is being read keeps the old files, so a compaction would only add new ones.
-        let is_futile = is_unchanged || shard.0.log.has_purge_hold();
-        if self.reclaim.is_some() || is_futile || !volume.space().is_short() {
+        if !is_due || self.reclaim.is_some() || shard.0.log.has_purge_hold() {
             return;
         }
-        self.reclaimed_at = Some(indexes);
-        // This drops the last snapshot, which has hard links to old files.
-        flush(shard).await;
-        let (id, rows, volume) = (shard.0.id.0, Arc::clone(&shard.0.state.rows), volume.clone());
+
+        self.next_reclaim_at = Instant::now() + RECLAIM_INTERVAL;
+        if is_short {
+            self.reclaimed_at = Some(indexes);
+            // There may be no room for both the old files and the new ones.
+            flush(shard).await;
+        }
+
+        let id = shard.0.id.0;
         let reclaim = move || {
-            // A relocation may use its room at the same time.
-            rows.reclaim_space(&|| volume.space().copy_room() / 2).unwrap_or_else(|error| {
+            rows.reclaim_space(&volume).unwrap_or_else(|error| {
                 tracing::warn!(shard = id, %error, "cannot free the space of deleted rows");
                 false
             })
@@ -181,16 +201,6 @@ fn last_purgeable(
     retention_index.max(damaged.unwrap_or(0)).min(applied).min(flushed).min(relocated)
 }
 
-/// Counts, in the background, the bytes of the bodies in the log that are still needed.
-fn count_live_log_bytes<M: Machine>(shard: &RaftGroup<M>) {
-    let (id, rows) = (shard.0.id.0, Arc::clone(&shard.0.state.rows));
-    tercet_runtime::spawn(run_blocking(move || {
-        if let Err(error) = rows.count_live_log_bytes() {
-            tracing::warn!(shard = id, %error, "cannot count the live bodies in the log");
-        }
-    }));
-}
-
 /// Stops a replica with damage that cannot be repaired. The other members continue.
 pub(super) async fn stop<M: Machine>(shard: &RaftGroup<M>, damage: &str) {
     tracing::error!(
@@ -198,10 +208,6 @@ pub(super) async fn stop<M: Machine>(shard: &RaftGroup<M>, damage: &str) {
         damage,
         "the replica stops: its data is damaged, and the node must be replaced"
     );
-    if shard.0.state.needs_live_count() {
-        // No shard purges the shared log until every shard has counted its live bytes.
-        count_live_log_bytes(shard);
-    }
     if let Err(error) = shard.0.raft.shutdown().await {
         tracing::warn!(shard = shard.0.id.0, %error, "the shard did not stop cleanly");
     }

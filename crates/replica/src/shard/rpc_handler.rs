@@ -112,6 +112,7 @@ impl<M: Machine> RpcHandler<M> {
             }
             Request::ReadIndex => Ok(self.shard.read_index().await?.to_bytes()),
             Request::Body { body } => {
+                self.shard.check_intact()?;
                 // If the body is damaged on this replica too, the response reports it as missing.
                 Ok(self.shard.read_bodies(|rows| rows.body(body)).ok().flatten().to_bytes())
             }
@@ -269,7 +270,8 @@ impl<M: Machine> RpcHandler<M> {
                 || self.shard.is_non_member()
                 || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
-            declines_leadership: self.shard.0.leadership.declines_leadership(),
+            declines_leadership: self.shard.0.leadership.declines_leadership()
+                || self.shard.0.state.rows.damage().is_some(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.level.supported(),
             cluster_id: self.shard.0.state.metadata.cluster_guard.own(),

@@ -10,7 +10,8 @@ use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tercet_machine::{
-    DeliveryReply, Machine, RecoveryState, ShardId, SystemCommand, TimestampMs, Topology,
+    DeliveryReply, Machine, RecoveryState, ShardId, StoreFailure, SystemCommand, TimestampMs,
+    Topology,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ use super::outbox_relay::{OutboxSink, deliver_to};
 use super::proposer::ProposalResult;
 use super::recovery::{self, RecoveryPlan};
 use crate::Urgency;
-use crate::state::StoreScrubStep;
+use crate::state::RowScrub;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -107,6 +108,8 @@ pub struct ShardStatus {
     /// Why this replica cannot apply its next entry, or why it has stopped. It is `None` in normal
     /// operation.
     pub halted: Option<String>,
+    /// Its rows are damaged, and wait for a copy from another replica.
+    pub is_damaged: bool,
     /// What is damaged and being repaired, if anything. The shard serves meanwhile.
     pub repairing: Option<String>,
     /// Whether the replica works.
@@ -147,8 +150,8 @@ pub(crate) trait ShardControl: OutboxSink {
     fn flush(&self, kept_entries: u64) -> BoxFuture<'_, Result<(), ShardError>>;
     /// Checks the bodies in damaged log entries, and quarantines the damaged ones.
     fn on_damaged_entries(&self, entries: &BTreeSet<u64>) -> Result<(), ShardError>;
-    /// Checks the stored bodies from id `from` on, up to `max_bytes`.
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, ShardError>;
+    /// Begins a pass over the files of the row store.
+    fn scrub_rows(&self) -> Result<RowScrub, StoreFailure>;
     fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream;
     fn export_hash(&self, at: Option<u64>) -> ExportStream;
     fn pause_writes(&self, at_most: Duration) -> BoxFuture<'_, Result<u64, ShardError>>;
@@ -170,8 +173,8 @@ fn halted_and_repairing(
 }
 
 impl<M: Machine> RaftGroup<M> {
-    /// Describes damage that cannot be repaired, if there is any. It stops the replica.
-    pub(super) fn damage(&self) -> Option<String> {
+    /// Describes damage that is about to halt or stop the replica, if there is any.
+    fn damage(&self) -> Option<String> {
         self.0.state.rows.damage().or_else(|| self.0.log.conflict())
     }
 
@@ -252,6 +255,7 @@ impl<M: Machine> RaftGroup<M> {
             recovery: self.0.state.recovery(),
             time: self.0.state.time(),
             halted,
+            is_damaged: self.0.state.rows.damage().is_some(),
             repairing,
             health: ReplicaHealth::default(),
         };
@@ -397,8 +401,8 @@ impl<M: Machine> ShardControl for RaftGroup<M> {
         self.0.state.rows.scrub_entries(entries).map_err(ShardError::from)
     }
 
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, ShardError> {
-        self.0.state.rows.scrub_store(from, max_bytes).map_err(ShardError::from)
+    fn scrub_rows(&self) -> Result<RowScrub, StoreFailure> {
+        self.0.state.rows.scrub()
     }
 
     fn export(&self, at: Option<u64>, known_chunks: Vec<Bytes>) -> ExportStream {

@@ -12,7 +12,7 @@ use tercet_machine::{
 };
 
 use crate::log::{BodyLocation, LogEngine, LogJob, MemoryLog, ReadBuffer, ShardLogState};
-use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter, StoreScrubStep};
+use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter};
 
 /// A log that fails all writes while `is_failing` is set.
 pub(super) struct FailingLog {
@@ -95,14 +95,6 @@ impl RowEngine for FailingRows {
         self.inner.relocate_bodies(upto)
     }
 
-    fn live_log_bytes(&self) -> Option<u64> {
-        self.inner.live_log_bytes()
-    }
-
-    fn count_live_log_bytes(&self) -> Result<(), StoreFailure> {
-        self.inner.count_live_log_bytes()
-    }
-
     fn damage(&self) -> Option<String> {
         self.inner.damage()
     }
@@ -117,10 +109,6 @@ impl RowEngine for FailingRows {
 
     fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure> {
         self.inner.scrub_entries(entries)
-    }
-
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure> {
-        self.inner.scrub_store(from, max_bytes)
     }
 
     fn position(&self) -> Result<Position, StoreFailure> {

@@ -21,7 +21,7 @@ use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tercet_machine::{
     AppliedBatch, FeatureLevel, HaltReason, Halted, Host, LoadError, LogIndex, Machine,
-    RecoveryState, Rows, ShardId, TimestampMs,
+    MemoryStore, RecoveryState, Rows, ShardId, TimestampMs,
 };
 use tercet_runtime::run_in_place;
 use tokio::sync::{Notify, watch};
@@ -133,6 +133,11 @@ impl ApplyProgress {
         self.halted.lock().as_ref().map(|halted| halted.index)
     }
 
+    /// See [`Halted::required_index`]. Returns `None` unless the shard is halted.
+    pub(crate) fn required_index(&self) -> Option<LogIndex> {
+        self.halted.lock().as_ref().map(Halted::required_index)
+    }
+
     fn halt(&self, halted: Halted) {
         tracing::error!(
             shard = self.shard.0,
@@ -143,6 +148,22 @@ impl ApplyProgress {
         *self.halted.lock() = Some(halted);
         self.on_halt.notify_one();
         self.notify_reset();
+    }
+
+    /// Halts before the next entry if the rows are damaged, and returns whether they are. The caller
+    /// has locked the host.
+    fn halt_if_damaged_locked(&self) -> bool {
+        let Some(damage) = self.rows.damage() else { return false };
+        if self.halted_at().is_none() {
+            let index = LogIndex(*self.applied_index.borrow() + 1);
+            self.halt(Halted { index, reason: HaltReason::Damaged(damage) });
+        }
+        true
+    }
+
+    /// The result of a batch whose rows could not be read or written. An error stops the process.
+    fn after_store_failure(&self, error: io::Error) -> io::Result<Vec<Answers>> {
+        if self.halt_if_damaged_locked() { Ok(Vec::new()) } else { Err(error) }
     }
 
     fn check_running(&self) -> io::Result<()> {
@@ -162,7 +183,15 @@ impl<M: Machine> AppliedState<M> {
         metadata: NodeMetadata,
     ) -> Result<Self, LoadError> {
         let position = rows.position()?;
-        let host = Host::load(shard, &*rows, metadata.level.supported())?;
+        let level = metadata.level.supported();
+        let host = match Host::load(shard, &*rows, level) {
+            // The replica halts below, so nothing is applied to the empty state.
+            Err(_) if rows.damage().is_some() && position.membership.nodes().count() > 1 => {
+                Host::load(shard, &MemoryStore::default(), level)?
+            }
+            loaded => loaded?,
+        };
+
         let applied_index = position.applied.as_ref().map_or(0, |id| id.index);
         let progress = ApplyProgress {
             shard,
@@ -185,7 +214,19 @@ impl<M: Machine> AppliedState<M> {
             change_listener: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         };
+        progress.halt_if_damaged_locked();
         Ok(Self { host: RwLock::new(host), progress })
+    }
+
+    /// Halts the replica if its rows are damaged, and returns whether they are.
+    pub(crate) fn halt_if_damaged(&self) -> bool {
+        if self.rows.damage().is_none() {
+            return false;
+        }
+
+        // Under the lock no batch is applied, and no snapshot installed.
+        let _host = self.read_host();
+        self.halt_if_damaged_locked()
     }
 
     /// Locks the host for reading, between two batches. If the wait takes long, the runtime moves
@@ -286,14 +327,15 @@ impl<M: Machine> Applier for AppliedState<M> {
         self.check_running()?;
         let batch = match commands.is_empty() {
             true => None,
-            false => match self.apply_batch(&mut host, &commands)? {
-                Ok(batch) => Some(batch),
+            false => match self.apply_batch(&mut host, &commands) {
+                Err(error) => return self.after_store_failure(error),
+                Ok(Ok(batch)) => Some(batch),
                 // One of the entries causes a panic. Those before it can be applied.
-                Err(_) if entries.len() > 1 => {
+                Ok(Err(_)) if entries.len() > 1 => {
                     drop(host);
                     return self.apply_one_by_one(entries);
                 }
-                Err(halted) => {
+                Ok(Err(halted)) => {
                     self.halt(halted);
                     return Ok(Vec::new());
                 }
@@ -329,7 +371,9 @@ impl<M: Machine> Applier for AppliedState<M> {
         }
         if !replies.is_empty() {
             self.notify_changes(rows.as_ref());
-            self.rows.commit(rows, &commands, &position).map_err(io::Error::other)?;
+            if let Err(failure) = self.rows.commit(rows, &commands, &position) {
+                return self.after_store_failure(io::Error::other(failure));
+            }
         }
         if let Some(halted) = halted {
             self.halt(halted);
@@ -399,21 +443,20 @@ impl ApplyProgress {
         Ok(())
     }
 
-    /// The sizes that the log should have, or `None` if the live bodies are not counted yet.
-    fn log_sizes(&self, log: &ShardLog) -> Option<LogSizes> {
-        let live_bytes = self.rows.live_log_bytes()?;
-        Some(self.metadata.volume.space().log_sizes(log.shared_bytes(), live_bytes))
+    /// The sizes that the log should have.
+    fn log_sizes(&self, log: &ShardLog) -> LogSizes {
+        self.metadata.volume.space().log_sizes(log.shared_bytes(), self.rows.live_log_bytes())
     }
 
     /// The last entry that need not be kept; 0 if there is none.
     pub(crate) fn retention_index(&self, log: &ShardLog) -> u64 {
-        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.kept);
+        let bytes = self.log_sizes(log).kept;
         log.last_index_before_tail(bytes, log_entries_kept()).unwrap_or(0)
     }
 
     /// The last entry that is purged even if a slow member lacks it; 0 if there is none.
     pub(crate) fn purge_limit_index(&self, log: &ShardLog) -> u64 {
-        let bytes = self.log_sizes(log).map_or(u64::MAX, |sizes| sizes.limit);
+        let bytes = self.log_sizes(log).limit;
         log.last_index_before_tail(bytes, log_entries_kept() * MAX_LOG_RETENTION_FACTOR)
             .unwrap_or(0)
     }
@@ -427,7 +470,11 @@ impl ApplyProgress {
     /// The entry up to which bodies should be relocated now, so that old entries can be purged.
     /// Returns `None` unless the log is too long.
     pub(crate) fn relocation_index(&self, log: &ShardLog) -> Option<u64> {
-        let sizes = self.log_sizes(log).filter(|_| !self.is_log_held(log))?;
+        if self.is_log_held(log) {
+            return None;
+        }
+
+        let sizes = self.log_sizes(log);
         let relocated = self.relocated_index.load(Ordering::Relaxed);
         let max_entries = log_entries_kept() + log_entries_kept() / LOG_ENTRIES_SLACK_DIVISOR;
         log.last_index_before_tail(sizes.relocate_above, max_entries)
@@ -438,17 +485,12 @@ impl ApplyProgress {
     }
 
     /// The last damaged entry, up to which the log should be purged. Returns `None` if no entry is
-    /// damaged, and also if the live bodies are not counted yet or are too many to copy at once.
+    /// damaged, and also if the live bodies are too many to copy at once.
     pub(crate) fn damaged_purge_index(&self, log: &ShardLog) -> Option<u64> {
         // A purge index of 0 means none, so entry 0 goes together with entry 1.
         let damaged = log.damaged()?.max(1);
         let space = self.metadata.volume.space();
         let max_bytes = space.copy_room().min(KEPT_SEGMENTS * space.segment_bytes());
-        self.rows.live_log_bytes().is_some_and(|live| live <= max_bytes).then_some(damaged)
-    }
-
-    /// Whether the bytes of live bodies must be counted before the log can be purged.
-    pub(crate) fn needs_live_count(&self) -> bool {
-        self.rows.live_log_bytes().is_none()
+        (self.rows.live_log_bytes() <= max_bytes).then_some(damaged)
     }
 }

@@ -49,13 +49,14 @@ impl ApplyLoop {
 
     /// Replaces the rows of a halted shard by those of a member that has applied the entry.
     pub(crate) async fn rebuild(&mut self, snapshot: Snapshot<SnapshotData>) -> io::Result<()> {
-        let (halted_at, snapshot_index) =
-            (self.state.halted_at(), snapshot.meta.last_log_id.map(|id| id.index));
-        if halted_at.is_none_or(|halted_at| snapshot_index < Some(halted_at.0)) {
+        let required = self.state.required_index();
+        let snapshot_index = snapshot.meta.last_log_id.map(|id| id.index);
+        if required.is_none_or(|required| snapshot_index < Some(required.0)) {
             return Ok(());
         }
         run_in_place(|| self.state.install(&snapshot.meta, &snapshot.snapshot))?;
         *self.current.lock() = Some(snapshot);
+        tracing::warn!(shard = self.state.shard.0, "replaced the rows of the halted replica");
         self.catch_up().await
     }
 
@@ -186,7 +187,8 @@ impl RaftStateMachine<Config> for ApplyLoop {
         }
         // A starting node or a follower waits for this snapshot, so the slow relocation of bodies
         // is left out (`upto` is 0).
-        self.snapshot_builder().build(0).await.map(Some)
+        let built = self.snapshot_builder().build(0).await?;
+        Ok(Some(built.unwrap_or_else(|| unavailable(self.state.position.lock().meta()))))
     }
 }
 
@@ -219,29 +221,38 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
             Ordering::Relaxed,
             Ordering::Relaxed,
         );
-        Ok(snapshot)
+        // Raft ignores a snapshot without entries, so it purges nothing for it.
+        Ok(snapshot.unwrap_or_else(|| unavailable(SnapshotMeta::default())))
     }
+}
+
+/// What Raft gets while the rows are damaged. An error would stop it, and the process.
+fn unavailable(meta: SnapshotMeta) -> Snapshot<SnapshotData> {
+    Snapshot { meta, snapshot: SnapshotData::unavailable() }
 }
 
 impl RowSnapshotBuilder {
     /// Copies the message bodies in entries up to `upto` from the log into the row store, flushes
-    /// the rows, and returns a snapshot of them.
-    async fn build(&self, upto: u64) -> Result<Snapshot<SnapshotData>, io::Error> {
+    /// the rows, and returns a snapshot of them. Returns `None` if they are damaged.
+    async fn build(&self, upto: u64) -> io::Result<Option<Snapshot<SnapshotData>>> {
         let rows = Arc::clone(&self.state.rows);
         self.state.unflushed_bytes.store(0, Ordering::Relaxed);
         let relocated = self.state.relocated_index.load(Ordering::Relaxed);
         let flush = move || {
-            if upto > relocated {
-                rows.relocate_bodies(upto)?;
+            let relocation = if upto > relocated { rows.relocate_bodies(upto) } else { Ok(()) };
+            match relocation.and_then(|()| rows.checkpoint()) {
+                Err(_) if rows.damage().is_some() => Ok(None),
+                flushed => flushed.map(Some).map_err(io::Error::other),
             }
-            rows.checkpoint()
         };
-        let flushed = run_blocking(flush).await.map_err(io::Error::other)?;
-        let (position, data) = flushed.map_err(io::Error::other)?;
+        let Some((position, data)) = run_blocking(flush).await.map_err(io::Error::other)?? else {
+            return Ok(None);
+        };
+
         self.state.relocated_index.fetch_max(upto, Ordering::Relaxed);
         let snapshot = Snapshot { meta: position.meta(), snapshot: data };
         set_current(&self.current, &snapshot);
-        Ok(snapshot)
+        Ok(Some(snapshot))
     }
 }
 

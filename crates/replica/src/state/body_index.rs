@@ -34,17 +34,18 @@ pub(super) fn find_many(
 }
 
 /// Adds changes of the index to a write batch. `changes` must be sorted by body. Each item has the
-/// body, its new index entry (`None` deletes it), and whether RocksDB may have an older entry.
+/// body and its new index entry; `None` deletes it.
 pub(super) fn change(
     db: &DB,
     write_lock: &MutexGuard<'_, WriteState>,
     batch: &mut WriteBatch,
-    changes: impl Iterator<Item = (BodyRef, Option<BodyIndexEntry>, bool)>,
+    changes: impl Iterator<Item = (BodyRef, Option<BodyIndexEntry>)>,
 ) -> Result<(), StoreFailure> {
-    let changes = changes.map(|(body, entry, has_older)| StoredChange {
+    let changes = changes.map(|(body, entry)| StoredChange {
         key: body.0.to_be_bytes(),
         value: entry.map(BodyIndexEntry::to_bytes),
-        has_older,
+        // All entries are packed, so a new one replaces any older one.
+        has_older: entry.is_none(),
     });
     PackedRows::of_body_index(db)?.change(write_lock, batch, changes)
 }

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use tercet_machine::{BodyRef, StoreFailure};
 
 use super::bodies::BodyIndexEntry;
-use super::body_index;
 use super::body_relocation::read_log_body;
 use super::memtable::BodyState;
 use super::rocks::RocksRows;
 use super::tables::{BODIES, failed, family, read_options};
+use super::{body_index, body_links};
 
 impl RocksRows {
     /// The index entry of a body. Returns `None` if the body is not in the log.
@@ -23,7 +23,7 @@ impl RocksRows {
     ) -> Result<Option<BodyIndexEntry>, StoreFailure> {
         match self.store.memtables.body(body) {
             Some(BodyState::InLog(entry)) => Ok(Some(entry)),
-            Some(BodyState::Stored(_) | BodyState::Dropped) => Ok(None),
+            Some(BodyState::Stored(_) | BodyState::Link(_) | BodyState::Dropped) => Ok(None),
             None => body_index::find(&self.db(), body),
         }
     }
@@ -40,7 +40,7 @@ impl RocksRows {
         let mut flushed = body_index::find_many(&self.db(), flushed)?.into_iter();
         let entry = |state: Option<BodyState>| match state {
             Some(BodyState::InLog(entry)) => Some(entry),
-            Some(BodyState::Stored(_) | BodyState::Dropped) => None,
+            Some(BodyState::Stored(_) | BodyState::Link(_) | BodyState::Dropped) => None,
             None => flushed.next().flatten(),
         };
         Ok(in_memtables.into_iter().map(entry).collect())
@@ -50,12 +50,21 @@ impl RocksRows {
     pub(super) fn stored_body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
         match self.store.memtables.body(body) {
             Some(BodyState::Stored(bytes)) => return Ok(Some(bytes)),
-            Some(BodyState::Dropped) => return Ok(None),
+            Some(BodyState::Link(_) | BodyState::Dropped) => return Ok(None),
             Some(BodyState::InLog(_)) | None => {}
         }
         let db = self.db();
         let bytes = db.get_cf_opt(family(&db, BODIES)?, body.0.to_be_bytes(), &read_options());
         Ok(bytes.map_err(failed)?.map(Bytes::from))
+    }
+
+    /// The content of a body that shares its bytes with others.
+    pub(super) fn content_of(&self, body: BodyRef) -> Result<Option<BodyRef>, StoreFailure> {
+        match self.store.memtables.body(body) {
+            Some(BodyState::Link(content)) => Ok(Some(content)),
+            Some(_) => Ok(None),
+            None => self.store.read_or_report(|db| body_links::find(db, body)),
+        }
     }
 
     /// Reads a body. Calls `quarantine` before it returns an error that a repair can remove.

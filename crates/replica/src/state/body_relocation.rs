@@ -9,20 +9,17 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use rocksdb::{DB, WriteBatch};
 use tercet_machine::{BodyRef, Rows, StoreFailure};
 
 use super::bodies::BodyIndexEntry;
 use super::body_index;
 use super::engine::RowEngine;
-use super::flush::WriteState;
-use super::live_bytes::BodyTotals;
+use super::flush::RowStore;
+use super::live_bytes;
 use super::quarantine::Quarantine;
-use super::tables::{BODIES, failed, family, no_wal};
-use crate::limits::{
-    COUNT_BATCH_BODIES, MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES,
-};
+use super::tables::{BODIES, failed, family};
+use crate::limits::{MAX_RELOCATION_PAUSE, RELOCATION_BATCH_BODIES, RELOCATION_BATCH_BYTES};
 use crate::log::ShardLog;
 
 /// Reads a body from the log. Returns `None` if the log does not have the entry any more.
@@ -46,20 +43,19 @@ pub(super) fn missing(body: BodyRef) -> StoreFailure {
 }
 
 /// Copies the bodies of entries up to `upto` from the log into the store. Damaged bodies stay in
-/// the index, and are quarantined. Returns the number and the size of the bodies of later entries,
-/// which stay in the log.
+/// the index, and are quarantined.
 pub(super) fn relocate(
     db: &DB,
     log: &ShardLog,
     upto: u64,
-    write_lock: &Mutex<WriteState>,
+    store: &RowStore,
     quarantine: &Quarantine,
-) -> Result<BodyTotals, StoreFailure> {
-    let (mut batch, mut batch_bytes, mut remaining) = (Vec::new(), 0, BodyTotals::default());
+) -> Result<(), StoreFailure> {
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
     let mut throttle = Throttle::start();
     body_index::visit(db, &mut |body, entry| {
         if entry.location.index > upto {
-            remaining.add(u64::from(entry.location.bytes));
             return Ok(());
         }
         let bytes = match read_log_body(log, body, &entry) {
@@ -79,13 +75,12 @@ pub(super) fn relocate(
         batch.push((body, bytes));
         if batch_bytes >= RELOCATION_BATCH_BYTES || batch.len() >= RELOCATION_BATCH_BODIES {
             batch_bytes = 0;
-            store_bodies(db, std::mem::take(&mut batch), write_lock)?;
+            store_bodies(db, std::mem::take(&mut batch), store)?;
             throttle.pause();
         }
         Ok(())
     })?;
-    store_bodies(db, batch, write_lock)?;
-    Ok(remaining)
+    store_bodies(db, batch, store)
 }
 
 /// Deletes the bodies in the quarantine, and returns their number. Nothing else may commit meanwhile.
@@ -95,19 +90,6 @@ pub(super) fn drop_damaged_bodies(rows: &dyn RowEngine) -> Result<usize, StoreFa
     damaged.iter().for_each(|(body, _)| changes.drop_body(*body));
     rows.commit(Some(changes), &[], &rows.position()?)?;
     Ok(damaged.len())
-}
-
-/// Counts the bodies in the log.
-pub(super) fn count_log_bodies(db: &DB) -> Result<BodyTotals, StoreFailure> {
-    let (mut totals, mut throttle) = (BodyTotals::default(), Throttle::start());
-    body_index::visit(db, &mut |_, entry| {
-        totals.add(u64::from(entry.location.bytes));
-        if totals.count.is_multiple_of(COUNT_BATCH_BODIES) {
-            throttle.pause();
-        }
-        Ok(())
-    })?;
-    Ok(totals)
 }
 
 /// Limits background work to half of the time, so that commits continue.
@@ -130,20 +112,24 @@ impl Throttle {
 pub(super) fn store_bodies(
     db: &DB,
     bodies: Vec<(BodyRef, Bytes)>,
-    write_lock: &Mutex<WriteState>,
+    store: &RowStore,
 ) -> Result<(), StoreFailure> {
     let family = family(db, BODIES)?;
-    let mut state = write_lock.lock();
-    let (mut batch, mut index_deletions) =
-        (WriteBatch::default(), Vec::with_capacity(bodies.len()));
+    let mut state = store.write_lock.lock();
+    let mut live_bytes = live_bytes::read(db)?;
+    let mut batch = WriteBatch::default();
+    let mut index_deletions = Vec::with_capacity(bodies.len());
+
     for (body, bytes) in bodies {
-        if body_index::find(db, body)?.is_some() {
+        if let Some(entry) = body_index::find(db, body)? {
             state.has_bodies = true;
             batch.put_cf(family, body.0.to_be_bytes(), bytes);
-            // `None` deletes the index entry; `true` means that RocksDB may have stored it.
-            index_deletions.push((body, None, true));
+            index_deletions.push((body, None));
+            live_bytes -= u64::from(entry.location.bytes);
         }
     }
+
     body_index::change(db, &state, &mut batch, index_deletions.into_iter())?;
-    db.write_opt(batch, &no_wal()).map_err(failed)
+    live_bytes::write(db, &mut batch, live_bytes)?;
+    store.write_batch(db, batch, &mut state)
 }

@@ -1,32 +1,44 @@
-//! Gives back the space of deleted rows and bodies when the volume is short of space.
+//! Gives back the space of deleted rows and bodies.
 //!
-//! RocksDB frees that space only in compactions, and only writes start those. A node that refuses
-//! sends has no writes.
+//! RocksDB frees that space only in compactions, and only writes start those. A node has no writes
+//! after a drain, or while it refuses sends.
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 use tercet_machine::StoreFailure;
 
 use super::tables::{BLOB_GC_FRACTION, BODIES, FAMILIES, failed, family, flush_families};
+use crate::volume::VolumeSpace;
 
-/// A column family is compacted if at least one part in this many is dead.
+/// While space is short, a column family is compacted if at least one part in this many is dead.
 const DEAD_DIVISOR: u64 = 8;
+/// Otherwise the live bodies of blob files are copied only at this share.
+const RELAXED_DEAD_DIVISOR: u64 = 2;
 
-/// Compacts the column families that have much dead data. About `room` bytes of live bodies are
-/// copied at most. Returns whether anything was compacted; another call may then free more.
-pub(super) fn compact_dead(db: &DB, room: u64) -> Result<bool, StoreFailure> {
+/// Compacts the bodies if some are deleted, and while space is short also the other column families that
+/// have much dead data. Returns whether anything was compacted; another call may then free more.
+pub(super) fn compact_dead(db: &DB, space: VolumeSpace) -> Result<bool, StoreFailure> {
     let bodies = family(db, BODIES)?;
     let property = |name: &str| {
         db.property_int_value_cf(bodies, name).map(Option::unwrap_or_default).map_err(failed)
     };
     let blob_bytes = property("rocksdb.live-blob-file-size")?;
     let dead_blob_bytes = property("rocksdb.live-blob-file-garbage-size")?;
+    // A compaction rewrites all tables, with the small bodies in them. That must be worth it.
+    if blob_bytes <= property("rocksdb.live-sst-files-size")? && !space.is_short() {
+        return Ok(false);
+    }
+
     // A compaction copies the live bodies of this fraction of the blob files, oldest first.
     let set_blob_gc = |fraction: f64| {
         let option = ("blob_garbage_collection_age_cutoff", &*format!("{fraction:.6}"));
         db.set_options_cf(bodies, &[option]).map_err(failed)
     };
+    // A relocation may use its room at the same time.
+    let room = space.copy_room() / 2;
     let affordable = (room as f64 / blob_bytes.max(1) as f64).min(1.0);
-    let has_dead_blobs = dead_blob_bytes > blob_bytes / DEAD_DIVISOR;
+    let divisor = if space.is_short() { DEAD_DIVISOR } else { RELAXED_DEAD_DIVISOR };
+    let has_dead_blobs = dead_blob_bytes > blob_bytes / divisor;
+
     flush_families(db)?;
     let files = db.live_files().map_err(failed)?;
     let is_due = |name: &&str| {
@@ -35,6 +47,7 @@ pub(super) fn compact_dead(db: &DB, room: u64) -> Result<bool, StoreFailure> {
         match *name {
             // A few bodies can have most of the bytes.
             BODIES => deletions > 0 || has_dead_blobs,
+            _ if !space.is_short() => false,
             _ => deletions > files().map(|file| file.num_entries).sum::<u64>() / DEAD_DIVISOR,
         }
     };

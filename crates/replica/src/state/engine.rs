@@ -14,6 +14,7 @@ use tercet_machine::{
 use super::snapshot::{SnapshotData, SnapshotWriter};
 use crate::codec;
 use crate::raft_types::{LogId, SnapshotMeta, StoredMembership};
+use crate::volume::Volume;
 
 /// The last applied entry and the members at that entry. Committed together with the rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,14 +44,8 @@ impl Layout for Position {
     }
 }
 
-/// The result of one step of scrubbing a store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StoreScrubStep {
-    /// Bytes read.
-    pub bytes: u64,
-    /// The id of the body at which the next step begins, or `None` if all bodies were read.
-    pub next: Option<u64>,
-}
+/// One pass over the files of a store. Each step verifies a file, and returns its size in bytes.
+pub(crate) type RowScrub = Box<dyn Iterator<Item = Result<u64, StoreFailure>> + Send>;
 
 /// The rows and message bodies of a shard, and their position in the log.
 ///
@@ -88,23 +83,23 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure>;
 
     /// The live bytes of the log: the size of all bodies in it that are still needed, over all
-    /// shards of the process. Returns `None` until all shards have counted them after the process
-    /// started.
-    fn live_log_bytes(&self) -> Option<u64>;
+    /// shards of the process.
+    fn live_log_bytes(&self) -> u64 {
+        0
+    }
 
-    /// Counts this shard's bodies in the log, unless that is done or under way. This is slow,
-    /// because it pauses to leave time for other work.
-    fn count_live_log_bytes(&self) -> Result<(), StoreFailure>;
+    /// Whether bodies were deleted whose space [`Self::reclaim_space`] may free.
+    fn has_dead_bodies(&self) -> bool {
+        false
+    }
 
-    /// Frees the space of deleted rows and bodies, and counts the live bodies in the log again.
-    /// This is slow. `room` returns the bytes that it may write before it frees any. Returns
-    /// whether another call may free more. A store in memory does nothing.
-    fn reclaim_space(&self, _room: &dyn Fn() -> u64) -> Result<bool, StoreFailure> {
+    /// Frees the space of deleted bodies, and if `volume` is short of space also that of deleted rows.
+    /// This is slow. Returns whether files were replaced; another call may then free more.
+    fn reclaim_space(&self, _volume: &Volume) -> Result<bool, StoreFailure> {
         Ok(false)
     }
 
-    /// Describes damage that cannot be repaired from another replica, if there is any. This replica
-    /// must stop then.
+    /// Describes damage that only [`Self::install`] repairs, if there is any.
     fn damage(&self) -> Option<String>;
 
     /// The bodies that are known to be damaged, each with its error. Readers cannot get them until
@@ -118,9 +113,10 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
     /// damaged.
     fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure>;
 
-    /// Reads about `max_bytes` of the bodies in the store, from body `from` on. Fails if one is
-    /// damaged.
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure>;
+    /// Begins a pass over the files. What it finds becomes [`Self::damage`].
+    fn scrub(&self) -> Result<RowScrub, StoreFailure> {
+        Ok(Box::new(std::iter::empty()))
+    }
 
     /// Makes all commits durable, and returns a copy of the store.
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure>;

@@ -7,9 +7,12 @@
 //!  thread           wait for the fsync of the entries ─> one write batch ─> drop the memtable
 //! ```
 //! A flush waits for the log's fsync, so that RocksDB is never ahead of the log after a power
-//! failure. A failed flush stops the replica; the next start replays the changes from the log.
+//! failure. A failed flush stops the replica, unless it has met damage; the next start replays the
+//! changes from the log.
 
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use futures::executor::block_on;
@@ -18,10 +21,12 @@ use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, WriteBatch};
 use tercet_machine::{DenseKeyRange, Layout as _, StoreFailure};
 
-use super::body_index;
-use super::memtable::{BodyState, Memtable, Memtables};
+use super::body_flush;
+use super::damage::Damage;
+use super::live_bytes::{self, LivePart};
+use super::memtable::{Memtable, Memtables};
 use super::packed_rows::{PackedRows, StoredChange};
-use super::tables::{BODIES, POSITION, ROWS, failed, family, no_wal};
+use super::tables::{POSITION, ROWS, failed, family, no_wal};
 use crate::log::ShardLog;
 
 /// The state behind the store's write lock. The lock is held for each read-modify-write of RocksDB
@@ -31,6 +36,7 @@ pub(super) struct WriteState {
     /// Whether RocksDB may hold message bodies. Only then must a dropped body be deleted there too.
     /// Most stores never hold any, because the bodies stay in the Raft log.
     pub has_bodies: bool,
+    pub live_bytes: LivePart,
 }
 
 /// The database of a shard, and the changes that it does not have yet.
@@ -40,6 +46,9 @@ pub(super) struct RowStore {
     pub memtables: Memtables,
     /// The key range of the rows that are packed into shared records (see `packed_rows`).
     pub dense: Option<DenseKeyRange>,
+    /// Whether a compaction may free the space of deleted bodies.
+    pub has_dead_bodies: AtomicBool,
+    pub damage: Damage,
 }
 
 impl RowStore {
@@ -65,15 +74,43 @@ impl RowStore {
         }
     }
 
+    /// As [`Self::read`]. A failure means that the rows are damaged.
+    pub(super) fn read_or_report<T>(
+        &self,
+        read: impl Fn(&DB) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        self.read(read).inspect_err(|failure| self.damage.report_read(failure))
+    }
+
+    /// Reports a damaged file of the database in `db_dir`, unless another one has replaced it.
+    pub(super) fn report_damage_in(&self, db_dir: &Path, failure: &StoreFailure) {
+        if self.db().path() == db_dir {
+            self.damage.report_read(failure);
+        }
+    }
+
+    /// Writes a batch, and updates this database's part of the live bytes.
+    pub(super) fn write_batch(
+        &self,
+        db: &DB,
+        batch: WriteBatch,
+        state: &mut WriteState,
+    ) -> Result<(), StoreFailure> {
+        db.write_opt(batch, &no_wal()).map_err(failed)?;
+        // Another database may have replaced `db` meanwhile.
+        state.live_bytes.set(self.read(live_bytes::read)?);
+        Ok(())
+    }
+
     fn write(&self, memtable: &Memtable) -> Result<(), StoreFailure> {
         let db = self.db();
-        let (rows, bodies) = (family(&db, ROWS)?, family(&db, BODIES)?);
+        let rows = family(&db, ROWS)?;
         let mut state = self.write_lock.lock();
         // Allocated at its full size, because growing would copy the content.
         let mut batch = WriteBatch::with_capacity_bytes(memtable.batch_bytes());
-        // The rows and the bodies are each iterated only once, because most of them are not in the
-        // processor's cache any more. Items for a later step are set aside on the way.
-        let (mut other_rows, mut bodies_outside_log) = (Vec::new(), Vec::new());
+
+        // The rows are iterated only once, because most of them are not in the processor's cache any more.
+        let mut other_rows = Vec::new();
         let dense_rows = memtable.rows().filter_map(|(key, value, has_older)| {
             if self.dense.is_some_and(|dense| dense.contains(key)) {
                 return Some(StoredChange { key, value, has_older });
@@ -88,29 +125,15 @@ impl RowStore {
                 None => batch.delete_cf(rows, key),
             }
         }
-        let index_changes = memtable.bodies().filter_map(|(body, state, has_older)| {
-            if let BodyState::InLog(entry) = state {
-                return Some((body, Some(*entry), has_older));
-            }
-            bodies_outside_log.push((body, state));
-            has_older.then_some((body, None, true))
-        });
-        body_index::change(&db, &state, &mut batch, index_changes)?;
-        for (body, body_state) in bodies_outside_log {
-            let key = body.0.to_be_bytes();
-            match body_state {
-                BodyState::Stored(bytes) => {
-                    state.has_bodies = true;
-                    batch.put_cf(bodies, key, bytes);
-                }
-                BodyState::Dropped if state.has_bodies => batch.delete_cf(bodies, key),
-                BodyState::Dropped | BodyState::InLog(_) => {}
-            }
-        }
+
+        let has_deleted = body_flush::write(&db, &mut state, &mut batch, memtable)?;
         if let Some(position) = memtable.position() {
             batch.put_cf(family(&db, POSITION)?, POSITION, position.to_bytes());
         }
-        db.write_opt(batch, &no_wal()).map_err(failed)
+
+        self.write_batch(&db, batch, &mut state)?;
+        self.has_dead_bodies.fetch_or(has_deleted, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -183,7 +206,7 @@ impl Flusher {
             (Arc::clone(&self.store), self.log.clone(), Arc::clone(&memtable));
         let flush = move || {
             block_on(log.wait_durable(upto)).map_err(failed)?;
-            store.write(&frozen)?;
+            store.write(&frozen).inspect_err(|failure| store.damage.report_write(failure))?;
             store.memtables.drop_frozen();
             Ok(())
         };
@@ -208,7 +231,12 @@ impl Flusher {
     pub(super) fn discard(&self) -> Result<(), StoreFailure> {
         // The lock keeps another flush from writing old changes into the new database.
         let mut last = self.last.lock();
-        last.wait()?;
+        let flushed = last.wait();
+        if self.store.damage.get().is_none() {
+            flushed?;
+        }
+
+        *last = LastFlush::Done;
         self.store.memtables.clear();
         Ok(())
     }

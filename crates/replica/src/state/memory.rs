@@ -10,7 +10,7 @@ use tercet_machine::{
     StoreFailure,
 };
 
-use super::engine::{Position, RowEngine, StoreScrubStep};
+use super::engine::{Position, RowEngine};
 use super::snapshot::{SnapshotData, SnapshotWriter};
 use crate::log::RowsFile;
 
@@ -105,14 +105,6 @@ impl RowEngine for MemoryRows {
         Ok(())
     }
 
-    fn live_log_bytes(&self) -> Option<u64> {
-        Some(0)
-    }
-
-    fn count_live_log_bytes(&self) -> Result<(), StoreFailure> {
-        Ok(())
-    }
-
     fn damage(&self) -> Option<String> {
         None
     }
@@ -127,10 +119,6 @@ impl RowEngine for MemoryRows {
 
     fn scrub_entries(&self, _: &BTreeSet<u64>) -> Result<(), StoreFailure> {
         Ok(())
-    }
-
-    fn scrub_store(&self, _: u64, _: u64) -> Result<StoreScrubStep, StoreFailure> {
-        Ok(StoreScrubStep::default())
     }
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {

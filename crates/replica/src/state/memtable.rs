@@ -28,6 +28,7 @@ use super::bloom::BloomFilter;
 use super::bodies::BodyIndexEntry;
 use super::engine::Position;
 use super::gaps::{self, Gaps};
+use super::live_bytes::{LiveBytes, LivePart};
 use super::packed_rows::StoredRow;
 use crate::limits::MIN_MEMTABLE_BYTES;
 
@@ -56,12 +57,18 @@ pub(super) enum BodyState {
     InLog(BodyIndexEntry),
     /// The body is stored with the rows.
     Stored(Bytes),
+    /// The body has the bytes of this content (see `body_links`).
+    Link(BodyRef),
     Dropped,
 }
 
 impl BodyState {
     fn bytes(&self) -> usize {
         ROW_OVERHEAD_BYTES + if let Self::Stored(bytes) = self { bytes.len() } else { 0 }
+    }
+
+    fn log_bytes(&self) -> u64 {
+        if let Self::InLog(entry) = self { entry.location.bytes.into() } else { 0 }
     }
 }
 
@@ -79,6 +86,12 @@ pub(super) struct Memtable {
     /// Contains all keys of `rows`.
     filter: BloomFilter,
     bodies: BTreeMap<BodyRef, BodyEntry>,
+    /// The number of links to each content. Invariant: `bodies` has these contents.
+    links: BTreeMap<BodyRef, usize>,
+    /// The size of those of `bodies` that are in the log.
+    log_bytes: u64,
+    /// Whether a body was dropped that this memtable did not have.
+    has_dropped_older: bool,
     /// The position of the last commit.
     position: Option<Position>,
     bytes: usize,
@@ -134,21 +147,42 @@ impl Memtable {
     }
 
     fn change_body(&mut self, body: BodyRef, state: BodyState) {
+        if let BodyState::Link(content) = state {
+            *self.links.entry(content).or_default() += 1;
+        }
         self.bytes += state.bytes();
+        self.log_bytes += state.log_bytes();
+
         let is_dropped = matches!(state, BodyState::Dropped);
-        match self.bodies.entry(body) {
+        let replaced = match self.bodies.entry(body) {
             Entry::Vacant(vacant) => {
+                self.has_dropped_older |= is_dropped;
                 vacant.insert(BodyEntry { state, has_older: is_dropped });
+                return;
+            }
+            Entry::Occupied(existing) if is_dropped && !existing.get().has_older => {
+                self.bytes -= state.bytes();
+                existing.remove().state
             }
             Entry::Occupied(mut existing) => {
-                self.bytes -= existing.get().state.bytes();
-                if is_dropped && !existing.get().has_older {
-                    self.bytes -= state.bytes();
-                    existing.remove();
-                } else {
-                    existing.get_mut().state = state;
-                }
+                std::mem::replace(&mut existing.get_mut().state, state)
             }
+        };
+
+        self.bytes -= replaced.bytes();
+        self.log_bytes -= replaced.log_bytes();
+        if let BodyState::Link(content) = replaced {
+            self.remove_link(content);
+        }
+    }
+
+    /// The last link takes the content out of this memtable. An older one that has it keeps its own.
+    fn remove_link(&mut self, content: BodyRef) {
+        let links = self.links.get_mut(&content).expect("each link is counted");
+        *links -= 1;
+        if *links == 0 {
+            self.links.remove(&content);
+            self.change_body(content, BodyState::Dropped);
         }
     }
 
@@ -234,13 +268,14 @@ pub(super) fn visit_merged(
 #[derive(Clone, Debug)]
 pub(super) struct MemtableBudget {
     used: Arc<AtomicUsize>,
+    pub(super) live_bytes: LiveBytes,
     /// A shard's memtable is flushed at this size.
     memtable_bytes: usize,
 }
 
 impl MemtableBudget {
     pub(super) fn new(memtable_bytes: usize) -> Self {
-        Self { used: Arc::default(), memtable_bytes }
+        Self { used: Arc::default(), live_bytes: LiveBytes::default(), memtable_bytes }
     }
 }
 
@@ -250,9 +285,19 @@ struct Tables {
     frozen: Option<Arc<Memtable>>,
     /// Ranges in which neither the memtables nor RocksDB have a row.
     gaps: Mutex<Gaps>,
+    live_bytes: LivePart,
 }
 
 impl Tables {
+    fn new(budget: &MemtableBudget) -> Self {
+        Self { live_bytes: budget.live_bytes.new_part(), ..Self::default() }
+    }
+
+    fn publish_live_bytes(&mut self) {
+        let frozen_bytes = self.frozen.as_ref().map_or(0, |frozen| frozen.log_bytes);
+        self.live_bytes.set(self.active.log_bytes + frozen_bytes);
+    }
+
     /// The newest version of a row. `to_sort_key` is called only if a memtable may have the row.
     fn row(&self, key: &[u8], to_sort_key: impl FnOnce() -> SortKey) -> Option<Option<Bytes>> {
         let hash = key_hash(key);
@@ -291,7 +336,7 @@ impl LockedMemtables<'_> {
         stored: impl Fn(ScanRange<'_>) -> S,
         visit: RowVisitor<'_>,
     ) -> Result<(), StoreFailure> {
-        let Tables { active, frozen, gaps } = &*self.tables;
+        let Tables { active, frozen, gaps, .. } = &*self.tables;
         let newer = |part: ScanRange<'_>| {
             let frozen = frozen.as_ref().map(|frozen| frozen.scan(&part));
             let rows = MergedRows {
@@ -309,7 +354,7 @@ impl LockedMemtables<'_> {
 
 impl Memtables {
     pub(super) fn new(budget: MemtableBudget) -> Self {
-        Self { tables: RwLock::default(), budget, scanned_rows: AtomicU64::new(0) }
+        Self { tables: RwLock::new(Tables::new(&budget)), budget, scanned_rows: AtomicU64::new(0) }
     }
 
     /// Adds a commit. Returns whether the active memtable should be flushed.
@@ -330,7 +375,10 @@ impl Memtables {
         });
         bodies.for_each(|(body, state)| active.change_body(body, state));
         active.position = Some(position);
-        let MemtableBudget { used, memtable_bytes } = &self.budget;
+        tables.publish_live_bytes();
+
+        let active = &tables.active;
+        let MemtableBudget { used, memtable_bytes, .. } = &self.budget;
         used.fetch_add(active.bytes, Ordering::Relaxed);
         let used = used.fetch_sub(bytes_before, Ordering::Relaxed) - bytes_before;
         // All shards together may use as much as two full memtables.
@@ -355,6 +403,11 @@ impl Memtables {
         let tables = self.tables.read_recursive();
         let frozen = || tables.frozen.as_ref()?.bodies.get(&body);
         tables.active.bodies.get(&body).or_else(frozen).map(|entry| entry.state.clone())
+    }
+
+    /// Whether a flush may free the space of bodies.
+    pub(super) fn has_dropped_older(&self) -> bool {
+        self.tables.read_recursive().active.has_dropped_older
     }
 
     /// The position of the last commit. `None` means that the caller must look in RocksDB.
@@ -393,13 +446,17 @@ impl Memtables {
 
     /// Removes the frozen memtable, which is in RocksDB now.
     pub(super) fn drop_frozen(&self) {
-        let frozen = self.tables.write().frozen.take();
+        let mut tables = self.tables.write();
+        let frozen = tables.frozen.take();
+        tables.publish_live_bytes();
+        drop(tables);
+
         self.budget.used.fetch_sub(frozen.map_or(0, |table| table.bytes), Ordering::Relaxed);
     }
 
     /// Discards all changes, because other rows replace the whole store.
     pub(super) fn clear(&self) {
-        let tables = std::mem::take(&mut *self.tables.write());
+        let tables = std::mem::replace(&mut *self.tables.write(), Tables::new(&self.budget));
         let frozen_bytes = tables.frozen.map_or(0, |table| table.bytes);
         self.budget.used.fetch_sub(tables.active.bytes + frozen_bytes, Ordering::Relaxed);
     }

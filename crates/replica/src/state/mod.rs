@@ -14,24 +14,34 @@ mod applied_state;
 mod apply_loop;
 mod bloom;
 mod bodies;
+mod body_flush;
 mod body_index;
+mod body_links;
 mod body_reader;
 mod body_relocation;
 mod change_listener;
 mod compaction;
+mod damage;
+#[cfg(test)]
+mod damage_tests;
 mod engine;
+mod file_checksums;
 mod flush;
 mod gaps;
 #[cfg(test)]
 mod gaps_tests;
 mod live_bytes;
+mod manifest;
 #[cfg(feature = "simulation")]
 mod memory;
 mod memtable;
 #[cfg(test)]
+mod mixed_load_tests;
+#[cfg(test)]
 mod model_tests;
 mod offline_reader;
 mod packed_rows;
+mod position_file;
 mod quarantine;
 mod rocks;
 mod row_snapshot;
@@ -46,7 +56,7 @@ mod two_phase_read;
 pub(crate) use applied_state::{AppliedState, Applier};
 pub(crate) use apply_loop::ApplyLoop;
 pub use change_listener::ChangeListener;
-pub(crate) use engine::{Position, RowEngine, StoreScrubStep, visit_all};
+pub(crate) use engine::{Position, RowEngine, RowScrub, visit_all};
 #[cfg(feature = "simulation")]
 pub(crate) use memory::MemoryRows;
 pub(crate) use offline_reader::read_checkpoint_topology;

@@ -17,7 +17,7 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, Snapshot, WriteBatch
 use tercet_machine::{DenseKeyRange, StoreFailure, Writer};
 
 use super::flush::WriteState;
-use super::tables::{BODY_INDEX, PACKED_ROWS, ROWS, failed, family};
+use super::tables::{BODY_INDEX, BODY_LINKS, PACKED_ROWS, ROWS, failed, family};
 
 /// Rows that can share a record.
 const ROWS_PER_RECORD: usize = 16;
@@ -76,9 +76,18 @@ impl<'db> PackedRows<'db> {
 
     /// The index of bodies in the log.
     pub(super) fn of_body_index(db: &'db DB) -> Result<Self, StoreFailure> {
+        Self::by_body(db, BODY_INDEX)
+    }
+
+    /// The links of bodies that share their bytes.
+    pub(super) fn of_body_links(db: &'db DB) -> Result<Self, StoreFailure> {
+        Self::by_body(db, BODY_LINKS)
+    }
+
+    fn by_body(db: &'db DB, name: &str) -> Result<Self, StoreFailure> {
         Ok(Self {
             db,
-            packed: family(db, BODY_INDEX)?,
+            packed: family(db, name)?,
             unpacked: None,
             key_bytes: size_of::<u64>(),
             max_packed_value_bytes: usize::MAX,

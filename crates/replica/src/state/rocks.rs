@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  dir/CURRENT         name of the database directory, replaced by rename
+//!  dir/POSITION        a copy of the position, in case the database does not open
 //!  dir/rows-7/         the database
 //!  dir/checkpoint-9/   the newest snapshot (hard links)
 //!  dir/incoming-10/    a snapshot that is being received
@@ -18,7 +19,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -32,25 +33,31 @@ use tercet_machine::{
 };
 
 use super::bodies::{BodyIndexEntry, EntrySlices};
-use super::body_relocation::{count_log_bodies, read_log_body, relocate, store_bodies};
+use super::body_relocation::{read_log_body, relocate, store_bodies};
 use super::compaction::compact_dead;
-use super::engine::{Position, RowEngine, StoreScrubStep, read_position};
+use super::damage::{Damage, corruption, shows_damage};
+use super::engine::{Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
-use super::live_bytes::{BodyTotals, ShardLiveBytes};
 use super::memtable::{BodyState, Memtables};
 use super::offline_reader::read_position_offline;
 use super::packed_rows::PackedRows;
+use super::position_file::PositionFile;
 use super::quarantine::Quarantine;
 use super::row_snapshot::RowSnapshot;
-use super::scrub::{scrub_log_entries, scrub_stored};
+use super::scrub::{scrub_file, scrub_log_entries};
 use super::snapshot::{SnapshotData, SnapshotWriter};
-use super::snapshot_bodies::{LogBodies, snapshot_writer};
+use super::snapshot_bodies::{CheckpointOrigin, snapshot_writer};
 use super::tables::{BODIES, BODY_INDEX, POSITION, ROWS, RocksBudget, failed, family, open_db};
+use super::{file_checksums, live_bytes};
 use crate::data_dir::{damaged_file, read_file, replace_file};
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_SMALL_BODY_BYTES};
 use crate::log::ShardLog;
+use crate::volume::Volume;
 
 pub(super) const CURRENT: &str = "CURRENT";
+const ROWS_FOLDER: &str = "rows";
+/// The folder of the empty database that stands in for one that does not open.
+const STAND_IN: &str = "empty-0";
 
 /// The rows of one shard.
 pub(crate) struct RocksRows {
@@ -61,16 +68,17 @@ pub(crate) struct RocksRows {
     /// The number in the name of the next directory.
     next_number: AtomicU64,
     pub(super) log: ShardLog,
-    live_bytes: ShardLiveBytes,
+    position_file: PositionFile,
     pub(super) quarantine: Arc<Quarantine>,
-    /// The first error that cannot be repaired from other replicas.
-    damage: Mutex<Option<String>>,
 }
 
 impl RocksRows {
     /// Opens or creates the rows in `dir`, and deletes the remains of interrupted snapshots. `log`
     /// has the bodies. `dense` is the state machine's range of keys that are packed into shared
-    /// records. If the rows are damaged, it fails and deletes nothing.
+    /// records.
+    ///
+    /// If the database does not open, its files stay, and an empty one with [`RowEngine::damage`] stands
+    /// in for it. This fails instead if the position is lost too, or if no other member exists.
     pub(crate) fn open(
         dir: &Path,
         budget: RocksBudget,
@@ -78,39 +86,57 @@ impl RocksRows {
         dense: Option<DenseKeyRange>,
     ) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        // RocksDB deletes the tables that its manifest does not list, and takes a truncated manifest
-        // for an older one. So the rows are checked before they are opened for writing.
-        let applied = read_position_offline(dir)?.and_then(|position| position.applied);
-        if let Some(purged) = log.state().purged.filter(|purged| Some(*purged) > applied) {
-            let reason = format!("its rows lack entry {}, which the log has purged", purged.index);
-            return Err(damaged_file(dir, reason));
+        let opened = open_current(dir, &budget, &log, dense);
+        let error =
+            match opened.and_then(|db| Self::new(dir, db, budget.clone(), log.clone(), dense)) {
+                Ok(rows) => return Ok(rows),
+                Err(error) if shows_damage(&failed(&error)) => error,
+                Err(error) => return Err(error),
+            };
+
+        // Until the first checkpoint there is no such file, and the log has all entries.
+        let position = PositionFile::in_dir(dir).read().unwrap_or_default();
+        if position.applied < log.state().purged || position.membership.nodes().count() == 1 {
+            return Err(error);
         }
-        let stored_name = read_file(&dir.join(CURRENT))?;
-        let current = stored_name.as_deref().unwrap_or("rows-0");
-        let db = open_db(&dir.join(current), &budget, dense).map_err(io::Error::other)?;
-        if stored_name.is_none() {
-            replace_file(&dir.join(CURRENT), current)?;
-        }
-        let highest_number = delete_remains(dir, current)?;
-        let is_empty = |name| is_empty(&db, name).map_err(io::Error::other);
-        let live_bytes = ShardLiveBytes::new(budget.live_bytes.clone(), is_empty(BODY_INDEX)?);
-        let write_state = WriteState { has_bodies: !is_empty(BODIES)? };
+
+        delete_folders(dir, |name| !name.starts_with(ROWS_FOLDER))?;
+        let empty = open_db(&dir.join(STAND_IN), &budget, dense).map_err(io::Error::other)?;
+        let rows = Self::new(dir, empty, budget, log, dense)?;
+        rows.commit(None, &[], &position).map_err(io::Error::other)?;
+        rows.store.damage.report_read(&failed(error));
+        Ok(rows)
+    }
+
+    fn new(
+        dir: &Path,
+        db: DB,
+        budget: RocksBudget,
+        log: ShardLog,
+        dense: Option<DenseKeyRange>,
+    ) -> io::Result<Self> {
+        let mut live_bytes = budget.memtables.live_bytes.new_part();
+        live_bytes.set(live_bytes::read(&db).map_err(io::Error::other)?);
+        let has_bodies = !is_empty(&db, BODIES).map_err(io::Error::other)?;
+        let highest_number = folders(dir)?.into_iter().map(|(_, number)| number).max();
+
         let store = Arc::new(RowStore {
             db: RwLock::new(Arc::new(db)),
-            write_lock: Mutex::new(write_state),
+            write_lock: Mutex::new(WriteState { has_bodies, live_bytes }),
             memtables: Memtables::new(budget.memtables.clone()),
             dense,
+            has_dead_bodies: AtomicBool::new(true),
+            damage: Damage::default(),
         });
         Ok(Self {
             dir: dir.to_owned(),
             budget,
             flusher: Flusher::new(Arc::clone(&store), log.clone()),
             store,
-            next_number: AtomicU64::new(highest_number.saturating_add(1)),
+            next_number: AtomicU64::new(highest_number.unwrap_or(0).saturating_add(1)),
             log,
-            live_bytes,
+            position_file: PositionFile::in_dir(dir),
             quarantine: Arc::default(),
-            damage: Mutex::new(None),
         })
     }
 
@@ -149,59 +175,65 @@ impl RocksRows {
         self.store.write_lock.lock().has_bodies = true;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
+        self.position_file.reset(&read_position_of(&db)?)?;
+
         let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        let old = self.store.memtables.forget_gaps(swap);
-        // The live bytes are reset only after the swap. Before it, a count of the old database that
-        // is still running could overwrite them.
-        self.live_bytes.clear();
-        *self.damage.lock() = None;
-        let old_path = old.path().to_owned();
-        drop(old);
+        drop(self.store.memtables.forget_gaps(swap));
+        self.store.write_lock.lock().live_bytes.set(0);
+        self.store.has_dead_bodies.store(true, Ordering::Relaxed);
+        self.store.damage.clear();
+
         // If readers still use the old database, the next start deletes the rest.
-        if let Err(error) = fs::remove_dir_all(&old_path) {
-            let dir = old_path.display();
+        let deleted = delete_folders(&self.dir, |other| {
+            other == STAND_IN || (other.starts_with(ROWS_FOLDER) && other != name)
+        });
+        if let Err(error) = deleted {
+            let dir = self.dir.display();
             tracing::warn!(%dir, %error, "could not delete the replaced rows yet");
         }
         Ok(())
     }
 
-    /// Updates the live bytes with the result of `count`. If another database replaces this one
-    /// meanwhile, the result and its errors are ignored.
-    pub(super) fn recount_bodies(
+    /// Runs `work`, which may write, on a database that has all commits.
+    fn with_flushed<T>(
         &self,
-        count: impl FnOnce(&DB) -> Result<BodyTotals, StoreFailure>,
-    ) -> Result<(), StoreFailure> {
-        // `Err(None)` means that the database was replaced.
-        let counted = self.live_bytes.recount(|| {
-            self.flusher.flush().map_err(Some)?;
-            let db = self.db();
-            let counted = count(&db);
-            if Arc::ptr_eq(&db, &self.db()) { counted.map_err(Some) } else { Err(None) }
-        });
-        counted.or_else(|failure| failure.map_or(Ok(()), Err))
+        work: impl Fn(&DB) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        if let Some(damage) = self.store.damage.get() {
+            return Err(StoreFailure(damage));
+        }
+
+        self.flusher.flush()?;
+        self.store.read(work).inspect_err(|failure| self.store.damage.report_write(failure))
     }
 
-    /// Where a changed body is stored. Small bodies are stored with the rows, because an index
-    /// entry would be as large.
-    fn body_state(entries: &EntrySlices, change: BodyChange) -> BodyState {
-        let bytes = match change {
-            BodyChange::Keep(bytes) => bytes,
-            BodyChange::Drop => return BodyState::Dropped,
-        };
-        match entries.locate(&bytes) {
-            Some(location) if bytes.len() > MAX_SMALL_BODY_BYTES => {
-                BodyState::InLog(BodyIndexEntry { location, checksum: crc32fast::hash(&bytes) })
-            }
-            _ => BodyState::Stored(entries.detach(bytes)),
-        }
+    /// Makes a checkpoint of `db`, and verifies its manifest.
+    fn checkpoint_of(&self, db: &DB) -> Result<(Position, SnapshotData), StoreFailure> {
+        let path = self.new_path("checkpoint");
+        let copied = Checkpoint::new(db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
+        copied.map_err(|error| match error.as_ref().contains("No such file") {
+            true => corruption(error),
+            false => failed(error),
+        })?;
+        let data = SnapshotData::of_dir(path.clone()).map_err(failed)?;
+        file_checksums::list(&path)?;
+
+        // The checkpoint may include commits after the caller's flush.
+        let copy = DB::open_cf_for_read_only(&Options::default(), &path, [POSITION], false);
+        let position = copy.map_err(failed).and_then(|copy| read_position_of(&copy))?;
+
+        let quarantine = Arc::clone(&self.quarantine);
+        let origin =
+            CheckpointOrigin::new(path, db.path(), self.log.clone(), &self.store, quarantine);
+        Ok((position, data.with_origin(Arc::new(origin))))
     }
 
     pub(super) fn is_dense(&self, key: &[u8]) -> bool {
         self.store.dense.is_some_and(|dense| dense.contains(key))
     }
 
-    /// Reads a body. Damage that can be repaired goes to `quarantine`. Any other error stops the
-    /// replica.
+    /// Reads a body. Damage that can be repaired goes to `quarantine`. Any other error is damage
+    /// of the rows.
     pub(super) fn read_body_or_record_damage(
         &self,
         body: BodyRef,
@@ -223,9 +255,46 @@ impl RocksRows {
         if let Err(failure) = &result
             && !is_repairable.get()
         {
-            self.damage.lock().get_or_insert_with(|| failure.0.clone());
+            self.store.damage.report_read(failure);
         }
         result
+    }
+
+    /// Reads a body or a content that has bytes of its own.
+    fn unlinked_body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
+        self.read_body_or_record_damage(body, |entry, failure| {
+            self.quarantine.add(body, entry, failure);
+        })
+    }
+
+    fn flushed_row(&self, db: &DB, key: &[u8]) -> Result<Option<Bytes>, StoreFailure> {
+        if self.is_dense(key) {
+            return PackedRows::of_rows(db, self.store.dense)?.get(key);
+        }
+        let row = db.get_cf_opt(family(db, ROWS)?, key, &super::tables::read_options());
+        Ok(row.map_err(failed)?.map(Bytes::from))
+    }
+
+    fn flushed_rows(&self, db: &DB, keys: &[&Key]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
+        if keys.iter().any(|key| self.is_dense(key)) {
+            return PackedRows::of_rows(db, self.store.dense)?
+                .get_many(keys.iter().map(AsRef::as_ref));
+        }
+        if crate::memory_only::is_on() {
+            // A multi-get does not report which rows need the disk.
+            return keys.iter().map(|key| self.flushed_row(db, key)).collect();
+        }
+
+        // RocksDB misses existing rows if unsorted keys are passed as sorted.
+        let is_sorted = keys.is_sorted();
+        let family = family(db, ROWS)?;
+        let mut rows = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(MAX_MULTI_GET_ROWS) {
+            for row in db.batched_multi_get_cf(family, keys.iter().copied(), is_sorted) {
+                rows.push(row.map_err(failed)?.map(|slice| Bytes::copy_from_slice(&slice)));
+            }
+        }
+        Ok(rows)
     }
 }
 
@@ -234,12 +303,7 @@ impl RowSource for RocksRows {
         if let Some(row) = self.store.memtables.row(key) {
             return Ok(row);
         }
-        let db = self.db();
-        if self.is_dense(key) {
-            return PackedRows::of_rows(&db, self.store.dense)?.get(key);
-        }
-        let row = db.get_cf_opt(family(&db, ROWS)?, key, &super::tables::read_options());
-        Ok(row.map_err(failed)?.map(Bytes::from))
+        self.store.read_or_report(|db| self.flushed_row(db, key))
     }
 
     fn get_many(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
@@ -249,32 +313,11 @@ impl RowSource for RocksRows {
         if flushed.is_empty() {
             return Ok(in_memtables.into_iter().flatten().collect());
         }
-        let db = self.db();
-        if flushed.iter().any(|key| self.is_dense(key)) {
-            let rows = PackedRows::of_rows(&db, self.store.dense)?;
-            let mut flushed = rows.get_many(flushed.iter().map(AsRef::as_ref))?.into_iter();
-            let row = |newest: Option<_>| newest.unwrap_or_else(|| flushed.next().flatten());
-            return Ok(in_memtables.into_iter().map(row).collect());
-        }
-        if crate::memory_only::is_on() {
-            // A multi-get does not report which rows need the disk.
-            let row = |(key, newest): (&Key, Option<_>)| newest.map_or_else(|| self.get(key), Ok);
-            return keys.iter().zip(in_memtables).map(row).collect();
-        }
-        // RocksDB misses existing rows if unsorted keys are passed as sorted.
-        let is_sorted = flushed.is_sorted();
-        let rows = family(&db, ROWS)?;
-        let multi_get =
-            |keys: &[&Key]| db.batched_multi_get_cf(rows, keys.iter().copied(), is_sorted);
-        let mut flushed = flushed.chunks(MAX_MULTI_GET_ROWS).flat_map(multi_get);
-        let row = |newest: Option<Option<Bytes>>| match newest {
-            Some(newest) => Ok(newest),
-            None => {
-                let slice = flushed.next().transpose().map_err(failed)?.flatten();
-                Ok(slice.map(|slice| Bytes::copy_from_slice(&slice)))
-            }
-        };
-        in_memtables.into_iter().map(row).collect()
+
+        let mut flushed =
+            self.store.read_or_report(|db| self.flushed_rows(db, &flushed))?.into_iter();
+        let rows = in_memtables.into_iter();
+        Ok(rows.map(|newest| newest.unwrap_or_else(|| flushed.next().flatten())).collect())
     }
 
     fn scan_range(&self, range: ScanRange<'_>, visit: RowVisitor<'_>) -> Result<(), StoreFailure> {
@@ -285,7 +328,7 @@ impl RowSource for RocksRows {
         let stored = |part: ScanRange<'_>| {
             rows.scan(Some((part.from, part.to)), part.is_descending, is_one_time)
         };
-        memtables.visit(range, stored, visit)
+        memtables.visit(range, stored, visit).inspect_err(|it| self.store.damage.report_read(it))
     }
 
     fn bodies(&self, bodies: &[BodyRef]) -> Result<Vec<Option<Bytes>>, StoreFailure> {
@@ -303,9 +346,10 @@ impl RowSource for RocksRows {
     }
 
     fn body(&self, body: BodyRef) -> Result<Option<Bytes>, StoreFailure> {
-        self.read_body_or_record_damage(body, |entry, failure| {
-            self.quarantine.add(body, entry, failure);
-        })
+        if let Some(bytes) = self.unlinked_body(body)? {
+            return Ok(Some(bytes));
+        }
+        self.content_of(body)?.map_or(Ok(None), |content| self.unlinked_body(content))
     }
 }
 
@@ -320,18 +364,11 @@ impl RowEngine for RocksRows {
         let (rows, bodies) = rows.unwrap_or_default().into_changes();
         let rows = rows
             .map(|row| RowChange { value: row.value.map(|value| entries.detach(value)), ..row });
-        let (mut added, mut dropped) = (BodyTotals::default(), 0);
-        let bodies = bodies.map(|(body, change)| {
-            let state = Self::body_state(&entries, change);
-            match &state {
-                BodyState::InLog(entry) => added.add(u64::from(entry.location.bytes)),
-                BodyState::Stored(_) => {}
-                BodyState::Dropped => dropped += 1,
-            }
-            (body, state)
-        });
-        let is_full = self.store.memtables.commit(rows, bodies, position.clone());
-        self.live_bytes.commit(added, dropped);
+        let mut contents = BTreeSet::new();
+        let bodies =
+            bodies.flat_map(|(body, change)| body_states(&entries, body, change, &mut contents));
+
+        let is_full = self.store.memtables.commit(rows, bodies.flatten(), position.clone());
         if is_full { self.flusher.start_if_idle() } else { Ok(()) }
     }
 
@@ -353,34 +390,34 @@ impl RowEngine for RocksRows {
     }
 
     fn relocate_bodies(&self, upto: u64) -> Result<(), StoreFailure> {
-        self.recount_bodies(|db| {
-            relocate(db, &self.log, upto, &self.store.write_lock, &self.quarantine)
+        self.with_flushed(|db| relocate(db, &self.log, upto, &self.store, &self.quarantine))
+    }
+
+    fn live_log_bytes(&self) -> u64 {
+        self.budget.memtables.live_bytes.total()
+    }
+
+    fn has_dead_bodies(&self) -> bool {
+        self.store.memtables.has_dropped_older()
+            || self.store.has_dead_bodies.load(Ordering::Relaxed)
+    }
+
+    fn reclaim_space(&self, volume: &Volume) -> Result<bool, StoreFailure> {
+        self.with_flushed(|db| {
+            let has_dead_bodies = self.store.has_dead_bodies.swap(false, Ordering::Relaxed);
+            if !has_dead_bodies && !volume.space().is_short() {
+                return Ok(false);
+            }
+
+            let _turn = self.budget.compaction_turn.lock();
+            let has_compacted = compact_dead(db, volume.space())?;
+            self.store.has_dead_bodies.fetch_or(has_compacted, Ordering::Relaxed);
+            Ok(has_compacted)
         })
     }
 
-    fn live_log_bytes(&self) -> Option<u64> {
-        self.budget.live_bytes.bytes()
-    }
-
-    fn count_live_log_bytes(&self) -> Result<(), StoreFailure> {
-        if !self.live_bytes.start_count() {
-            return Ok(());
-        }
-        // The shared log is not purged until every shard is counted, so a failed count is treated
-        // as 0 live bytes.
-        self.recount_bodies(count_log_bodies).inspect_err(|_| self.live_bytes.clear())
-    }
-
-    fn reclaim_space(&self, room: &dyn Fn() -> u64) -> Result<bool, StoreFailure> {
-        // The estimate is too high after bodies were deleted that are larger than the average.
-        self.recount_bodies(count_log_bodies)?;
-        let _turn = self.budget.compaction_turn.lock();
-        self.store.read(|db| compact_dead(db, room()))
-    }
-
     fn damage(&self) -> Option<String> {
-        let unreadable = self.damage.lock().clone();
-        unreadable.or_else(|| {
+        self.store.damage.get().or_else(|| {
             self.quarantine.overflow()?;
             // While the database is replaced, all bodies can seem damaged. `quarantine` drops the
             // entries of bodies that no longer exist.
@@ -405,39 +442,34 @@ impl RowEngine for RocksRows {
                 return Ok(false);
             }
             // The index entry may be in a memtable.
-            self.flusher.flush()?;
-            store_bodies(&self.db(), vec![(body, bytes.clone())], &self.store.write_lock)?;
+            self.with_flushed(|db| store_bodies(db, vec![(body, bytes.clone())], &self.store))?;
             self.quarantine.remove(body);
         }
         Ok(true)
     }
 
     fn scrub_entries(&self, entries: &BTreeSet<u64>) -> Result<(), StoreFailure> {
-        self.flusher.flush()?;
-        scrub_log_entries(&self.db(), &self.log, entries, &self.quarantine)
+        self.with_flushed(|db| scrub_log_entries(db, &self.log, entries, &self.quarantine))
     }
 
-    fn scrub_store(&self, from: u64, max_bytes: u64) -> Result<StoreScrubStep, StoreFailure> {
-        self.store.read(|db| scrub_stored(db, from, max_bytes)).inspect_err(|failure| {
-            self.damage.lock().get_or_insert_with(|| failure.0.clone());
-        })
+    fn scrub(&self) -> Result<RowScrub, StoreFailure> {
+        // Only the manifest of a checkpoint is at rest. The checkpoint would pin its files, so it is not kept.
+        let (db_dir, files) = self.with_flushed(|db| {
+            let (_, copy) = self.checkpoint_of(db)?;
+            Ok((db.path().to_owned(), copy.stored_files()?))
+        })?;
+
+        let store = Arc::downgrade(&self.store);
+        let steps = files.into_iter();
+        Ok(Box::new(
+            steps.map_while(move |file| Some(scrub_file(&*store.upgrade()?, &db_dir, &file))),
+        ))
     }
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
-        self.flusher.flush()?;
-        let path = self.store.read(|db| {
-            let path = self.new_path("checkpoint");
-            let copied =
-                Checkpoint::new(db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
-            copied.map(|()| path).map_err(failed)
-        })?;
-        // The position is read from the checkpoint, which may include commits after the flush
-        // above.
-        let copy = DB::open_cf_for_read_only(&Options::default(), &path, [POSITION], false);
-        let position = copy.map_err(failed).and_then(|copy| read_position_of(&copy))?;
-        let quarantine = Arc::clone(&self.quarantine);
-        let bodies = LogBodies::new(path.clone(), self.log.clone(), &self.store, quarantine);
-        Ok((position, SnapshotData::of_dir(path).map_err(failed)?.with_bodies(Arc::new(bodies))))
+        let (position, data) = self.with_flushed(|db| self.checkpoint_of(db))?;
+        self.position_file.advance(&position)?;
+        Ok((position, data))
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
@@ -445,7 +477,7 @@ impl RowEngine for RocksRows {
         let source = data
             .dir()
             .ok_or_else(|| StoreFailure("the snapshot is not in a directory".to_owned()))?;
-        let path = self.new_path("rows");
+        let path = self.new_path(ROWS_FOLDER);
         fs::rename(source, &path).map_err(failed)?;
         let db = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
         if !is_empty(&db, BODY_INDEX)? {
@@ -456,7 +488,7 @@ impl RowEngine for RocksRows {
 
     fn clear(&self) -> Result<(), StoreFailure> {
         self.flusher.discard()?;
-        let path = self.new_path("rows");
+        let path = self.new_path(ROWS_FOLDER);
         let db = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
         self.replace_db(&path, db)
     }
@@ -481,21 +513,79 @@ impl RowEngine for RocksRows {
     }
 }
 
-/// Deletes replaced databases, checkpoints and partly received snapshots. Files with other names stay.
-/// Returns the highest number in a name.
-fn delete_remains(dir: &Path, current: &str) -> io::Result<u64> {
-    let mut highest_number = 0;
+/// The new state of a body, and before it that of its content, unless `contents` of the commit has that.
+fn body_states(
+    entries: &EntrySlices,
+    body: BodyRef,
+    change: BodyChange,
+    contents: &mut BTreeSet<BodyRef>,
+) -> [Option<(BodyRef, BodyState)>; 2] {
+    match change {
+        BodyChange::Share(content, bytes) if bytes.len() > MAX_SMALL_BODY_BYTES => [
+            contents.insert(content).then(|| (content, place_of(entries, bytes))),
+            Some((body, BodyState::Link(content))),
+        ],
+        BodyChange::Keep(bytes) | BodyChange::Share(_, bytes) => {
+            [None, Some((body, place_of(entries, bytes)))]
+        }
+        BodyChange::Drop => [None, Some((body, BodyState::Dropped))],
+    }
+}
+
+/// Small bodies are stored with the rows, because an index entry would be as large.
+fn place_of(entries: &EntrySlices, bytes: Bytes) -> BodyState {
+    match entries.locate(&bytes) {
+        Some(location) if bytes.len() > MAX_SMALL_BODY_BYTES => {
+            BodyState::InLog(BodyIndexEntry { location, checksum: crc32fast::hash(&bytes) })
+        }
+        _ => BodyState::Stored(entries.detach(bytes)),
+    }
+}
+
+/// Opens or creates the database in `dir`, and then deletes all other folders.
+fn open_current(
+    dir: &Path,
+    budget: &RocksBudget,
+    log: &ShardLog,
+    dense: Option<DenseKeyRange>,
+) -> io::Result<DB> {
+    // RocksDB deletes the tables that its manifest does not list, and takes a truncated manifest
+    // for an older one. So the rows are checked before they are opened for writing.
+    let applied = read_position_offline(dir)?.and_then(|position| position.applied);
+    if let Some(purged) = log.state().purged.filter(|purged| Some(*purged) > applied) {
+        let reason = format!("its rows lack entry {}, which the log has purged", purged.index);
+        return Err(damaged_file(dir, reason));
+    }
+
+    let stored_name = read_file(&dir.join(CURRENT))?;
+    let current = stored_name.as_deref().unwrap_or("rows-0");
+    let db = open_db(&dir.join(current), budget, dense).map_err(io::Error::other)?;
+    if stored_name.is_none() {
+        replace_file(&dir.join(CURRENT), current)?;
+    }
+
+    delete_folders(dir, |name| name != current)?;
+    Ok(db)
+}
+
+/// The names and numbers of the databases, checkpoints and received snapshots in `dir`.
+fn folders(dir: &Path) -> io::Result<Vec<(String, u64)>> {
+    let mut folders = Vec::new();
     for item in fs::read_dir(dir)? {
-        let item = item?;
-        let name = item.file_name().to_string_lossy().into_owned();
-        let Some((kind, number)) = name.rsplit_once('-') else { continue };
-        let Ok(number) = number.parse::<u64>() else { continue };
-        highest_number = highest_number.max(number);
-        if name != current && matches!(kind, "rows" | "checkpoint" | "incoming") {
-            fs::remove_dir_all(item.path())?;
+        let name = item?.file_name().to_string_lossy().into_owned();
+        if let Some((ROWS_FOLDER | "checkpoint" | "incoming" | "empty", number)) = name.rsplit_once('-')
+            // RocksDB builds a checkpoint under such a name.
+            && let Ok(number) = number.trim_end_matches(".tmp").parse()
+        {
+            folders.push((name, number));
         }
     }
-    Ok(highest_number)
+    Ok(folders)
+}
+
+fn delete_folders(dir: &Path, is_unneeded: impl Fn(&str) -> bool) -> io::Result<()> {
+    let mut unneeded = folders(dir)?.into_iter().filter(|(name, _)| is_unneeded(name));
+    unneeded.try_for_each(|(name, _)| fs::remove_dir_all(dir.join(name)))
 }
 
 fn is_empty(db: &DB, name: &str) -> Result<bool, StoreFailure> {

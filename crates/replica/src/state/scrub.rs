@@ -1,22 +1,24 @@
-//! Scrubbing of message bodies: reads them in the background, to find damage while other replicas
+//! Scrubbing of a row store: reads it in the background, to find damage while other replicas
 //! still have the bytes.
 //!
 //! Bodies in the log are part of its entries, which the log scrubs itself. For each damaged entry
 //! the bodies in it are checked, and the damaged ones are quarantined (listed for repair from
-//! another replica). Bodies in the store are read, so that RocksDB verifies its checksums. Damage
-//! there stops the replica, as it does when a normal read finds it.
+//! another replica). The files of RocksDB are read whole, and compared with their checksums.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::path::Path;
 
-use rocksdb::{DB, ReadOptions};
+use rocksdb::DB;
 use tercet_machine::StoreFailure;
 
-use super::bodies::decode_body_ref;
 use super::body_index;
 use super::body_relocation::read_log_body;
-use super::engine::StoreScrubStep;
+use super::file_checksums::StoredFile;
+use super::flush::RowStore;
 use super::quarantine::Quarantine;
-use super::tables::{BODIES, failed, family};
+use super::tables::failed;
 use crate::log::ShardLog;
 
 /// Checks the bodies in these entries of the log.
@@ -39,26 +41,16 @@ pub(super) fn scrub_log_entries(
     })
 }
 
-/// Reads about `max_bytes` of the bodies in the store, from body `from` on.
-pub(super) fn scrub_stored(
-    db: &DB,
-    from: u64,
-    max_bytes: u64,
-) -> Result<StoreScrubStep, StoreFailure> {
-    let mut options = ReadOptions::default();
-    options.fill_cache(false);
-    // Each step uses a new iterator, because a long-lived one would pin deleted files and memory.
-    let mut bodies = db.raw_iterator_cf_opt(family(db, BODIES)?, options);
-    let mut step = StoreScrubStep::default();
-    bodies.seek(from.to_be_bytes());
-    while let Some((key, value)) = bodies.item() {
-        if step.bytes >= max_bytes {
-            step.next = Some(decode_body_ref(key)?.0);
-            break;
-        }
-        step.bytes += (key.len() + value.len()) as u64;
-        bodies.next();
-    }
-    bodies.status().map_err(failed)?;
-    Ok(step)
+/// Verifies a file that the database in `db_dir` has had. Returns the bytes read.
+pub(super) fn scrub_file(
+    store: &RowStore,
+    db_dir: &Path,
+    file: &StoredFile,
+) -> Result<u64, StoreFailure> {
+    let verified = match File::open(db_dir.join(&file.name)) {
+        // A compaction has replaced it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        opened => file.verify(opened.map_err(failed)?),
+    };
+    verified.inspect_err(|failure| store.report_damage_in(db_dir, failure))
 }

@@ -12,9 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use tercet_machine::StoreFailure;
 
 use super::bodies::BODIES_FILE;
+use super::file_checksums::{self, StoredFile};
 use crate::limits::BACKUP_CHUNK_BYTES;
 
 /// A table or blob file never changes. It begins or ends with something random within so many bytes:
@@ -57,13 +60,17 @@ enum SnapshotStorage {
     Memory(Arc<BTreeMap<String, Bytes>>),
 }
 
-/// The bodies of a snapshot that are in the log.
-pub(super) trait BodiesSource: Send + Sync {
-    /// Begins to read them. The log is held until the reader is dropped. This blocks the thread.
+/// The replica that has made a snapshot.
+pub(super) trait SnapshotOrigin: Send + Sync {
+    /// Begins to read the bodies in the log, which is held until the reader is dropped. This blocks
+    /// the thread.
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>>;
 
     /// Whether a read has failed.
     fn has_failed(&self) -> bool;
+
+    /// Records that the snapshot cannot be read, and returns the reader's error.
+    fn fail(&self, failure: StoreFailure) -> io::Error;
 }
 
 /// Produces [`BODIES_FILE`] from the log.
@@ -94,7 +101,7 @@ pub(crate) struct SnapshotData {
     pub files: Vec<SnapshotFile>,
     storage: SnapshotStorage,
     /// `None` if the files have all bodies.
-    bodies: Option<Arc<dyn BodiesSource>>,
+    origin: Option<Arc<dyn SnapshotOrigin>>,
 }
 
 impl std::fmt::Debug for SnapshotData {
@@ -110,23 +117,45 @@ impl SnapshotData {
     /// A snapshot of all files in a directory, which it owns from now on.
     pub(crate) fn of_dir(dir: PathBuf) -> io::Result<Self> {
         let files = files_in(&dir)?;
-        Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), bodies: None })
+        Ok(Self { files, storage: SnapshotStorage::Dir(Arc::new(OwnedDir(dir))), origin: None })
     }
 
-    /// Adds the bodies that are in the log.
-    pub(super) fn with_bodies(self, bodies: Arc<dyn BodiesSource>) -> Self {
-        Self { bodies: Some(bodies), ..self }
+    pub(super) fn with_origin(self, origin: Arc<dyn SnapshotOrigin>) -> Self {
+        Self { origin: Some(origin), ..self }
+    }
+
+    /// What a damaged replica has instead of a snapshot. It cannot be opened.
+    pub(super) fn unavailable() -> Self {
+        Self::of_memory(BTreeMap::new())
+    }
+
+    /// The files that have a checksum.
+    pub(super) fn stored_files(&self) -> Result<Vec<StoredFile>, StoreFailure> {
+        self.dir().map_or(Ok(Vec::new()), file_checksums::list)
+    }
+
+    fn fail(&self, failure: StoreFailure) -> io::Error {
+        match &self.origin {
+            Some(origin) => origin.fail(failure),
+            None => io::Error::other(failure),
+        }
     }
 
     /// Begins to read the snapshot with its bodies. This blocks the thread.
     pub(crate) fn open(&self) -> io::Result<SnapshotReader> {
-        let bodies = self.bodies.clone().map(BodiesSource::open).transpose()?;
+        if self.files.is_empty() {
+            return Err(io::Error::other("the rows of this replica are damaged"));
+        }
+
+        let stored = self.stored_files().map_err(|failure| self.fail(failure))?;
+        let unverified = Mutex::new(stored.into_iter().map(|it| (it.name.clone(), it)).collect());
+        let bodies = self.origin.clone().map(SnapshotOrigin::open).transpose()?;
         let mut files = self.files.clone();
         files.extend(bodies.iter().map(|bodies| SnapshotFile {
             name: BODIES_FILE.to_owned(),
             bytes: bodies.file_bytes(),
         }));
-        Ok(SnapshotReader { files, bodies, data: self.clone() })
+        Ok(SnapshotReader { files, bodies, unverified, data: self.clone() })
     }
 
     /// Whether the files are gone or truncated, or a body could not be read, so that a newer
@@ -140,7 +169,7 @@ impl SnapshotData {
         {
             return true;
         }
-        self.bodies.as_ref().is_some_and(|bodies| bodies.has_failed())
+        self.origin.as_ref().is_some_and(|origin| origin.has_failed())
     }
 
     pub(crate) fn of_memory(files: BTreeMap<String, Bytes>) -> Self {
@@ -149,7 +178,7 @@ impl SnapshotData {
             .map(|(name, bytes)| SnapshotFile { name: name.clone(), bytes: bytes.len() as u64 });
         let files_in_order = list.collect();
         let storage = SnapshotStorage::Memory(Arc::new(files));
-        Self { files: files_in_order, storage, bodies: None }
+        Self { files: files_in_order, storage, origin: None }
     }
 
     /// Reads up to `count` bytes of a file from `offset` on. Fails if the file is shorter than
@@ -192,6 +221,7 @@ pub(crate) struct SnapshotReader {
     /// All files, in the order in which they must be sent.
     pub files: Vec<SnapshotFile>,
     bodies: Option<Box<dyn BodiesReader>>,
+    unverified: Mutex<BTreeMap<String, StoredFile>>,
     data: SnapshotData,
 }
 
@@ -202,7 +232,7 @@ impl SnapshotReader {
             return Ok(bodies.chunks());
         }
         let mut hash = Sha256::new_with_prefix(&file.name).chain_update(file.bytes.to_be_bytes());
-        if file.name.ends_with(".sst") || file.name.ends_with(".blob") {
+        if file_checksums::is_immutable(&file.name) {
             for offset in [0, file.bytes.saturating_sub(FINGERPRINT_BYTES as u64)] {
                 hash.update(self.data.read(&file.name, offset, FINGERPRINT_BYTES)?);
             }
@@ -219,8 +249,21 @@ impl SnapshotReader {
         Ok((0..file.bytes.div_ceil(BACKUP_CHUNK_BYTES).max(1)).map(chunk).collect())
     }
 
-    /// Reads about `count` bytes of a file, and at least one. This blocks the thread.
+    /// Verifies a whole file when it is first read, so a backup does not read the files that it has.
+    fn verify_once(&self, name: &str) -> io::Result<()> {
+        let mut unverified = self.unverified.lock();
+        if let Some(file) = unverified.get(name)
+            && let Some(dir) = self.data.dir()
+        {
+            file.verify(File::open(dir.join(name))?).map_err(|failure| self.data.fail(failure))?;
+            unverified.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Reads about `count` bytes of a file, and at least one. Fails if it is damaged. This blocks the thread.
     pub(crate) fn read(&self, name: &str, offset: u64, count: usize) -> io::Result<Bytes> {
+        self.verify_once(name)?;
         let bytes = match &self.bodies {
             Some(bodies) if name == BODIES_FILE => bodies.read(offset, count)?,
             _ => self.data.read(name, offset, count)?,
@@ -255,6 +298,8 @@ fn is_safe_name(name: &str) -> bool {
 pub(crate) struct SnapshotWriter {
     /// The bytes of each file that have arrived.
     received: BTreeMap<String, u64>,
+    /// The checksums of those bytes, until they are verified.
+    digests: BTreeMap<String, crc_fast::Digest>,
     target: WriterTarget,
 }
 
@@ -268,12 +313,20 @@ impl SnapshotWriter {
     /// Creates the directory `dir`. `bodies` stores the bodies in the database in it.
     pub(super) fn of_dir(dir: PathBuf, bodies: Box<dyn BodiesSink>) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
-        Ok(Self { received: BTreeMap::new(), target: WriterTarget::Dir(bodies, OwnedDir(dir)) })
+        Ok(Self {
+            received: BTreeMap::new(),
+            digests: BTreeMap::new(),
+            target: WriterTarget::Dir(bodies, OwnedDir(dir)),
+        })
     }
 
     #[cfg_attr(not(feature = "simulation"), expect(dead_code, reason = "for simulated disks"))]
     pub(super) const fn in_memory() -> Self {
-        Self { received: BTreeMap::new(), target: WriterTarget::Memory(BTreeMap::new()) }
+        Self {
+            received: BTreeMap::new(),
+            digests: BTreeMap::new(),
+            target: WriterTarget::Memory(BTreeMap::new()),
+        }
     }
 
     /// Bytes of a file that were received already.
@@ -288,6 +341,10 @@ impl SnapshotWriter {
             return Err(io::Error::other("a snapshot file has an unsafe name"));
         }
         let has_bodies = self.received(BODIES_FILE) > 0;
+        if name == BODIES_FILE && !chunk.is_empty() {
+            self.verify_files()?;
+        }
+
         match &mut self.target {
             WriterTarget::Dir(..) if name == BODIES_FILE && chunk.is_empty() => {}
             WriterTarget::Dir(bodies, _) if name == BODIES_FILE => bodies.write(chunk)?,
@@ -299,6 +356,10 @@ impl SnapshotWriter {
                 file.write_all(chunk)?;
                 // One fsync of all files at the end would take long, and delay the log's fsyncs.
                 file.sync_data()?;
+                self.digests
+                    .entry(name.to_owned())
+                    .or_insert_with(file_checksums::new_digest)
+                    .update(chunk);
             }
             WriterTarget::Memory(files) => {
                 files.entry(name.to_owned()).or_default().extend_from_slice(chunk);
@@ -308,15 +369,28 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Syncs and returns the snapshot. Fails if its database does not open, or lacks a body.
-    pub(crate) fn finish(self) -> io::Result<SnapshotData> {
+    /// Verifies the files of the database, before it is opened for the first time.
+    fn verify_files(&mut self) -> io::Result<()> {
+        let digests = std::mem::take(&mut self.digests);
+        let WriterTarget::Dir(_, dir) = &self.target else { return Ok(()) };
+        if digests.is_empty() {
+            return Ok(());
+        }
+
+        let files = file_checksums::list(&dir.0).map_err(io::Error::other)?;
+        files.iter().try_for_each(|file| file.check(&digests[&file.name])).map_err(io::Error::other)
+    }
+
+    /// Syncs and returns the snapshot. Fails if a file is damaged, or a body is missing.
+    pub(crate) fn finish(mut self) -> io::Result<SnapshotData> {
+        self.verify_files()?;
         match self.target {
             WriterTarget::Dir(mut bodies, dir) => {
                 bodies.finish()?;
                 File::open(&dir.0)?.sync_all()?;
                 let files = files_in(&dir.0)?;
                 let storage = SnapshotStorage::Dir(Arc::new(dir));
-                Ok(SnapshotData { files, storage, bodies: None })
+                Ok(SnapshotData { files, storage, origin: None })
             }
             WriterTarget::Memory(files) => Ok(SnapshotData::of_memory(
                 files.into_iter().map(|(name, bytes)| (name, bytes.freeze())).collect(),

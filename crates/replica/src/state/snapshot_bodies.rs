@@ -9,7 +9,7 @@
 //! is then deleted, because it points into the sender's log.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -20,21 +20,24 @@ use sha2::{Digest as _, Sha256};
 use tercet_machine::{BodyRef, DenseKeyRange, StoreFailure, Writer};
 
 use super::bodies::{BodyIndexEntry, decode_bodies, encode_body, ends_chunk};
-use super::body_index;
 use super::body_relocation::{missing, read_log_body};
+use super::damage::is_corruption;
 use super::flush::RowStore;
 use super::offline_reader::open_read_only;
 use super::quarantine::Quarantine;
-use super::snapshot::{BackupChunk, BodiesReader, BodiesSink, BodiesSource, SnapshotWriter};
+use super::snapshot::{BackupChunk, BodiesReader, BodiesSink, SnapshotOrigin, SnapshotWriter};
 use super::tables::{
     BODIES, BODY_INDEX, RocksBudget, failed, family, flush_families, no_wal, open_db,
 };
+use super::{body_index, live_bytes};
 use crate::limits::MAX_BACKUP_CHUNK_BYTES;
 use crate::log::{PurgeHold, ShardLog};
 
-/// The bodies that a checkpoint has in the log.
-pub(super) struct LogBodies {
+/// The log and the store that a checkpoint was made of.
+pub(super) struct CheckpointOrigin {
     checkpoint_dir: PathBuf,
+    /// The database with which the checkpoint shares its files.
+    db_dir: PathBuf,
     log: ShardLog,
     /// Has the bodies that were relocated or repaired after the checkpoint.
     store: Weak<RowStore>,
@@ -44,9 +47,10 @@ pub(super) struct LogBodies {
     has_failed: AtomicBool,
 }
 
-impl LogBodies {
+impl CheckpointOrigin {
     pub(super) fn new(
         checkpoint_dir: PathBuf,
+        db_dir: &Path,
         log: ShardLog,
         store: &Arc<RowStore>,
         quarantine: Arc<Quarantine>,
@@ -54,17 +58,13 @@ impl LogBodies {
         let store = Arc::downgrade(store);
         Self {
             checkpoint_dir,
+            db_dir: db_dir.to_owned(),
             log,
             store,
             quarantine,
             chunks: OnceLock::new(),
             has_failed: false.into(),
         }
-    }
-
-    fn fail(&self, failure: StoreFailure) -> io::Error {
-        self.has_failed.store(true, Ordering::Relaxed);
-        io::Error::other(failure)
     }
 
     /// Opens the checkpoint's body index, and returns it with the chunks of the file.
@@ -95,7 +95,7 @@ impl LogBodies {
     }
 }
 
-impl BodiesSource for LogBodies {
+impl SnapshotOrigin for CheckpointOrigin {
     fn open(self: Arc<Self>) -> io::Result<Box<dyn BodiesReader>> {
         let _hold = self.log.hold();
         let (index, chunks) = self.open_index().map_err(|failure| self.fail(failure))?;
@@ -106,10 +106,20 @@ impl BodiesSource for LogBodies {
     fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
+
+    fn fail(&self, failure: StoreFailure) -> io::Error {
+        self.has_failed.store(true, Ordering::Relaxed);
+        if is_corruption(&failure)
+            && let Some(store) = self.store.upgrade()
+        {
+            store.report_damage_in(&self.db_dir, &failure);
+        }
+        io::Error::other(failure)
+    }
 }
 
 struct LogBodiesReader {
-    source: Arc<LogBodies>,
+    source: Arc<CheckpointOrigin>,
     index: DB,
     chunks: Arc<[BodiesChunk]>,
     /// Where the last read ended.
@@ -280,6 +290,10 @@ impl BodiesSink for BodyLoader {
         let mut db = self.take_db().map_err(io::Error::other)?;
         let lacks = &mut |body: BodyRef, _| Err(failed(format!("body {} is missing", body.0)));
         body_index::visit_after(&db, self.last, lacks).map_err(io::Error::other)?;
+
+        let mut batch = WriteBatch::default();
+        live_bytes::write(&db, &mut batch, 0).map_err(io::Error::other)?;
+        db.write_opt(batch, &no_wal()).map_err(io::Error::other)?;
         flush_families(&db).map_err(io::Error::other)?;
         // The next opening creates an empty one.
         db.drop_cf(BODY_INDEX).map_err(io::Error::other)

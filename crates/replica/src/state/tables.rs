@@ -5,7 +5,8 @@
 //!  packed_rows   rows that share records (see `packed_rows`)
 //!  bodies        bodies that are small, or were relocated from the log
 //!  body_index    where the Raft log has the other message bodies
-//!  position      the last applied entry and the membership, as of the last flush
+//!  body_links    the bodies that share their bytes with others
+//!  position      the last applied entry, the membership and the live bytes, as of the last flush
 //! ```
 //! There is no write-ahead log: the Raft log has all changes until they are flushed. All column
 //! families are flushed together, so they always agree.
@@ -21,7 +22,6 @@ use rocksdb::{
 };
 use tercet_machine::{DenseKeyRange, StoreFailure};
 
-use super::live_bytes::LiveBytes;
 use super::memtable::MemtableBudget;
 use crate::limits::{
     BLOCK_CACHE_SHARD_BITS, MAX_MEMTABLE_BYTES, MAX_SMALL_BODY_BYTES, MAX_TABLE_FILES_OPEN,
@@ -32,12 +32,16 @@ pub(super) const ROWS: &str = "rows";
 pub(super) const PACKED_ROWS: &str = "packed_rows";
 pub(super) const BODIES: &str = "bodies";
 pub(super) const BODY_INDEX: &str = "body_index";
+pub(super) const BODY_LINKS: &str = "body_links";
 pub(super) const POSITION: &str = "position";
-pub(super) const FAMILIES: [&str; 5] = [ROWS, PACKED_ROWS, BODIES, BODY_INDEX, POSITION];
+pub(super) const FAMILIES: [&str; 6] =
+    [ROWS, PACKED_ROWS, BODIES, BODY_INDEX, BODY_LINKS, POSITION];
 
 /// Options that the bindings have no function for. Batches read and write rows in key order, and
 /// these options make the search in a write buffer begin at the last key with the same first byte.
 const SORTED_ACCESS: &str = "memtable_batch_lookup_optimization=true;memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1";
+/// Records the checksum of each table and blob file in the manifest, as the file is written.
+const FILE_CHECKSUMS: &str = "file_checksum_gen_factory=FileChecksumGenCrc32cFactory";
 /// The fraction of a write buffer that its bloom filter takes: about 12 bits for each row.
 const WRITE_BUFFER_FILTER_RATIO: f64 = 0.01;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -57,7 +61,6 @@ const MAX_HISTORY_FILE_BYTES: usize = 256 * 1024;
 pub(crate) struct RocksBudget {
     cache: Cache,
     buffers: WriteBufferManager,
-    pub(super) live_bytes: LiveBytes,
     pub(super) memtables: MemtableBudget,
     /// Held by the shard that compacts to free space, because each uses the same free space.
     pub(super) compaction_turn: Arc<Mutex<()>>,
@@ -120,13 +123,7 @@ impl RocksBudget {
             cache.clone(),
         );
         let memtables = MemtableBudget::new(memory.memtable_bytes());
-        Self {
-            cache,
-            buffers,
-            live_bytes: LiveBytes::default(),
-            memtables,
-            compaction_turn: Arc::default(),
-        }
+        Self { cache, buffers, memtables, compaction_turn: Arc::default() }
     }
 }
 
@@ -169,7 +166,7 @@ pub(super) fn open_db(
         Some(DenseKeyRange { is_append_only: false, .. }) => MOSTLY_APPENDED,
         _ => SCATTERED,
     };
-    let mut options = Options::default();
+    let mut options = Options::default().get_options_from_string(FILE_CHECKSUMS)?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_atomic_flush(true);

@@ -18,12 +18,13 @@ use super::bodies::BODIES_FILE;
 use super::body_relocation::store_bodies;
 use super::rocks::read_position_of;
 use super::snapshot::{SnapshotData, SnapshotReader, SnapshotWriter};
-use super::tables::{BODIES, BODY_INDEX, family, no_wal};
+use super::tables::{BODIES, family};
 use super::{Position, RocksBudget, RocksRows, RowEngine as _, body_index, visit_all};
 use crate::codec;
 use crate::limits::{MAX_MULTI_GET_ROWS, MAX_QUARANTINED_BODIES};
 use crate::log::{LogEngine, LogJob, LogOp, SegmentLog, ShardLog};
 use crate::raft_types::{Entry, LogId, Payload};
+use crate::volume::Volume;
 
 const SHARD: ShardId = ShardId(7);
 const BODY_BYTES: usize = 900;
@@ -52,7 +53,7 @@ fn payload(number: u64) -> Bytes {
     Bytes::from([b"head ".as_slice(), &body_bytes(number), b" tail"].concat())
 }
 
-fn open_rows(dir: &Path, engine: &Arc<SegmentLog>) -> RocksRows {
+pub(super) fn open_rows(dir: &Path, engine: &Arc<SegmentLog>) -> RocksRows {
     open_rows_of(dir, engine, Some(DENSE))
 }
 
@@ -76,7 +77,7 @@ impl TestStore {
         Self { dir, engine, rows }
     }
 
-    fn submit(&self, op: LogOp) {
+    pub(super) fn submit(&self, op: LogOp) {
         let (sender, receiver) = channel();
         let done = move |result: std::io::Result<()>| sender.send(result).expect("the test waits");
         self.engine.submit(LogJob { shard: SHARD, ops: vec![op], done: Some(Box::new(done)) });
@@ -84,7 +85,7 @@ impl TestStore {
     }
 
     /// Writes and applies the entries `numbers`.
-    fn add(&self, numbers: std::ops::RangeInclusive<u64>) {
+    pub(super) fn add(&self, numbers: std::ops::RangeInclusive<u64>) {
         for number in numbers {
             let payload = payload(number);
             self.append(number, &payload);
@@ -122,7 +123,7 @@ impl TestStore {
     }
 
     /// Flushes the rows. Returns the number of bodies in the log, and the number in the store.
-    fn counts(&self) -> (usize, usize) {
+    pub(super) fn counts(&self) -> (usize, usize) {
         self.rows.checkpoint().expect("flushed");
         let (db, mut in_log) = (self.rows.db(), 0);
         let count = &mut |_, _| {
@@ -328,56 +329,14 @@ fn body_that_is_dropped_while_it_is_copied_is_not_stored() {
     let copies = vec![(BodyRef(1), body_bytes(1)), (BodyRef(2), body_bytes(2))];
     store.drop_bodies([1]);
     assert_eq!(store.counts(), (1, 0));
-    store_bodies(&store.rows.db(), copies, &store.rows.store.write_lock).expect("stored");
+    store_bodies(&store.rows.db(), copies, &store.rows.store).expect("stored");
     assert_eq!(store.counts(), (0, 1));
     assert_eq!((store.body(1), store.body(2)), (Ok(None), Ok(Some(body_bytes(2)))));
 }
 
-#[test]
-fn live_bytes_are_counted_again_after_a_restart() {
-    let store = TestStore::new();
-    let bytes = |bodies: usize| Some((bodies * BODY_BYTES) as u64);
-    store.add(1..=40);
-    assert_eq!(store.rows.live_log_bytes(), bytes(40));
-    store.drop_bodies(1..=10);
-    assert_eq!(store.rows.live_log_bytes(), bytes(30));
-    store.rows.relocate_bodies(20).expect("relocated");
-    assert_eq!(store.rows.live_log_bytes(), bytes(20), "without relocated bodies");
-    store.drop_bodies([11]);
-    assert_eq!(
-        store.rows.live_log_bytes(),
-        bytes(19),
-        "a dropped body of the store is subtracted too"
-    );
-    store.rows.relocate_bodies(20).expect("nothing to relocate");
-    assert_eq!(store.rows.live_log_bytes(), bytes(20), "corrected by the next count");
-    store.rows.checkpoint().expect("flushed");
-    let TestStore { dir, engine, rows } = store;
-    drop(rows);
-    let rows = open_rows(&dir.path().join("rows"), &engine);
-    assert_eq!(rows.live_log_bytes(), None);
-    rows.count_live_log_bytes().expect("counted");
-    assert_eq!(rows.live_log_bytes(), bytes(20));
-}
-
-#[test]
-fn failed_count_does_not_block_the_purge_of_the_log() {
-    let TestStore { dir, engine, rows } = TestStore::new();
-    let path = dir.path().join("rows");
-    let db = rows.db();
-    db.put_cf_opt(family(&db, BODY_INDEX).expect("a family"), b"no body", b"invalid", &no_wal())
-        .expect("written");
-    rows.checkpoint().expect("flushed");
-    drop((db, rows));
-    let rows = open_rows(&path, &engine);
-    assert_eq!(rows.live_log_bytes(), None);
-    rows.count_live_log_bytes().expect_err("an index entry is damaged");
-    assert_eq!(rows.live_log_bytes(), Some(0));
-}
-
 /// Sends the files of a snapshot to `target` in small chunks, but at most `max_body_bytes` of its
 /// bodies.
-fn send(
+pub(super) fn send(
     reader: &SnapshotReader,
     target: &RocksRows,
     max_body_bytes: u64,
@@ -396,7 +355,7 @@ fn send(
 }
 
 /// Sends a snapshot to a new store.
-fn copy(snapshot: &SnapshotData) -> std::io::Result<TestStore> {
+pub(super) fn copy(snapshot: &SnapshotData) -> std::io::Result<TestStore> {
     let target = TestStore::new();
     let received = send(&snapshot.open()?, &target.rows, u64::MAX)?.finish()?;
     target.rows.install(&received).expect("installed");
@@ -609,12 +568,9 @@ fn missing_bodies_of_replaced_rows_do_not_count_as_damage() {
     let store = TestStore::new();
     store.add_many_bodies(MAX_QUARANTINED_BODIES + 1);
     let (_, old_snapshot) = store.rows.checkpoint().expect("a checkpoint");
-    let recounted = store.rows.recount_bodies(|_| {
-        store.submit(LogOp::Purge { upto: id(2) });
-        store.rows.clear().expect("cleared");
-        Err(StoreFailure("the files are deleted".to_owned()))
-    });
-    assert_eq!((recounted, store.rows.live_log_bytes()), (Ok(()), Some(0)));
+    store.submit(LogOp::Purge { upto: id(2) });
+    store.rows.clear().expect("cleared");
+    assert_eq!(store.rows.live_log_bytes(), 0);
     assert!(copy(&old_snapshot).is_err(), "its bodies are purged");
     assert_eq!(store.rows.damage(), None, "the bodies of the old rows are not needed");
 }
@@ -636,7 +592,7 @@ fn read_is_repeated_if_the_database_is_replaced() {
 }
 
 #[test]
-fn scrub_quarantines_bodies_of_damaged_entries_and_reads_the_store() {
+fn scrub_quarantines_bodies_of_damaged_entries() {
     let store = TestStore::new();
     store.add(1..=3);
     store.damage_body_2();
@@ -645,39 +601,10 @@ fn scrub_quarantines_bodies_of_damaged_entries_and_reads_the_store() {
     store.rows.scrub_entries(&BTreeSet::from([2])).expect("checked");
     assert_eq!(store.rows.quarantine().iter().map(|(body, _)| body.0).collect::<Vec<_>>(), [2]);
     assert_eq!(store.rows.repair(BodyRef(2), &body_bytes(2)), Ok(true));
-    store.rows.relocate_bodies(3).expect("relocated");
-    store.rows.checkpoint().expect("flushed");
-    let (mut next, mut bytes, mut steps) = (Some(0), 0, 0);
-    while let Some(from) = next {
-        let scrubbed = store.rows.scrub_store(from, 1).expect("intact");
-        (next, bytes, steps) = (scrubbed.next, bytes + scrubbed.bytes, steps + 1);
-    }
-    assert_eq!((bytes, steps), (3 * (8 + BODY_BYTES as u64), 3), "one body in each step");
-}
-
-#[test]
-fn damaged_stored_body_stops_the_replica() {
-    let store = TestStore::new();
-    store.add(1..=3);
-    store.rows.relocate_bodies(3).expect("relocated");
-    store.rows.checkpoint().expect("flushed");
-    let rows = store.dir.path().join("rows/rows-0");
-    let names = fs::read_dir(rows).expect("the rows").map(|item| item.expect("an item").path());
-    let blob = names
-        .into_iter()
-        .find(|path| path.extension().is_some_and(|end| end == "blob"))
-        .expect("bodies");
-    let bytes = fs::read(&blob).expect("read");
-    let at = bytes.windows(4).position(|window| window == [2; 4]).expect("body 2 is in it") + 100;
-    let file = fs::File::options().write(true).open(&blob).expect("the file");
-    file.write_all_at(&[9], at as u64).expect("damaged");
-    assert_eq!(store.rows.damage(), None);
-    store.rows.scrub_store(0, u64::MAX).expect_err("a body is damaged");
-    assert!(store.rows.damage().is_some(), "the scrub reports damage as a read does");
 }
 
 /// The bytes of all files under `dir`. Hard links to one file count once.
-fn disk_bytes(dir: &Path) -> u64 {
+pub(super) fn disk_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let (mut dirs, mut files) = (vec![dir.to_owned()], BTreeMap::new());
     while let Some(dir) = dirs.pop() {
@@ -704,7 +631,8 @@ fn space_of_deleted_bodies_is_freed_without_further_writes() {
     let full = bytes();
     // Each blob file keeps some live bodies.
     store.drop_bodies((1000..1000 + COUNT).filter(|number| number % 10 != 0));
-    let rounds = (0..5).take_while(|_| store.rows.reclaim_space(&|| u64::MAX).expect("compacted"));
+    let rounds =
+        (0..5).take_while(|_| store.rows.reclaim_space(&Volume::unlimited()).expect("compacted"));
     assert!(rounds.count() < 5, "the work ends");
     assert!(bytes() < full / 4, "{} of {full} bytes are left", bytes());
     assert_eq!(store.body(1010), Ok(Some(body_bytes(2))));

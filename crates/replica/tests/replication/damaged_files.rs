@@ -1,5 +1,5 @@
-//! A node with a damaged file refuses to start, and deletes nothing. So a repair of that file
-//! brings all its data back.
+//! A node with a damaged file and without peers deletes nothing. So a repair of that file brings all
+//! its data back. If the file belongs to its rows, it starts and waits; otherwise it refuses to start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ fn find_files(dir: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
+async fn node_with_a_damaged_file_does_not_serve_and_deletes_nothing() {
     use Damage::{Deleted, Emptied, FlippedBit, Halved};
     let mut cluster = LoopbackCluster::start(1).await;
     // After the first round the rows are the only copy of its writes on this node.
@@ -71,7 +71,7 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
     }
     cluster.wait_until_unlocked(NODE).await;
     let dir = cluster.data_dir(NODE);
-    let tables = find_files(&dir, ".sst");
+    let tables = find_files(&dir.join("shard-1/rows-0"), ".sst");
     assert!(!tables.is_empty());
     let manifest = find_files(&dir.join("shard-1/rows-0"), "MANIFEST").remove(0);
     let table: [(PathBuf, &[Damage]); 6] = [
@@ -87,9 +87,17 @@ async fn node_with_a_damaged_file_does_not_start_and_deletes_nothing() {
             let intact = fs::read(&path).expect("the file exists");
             damage.inflict(&path, &intact);
             let case = format!("{damage:?} {}", path.display());
-            let error = cluster.try_restart_when_free(NODE).await.expect_err(&case).to_string();
+            let error = if path.starts_with(dir.join("shard-1")) {
+                cluster.restart_when_free(NODE).await;
+                let halted = cluster.shard(NODE, SHARD).status().halted.expect(&case);
+                cluster.stop(NODE).await;
+                cluster.wait_until_unlocked(NODE).await;
+                halted
+            } else {
+                cluster.try_restart_when_free(NODE).await.expect_err(&case).to_string()
+            };
             assert!(error.contains("damaged"), "{case}: {error}");
-            assert_eq!(find_files(&dir, ".sst"), tables, "{case}");
+            assert_eq!(find_files(&dir.join("shard-1/rows-0"), ".sst"), tables, "{case}");
             fs::write(&path, intact).expect("the file is repaired");
         }
     }

@@ -11,6 +11,7 @@ mod catch_up;
 mod clock;
 #[cfg(feature = "slow")]
 mod damaged_files;
+mod damaged_rows;
 mod disk_faults;
 mod export;
 mod failover;

@@ -229,7 +229,7 @@ pub(in crate::service) async fn get_queue_in(
     let (visible, unconsumed) = oldest_times?;
     Ok(GetQueueReply {
         now_ms: now.0,
-        restored_from: leader.service.node().restored_from.clone(),
+        restored_from: leader.service.node().restored_from.get().cloned().unwrap_or_default(),
         queue: status.name.clone(),
         queue_id: status.queue.0,
         shard: shard.id().0,

@@ -1,0 +1,59 @@
+//! Whether the rows of a replica are damaged. Such a replica halts, and gets a snapshot from another one
+//! (see `shard::halt`).
+
+use parking_lot::Mutex;
+use tercet_machine::StoreFailure;
+
+/// RocksDB's errors about damaged files begin with this word.
+const CORRUPTION: &str = "Corruption";
+/// Errors of the system that say nothing about a file. RocksDB passes them on only as text.
+const UNRELATED_ERRORS: [&str; 5] = [
+    "Too many open files",
+    "Cannot allocate memory",
+    "No space left",
+    "Permission denied",
+    "Read-only file system",
+];
+
+/// The error for a damaged file, in the form of RocksDB's own.
+pub(super) fn corruption(what: impl std::fmt::Display) -> StoreFailure {
+    StoreFailure(format!("{CORRUPTION}: {what}"))
+}
+
+pub(super) fn is_corruption(failure: &StoreFailure) -> bool {
+    failure.0.starts_with(CORRUPTION)
+}
+
+/// Whether a failed read shows damage, such as a wrong checksum, a bad sector or a missing file.
+pub(super) fn shows_damage(failure: &StoreFailure) -> bool {
+    !UNRELATED_ERRORS.iter().any(|text| failure.0.contains(text))
+}
+
+/// The first damage that was found in a database.
+#[derive(Default)]
+pub(super) struct Damage(Mutex<Option<String>>);
+
+impl Damage {
+    pub(super) fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn report_read(&self, failure: &StoreFailure) {
+        // There an error means only that the disk is needed.
+        if !crate::memory_only::is_on() && shows_damage(failure) {
+            self.0.lock().get_or_insert_with(|| failure.0.clone());
+        }
+    }
+
+    /// RocksDB refuses all writes once a compaction has met damage. Other failures, such as a full
+    /// disk, are not cured by a new copy.
+    pub(super) fn report_write(&self, failure: &StoreFailure) {
+        if is_corruption(failure) {
+            self.report_read(failure);
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+}

@@ -1,0 +1,74 @@
+//! A flipped bit in a file of RocksDB is found on every way that the file can take.
+
+use std::fs;
+
+use super::RowEngine as _;
+use super::tests::{TestStore, copy};
+
+const KINDS: [&str; 3] = [".sst", ".blob", "MANIFEST"];
+
+fn filled_store() -> TestStore {
+    let store = TestStore::new();
+    store.add(1..=9);
+    store.rows.relocate_bodies(6).expect("relocated");
+    store.rows.checkpoint().expect("flushed");
+    store
+}
+
+fn flip_bit(bytes: &mut [u8]) {
+    bytes[bytes.len() / 2] ^= 1;
+}
+
+fn damaged_store(kind: &str) -> TestStore {
+    let store = filled_store();
+    for item in fs::read_dir(store.rows.db().path()).expect("the rows").flatten() {
+        if item.file_name().to_string_lossy().contains(kind) {
+            let mut bytes = fs::read(item.path()).expect("read");
+            flip_bit(&mut bytes);
+            fs::write(item.path(), bytes).expect("written");
+        }
+    }
+    store
+}
+
+fn passes_scrub(store: &TestStore) -> bool {
+    store.rows.scrub().is_ok_and(|mut files| files.all(|file| file.is_ok()))
+}
+
+#[test]
+fn the_scrub_finds_it() {
+    assert!(passes_scrub(&filled_store()));
+    for kind in KINDS {
+        let store = damaged_store(kind);
+        assert!(!passes_scrub(&store) && store.rows.damage().is_some(), "{kind}");
+    }
+}
+
+#[test]
+fn the_sender_of_a_snapshot_finds_it() {
+    for kind in KINDS {
+        let store = damaged_store(kind);
+        let is_sent = store.rows.checkpoint().is_ok_and(|(_, snapshot)| copy(&snapshot).is_ok());
+        assert!(!is_sent && store.rows.damage().is_some(), "{kind}");
+    }
+}
+
+#[test]
+fn the_receiver_finds_what_has_happened_on_the_way() {
+    let source = filled_store();
+    let reader = source.rows.checkpoint().expect("a checkpoint").1.open().expect("opened");
+
+    for kind in KINDS {
+        let mut writer = source.rows.receive().expect("created");
+        let received = reader.files.iter().filter(|file| file.bytes > 0).try_for_each(|file| {
+            let mut bytes = reader.read(&file.name, 0, usize::MAX)?.to_vec();
+            if file.name.contains(kind) {
+                flip_bit(&mut bytes);
+            }
+            writer.append(&file.name, &bytes)
+        });
+
+        let error = received.and_then(|()| writer.finish()).expect_err(kind).to_string();
+        assert!(error.contains("Corruption"), "{kind}: {error}");
+    }
+}
