@@ -30,6 +30,7 @@ use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys;
 use crate::timers::turns::TeamTurns;
+use crate::transfer::fan_out;
 use crate::transfer::tick_policy::NoPolicy;
 
 impl QueueMachine {
@@ -278,7 +279,9 @@ impl Machine for QueueMachine {
     ) -> Result<(), String> {
         match record {
             OutboxRecord::Transfer(records) => {
-                self.handle_transfers(context, source, records, rows);
+                for records in fan_out::by_queue(records) {
+                    self.handle_transfers(context, source, records, rows);
+                }
             }
             OutboxRecord::Accepted(transfers) => {
                 for transfer in transfers {

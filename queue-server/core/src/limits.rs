@@ -372,6 +372,11 @@ pub const MAX_ERASED_MESSAGES: usize = 1_024;
 /// Bytes of the bodies that one tick sends to other shards. The last body may exceed
 /// the limit.
 pub const MAX_TICK_BYTES: usize = 4 * 1024 * 1024;
+/// The same for the bodies that it leaves out, because it has them already. If the copies are rejected,
+/// each comes back with its own.
+pub const MAX_TICK_SHARED_BYTES: usize = 32 * 1024 * 1024;
+/// Bytes of an outbox record with the copies of a topic. The largest body leaves room for many rows.
+pub const MAX_FAN_OUT_RECORD_BYTES: usize = 1536 * 1024;
 /// Messages of one queue on their way to other shards. Further ones wait in the queue.
 pub const MAX_IN_TRANSIT: usize = 10_000;
 /// Transfers that one outbox record accepts. The record is encoded again for each.
@@ -518,3 +523,4 @@ const _: () = assert!(
 );
 const _: () =
     assert!(2 * MAX_METADATA_BYTES_PER_QUEUE <= tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES);
+const _: () = assert!(MAX_FAN_OUT_RECORD_BYTES < tercet_machine::limits::MAX_OUTBOX_RECORD_BYTES);

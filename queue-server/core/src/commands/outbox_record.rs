@@ -9,7 +9,7 @@ use crate::commands::directory_records::FromDirectory;
 use crate::commands::migration::MigrationMessage;
 use crate::model::address::{BlockedReason, TransferTarget};
 use crate::model::attributes::DeadLetterCount;
-use crate::model::ids::{DeliveryNumber, QueueId};
+use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
 use crate::model::message::MessageRow;
 use crate::storage::keys;
 
@@ -17,7 +17,7 @@ use crate::storage::keys;
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 #[expect(clippy::large_enum_variant, reason = "a record is encoded at once, and never kept")]
 pub(crate) enum OutboxRecord {
-    /// Messages for one queue of the other shard. It rejects all that follow a rejected one, so
+    /// Messages for queues of the other shard. Each queue rejects all that follow a rejected one, so
     /// they keep their order.
     #[bilrost(1)]
     Transfer(Vec<TransferRecord>),
@@ -100,6 +100,8 @@ pub(crate) struct TransferSource {
     /// The lease that holds the message in the source queue.
     pub(crate) delivery: DeliveryNumber,
     pub(crate) cause: TransferCause,
+    /// Under this id a body that comes back is shared again.
+    pub(crate) content: Option<MessageId>,
 }
 
 impl TransferSource {

@@ -279,7 +279,7 @@ impl QueueMachine {
             if !matches!(state, MigratedState::Half { .. }) {
                 self.renumber_if_doubtful(context, target, &mut row, rows);
             }
-            rows.keep_body(row.id.body(), body);
+            row.keep_body(body, rows);
         }
         self.change_queue(target, |queue| {
             if is_dropped {

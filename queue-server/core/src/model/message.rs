@@ -2,6 +2,7 @@
 //! commands to send, receive and ack do not read this row. Messages that have nothing but a body
 //! are called *plain*, and share rows (see `packed_messages`).
 
+use bytes::Bytes;
 use tercet_machine::{Layout, Rows, ShardId, Tagged, TimestampMs};
 
 use crate::limits::{MAX_HEADER_NAME_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, PRIORITY_DEFAULT};
@@ -119,6 +120,16 @@ pub struct TopicOrigin {
     pub signature: SignatureVersion,
     /// Set if it was not published, but tells a subscriber that its subscription has this state.
     pub announces: Option<SubscriptionState>,
+    /// The id under which its copies share their body, if there are several.
+    pub content: Option<MessageId>,
+}
+
+/// Stores the body of the message `id`, once for all with the same `content`.
+pub(crate) fn keep_body(id: MessageId, content: Option<MessageId>, body: Bytes, rows: &mut Rows) {
+    match content {
+        Some(content) => rows.share_body(id.body(), content.body(), body),
+        None => rows.keep_body(id.body(), body),
+    }
 }
 
 impl MessageRow {
@@ -126,6 +137,16 @@ impl MessageRow {
     /// and no message group.
     pub(crate) fn is_in_default_lane(&self) -> bool {
         self.priority == PRIORITY_DEFAULT && self.tenant.is_empty() && self.group.is_empty()
+    }
+
+    /// See [`TopicOrigin::content`].
+    pub(crate) fn content(&self) -> Option<MessageId> {
+        self.published.as_ref()?.content
+    }
+
+    /// Stores the body of this message.
+    pub(crate) fn keep_body(&self, body: Bytes, rows: &mut Rows) {
+        keep_body(self.id, self.content(), body, rows);
     }
 
     /// A message that has nothing but a body.

@@ -142,15 +142,20 @@ impl Queue {
         dedup_key: Option<DedupKey>,
         rows: &mut Rows,
     ) -> Result<Accepted, Refusal> {
-        let id = MessageId::new(context.shard, self.id, self.counters.next_message);
-        let id = id.ok_or(Refusal::NumbersExhausted)?;
-        self.counters.next_message = self.counters.next_message.saturating_add(1);
+        let id = self.take_id(context).ok_or(Refusal::NumbersExhausted)?;
         self.counters.totals.sent = self.counters.totals.sent.saturating_add(1);
         let accepted = Accepted { id, sequence: self.last_sequence(group), sent: context.now };
         if let Some(key) = dedup_key {
             self.remember_result(key, FirstResult::Message(accepted), context.now, rows);
         }
         Ok(accepted)
+    }
+
+    /// The next message id, unless all are used up.
+    pub(crate) fn take_id(&mut self, context: &Context) -> Option<MessageId> {
+        let id = MessageId::new(context.shard, self.id, self.counters.next_message)?;
+        self.counters.next_message = self.counters.next_message.saturating_add(1);
+        Some(id)
     }
 
     /// The FIFO sequence number of the message that was counted last. It comes from the totals,

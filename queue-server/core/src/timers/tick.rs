@@ -24,6 +24,7 @@ use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
 use crate::storage::keys::DedupPack;
+use crate::transfer::fan_out::OutgoingCopies;
 use crate::transfer::forward::WaitingMessage;
 
 impl QueueMachine {
@@ -31,10 +32,13 @@ impl QueueMachine {
     pub(crate) fn tick(
         &mut self,
         context: &Context,
-        items: Vec<DueWork>,
+        mut items: Vec<DueWork>,
         rows: &mut Rows,
     ) -> Result<Reply, Refusal> {
         Refusal::CountOutOfRange.unless((1..=MAX_TICK_ITEMS).contains(&items.len()))?;
+        self.fill_in_bodies(&mut items, rows);
+
+        let mut outgoing = OutgoingCopies::default();
         let mut applied: u32 = 0;
         let mut readied = BTreeSet::new();
         let mut blocked = BTreeSet::new();
@@ -44,7 +48,7 @@ impl QueueMachine {
             }
             let outcomes = match item {
                 DueWork::Redrive { queue, batch } => self.redrive(context, queue, batch, rows),
-                item => vec![self.apply_item(context, item, &blocked, rows)],
+                item => vec![self.apply_item(context, item, &blocked, &mut outgoing, rows)],
             };
             for outcome in &outcomes {
                 if let WorkOutcome::Readied(queue) = outcome {
@@ -55,6 +59,8 @@ impl QueueMachine {
                 outcomes.iter().any(|outcome| !matches!(outcome, WorkOutcome::NotDue));
             applied = applied.saturating_add(u32::from(has_changed));
         }
+
+        outgoing.post(rows);
         Ok(Reply::Ticked { applied, readied: readied.into_iter().collect() })
     }
 
@@ -64,6 +70,7 @@ impl QueueMachine {
         context: &Context,
         item: DueWork,
         blocked: &BTreeSet<QueueId>,
+        outgoing: &mut OutgoingCopies,
         rows: &mut Rows,
     ) -> WorkOutcome {
         let now = context.now;
@@ -109,6 +116,7 @@ impl QueueMachine {
                     queue,
                     WaitingMessage { seq, row, body },
                     target.as_slice(),
+                    outgoing,
                     rows,
                 )
             }
@@ -116,7 +124,7 @@ impl QueueMachine {
                 if let Some((seq, _)) = copies.first() {
                     self.change_queue(queue, |queue| queue.end_forward_turn(*seq));
                 }
-                self.forward_batch(context, queue, copies, rows)
+                self.forward_batch(context, queue, copies, outgoing, rows)
             }
             (DueWork::Migrate { queue, batch }, _) => {
                 self.send_migration_batch(context, queue, batch, rows)

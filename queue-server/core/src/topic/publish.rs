@@ -3,8 +3,8 @@
 //!
 //! The leader has matched the filters (see `matcher`), so this only compares the topic's revision.
 //!
-//! Each copy has an id of its own, since a body is stored under the id of its message and deleted
-//! with it. The id that the publisher gets is a separate one, stored in the row of each copy.
+//! Each copy has an id of its own. The id that the publisher gets is a separate one, under which the
+//! copies share their body in each shard.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::limits::{
     PRIORITY_DEFAULT,
 };
 use crate::model::event::{EventKind, NewEvent};
-use crate::model::ids::{QueueId, TopicId};
+use crate::model::ids::{MessageId, QueueId, TopicId};
 use crate::model::message::{MessageRow, TopicOrigin};
 use crate::model::message_attributes::check_body;
 use crate::model::names::is_fifo;
@@ -30,7 +30,25 @@ use crate::queue::duplicates::Duplicate;
 use crate::queue::send::Acceptances;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
+use crate::transfer::fan_out::OutgoingCopies;
 use crate::transfer::forward::WaitingMessage;
+
+/// A message that its topic has accepted.
+struct PublishedMessage<'a> {
+    message: &'a Publication,
+    accepted: Accepted,
+    has_several_copies: bool,
+    /// The ids under which the bodies for single protocols are shared.
+    protocol_contents: BTreeMap<&'a str, MessageId>,
+}
+
+impl PublishedMessage<'_> {
+    /// See [`TopicOrigin::content`].
+    fn content_for(&self, protocol: &str) -> Option<MessageId> {
+        let content = self.protocol_contents.get(protocol).unwrap_or(&self.accepted.id);
+        self.has_several_copies.then_some(*content)
+    }
+}
 
 impl QueueMachine {
     /// For the refusals, see [`crate::TopicCommand::Publish`].
@@ -64,7 +82,7 @@ impl QueueMachine {
             queues.clear();
         }
         self.check_copies(context, &matches, messages)?;
-        own.check_ids(context, messages.len())?;
+        own.check_ids(context, messages.iter().flat_map(Publication::bodies).count())?;
         if !options.allows_unmatched {
             Refusal::NoSubscription.unless(!topic.subscriptions.is_empty())?;
             Refusal::NothingMatches.unless(is_matched)?;
@@ -78,8 +96,15 @@ impl QueueMachine {
             let accepted = original.or_else(|| self.change_queue(id.queue(), accept)?.ok());
             let accepted = accepted.expect("the topic exists, and its ids were checked");
             all.push(accepted);
+
+            let published = PublishedMessage {
+                message,
+                accepted,
+                has_several_copies: queues.len() > 1,
+                protocol_contents: self.take_content_ids(context, id, message),
+            };
             for queue in queues {
-                self.deliver_copy(context, *queue, (message, accepted), options, rows);
+                self.deliver_copy(context, *queue, &published, options, rows);
             }
         }
         let (ids, sequences, sent) = all.finish();
@@ -93,6 +118,21 @@ impl QueueMachine {
         let queues = copies_by_queue(&matches).into_keys().chain([id.queue()]);
         queues.for_each(|queue| self.renew_queue_ids(queue, rows));
         Ok(reply)
+    }
+
+    /// An id for each body that `message` has for a single protocol.
+    fn take_content_ids<'a>(
+        &mut self,
+        context: &Context,
+        topic: TopicId,
+        message: &'a Publication,
+    ) -> BTreeMap<&'a str, MessageId> {
+        let mut ids = BTreeMap::new();
+        for protocol in message.protocol_bodies.keys() {
+            let id = self.change_queue(topic.queue(), |own| own.take_id(context)).flatten();
+            ids.insert(protocol.as_str(), id.expect("the topic exists, and its ids were checked"));
+        }
+        ids
     }
 
     /// Adds the keys of the rows that a publish may read.
@@ -149,12 +189,13 @@ impl QueueMachine {
         &mut self,
         context: &Context,
         id: QueueId,
-        (message, accepted): (&Publication, Accepted),
+        published: &PublishedMessage<'_>,
         options: &PublishOptions,
         rows: &mut Rows,
     ) {
+        let PublishedMessage { message, accepted, .. } = *published;
         let Some(subscription) = self.topics.subscriptions.get(&id) else { return };
-        let Some(published) = self.topic_origin(subscription, accepted) else { return };
+        let Some(origin) = self.topic_origin(subscription, accepted) else { return };
         let endpoint = &subscription.attributes.endpoint;
         // Only a FIFO queue gets the message group and the deduplication id.
         let is_ordered = matches!(endpoint, SubscriptionEndpoint::Queue(to) if is_fifo(&to.queue));
@@ -163,7 +204,11 @@ impl QueueMachine {
         let row = MessageRow {
             attribute_bytes: message.attribute_bytes,
             headers: message.headers.clone(),
-            published: Some(TopicOrigin { tags: message.tags.clone(), ..published }),
+            published: Some(TopicOrigin {
+                tags: message.tags.clone(),
+                content: published.content_for(endpoint.protocol()),
+                ..origin
+            }),
             tenant: message.tenant.clone(),
             group: if_ordered(&message.group),
             dedup_id: if_ordered(&message.dedup_id),
@@ -184,7 +229,9 @@ impl QueueMachine {
             self.reject_copy(context, id, copy, rows);
         } else if self.live_queue(id).is_some_and(|queue| queue.count() == 1) {
             self.change_queue(id, |queue| queue.counters.failing = None);
-            self.forward(context, id, copy, &options.deduplicating, rows);
+            // The copy has no body here, so it cannot leave this shard before a tick.
+            let outgoing = &mut OutgoingCopies::default();
+            self.forward(context, id, copy, &options.deduplicating, outgoing, rows);
         }
     }
 
@@ -210,6 +257,7 @@ impl QueueMachine {
             signature: topic.attributes.signature,
             announces: Some(attributes.state)
                 .filter(|state| *state != SubscriptionState::Confirmed),
+            content: None,
         })
     }
 
@@ -232,7 +280,7 @@ impl QueueMachine {
             queue.remove_replaced(&row, context.now, rows);
             let row =
                 MessageRow { id, body_bytes: queue.count_sent_bytes(&body, sealed_size), ..row };
-            rows.keep_body(id.body(), body);
+            row.keep_body(body, rows);
             let event = NewEvent::new(context.now, id, EventKind::Sent, 0);
             let seq = queue.enqueue(row.clone(), None, event, rows);
             Some(WaitingMessage { seq, row, body: None })

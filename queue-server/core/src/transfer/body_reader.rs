@@ -1,10 +1,13 @@
 //! Reads the bodies that a tick sends to other shards, because `apply` cannot read any.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use tercet_machine::{RowSource, StoreFailure};
 
-use crate::limits::MAX_TICK_BYTES;
+use crate::limits::{MAX_TICK_BYTES, MAX_TICK_SHARED_BYTES};
 use crate::model::ids::MessageId;
+use crate::model::message::MessageRow;
 
 /// The result of reading a body.
 pub(crate) enum BodyForTick<T> {
@@ -20,11 +23,19 @@ pub(crate) enum BodyForTick<T> {
 pub(crate) struct BodyReader<'a> {
     rows: &'a dyn RowSource,
     bytes_left: usize,
+    shared_bytes_left: usize,
+    /// The shared bodies that the tick has.
+    contents: BTreeSet<MessageId>,
 }
 
 impl<'a> BodyReader<'a> {
     pub(crate) const fn new(rows: &'a dyn RowSource) -> Self {
-        Self { rows, bytes_left: MAX_TICK_BYTES }
+        Self {
+            rows,
+            bytes_left: MAX_TICK_BYTES,
+            shared_bytes_left: MAX_TICK_SHARED_BYTES,
+            contents: BTreeSet::new(),
+        }
     }
 
     pub(crate) const fn rows(&self) -> &'a dyn RowSource {
@@ -42,6 +53,26 @@ impl<'a> BodyReader<'a> {
         let Some(body) = self.rows.body(id.body())? else { return Ok(BodyForTick::Missing) };
         self.bytes_left = self.bytes_left.saturating_sub(body.len());
         Ok(BodyForTick::Found(body))
+    }
+
+    /// Reads the body of a published message. It is empty if the tick has it already (see `fan_out`).
+    pub(crate) fn read_copy(
+        &mut self,
+        row: &MessageRow,
+    ) -> Result<BodyForTick<Bytes>, StoreFailure> {
+        if row.content().is_some_and(|content| self.contents.contains(&content)) {
+            let Some(left) = self.shared_bytes_left.checked_sub(row.body_bytes as usize) else {
+                return Ok(BodyForTick::TickFull);
+            };
+            self.shared_bytes_left = left;
+            return Ok(BodyForTick::Found(Bytes::new()));
+        }
+
+        let body = self.read(row.id)?;
+        if matches!(body, BodyForTick::Found(_)) {
+            self.contents.extend(row.content());
+        }
+        Ok(body)
     }
 
     /// Reads the body of a message only if it goes to another shard.

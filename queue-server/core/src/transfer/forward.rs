@@ -10,11 +10,11 @@
 //! queue. If there is one, they go there after a few seconds already if the endpoint is missing.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Layout as _, Rows, StoreFailure, TimestampMs};
+use tercet_machine::{Context, Rows, StoreFailure, TimestampMs};
 
 use crate::collections::shares::{share_of, with_number_left};
 use crate::commands::due_work::{DedupLookup, DueWork};
-use crate::commands::outbox_record::{OutboxRecord, TransferCause};
+use crate::commands::outbox_record::TransferCause;
 use crate::limits::{
     MAX_FORWARD_BATCH, MAX_FORWARD_BATCH_BYTES, MAX_FORWARD_RETRY_MS, MAX_LANES_PER_TURN,
 };
@@ -30,6 +30,7 @@ use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
 use crate::transfer::body_reader::{BodyForTick, BodyReader};
+use crate::transfer::fan_out::OutgoingCopies;
 use crate::transfer::local::{LeavingMessage, TransferRoute};
 
 /// A visible or parked message that may have to move to another queue.
@@ -59,6 +60,7 @@ impl QueueMachine {
         id: QueueId,
         message: WaitingMessage,
         prefetched: &[QueueId],
+        outgoing: &mut OutgoingCopies,
         rows: &mut Rows,
     ) -> WorkOutcome {
         let WaitingMessage { seq, row, body } = message;
@@ -78,7 +80,16 @@ impl QueueMachine {
             Ok(Some(route)) => {
                 let cause = TransferCause::Forward;
                 let message = LeavingMessage { queue: id, seq, lease: None, row, cause };
-                self.transfer(context, message, route, rows)
+                let TransferRoute::Remote(route) = route else {
+                    return self.transfer(context, message, route, rows);
+                };
+
+                let shard = route.to.shard;
+                let Some(record) = self.put_in_transit(context, message, route, rows) else {
+                    return WorkOutcome::NotDue;
+                };
+                outgoing.add(shard, vec![record]);
+                WorkOutcome::Done
             }
             Err(blocked) => {
                 self.change_queue(id, |queue| queue.record_forward_failure(context.now, blocked));
@@ -93,6 +104,7 @@ impl QueueMachine {
         context: &Context,
         id: QueueId,
         copies: Vec<(u64, Bytes)>,
+        outgoing: &mut OutgoingCopies,
         rows: &mut Rows,
     ) -> WorkOutcome {
         let Some(address) = self.endpoint_queue(id).cloned() else { return WorkOutcome::NotDue };
@@ -128,7 +140,7 @@ impl QueueMachine {
         let Some(to) = destination.filter(|_| !records.is_empty()) else {
             return WorkOutcome::NotDue;
         };
-        rows.post(to, OutboxRecord::Transfer(records).to_bytes());
+        outgoing.add(to.shard, records);
         WorkOutcome::Done
     }
 
@@ -172,13 +184,23 @@ impl QueueMachine {
                 items.extend(self.forward_batch_item(queue, &seqs, bodies)?);
                 continue;
             }
+            if is_remote {
+                for (seq, row) in
+                    seqs.iter().copied().zip(self.messages(bodies.rows(), queue.id, &seqs)?)
+                {
+                    let Some(row) = row else { continue };
+                    let body = match bodies.read_copy(&row)? {
+                        BodyForTick::Found(body) => Some(body),
+                        BodyForTick::TickFull => return Ok(items),
+                        BodyForTick::Missing => continue,
+                    };
+                    items.push(DueWork::Forward { queue: queue.id, seq, body, lookup: None });
+                }
+                continue;
+            }
+
             let target = local_target.filter(|_| queue.is_message_group(lane));
             for seq in seqs {
-                let body = match bodies.read_if(is_remote, queue.index.id(seq))? {
-                    BodyForTick::Found(body) => body,
-                    BodyForTick::TickFull => return Ok(items),
-                    BodyForTick::Missing => continue,
-                };
                 let mut lookup = None;
                 if let Some(target) = target
                     && let Some(row) = self.message(bodies.rows(), queue.id, seq)?
@@ -186,7 +208,7 @@ impl QueueMachine {
                     lookup =
                         Some(DedupLookup { queue: target, group: row.group, id: row.dedup_id });
                 }
-                items.push(DueWork::Forward { queue: queue.id, seq, body, lookup });
+                items.push(DueWork::Forward { queue: queue.id, seq, body: None, lookup });
             }
         }
         Ok(items)
@@ -209,7 +231,7 @@ impl QueueMachine {
             if bytes > MAX_FORWARD_BATCH_BYTES && !copies.is_empty() {
                 break;
             }
-            let BodyForTick::Found(body) = bodies.read(row.id)? else { break };
+            let BodyForTick::Found(body) = bodies.read_copy(&row)? else { break };
             copies.push((*seq, body));
         }
         Ok((!copies.is_empty()).then_some(DueWork::ForwardBatch { queue: queue.id, copies }))

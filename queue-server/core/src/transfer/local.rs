@@ -26,6 +26,7 @@ use crate::model::work_outcome::WorkOutcome;
 use crate::parts::dedup::FirstResult;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
+use crate::transfer::fan_out::RecordBuilder;
 
 /// How a message reaches its target.
 #[derive(Debug)]
@@ -69,6 +70,16 @@ pub(crate) fn outbox_stream(name: &str) -> OutboxStream {
         .fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
     let [a, b, c, d] = hash.to_be_bytes();
     OutboxStream(u16::from_be_bytes([a ^ c, b ^ d]).max(1))
+}
+
+/// The outbox stream for a transfer and for its answer. The copies of a topic share one (see `fan_out`).
+pub(super) fn stream_of(record: &TransferRecord) -> OutboxStream {
+    match &record.row.published {
+        Some(origin) if record.source.cause == TransferCause::Forward => {
+            outbox_stream(&origin.topic)
+        }
+        _ => outbox_stream(&record.name),
+    }
 }
 
 impl QueueMachine {
@@ -186,7 +197,8 @@ impl QueueMachine {
             it.begin_transfer(seq, lease, row.enqueued, to.shard, rows)
         })??;
         self.renumber_if_doubtful(context, queue, &mut row, rows);
-        let source = TransferSource { shard: context.shard, queue, delivery, cause };
+        let source =
+            TransferSource { shard: context.shard, queue, delivery, cause, content: row.content() };
         Some(TransferRecord { source, id, name, row, body })
     }
 
@@ -215,24 +227,27 @@ impl QueueMachine {
             let to = Destination { shard, stream: outbox_stream(&first.name) };
             // The id is not valid in the other shard.
             records.iter_mut().for_each(|record| record.id = QueueId::default());
-            rows.post(to, OutboxRecord::Transfer(records).to_bytes());
+            let mut passed_on = RecordBuilder::default();
+            passed_on.add(records);
+            rows.post(to, passed_on.finish());
             return;
         }
         let mut rejection = None;
         for record in records {
             let admission = rejection.map_or_else(|| self.admit(from, &record, rows), Err);
-            let TransferRecord { source, name, mut row, body, .. } = record;
+            let stream = stream_of(&record);
+            let TransferRecord { source, mut row, body, .. } = record;
             match admission {
                 Ok(id) => {
                     self.renumber_if_doubtful(context, id, &mut row, rows);
-                    rows.keep_body(row.id.body(), body);
+                    row.keep_body(body, rows);
                     let from = (QueueId::default(), source.cause);
                     self.change_queue(id, |queue| queue.arrive(context.now, from, row, rows));
-                    self.accept_transfer(context, &name, source, rows);
+                    self.accept_transfer(context, stream, source, rows);
                 }
                 Err(reason) => {
                     rejection = Some(reason);
-                    self.reject_transfer(context, &name, source, reason, body, rows);
+                    self.reject_transfer(context, stream, source, reason, body, rows);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod body_reader;
 pub(crate) mod dead_letter;
+pub(crate) mod fan_out;
 pub(crate) mod forward;
 pub(crate) mod local;
 pub(crate) mod redrive_job;

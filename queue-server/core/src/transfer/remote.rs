@@ -16,34 +16,33 @@
 //! redrive pauses after a rejection instead.
 
 use bytes::Bytes;
-use tercet_machine::{Context, Destination, Layout, Rows, ShardId, TimestampMs};
+use tercet_machine::{Context, Destination, Layout, OutboxStream, Rows, ShardId, TimestampMs};
 
 use crate::commands::outbox_record::{OutboxRecord, TransferCause, TransferSource};
 use crate::limits::{MAX_ACCEPTED_PER_RECORD, max_in_transit};
 use crate::model::address::BlockedReason;
 use crate::model::event::{EventKind, NewEvent};
 use crate::model::ids::{DeliveryNumber, MessageId, QueueId};
-use crate::model::message::MessageRow;
+use crate::model::message::{MessageRow, keep_body};
 use crate::parts::in_flight::Lease;
 use crate::parts::unique_keys::HolderPlace;
 use crate::parts::waiting::parked::Parking;
 use crate::queue::state::Queue;
 use crate::shard::state::QueueMachine;
-use crate::transfer::local::outbox_stream;
 
 impl QueueMachine {
-    /// Answers that a message for the queue `name` was accepted.
+    /// Answers that a message was accepted.
     pub(crate) fn accept_transfer(
         &mut self,
         context: &Context,
-        name: &str,
+        stream: OutboxStream,
         source: TransferSource,
         rows: &mut Rows,
     ) {
         if source.shard == context.shard {
             return self.finish_transfer(context, source, rows);
         }
-        let to = Destination { shard: source.shard, stream: outbox_stream(name) };
+        let to = Destination { shard: source.shard, stream };
         // Consecutive acceptances are batched into one outbox record.
         if let Some(last_record) = rows.last_post(to)
             && let Ok(OutboxRecord::Accepted(mut sources)) = OutboxRecord::from_bytes(last_record)
@@ -56,11 +55,11 @@ impl QueueMachine {
         rows.post(to, OutboxRecord::Accepted(vec![source]).to_bytes());
     }
 
-    /// Answers that a message for the queue `name` was rejected, and sends its body back.
+    /// Answers that a message was rejected, and sends its body back.
     pub(crate) fn reject_transfer(
         &mut self,
         context: &Context,
-        name: &str,
+        stream: OutboxStream,
         source: TransferSource,
         reason: BlockedReason,
         body: Bytes,
@@ -69,7 +68,7 @@ impl QueueMachine {
         if source.shard == context.shard {
             return self.undo_transfer(context, source, reason, body, rows);
         }
-        let to = Destination { shard: source.shard, stream: outbox_stream(name) };
+        let to = Destination { shard: source.shard, stream };
         rows.post(to, OutboxRecord::Rejected { source, reason, body }.to_bytes());
     }
 
@@ -175,7 +174,7 @@ impl Queue {
         let lease = self.transit_lease(source).filter(|_| !self.definition.is_deleted)?;
         let seq = lease.seq;
         let id = self.index.id(seq);
-        rows.keep_body(id.body(), body);
+        keep_body(id, source.content, body, rows);
         match source.cause {
             TransferCause::DeadLetter(_) => {
                 self.record_dead_letter_blocked(id, reason, now, rows);

@@ -496,7 +496,7 @@ fn messages_are_forwarded_to_another_shard_and_redriven_back() {
     subscribe(&mut local, "news", "far", SubscriptionAttributes { endpoint, ..pushed() });
     publish(&mut local, topic, &[("a", &[]), ("b", &[])]);
     local.tick();
-    assert_eq!((in_transit(&local), local.store.bodies().count()), (2, 0));
+    assert_eq!((in_transit(&local), local.store.bodies().count()), (1, 0), "one record has both");
     deliver_all_records(&mut local, &mut remote);
     let to = Some(QueueAddress { shard: Some(SHARD), queue: "home".to_owned() });
     let filter = RedriveFilter::default();
