@@ -26,7 +26,7 @@ pub(crate) fn publication(body: &str, tags: &[&str]) -> NewPublication {
     }
 }
 
-async fn receive_at_least(client: &Client, queue: &str, count: usize) -> Vec<Message> {
+pub(crate) async fn receive_at_least(client: &Client, queue: &str, count: usize) -> Vec<Message> {
     let mut received = Vec::new();
     while received.len() < count {
         let options =
@@ -38,7 +38,7 @@ async fn receive_at_least(client: &Client, queue: &str, count: usize) -> Vec<Mes
     received
 }
 
-fn queue_subscription(queue: &str, filters: &[&str]) -> Subscription {
+pub(crate) fn queue_subscription(queue: &str, filters: &[&str]) -> Subscription {
     Subscription {
         endpoint: Some(Endpoint::Queue(queue.to_owned())),
         filters: filters.iter().map(|filter| (*filter).to_owned()).collect(),

@@ -34,6 +34,7 @@ mod sick_nodes;
 mod site;
 mod small_volume;
 mod soak;
+mod storage;
 mod traces;
 
 use std::process::Command;

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use tercet_client::{Client, Error, NewMessage, QueueAttributes, Receive};
 use tercet_tests::single_node::SingleNode;
 
+use super::storage::{create_fan_out, publish};
+use crate::topics::receive_at_least;
+
 const VOLUME_MIB: u32 = 512;
 const BODY_BYTES: usize = 60 * 1024;
 const MESSAGES_PER_CALL: usize = 16;
@@ -95,4 +98,35 @@ async fn a_full_volume_is_backed_up_and_frees_itself_when_messages_are_deleted()
     }
     wait_for_free_mib(&node, 180).await;
     assert!(send(&sender, "kept").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_a_topics_backlog_nor_small_messages_keep_the_space_of_what_passes_by() {
+    let Some(node) = SingleNode::on_volume(VOLUME_MIB) else {
+        tercet_tests::skipped::report_skip("this machine allows no mount namespace");
+        return;
+    };
+    let node = node.wait_until_ready();
+    let client = node.client().await;
+
+    let queues = create_fan_out(&client, 40).await;
+    for _ in 0..30 {
+        publish(&client, 10, 50_000).await;
+    }
+    let small = NewMessage { body: Bytes::from(vec![7; 200]), ..NewMessage::default() };
+    for _ in 0..50 {
+        client.send(&queues[0], vec![small.clone(); 100]).await.expect("send");
+    }
+
+    client.create_queue("passing", QueueAttributes::default()).await.expect("create the queue");
+    for _ in 0..400 {
+        assert!(send(&client, "passing").await, "the disk is full");
+        let messages = receive_at_least(&client, "passing", MESSAGES_PER_CALL).await;
+        let receipts: Vec<_> = messages.iter().map(|message| &message.receipt).collect();
+        client.ack("passing", &receipts).await.expect("ack");
+    }
+
+    wait_for_free_mib(&node, 360).await;
+    let messages = receive_at_least(&client, &queues[39], 50).await;
+    assert!(messages.iter().all(|message| message.body == [7; 50_000][..]));
 }

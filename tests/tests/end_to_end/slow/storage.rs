@@ -1,0 +1,286 @@
+//! What real nodes store and send: a published body once, damage never, and a backup through an outage.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use tercet_client::{
+    Client, ContentFormat, FilterKind, NewMessage, NewPublication, QueueAttributes, TopicAttributes,
+};
+use tercet_tests::local::{LocalCluster, temp_dir};
+use tercet_tests::single_node::SingleNode;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+
+use super::object_store::ObjectStore;
+use crate::topics::{queue_subscription, receive_at_least, url_subscription};
+
+const TOPIC: &str = "news";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Creates a topic with this many queues, and returns their names.
+pub(super) async fn create_fan_out(client: &Client, count: usize) -> Vec<String> {
+    let created = client.create_topic(TOPIC, FilterKind::Tags, TopicAttributes::default());
+    created.await.expect("create the topic");
+
+    let queues: Vec<String> = (0..count).map(|number| format!("q{number}")).collect();
+    for queue in &queues {
+        client.create_queue(queue, QueueAttributes::default()).await.expect("create the queue");
+        client.subscribe(TOPIC, queue, queue_subscription(queue, &[])).await.expect("subscribe");
+    }
+    queues
+}
+
+pub(super) async fn publish(client: &Client, count: usize, bytes: usize) {
+    let message = NewPublication { body: vec![7; bytes].into(), ..NewPublication::default() };
+    client.publish(TOPIC, vec![message; count]).await.expect("publish");
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// How far the log of a node is written. All of it has travelled to each follower.
+fn log_bytes(cluster: &LocalCluster) -> u32 {
+    let marker = fs::read(cluster.path().join("1/log.synced")).expect("the marker of the log");
+    u32::from_be_bytes(marker[8..12].try_into().expect("four bytes"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_published_body_travels_once_to_the_other_shard_and_is_once_in_its_backup() {
+    const BODY_BYTES: usize = 16 * 1024;
+    let cluster = LocalCluster::start();
+    let client = cluster.client().await;
+    let queues = create_fan_out(&client, 100).await;
+
+    let before = log_bytes(&cluster);
+    publish(&client, 1, BODY_BYTES).await;
+    for queue in &queues {
+        while client.get_queue(queue).await.expect("read").counters.unwrap_or_default().visible == 0
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+    let written = log_bytes(&cluster) - before;
+    eprintln!("a publish adds {written} bytes to the log");
+    assert!(written < 80_000);
+
+    publish(&client, 9, BODY_BYTES).await;
+    for queue in &queues {
+        let messages = receive_at_least(&client, queue, 10).await;
+        assert!(messages.iter().all(|message| message.body == [7; BODY_BYTES][..]));
+    }
+    let folder = temp_dir();
+    let backup = cluster.run_json(&["backup", "create", folder.path().to_str().expect("UTF-8")]);
+    assert!(backup["bytes"].as_u64().is_some_and(|bytes| bytes < 1_500_000), "{backup}");
+}
+
+/// Flips a bit in each table file of the shards in a data directory.
+fn damage_tables(data: &Path) {
+    for shard in fs::read_dir(data).expect("the data directory").flatten() {
+        let files = fs::read_dir(shard.path().join("rows-0")).into_iter().flatten().flatten();
+        for path in files.map(|file| file.path()) {
+            if path.extension().is_some_and(|extension| extension == "sst") {
+                let byte = fs::read(&path).expect("read")[10];
+                let file = fs::File::options().write(true).open(path).expect("open");
+                file.write_all_at(&[byte ^ 1], 10).expect("write");
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_rows_of_both_servers_are_repaired_and_reach_no_backup() {
+    let cluster = LocalCluster::empty();
+    cluster.run_ok(&["dev", "up", "--app", "--queue-shards", "1", "--sets", "1"]);
+    let client = cluster.client().await;
+    client.create_queue("q", QueueAttributes::default()).await.expect("create the queue");
+    let message = NewMessage { body: "a small body".into(), ..NewMessage::default() };
+    client.send("q", vec![message; 100]).await.expect("send");
+
+    // A backup writes table files on its sources, and the next one prefers the same nodes.
+    let folder = temp_dir();
+    let target = folder.path().to_str().expect("UTF-8");
+    cluster.run_ok(&["backup", "create", target]);
+    for node in ["1", "2", "3", "a1", "a2", "a3"] {
+        damage_tables(&cluster.path().join(node));
+    }
+
+    cluster.run_ok(&["backup", "create", target, "--full"]);
+    cluster.run_ok(&["backup", "restore-queue", &format!("{target}@latest"), "q", "--as", "copy"]);
+    receive_at_least(&client, "copy", 100).await;
+    cluster.wait_until_healthy();
+
+    // These nodes start without any rows that they could read.
+    for node in ["3", "a3"] {
+        cluster.run_ok(&["dev", "kill", node, "--signal", "9"]);
+        for shard in fs::read_dir(cluster.path().join(node)).expect("the data directory").flatten()
+        {
+            if shard.path().join("CURRENT").exists() {
+                fs::write(shard.path().join("CURRENT"), "?").expect("write");
+            }
+        }
+        cluster.run_ok(&["dev", "start", node]);
+    }
+    cluster.wait_until_healthy();
+    receive_at_least(&client, "q", 100).await;
+    cluster.run_ok(&["audit"]);
+}
+
+/// A proxy in front of a bucket, which can refuse the requests for chunks.
+#[derive(Default)]
+struct Outage {
+    is_on: AtomicBool,
+    refusals: AtomicUsize,
+}
+
+impl Outage {
+    async fn serve(self: Arc<Self>, listener: TcpListener, bucket: String) {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(Arc::clone(&self).relay(client, bucket.clone()));
+        }
+    }
+
+    async fn relay(self: Arc<Self>, mut client: TcpStream, bucket: String) -> std::io::Result<()> {
+        let mut bucket = TcpStream::connect(bucket).await?;
+        let mut request = vec![0; 65_536];
+        let mut response = vec![0; 65_536];
+        loop {
+            tokio::select! {
+                Ok(count @ 1..) = client.read(&mut request) => {
+                    let is_for_chunk = request[..count].windows(8).any(|part| part == b"/chunks/");
+                    if is_for_chunk && self.is_on.load(Ordering::Relaxed) {
+                        self.refusals.fetch_add(1, Ordering::Relaxed);
+                        return client.write_all(b"HTTP/1.0 503 x\r\ncontent-length: 0\r\n\r\n").await;
+                    }
+                    bucket.write_all(&request[..count]).await?;
+                }
+                Ok(count @ 1..) = bucket.read(&mut response) => client.write_all(&response[..count]).await?,
+                else => return Ok(()),
+            }
+        }
+    }
+
+    /// Runs `transfer` through an outage, and `check` at the end of that.
+    fn during(&self, transfer: impl FnOnce() -> String + Send, check: impl FnOnce()) {
+        self.refusals.store(0, Ordering::Relaxed);
+        self.is_on.store(true, Ordering::Relaxed);
+
+        std::thread::scope(|scope| {
+            scope.spawn(transfer);
+            wait_until("each chunk has failed often", || {
+                self.refusals.load(Ordering::Relaxed) > 24
+            });
+            check();
+            self.is_on.store(false, Ordering::Relaxed);
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_a_restore_outlast_an_outage_and_the_restoring_node_is_alive() {
+    let Some(store) = ObjectStore::start("drill") else { return };
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let proxy = format!("http://{}", listener.local_addr().expect("its address"));
+    let mut env = store.environment();
+    let bucket = std::mem::replace(&mut env[0].1, &proxy).replace("http://", "");
+    let outage = Arc::new(Outage::default());
+    tokio::spawn(Arc::clone(&outage).serve(listener, bucket));
+
+    let source = LocalCluster::empty();
+    source.run_ok(&["dev", "up", "--nodes", "1"]);
+    source.run_ok(&["queue", "create", "q"]);
+    source.run_ok(&["queue", "send", "q", "kept"]);
+    outage.during(|| source.run_ok_with_env(&["backup", "create", "s3://drill/a"], &env), || ());
+
+    let restored = LocalCluster::empty();
+    env.push(("TERCET_RESTORE", "s3://drill/a@1"));
+    outage.during(
+        || restored.run_ok_with_env(&["dev", "up", "--nodes", "1"], &env),
+        || {
+            assert_eq!(http_status(&restored, "/healthz"), "200");
+            assert_eq!(http_status(&restored, "/readyz"), "503");
+        },
+    );
+    assert!(restored.run_ok(&["queue", "receive", "q"]).contains("kept"));
+}
+
+fn http_status(cluster: &LocalCluster, path: &str) -> String {
+    use std::io::{Read as _, Write as _};
+
+    let file = cluster.cluster_file();
+    let address = file["queue"][0]["http"].as_str().expect("an address");
+    let mut stream = std::net::TcpStream::connect(address).expect("connect");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set the timeout");
+    write!(stream, "GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n").expect("write");
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the node answers");
+    response.split(' ').nth(1).expect("a status").to_owned()
+}
+
+/// A subscriber that takes 200 ms for each push.
+#[derive(Default)]
+struct DistantSubscriber {
+    running: AtomicUsize,
+    most_running: AtomicUsize,
+    accepted: AtomicUsize,
+}
+
+impl DistantSubscriber {
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(Arc::clone(&self).respond(stream));
+        }
+    }
+
+    async fn respond(self: Arc<Self>, mut stream: TcpStream) -> std::io::Result<()> {
+        let mut buffer = [0; 4096];
+        while let count @ 1.. = stream.read(&mut buffer).await? {
+            // The body is this one byte.
+            if buffer[count - 1] == 7 {
+                let running = self.running.fetch_add(1, Ordering::Relaxed) + 1;
+                self.most_running.fetch_max(running, Ordering::Relaxed);
+                sleep(Duration::from_millis(200)).await;
+
+                self.running.fetch_sub(1, Ordering::Relaxed);
+                self.accepted.fetch_add(1, Ordering::Relaxed);
+                stream.write_all(b"HTTP/1.1 204 x\r\n\r\n").await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_subscriber_gets_many_pushes_at_once() {
+    const COUNT: usize = 3_000;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}/", listener.local_addr().expect("its address"));
+    let subscriber = Arc::new(DistantSubscriber::default());
+    tokio::spawn(Arc::clone(&subscriber).serve(listener));
+
+    let node = SingleNode::keyless(&[]).wait_until_ready();
+    let client = node.client().await;
+    create_fan_out(&client, 0).await;
+    let subscription = url_subscription(&url, ContentFormat::Simplified);
+    client.subscribe(TOPIC, "distant", subscription).await.expect("subscribe");
+
+    let began = Instant::now();
+    for _ in 0..COUNT / 100 {
+        publish(&client, 100, 1).await;
+    }
+    wait_until("all are pushed", || subscriber.accepted.load(Ordering::Relaxed) >= COUNT);
+
+    let most_running = subscriber.most_running.load(Ordering::Relaxed);
+    eprintln!("{COUNT} pushes in {:?}, up to {most_running} at once", began.elapsed());
+    assert!(most_running > 32);
+}
