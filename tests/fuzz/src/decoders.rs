@@ -33,6 +33,8 @@ mod service;
 mod state;
 #[path = "../../../crates/replica/src/shard/urgency.rs"]
 mod urgency;
+#[path = "../../../crates/replica/src/volume.rs"]
+mod volume;
 
 use std::sync::OnceLock;
 

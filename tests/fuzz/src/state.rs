@@ -2,10 +2,25 @@
 
 #[path = "../../../crates/replica/src/state/bodies.rs"]
 mod bodies;
+#[path = "../../../crates/replica/src/state/damage.rs"]
+mod damage;
 #[path = "../../../crates/replica/src/state/engine.rs"]
 mod engine;
+#[path = "../../../crates/replica/src/state/file_checksums.rs"]
+mod file_checksums;
+#[path = "../../../crates/replica/src/state/manifest.rs"]
+mod manifest;
 #[path = "../../../crates/replica/src/state/snapshot.rs"]
 mod snapshot;
+
+/// Stands in for the module that needs RocksDB.
+mod tables {
+    use tercet_machine::StoreFailure;
+
+    pub(super) fn failed(error: impl std::fmt::Display) -> StoreFailure {
+        StoreFailure(error.to_string())
+    }
+}
 
 use bytes::Bytes;
 pub(crate) use snapshot::SnapshotFile;
