@@ -32,6 +32,11 @@ use crate::node::Node;
 use crate::session::{Permit, Session, SessionKind};
 use crate::state::{ClientState, NameKind};
 
+/// A reply may take this many times as long as the one before it.
+const REPLY_TIME_FACTOR: u32 = 4;
+/// A slower attempt has waited for something, such as an election, that the next one need not wait for.
+const MAX_REPLY_TIME: Duration = Duration::from_millis(500);
+
 /// What the retry loop needs of a call. It does not see the types of the request and the reply, so
 /// it is compiled only once.
 pub(crate) trait RetryableCall: Send + Sync {
@@ -161,6 +166,7 @@ impl<'a> RetryLoop<'a> {
                 prepared = self.prepare_attempt() => prepared?,
                 () = sleep_after_cancel(cancel, grace) => break,
             };
+            let began = Instant::now();
             let Some(result) = self.attempt(&node).await else {
                 if !self.call.is_write() {
                     break;
@@ -181,7 +187,8 @@ impl<'a> RetryLoop<'a> {
             };
             let hint = self.handle_failure(shard, &node, &status)?;
             let pause = self.next_pause(&hint);
-            if pause >= self.options.deadline.saturating_duration_since(Instant::now()) {
+            let needed = pause + self.time_for_reply(began, &hint);
+            if needed >= self.options.deadline.saturating_duration_since(Instant::now()) {
                 break;
             }
             self.sleep(shard, &hint, pause).await;
@@ -370,6 +377,18 @@ impl<'a> RetryLoop<'a> {
         }
         self.tries_left = self.state.cluster.size();
         self.backoff.pause(rand::random())
+    }
+
+    /// The time that must be left for another attempt after the one that `began` then. A write that
+    /// the deadline cuts off has an unknown outcome, although all attempts before it were turned down.
+    fn time_for_reply(&self, began: Instant, hint: &Hint) -> Duration {
+        if self.in_doubt || !self.call.is_write() || hint.leader.is_some() {
+            return Duration::ZERO;
+        }
+
+        // The wait of a long poll says nothing about the time of a reply.
+        let last = began.max(self.options.wait_until).elapsed();
+        (last * REPLY_TIME_FACTOR).min(MAX_REPLY_TIME)
     }
 
     /// The error of a call that is not tried again.

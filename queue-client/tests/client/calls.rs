@@ -59,6 +59,20 @@ async fn unknown_is_repeated_under_the_same_id() {
 }
 
 #[tokio::test]
+async fn a_write_that_is_turned_down_until_its_deadline_is_not_unknown() {
+    let node = Node::start();
+    for _ in 0..20 {
+        let hint = Hint { retry_after: Some(Duration::from_millis(1)), ..Hint::default() };
+        let refusal = outcome::not_applied("the disk is nearly full", hint);
+        node.script("Send", Scripted::FailAfter(Duration::from_millis(125), refusal));
+    }
+
+    let client = client(&[&node]).with_timeout(Duration::from_secs(1));
+    let sent = client.send("q", vec![message(1)]).await;
+    assert!(matches!(sent, Err(Error::NotApplied { .. })), "{sent:?}");
+}
+
+#[tokio::test]
 async fn a_restarted_node_gets_the_same_request_id() {
     let mut node = Node::start();
     node.script("Send", Scripted::Hang);

@@ -32,6 +32,8 @@ pub(crate) const SHARD: u32 = 1;
 pub(crate) enum Scripted {
     /// Fails the call.
     Fail(Status),
+    /// Fails the call after this time.
+    FailAfter(Duration, Status),
     /// Never answers.
     Hang,
     /// Answers after the notification.

@@ -64,6 +64,10 @@ impl NodeState {
         match behaviour {
             None => Ok(()),
             Some(Scripted::Fail(status)) => Err(Fault::Failed(status)),
+            Some(Scripted::FailAfter(time, status)) => {
+                tokio::time::sleep(time).await;
+                Err(Fault::Failed(status))
+            }
             Some(Scripted::After(resume)) => {
                 resume.notified().await;
                 Ok(())
