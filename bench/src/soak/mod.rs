@@ -60,11 +60,12 @@ const MAX_MEASUREMENT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   tercet-bench soak                                  SQS at half of the capacity; needs root
-  tercet-bench soak --payments
+  tercet-bench soak --payments --users 300 --rate 10
   tercet-bench soak --secs 600 --rate 500 --faults kill,restart,pause")]
 pub(crate) struct Soak {
-    /// Send and open red packets instead of SQS messages.
-    #[arg(long)]
+    /// Send and open red packets instead of SQS messages. This needs --rate, because senders without
+    /// a limit outrun the people who open.
+    #[arg(long, requires = "rate")]
     payments: bool,
     /// Duration of the load. Units: seconds.
     #[arg(long, default_value_t = 3600, value_parser = value_parser!(u64).range(5..=604_800))]
