@@ -90,7 +90,20 @@ impl Client {
 
     /// Why the messages of a queue wait, its consumers and tenants, and its last 24 hours.
     pub async fn inspect_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
-        self.run(InspectQueueRequest { queue: queue.to_owned() }, CallTarget::Queue(queue)).await
+        self.run(
+            InspectQueueRequest { queue: queue.to_owned(), measure_bytes: false },
+            CallTarget::Queue(queue),
+        )
+        .await
+    }
+
+    /// As [`Self::inspect_queue`], with the bytes that its messages take. This can take a second.
+    pub async fn measure_queue(&self, queue: &str) -> Result<InspectQueueReply, Error> {
+        self.run(
+            InspectQueueRequest { queue: queue.to_owned(), measure_bytes: true },
+            CallTarget::Queue(queue),
+        )
+        .await
     }
 
     /// Deletes, retries or moves up to 128 messages by their ids. One result for each, in order.

@@ -102,7 +102,7 @@ fn queue_methods() -> Vec<MethodCase> {
         "StopRedrive" "mp" StopRedriveRequest { queue: name(), ..StopRedriveRequest::default() };
         "GetRedrive" "srmvup" GetRedriveRequest { queue: name() };
 
-        "InspectQueue" "mp" InspectQueueRequest { queue: name() };
+        "InspectQueue" "mp" InspectQueueRequest { queue: name(), measure_bytes: false };
         "ChangeMessages" "m" ChangeMessagesRequest { queue: name(), ..Default::default() };
 
         ["queue.v1.Schedules"]

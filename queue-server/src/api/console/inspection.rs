@@ -20,7 +20,8 @@ pub(super) async fn show(
     Extension(console): Authenticated,
     Query(QueueForm { queue }): Query<QueueForm>,
 ) -> JsonResult {
-    let inspection = console.call(InspectQueueRequest { queue: queue.clone() }).await?;
+    let inspection =
+        console.call(InspectQueueRequest { queue: queue.clone(), measure_bytes: false }).await?;
     // A schedule has a body.
     let mut schedules = Vec::new();
     if console.caller.may(Permission::Manage, &queue) {

@@ -1,12 +1,46 @@
 //! Inspects a queue: why its messages wait, who consumes them, and its last 24 hours.
 
+use std::time::Duration;
+
 use tercet_proto::queue::v1::*;
-use tercet_queue_core::QueueId;
+use tercet_queue_core::limits::SEAL_BYTES;
+use tercet_queue_core::{Measurement, QueueId};
+use tokio::time::Instant;
 
 use crate::service::access::flows::Rights;
 use crate::service::convert::WaitTexts;
 use crate::service::error::{ServiceResult, flatten};
 use crate::service::leader::shard_leader::ShardLeader;
+
+/// How long the rows of a queue are read to find its size.
+const MEASURING_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct QueueSize {
+    bytes: u64,
+    is_sampled: bool,
+}
+
+/// An ack reads no row, so no counter has the bytes of a queue.
+async fn measure(leader: ShardLeader<'_>, queue: QueueId) -> ServiceResult<QueueSize> {
+    let until = Instant::now() + MEASURING_TIME;
+    let mut pass = Measurement::default();
+    while !pass.is_complete() && Instant::now() < until {
+        pass =
+            flatten(leader.shard.read_stale(|view| view.machine.measure(view.rows, queue, pass)))?;
+        tokio::task::yield_now().await;
+    }
+
+    let bytes = pass.seen.bytes.saturating_sub(pass.seen.count * SEAL_BYTES as u64);
+    if pass.is_complete() {
+        return Ok(QueueSize { bytes, is_sampled: false });
+    }
+
+    let status = leader.shard.with_machine(|machine| machine.status(queue))?;
+    let counts = status.map(|status| status.counts).unwrap_or_default();
+    let count = counts.visible + counts.leased + counts.delayed + counts.half + counts.rewindable;
+    Ok(QueueSize { bytes: bytes / pass.seen.count.max(1) * count, is_sampled: true })
+}
 
 pub(in crate::service) fn wait_texts(leader: ShardLeader<'_>, queue: QueueId) -> WaitTexts {
     let ShardLeader { service, shard } = leader;
@@ -30,6 +64,9 @@ pub(in crate::service) async fn inspect_queue_in(
     for consumer in &mut consumers {
         consumer.key_name = Rights::of(service.node()).name_of(&consumer.key).unwrap_or_default();
     }
+    let size =
+        if call.measure_bytes { measure(leader, queue).await? } else { QueueSize::default() };
+
     let texts = wait_texts(leader, queue);
     let blocked_groups = inspection.blocked_groups.into_iter().map(|it| BlockedGroup {
         group: it.group,
@@ -50,6 +87,8 @@ pub(in crate::service) async fn inspect_queue_in(
         consumers,
         tenants: tenants.collect(),
         tenants_sampled: inspection.is_sampled,
+        stored_bytes: size.bytes,
+        stored_bytes_sampled: size.is_sampled,
         reached_limits: service.reached_limits().of(&call.queue),
         samples: service.node().samples.of(&call.queue),
     })

@@ -161,7 +161,7 @@ async fn call_queue(meter: &mut Meter<'_>, client: &Client) {
             .await;
         meter.call(PeekRequest { queue: queue(), state, limit: 128, after: Bytes::new() }).await;
     }
-    meter.call(InspectQueueRequest { queue: queue() }).await;
+    meter.call(InspectQueueRequest { queue: queue(), measure_bytes: false }).await;
     meter.call(ListEventsRequest { queue: queue(), limit: 1_000, ..Default::default() }).await;
     meter.call(ExplainRequest { queue: queue(), id: messages[0].id }).await;
     let change = ChangeMessagesRequest {
