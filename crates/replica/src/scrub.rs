@@ -4,7 +4,7 @@
 //! Otherwise damage to a message would be found only when the message is read. That may be a month
 //! later, when its other two copies may be lost too.
 //!
-//! One pass reads the closed segments of the log, and then the files of each shard's row
+//! One pass reads the segments of the log, and then the files of each shard's row
 //! store. If a log entry is damaged, the damaged bodies in it are fetched from other replicas, and
 //! the log is purged up to that entry. If a file of the row store is damaged, the replica gets a
 //! snapshot from another one.

@@ -1,5 +1,5 @@
 //! The interface of a log. One log stores the Raft entries of all shards of a process. It is
-//! implemented with segment files, and in memory for simulations.
+//! implemented with segment files, which simulations wrap to add time and faults.
 //!
 //! The log handles each entry as a frame, which is the encoded entry with its checksum (see
 //! `codec`). Scrubbing means reading the log in the background to find damage.
@@ -91,6 +91,8 @@ pub(crate) struct BodyLocation {
 pub(crate) struct ScrubPosition {
     pub segment: u64,
     pub offset: u32,
+    /// The newest segment when the pass began. A busy log grows faster than it is scrubbed.
+    pub last_segment: Option<u64>,
 }
 
 /// The result of one step of scrubbing the log.
@@ -113,8 +115,8 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// Passes a job to the writer.
     fn submit(&self, job: LogJob);
 
-    /// The frames of entries `from..to`, at most about `max_bytes` bytes, but at least one. Some
-    /// may not be synced yet. Stops before a damaged record, and fails if that is the first one.
+    /// The frames of entries `from..to`, at most about `max_bytes` bytes, but at least one.
+    /// Stops before a damaged record, and fails if that is the first one.
     fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>>;
 
     /// Reads a message body. The caller must verify its checksum. Returns `None` if the log does
@@ -137,19 +139,12 @@ pub(crate) trait LogEngine: Send + Sync + 'static {
     /// there is one.
     fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64>;
 
-    /// The bytes that the log takes on the volume. A log in memory takes none.
-    fn bytes(&self) -> u64 {
-        0
-    }
+    /// The bytes that the log takes on the volume.
+    fn bytes(&self) -> u64;
 
-    /// Verifies about `max_bytes` of the segment files that are no longer written to. A log in
-    /// memory has nothing to verify.
-    fn scrub(&self, _from: ScrubPosition, _max_bytes: u64) -> LogScrubStep {
-        LogScrubStep::default()
-    }
+    /// Verifies about `max_bytes` of the segment files.
+    fn scrub(&self, from: ScrubPosition, max_bytes: u64) -> LogScrubStep;
 
     /// The memory that the caches of all shards share.
-    fn cache_budget(&self) -> Arc<CacheBudget> {
-        Arc::default()
-    }
+    fn cache_budget(&self) -> Arc<CacheBudget>;
 }

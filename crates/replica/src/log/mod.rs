@@ -11,27 +11,24 @@
 
 mod cache;
 mod engine;
+mod file_system;
 mod fsync_stats;
-#[cfg(feature = "simulation")]
-mod memory;
 mod read_buffer;
 mod reader;
 mod segment;
 mod shard_log;
+#[cfg(feature = "simulation")]
+mod simulated_files;
 mod sync_marker;
 #[cfg(test)]
 mod tests;
 
 #[cfg(test)]
 pub(crate) use engine::LogOp;
-#[cfg(feature = "simulation")]
-pub(crate) use engine::ShardLogState;
 pub(crate) use engine::{BodyLocation, LogEngine, LogJob, ScrubPosition};
 pub(crate) use fsync_stats::FsyncHistogram;
 pub use fsync_stats::{Fsync, FsyncDurations};
-#[cfg(feature = "simulation")]
-pub(crate) use memory::{MemoryDisk, MemoryLog, RowsFile};
-#[cfg(feature = "simulation")]
-pub(crate) use read_buffer::ReadBuffer;
 pub(crate) use segment::SegmentLog;
+#[cfg(feature = "simulation")]
+pub(crate) use segment::{MemoryDisk, RowsFile, SimulatedLog};
 pub(crate) use shard_log::{PurgeHold, RemoteLog, ShardLog};

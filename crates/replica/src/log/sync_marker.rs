@@ -11,14 +11,13 @@
 //! Invariant: the marker is durable before the first segment is created, and before a segment is
 //! deleted. So a segment without a marker is damage, and so is a missing oldest segment.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
 use tercet_machine::Writer;
 
+use super::file_system::{FileSystem, OpenFile};
 use crate::codec;
 use crate::data_dir::damaged_file;
 
@@ -37,25 +36,29 @@ impl LogExtent {
 }
 
 pub(super) struct SyncMarker {
-    file: File,
+    file: Box<dyn OpenFile>,
     extent: LogExtent,
 }
 
 impl SyncMarker {
     /// Records `found`, the extent of the log's files, durably. Call [`Self::check`] first.
-    pub(super) fn create(path: &Path, found: LogExtent) -> io::Result<Self> {
-        let file = File::options().create(true).truncate(false).write(true).open(path)?;
+    pub(super) fn create(
+        files: &dyn FileSystem,
+        path: &Path,
+        found: LogExtent,
+    ) -> io::Result<Self> {
+        let file = files.open_or_create(path)?;
         let mut marker = Self { file, extent: found };
         marker.set_oldest_segment(found.oldest_segment)?;
-        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+        path.parent().map_or(Ok(()), |dir| files.sync_dir(dir))?;
         Ok(marker)
     }
 
     /// Fails with `InvalidData` if the marker is damaged, or records more than `found`.
-    pub(super) fn check(path: &Path, found: LogExtent) -> io::Result<()> {
-        let content = match std::fs::read(path) {
+    pub(super) fn check(files: &dyn FileSystem, path: &Path, found: LogExtent) -> io::Result<()> {
+        let content = match files.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            content => content?,
+            file => read_all(&*file?)?,
         };
         // After a power failure a new file can have zeros instead of its content.
         if content.iter().all(|byte| *byte == 0) {
@@ -92,13 +95,19 @@ impl SyncMarker {
     pub(super) fn set_oldest_segment(&mut self, number: u64) -> io::Result<()> {
         self.extent.oldest_segment = number;
         self.write()?;
-        self.file.sync_data()
+        self.file.sync()
     }
 
     fn write(&self) -> io::Result<()> {
         let mut out = Writer::with_capacity(16);
         out.u64(self.extent.end);
         out.u64(self.extent.oldest_segment);
-        self.file.write_all_at(&codec::with_checksum(&out.finish()), 0)
+        self.file.write(0, &[codec::with_checksum(&out.finish())])
     }
+}
+
+fn read_all(file: &dyn OpenFile) -> io::Result<Vec<u8>> {
+    let mut content = vec![0; usize::try_from(file.bytes()?).map_err(io::Error::other)?];
+    file.read(0, &mut content)?;
+    Ok(content)
 }

@@ -22,7 +22,7 @@ use tercet_machine::{
 };
 
 use super::engine::{LogEngine, LogJob, LogOp, ShardLogState};
-use super::{FsyncHistogram, MemoryDisk, MemoryLog, RemoteLog, SegmentLog, ShardLog};
+use super::{FsyncHistogram, MemoryDisk, RemoteLog, SegmentLog, ShardLog, SimulatedLog};
 use crate::codec;
 use crate::identity::NodeMetadata;
 use crate::raft_types::{Config, Entry, LogId, Payload};
@@ -94,7 +94,7 @@ struct InMemory;
 impl StoreBuilder<Config, ShardLog, ApplyLoop> for InMemory {
     async fn build(&self) -> Result<((), ShardLog, ApplyLoop), StorageError<Config>> {
         let engine =
-            MemoryLog::open(Arc::new(MemoryDisk::default()), || Duration::from_micros(100));
+            SimulatedLog::open(Arc::new(MemoryDisk::default()), || Duration::from_micros(100));
         let log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
         Ok(((), log.clone(), apply_loop(Arc::new(MemoryRows::default()), log)))
     }
@@ -139,7 +139,7 @@ async fn snapshot_ends_the_halt_of_a_shard() {
     let state = Arc::new(state.expect("empty rows load"));
     let reason = HaltReason::Panicked("a bug".to_owned());
     *state.halted.lock() = Some(Halted { index: LogIndex(7), reason });
-    let engine = MemoryLog::open(Arc::default(), Duration::default);
+    let engine = SimulatedLog::open(Arc::default(), Duration::default);
     let log = ShardLog::open(SHARD, Arc::new(engine)).expect("an empty shard opens");
     let mut apply_loop = ApplyLoop::new(Arc::clone(&state) as Arc<dyn Applier>, log);
     apply_loop.install_snapshot(&position.meta(), rows).await.expect("installed");

@@ -11,14 +11,14 @@ use tercet_machine::{Machine, RequestId, ShardId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::failing_storage::{FailingLog, FailingRows};
+use super::failing_storage::FailingRows;
 use super::network::{SimulatedNetwork, SimulatedTransport};
 use super::outbox_network::OutboxNetwork;
 use crate::cluster_clock::{ClusterClock, WallClock};
 use crate::disk_monitor::DiskMonitor;
 use crate::errors::StartError;
 use crate::identity::NodeMetadata;
-use crate::log::{MemoryDisk, MemoryLog, RowsFile, ShardLog};
+use crate::log::{MemoryDisk, RowsFile, ShardLog, SimulatedLog};
 use crate::net::ShardRouter;
 use crate::shard::{
     Applied, MemberChange, MemberError, OutboxSink, ProposeError, RaftGroup, ReadError,
@@ -60,7 +60,6 @@ struct SimulatedNode<M: Machine> {
     disk: Arc<MemoryDisk>,
     is_disk_nearly_full: Arc<AtomicBool>,
     timers: Mutex<RaftTimers>,
-    is_log_failing: Arc<AtomicBool>,
     are_rows_failing: Arc<AtomicBool>,
     failed: watch::Sender<Option<String>>,
     clock_offset_ms: Arc<AtomicI64>,
@@ -96,7 +95,6 @@ impl<M: Machine> SimulatedCluster<M> {
             disk: Arc::default(),
             is_disk_nearly_full: Arc::default(),
             timers: Mutex::default(),
-            is_log_failing: Arc::default(),
             are_rows_failing: Arc::default(),
             failed: watch::Sender::new(None),
             clock_offset_ms: Arc::default(),
@@ -136,7 +134,7 @@ impl<M: Machine> SimulatedCluster<M> {
         }
     }
 
-    /// Kills a node's process and drops its unsynced writes. The host stays up, so peers notice the
+    /// Kills a node's process and tears its unsynced writes. The host stays up, so peers notice the
     /// closed connections at once.
     pub async fn kill(&self, node: u64) {
         self.crash(node, CrashScope::Process).await;
@@ -182,7 +180,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Makes every fsync of a node's log fail until [`Self::repair_disk`].
     pub fn fail_log_writes(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {
-            node.is_log_failing.store(true, Ordering::Relaxed);
+            node.disk.set_failing(true);
         }
     }
 
@@ -196,7 +194,7 @@ impl<M: Machine> SimulatedCluster<M> {
     /// Ends a node's disk faults. A node that has already failed still needs a restart.
     pub fn repair_disk(&self, node: u64) {
         if let Some(node) = self.nodes.get(&node) {
-            node.is_log_failing.store(false, Ordering::Relaxed);
+            node.disk.set_failing(false);
             node.are_rows_failing.store(false, Ordering::Relaxed);
             node.is_disk_nearly_full.store(false, Ordering::Relaxed);
             node.disk.set_hanging(false);
@@ -250,10 +248,9 @@ impl<M: Machine> SimulatedCluster<M> {
         let (started, clock_offset_ms) = (self.started, Arc::clone(&state.clock_offset_ms));
         let wall: WallClock =
             Arc::new(move || wall_time_ms(started, clock_offset_ms.load(Ordering::Relaxed)));
-        let inner = MemoryLog::open(Arc::clone(&state.disk), move || network.fsync_latency(node));
-        let is_failing = Arc::clone(&state.is_log_failing);
-        let engine = Arc::new(FailingLog { inner, is_failing, panics_on_write: Arc::default() });
-        let log = ShardLog::open(self.shard, engine)
+        let engine =
+            SimulatedLog::open(Arc::clone(&state.disk), move || network.fsync_latency(node));
+        let log = ShardLog::open(self.shard, Arc::new(engine))
             .map_err(|error| StartError::damaged(self.shard, &error))?;
         let rows = MemoryRows::open(RowsFile::new(Arc::clone(&state.disk), self.shard))
             .map_err(|error| StartError::damaged(self.shard, &error))?;

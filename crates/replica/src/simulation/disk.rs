@@ -1,6 +1,7 @@
 //! A simulated disk for a whole [`crate::RaftNode`].
 //!
-//! The log and the rows are in memory. The small files of the data directory are real ones. They
+//! The log is the real one, with its files in memory. The rows are a model.
+//! The small files of the data directory are real ones. They
 //! are written without a wait, so no fault tears them.
 
 use std::cell::RefCell;
@@ -8,16 +9,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_machine::{RowSource, ShardId, StoreFailure};
 
-use super::failing_storage::{FailingLog, FailingRows};
+use super::failing_storage::FailingRows;
 use crate::data_dir::{LOCK, LOG, shard_dir};
-use crate::log::{LogEngine, MemoryDisk, MemoryLog, RowsFile};
+use crate::log::{LogEngine, MemoryDisk, RowsFile, SimulatedLog};
 use crate::rng::random_u64;
 use crate::state::{MemoryRows, RowEngine};
 use crate::volume::Volume;
@@ -40,12 +40,14 @@ pub enum DiskFault {
     Hanging,
     /// No space is free. Writes still succeed.
     NearlyFull,
-    /// Each write of the log fails.
+    /// Each fsync of the log fails.
     FailingLog,
     /// Each write of the rows fails.
     FailingRows,
     /// Every nth of the entries that are committed by now is damaged, until the next start.
     Corrupt(u64),
+    /// The open rows of this shard are damaged, and can be repaired once the fault has ended.
+    DamagedRows(ShardId),
 }
 
 /// The disk of one node. It survives the node's restarts. Clones are the same disk.
@@ -54,8 +56,6 @@ pub struct SimulatedDisk {
     data_dir: PathBuf,
     content: Arc<MemoryDisk>,
     fault: Arc<Mutex<Option<DiskFault>>>,
-    is_log_failing: Arc<AtomicBool>,
-    panics_on_write: Arc<AtomicBool>,
     open_rows: Arc<Mutex<BTreeMap<ShardId, Weak<FailingRows>>>>,
 }
 
@@ -67,8 +67,6 @@ impl SimulatedDisk {
             data_dir: data_dir.to_owned(),
             content: Arc::default(),
             fault: Arc::default(),
-            is_log_failing: Arc::default(),
-            panics_on_write: Arc::default(),
             open_rows: Arc::default(),
         };
         MOUNTED.with_borrow_mut(|mounted| mounted.insert(data_dir.to_owned(), disk.clone()));
@@ -85,17 +83,30 @@ impl SimulatedDisk {
             return;
         }
         self.content.set_hanging(fault == Some(DiskFault::Hanging));
-        self.is_log_failing.store(fault == Some(DiskFault::FailingLog), Ordering::Relaxed);
+        self.content.set_failing(fault == Some(DiskFault::FailingLog));
         self.content.repair();
         if let Some(DiskFault::Corrupt(nth)) = fault {
             self.content.corrupt_entries(nth.max(1));
         }
+
+        for (shard, rows) in &*self.open_rows.lock() {
+            let Some(rows) = rows.upgrade() else { continue };
+            if fault == Some(DiskFault::DamagedRows(*shard)) {
+                rows.inner.set_damage("a simulated checksum is wrong");
+            } else {
+                rows.inner.allow_repair();
+            }
+        }
     }
 
-    /// Call this when the node's process has ended. The first `written_percent` of its unsynced
-    /// changes are on the disk, and it can write no more.
-    pub fn crash(&self, written_percent: usize) {
-        self.content.tear_write(written_percent);
+    /// Loses or tears what was not synced, while the node is down.
+    pub fn cut_power(&self) {
+        self.content.cut_power();
+    }
+
+    /// Call this when the node's process has ended. It has stopped within its write, and can write no more.
+    pub fn kill_process(&self) {
+        self.content.kill_process();
         // The old process may still have the lock. It has none if it ended before it took one.
         let _ = fs::remove_file(self.data_dir.join(LOCK));
     }
@@ -130,7 +141,7 @@ impl SimulatedDisk {
 
     /// Makes the next write of the log panic, as a bug would.
     pub fn panic_on_next_write(&self) {
-        self.panics_on_write.store(true, Ordering::Relaxed);
+        self.content.panic_on_next_write();
     }
 
     fn fault(&self) -> Option<DiskFault> {
@@ -156,11 +167,7 @@ impl SimulatedDisk {
         // A start checks that the folder of the log is not empty.
         fs::create_dir_all(self.data_dir.join(LOG).join("in-memory"))?;
         let disk = self.clone();
-        Ok(Arc::new(FailingLog {
-            inner: MemoryLog::open(Arc::clone(&self.content), move || disk.fsync_duration()),
-            is_failing: Arc::clone(&self.is_log_failing),
-            panics_on_write: Arc::clone(&self.panics_on_write),
-        }))
+        Ok(Arc::new(SimulatedLog::open(Arc::clone(&self.content), move || disk.fsync_duration())))
     }
 
     pub(crate) fn open_rows(&self, shard: ShardId) -> Result<Arc<dyn RowEngine>, StoreFailure> {

@@ -1,62 +1,12 @@
-//! A log and a row store for simulations that fail on demand. Without an injected fault they pass
+//! A row store for simulations that fails on demand. Without an injected fault it passes
 //! every call to the in-memory implementation.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use tercet_machine::{
-    BodyRef, LogIndex, RowSource, RowVisitor, Rows, ScanRange, ShardId, StoreFailure,
-};
+use tercet_machine::{BodyRef, LogIndex, RowSource, RowVisitor, Rows, ScanRange, StoreFailure};
 
-use crate::log::{BodyLocation, LogEngine, LogJob, MemoryLog, ReadBuffer, ShardLogState};
 use crate::state::{MemoryRows, Position, RowEngine, SnapshotData, SnapshotWriter};
-
-/// A log that fails all writes while `is_failing` is set.
-pub(super) struct FailingLog {
-    pub inner: MemoryLog,
-    pub is_failing: Arc<AtomicBool>,
-    /// If this is set, the next write panics and clears it.
-    pub panics_on_write: Arc<AtomicBool>,
-}
-
-impl LogEngine for FailingLog {
-    fn submit(&self, job: LogJob) {
-        assert!(!self.panics_on_write.swap(false, Ordering::Relaxed), "injected panic");
-        if !self.is_failing.load(Ordering::Relaxed) {
-            self.inner.submit(job);
-        } else if let Some(done) = job.done {
-            done(Err(io::Error::other("the simulated fsync failed")));
-        }
-    }
-
-    fn read(&self, shard: ShardId, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
-        self.inner.read(shard, from, to, max_bytes)
-    }
-
-    fn read_slice(
-        &self,
-        shard: ShardId,
-        location: &BodyLocation,
-        buffer: &ReadBuffer,
-    ) -> io::Result<Option<Bytes>> {
-        self.inner.read_slice(shard, location, buffer)
-    }
-
-    fn start(&self, shard: ShardId) -> io::Result<ShardLogState> {
-        self.inner.start(shard)
-    }
-
-    fn is_blank(&self) -> bool {
-        self.inner.is_blank()
-    }
-
-    fn first_within(&self, shard: ShardId, bytes: u64) -> Option<u64> {
-        self.inner.first_within(shard, bytes)
-    }
-}
 
 /// A row store that fails each commit and installation for which `is_failing` returns true.
 pub(crate) struct FailingRows {

@@ -2,6 +2,7 @@
 //! changes are applied again from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -29,6 +30,8 @@ pub(crate) struct MemoryRows {
     inner: RwLock<StoreAtPosition>,
     /// The simulated file to which the rows are flushed. With `None`, a flush does nothing.
     file: Option<RowsFile>,
+    damage: RwLock<Option<String>>,
+    refuses_snapshots: AtomicBool,
 }
 
 /// The whole store in the form in which it is flushed, and sent as a snapshot.
@@ -56,7 +59,17 @@ impl MemoryRows {
         let image = file.read();
         let inner = image
             .map_or_else(|| Ok(StoreAtPosition::default()), |image| RowsImage::load(&image))?;
-        Ok(Self { inner: RwLock::new(inner), file: Some(file) })
+        Ok(Self { inner: RwLock::new(inner), file: Some(file), ..Self::default() })
+    }
+
+    /// Damages the rows. No snapshot can repair them before [`Self::allow_repair`].
+    pub(crate) fn set_damage(&self, damage: &str) {
+        *self.damage.write() = Some(damage.to_owned());
+        self.refuses_snapshots.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn allow_repair(&self) {
+        self.refuses_snapshots.store(false, Ordering::Relaxed);
     }
 
     /// Writes an encoded [`RowsImage`] as soon as the log has synced entry `after`. If `after` is
@@ -106,7 +119,7 @@ impl RowEngine for MemoryRows {
     }
 
     fn damage(&self) -> Option<String> {
-        None
+        self.damage.read().clone()
     }
 
     fn quarantine(&self) -> Vec<(BodyRef, String)> {
@@ -122,6 +135,10 @@ impl RowEngine for MemoryRows {
     }
 
     fn checkpoint(&self) -> Result<(Position, SnapshotData), StoreFailure> {
+        if let Some(damage) = self.damage() {
+            return Err(StoreFailure(damage));
+        }
+
         let inner = self.inner.read();
         let StoreAtPosition { store, position } = &*inner;
         let rows = store.rows().map(|(key, value)| (key.clone(), value.clone()));
@@ -141,6 +158,7 @@ impl RowEngine for MemoryRows {
         let mut inner = self.inner.write();
         self.flush(image, None)?;
         *inner = installed;
+        *self.damage.write() = None;
         Ok(())
     }
 
@@ -152,6 +170,9 @@ impl RowEngine for MemoryRows {
     }
 
     fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
+        if self.refuses_snapshots.load(Ordering::Relaxed) {
+            return Err(StoreFailure("the simulated disk takes no snapshot".to_owned()));
+        }
         Ok(SnapshotWriter::in_memory())
     }
 

@@ -197,7 +197,10 @@ impl Faults {
 
     /// Whether nothing is wrong with the node, apart from its clock and its links.
     pub(crate) fn is_healthy(&self, node: u64) -> bool {
-        self.is_answering(node) && self.disk_fault(node).is_none()
+        // With no other fault, a node passes the calls for a damaged replica on.
+        let has_only_damage =
+            matches!(self.0[..], [Fault::Disk { fault: DiskFault::DamagedRows(_), .. }]);
+        self.is_answering(node) && (self.disk_fault(node).is_none() || has_only_damage)
     }
 
     /// Whether the link between two nodes has no fault in either direction.

@@ -150,6 +150,10 @@ impl Node {
         } else {
             process.kill();
         }
-        self.disk.crash(rand::random_range(0..=100));
+
+        self.disk.kill_process();
+        if stop == Stop::PowerFailure {
+            self.disk.cut_power();
+        }
     }
 }

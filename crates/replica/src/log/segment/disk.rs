@@ -1,4 +1,4 @@
-//! The files of the log: creates, seals and deletes segments, and does all fsyncs. To seal a
+//! The files of the log: creates, seals and deletes segments. To seal a
 //! segment means to append its footer, after which the file is not written any more.
 //!
 //! ```text
@@ -11,31 +11,22 @@
 //! Segments are deleted oldest first, and the directory is synced each time. So their numbers have
 //! no gap, and each has a valid header.
 
-use std::fs::{self, File};
-use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::{Bytes, BytesMut};
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
 
 use super::footer::{self, ShardFooter, TAIL_BYTES};
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::MAX_SPARE_SEGMENTS;
+use crate::log::file_system::{FileSystem, OpenFile};
 use crate::volume::Volume;
 
-/// The most slices that one vectored write accepts (`IOV_MAX` on Linux).
-const MAX_SLICES: usize = 1024;
 const NEW_SEGMENT_FILE: &str = "new";
 const GC_OUTPUT_FILE: &str = "spare-copy";
-
-/// A function that is called before each fsync. If it returns an error, the fsync fails with that
-/// error. Tests use it to copy the disk and to inject failures.
-pub(super) type SyncHook = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
 
 /// A file of the log. It can still be read after the segment was deleted.
 #[derive(Debug)]
@@ -46,59 +37,34 @@ pub(super) struct Segment {
     /// The length of the file if it was reused from a deleted segment, otherwise 0. These bytes
     /// were written before, so the writer need not fill them with zeros.
     pub recycled_bytes: u64,
+    pub file: Box<dyn OpenFile>,
+    /// The scrub has found damage that a start would meet. If the segment is the newest, the writer seals it.
+    pub is_damaged: AtomicBool,
     path: PathBuf,
-    file: File,
 }
 
 impl Segment {
     pub(super) fn read(&self, offset: u64, count: usize) -> io::Result<Bytes> {
         let mut buffer = BytesMut::zeroed(count);
-        self.read_into(offset, &mut buffer)?;
+        self.file.read(offset, &mut buffer)?;
         Ok(buffer.freeze())
-    }
-
-    pub(super) fn read_into(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
-    }
-
-    pub(super) fn file_bytes(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    /// Writes the parts one after the other, without copying them.
-    pub(super) fn write(&self, offset: u64, parts: &[Bytes]) -> io::Result<()> {
-        let mut offset = offset;
-        let parts: Vec<&Bytes> = parts.iter().filter(|part| !part.is_empty()).collect();
-        for chunk in parts.chunks(MAX_SLICES) {
-            let mut slices: Vec<IoSlice<'_>> =
-                chunk.iter().map(|part| IoSlice::new(part)).collect();
-            let mut unwritten = slices.as_mut_slice();
-            while !unwritten.is_empty() {
-                let written = rustix::io::pwritev(&self.file, unwritten, offset)?;
-                if written == 0 {
-                    return Err(io::ErrorKind::WriteZero.into());
-                }
-                offset += written as u64;
-                IoSlice::advance_slices(&mut unwritten, written);
-            }
-        }
-        Ok(())
     }
 
     /// Writes zeros, page by page. After one large write, Linux would cache the range as one unit
     /// (a folio), and write all of it to the disk again after each small change.
     pub(super) fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
-        const PAGE: [u8; 4096] = [0; 4096];
+        static PAGE: [u8; 4096] = [0; 4096];
         for offset in range.clone().step_by(PAGE.len()) {
             let remaining_bytes = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-            self.file.write_all_at(&PAGE[..remaining_bytes.min(PAGE.len())], offset)?;
+            self.file
+                .write(offset, &[Bytes::from_static(&PAGE[..remaining_bytes.min(PAGE.len())])])?;
         }
         Ok(())
     }
 
     /// The footer, and the end of the records. Returns `None` if the segment has no valid footer.
     pub(super) fn footer(&self) -> io::Result<Option<(Vec<ShardFooter>, u64)>> {
-        let file_bytes = self.file_bytes()?;
+        let file_bytes = self.file.bytes()?;
         let Some(tail) = file_bytes.checked_sub(TAIL_BYTES as u64) else { return Ok(None) };
         let tail = self.read(tail, TAIL_BYTES)?;
         let Some(offset) = footer::offset_from_tail(&tail, file_bytes) else { return Ok(None) };
@@ -115,25 +81,6 @@ impl Segment {
         SegmentHeader::read(&header).map_err(|error| self.damaged(error))
     }
 
-    /// Drops `bytes` from `offset` on from the page cache, so that the next read comes from the
-    /// disk. If `bytes` is `None`, the range ends with the file. The kernel can ignore this advice.
-    #[cfg(not(target_vendor = "apple"))]
-    pub(super) fn drop_cache(&self, offset: u64, bytes: Option<NonZeroU64>) {
-        let _ = rustix::fs::fadvise(&self.file, offset, bytes, rustix::fs::Advice::DontNeed);
-    }
-
-    /// macOS takes no such advice.
-    #[cfg(target_vendor = "apple")]
-    pub(super) fn drop_cache(&self, _offset: u64, _bytes: Option<NonZeroU64>) {}
-
-    /// Syncs the writes of an earlier process, and drops the page cache. After a failed fsync the
-    /// cache can have bytes that the disk does not have.
-    pub(super) fn sync_and_drop_cache(&self) -> io::Result<()> {
-        self.file.sync_all()?;
-        self.drop_cache(0, None);
-        Ok(())
-    }
-
     pub(super) fn damaged(&self, what: impl std::fmt::Display) -> io::Error {
         damaged(format!("segment {}: {what}", self.header.number))
     }
@@ -148,22 +95,26 @@ pub(super) fn damaged(text: String) -> io::Error {
 pub(super) struct LogDir {
     path: PathBuf,
     segment_bytes: u64,
-    sync_hook: Option<SyncHook>,
+    pub files: Arc<dyn FileSystem>,
     volume: Volume,
 }
 
 impl LogDir {
     /// Opens or creates the directory.
     pub(super) fn open(
+        files: Arc<dyn FileSystem>,
         path: &Path,
         segment_bytes: u64,
-        sync_hook: Option<SyncHook>,
     ) -> io::Result<Self> {
-        fs::create_dir_all(path)?;
-        if let Some(parent) = path.parent() {
-            File::open(parent)?.sync_all()?;
-        }
-        Ok(Self { path: path.to_owned(), segment_bytes, sync_hook, volume: Volume::unlimited() })
+        files.create_dir_all(path)?;
+        // The last process may have died between a rename and its sync.
+        files.sync_dir(path)?;
+        Ok(Self { path: path.to_owned(), segment_bytes, files, volume: Volume::unlimited() })
+    }
+
+    /// The path of the sync marker. It is beside the directory, so one sync makes both names durable.
+    pub(super) fn marker_path(&self) -> PathBuf {
+        self.path.with_extension("synced")
     }
 
     /// Sets the volume that has the directory.
@@ -188,9 +139,7 @@ impl LogDir {
     /// unknown file.
     pub(super) fn segment_numbers(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
-        for item in fs::read_dir(&self.path)? {
-            let name = item?.file_name();
-            let name = name.to_string_lossy();
+        for name in self.files.list(&self.path)? {
             match name.strip_prefix("segment-").map(str::parse) {
                 Some(Ok(number)) => numbers.push(number),
                 None if name == NEW_SEGMENT_FILE || name.starts_with("spare-") => {}
@@ -207,9 +156,10 @@ impl LogDir {
     /// Opens a segment. For `base` see [`Segment::base`].
     pub(super) fn open_segment(&self, number: u64, base: u64) -> io::Result<Segment> {
         let path = self.segment_path(number);
-        let file = File::options().read(true).write(true).open(&path)?;
+        let file = self.files.open(&path)?;
         let header = SegmentHeader { number, salt: 0 };
-        let mut segment = Segment { header, base, recycled_bytes: 0, path, file };
+        let mut segment =
+            Segment { header, base, recycled_bytes: 0, path, file, is_damaged: false.into() };
         segment.header = segment.read_header()?;
         if segment.header.number == number {
             return Ok(segment);
@@ -226,40 +176,42 @@ impl LogDir {
         records: &[Bytes],
     ) -> io::Result<Segment> {
         let new_path = self.path.join(NEW_SEGMENT_FILE);
-        let recycled_bytes = match self.spare_paths().find(|path| path.exists()) {
+        let (recycled_bytes, file) = match self.spare_paths().find(|path| self.files.exists(path)) {
             Some(spare) => {
-                fs::rename(spare, &new_path)?;
-                fs::metadata(&new_path)?.len()
+                self.files.rename(&spare, &new_path)?;
+                let file = self.files.open(&new_path)?;
+                (file.bytes()?, file)
             }
             None => {
-                preallocate(&new_path, self.segment_bytes)?;
-                0
+                let file = self.create_empty(&new_path)?;
+                file.preallocate(self.segment_bytes)?;
+                (0, file)
             }
         };
-        let file = File::options().read(true).write(true).open(&new_path)?;
+
         let path = self.segment_path(header.number);
-        let segment = Segment { header, base, recycled_bytes, path, file };
-        segment.write(0, &[header.to_header_bytes()])?;
-        segment.write(SEGMENT_HEADER_BYTES as u64, records)?;
-        self.call_sync_hook()?;
-        segment.file.sync_all()?;
-        fs::rename(&new_path, &segment.path)?;
-        self.sync_dir()?;
+        let segment =
+            Segment { header, base, recycled_bytes, path, file, is_damaged: false.into() };
+        segment.file.write(0, &[header.to_header_bytes()])?;
+        segment.file.write(SEGMENT_HEADER_BYTES as u64, records)?;
+        segment.file.sync()?;
+
+        self.files.rename(&new_path, &segment.path)?;
+        self.files.sync_dir(&self.path)?;
         Ok(segment)
     }
 
     /// Creates the empty output file of `gc`. [`Self::add_gc_output`] makes it a segment.
     pub(super) fn create_gc_output(&self, salt: u64) -> io::Result<Segment> {
         let path = self.path.join(GC_OUTPUT_FILE);
-        let file =
-            File::options().create(true).truncate(true).read(true).write(true).open(&path)?;
+        let file = self.create_empty(&path)?;
         let header = SegmentHeader { number: 0, salt };
-        Ok(Segment { header, base: 0, recycled_bytes: 0, path, file })
+        Ok(Segment { header, base: 0, recycled_bytes: 0, path, file, is_damaged: false.into() })
     }
 
     /// Deletes the output file of `gc`, if there is one.
     pub(super) fn delete_gc_output(&self) -> io::Result<()> {
-        match fs::remove_file(self.path.join(GC_OUTPUT_FILE)) {
+        match self.files.remove(&self.path.join(GC_OUTPUT_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -277,11 +229,18 @@ impl LogDir {
     ) -> io::Result<Segment> {
         let header = SegmentHeader { number, salt: output.header.salt };
         let path = self.segment_path(number);
-        let segment = Segment { header, base, recycled_bytes: 0, path, file: output.file };
-        segment.write(0, &[header.to_header_bytes()])?;
+        let segment = Segment {
+            header,
+            base,
+            recycled_bytes: 0,
+            path,
+            file: output.file,
+            is_damaged: false.into(),
+        };
+        segment.file.write(0, &[header.to_header_bytes()])?;
         self.write_footer(&segment, end, shards)?;
-        fs::rename(&output.path, &segment.path)?;
-        self.sync_dir()?;
+        self.files.rename(&output.path, &segment.path)?;
+        self.files.sync_dir(&self.path)?;
         Ok(segment)
     }
 
@@ -295,7 +254,9 @@ impl LogDir {
         if !self.volume.space().is_short() {
             return Ok(());
         }
-        self.spare_paths().filter(|path| path.exists()).try_for_each(fs::remove_file)
+        self.spare_paths()
+            .filter(|path| self.files.exists(path))
+            .try_for_each(|path| self.files.remove(&path))
     }
 
     /// Truncates a segment at `end` and writes its footer, synced.
@@ -307,51 +268,30 @@ impl LogDir {
     ) -> io::Result<()> {
         let offset = u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
         segment.file.set_len(end)?;
-        segment.write(end, &[footer::encode(shards, segment.header, offset)])?;
-        self.call_sync_hook()?;
-        segment.file.sync_all()
-    }
-
-    /// Makes all writes to a segment durable.
-    pub(super) fn sync(&self, segment: &Segment) -> io::Result<()> {
-        self.call_sync_hook()?;
-        segment.file.sync_data()
+        segment.file.write(end, &[footer::encode(shards, segment.header, offset)])?;
+        segment.file.sync()
     }
 
     /// Deletes the oldest segment. Its file is kept as a spare for a later segment, unless a reader
     /// still uses it or there are enough spares.
     pub(super) fn delete_segment(&self, segment: Arc<Segment>) -> io::Result<()> {
         let path = segment.path.clone();
-        let spare = self.spare_paths().find(|path| !path.exists());
+        let spare = self.spare_paths().find(|path| !self.files.exists(path));
         // Only files of about the usual size are reused. The last segment before a shutdown can be
         // much shorter, and a segment that `gc` wrote much longer.
         let usable_bytes = self.segment_bytes..2 * self.segment_bytes;
         match (Arc::into_inner(segment), spare) {
-            (Some(owned), Some(spare)) if usable_bytes.contains(&owned.file_bytes()?) => {
-                fs::rename(path, spare)?;
+            (Some(owned), Some(spare)) if usable_bytes.contains(&owned.file.bytes()?) => {
+                self.files.rename(&path, &spare)?;
             }
-            _ => fs::remove_file(path)?,
+            _ => self.files.remove(&path)?,
         }
-        self.sync_dir()
+        self.files.sync_dir(&self.path)
     }
 
-    fn sync_dir(&self) -> io::Result<()> {
-        self.call_sync_hook()?;
-        File::open(&self.path)?.sync_all()
-    }
-
-    fn call_sync_hook(&self) -> io::Result<()> {
-        self.sync_hook.as_ref().map_or(Ok(()), |hook| hook(&self.path))
-    }
-}
-
-/// Creates a file with allocated blocks, so that an fsync has less metadata to write.
-fn preallocate(path: &Path, bytes: u64) -> io::Result<()> {
-    let file = File::create(path)?;
-    match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        // Without support of the file system the file grows with its writes.
-        // The two errors differ only on macOS.
-        Err(error) if error == Errno::OPNOTSUPP || error == Errno::NOTSUP => Ok(()),
-        other => Ok(other?),
+    fn create_empty(&self, path: &Path) -> io::Result<Box<dyn OpenFile>> {
+        let file = self.files.open_or_create(path)?;
+        file.set_len(0)?;
+        Ok(file)
     }
 }

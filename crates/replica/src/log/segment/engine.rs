@@ -5,7 +5,7 @@
 //! return frames: encoded entries with their checksums.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
@@ -26,6 +26,7 @@ use crate::log::cache::CacheBudget;
 use crate::log::engine::{
     BodyLocation, LogEngine, LogJob, LogScrubStep, ScrubPosition, ShardLogState,
 };
+use crate::log::file_system::OsFileSystem;
 use crate::log::fsync_stats::FsyncHistogram;
 use crate::log::read_buffer::{BodyRange, ReadBuffer};
 use crate::volume::Volume;
@@ -59,8 +60,8 @@ impl SegmentLog {
         path: &Path,
         histogram: Arc<FsyncHistogram>,
     ) -> io::Result<Self> {
-        let dir = LogDir::open(path, volume.space().segment_bytes(), None)?;
-        Self::start_writer(dir.on(volume), path, histogram)
+        let dir = LogDir::open(Arc::new(OsFileSystem), path, volume.space().segment_bytes())?;
+        Self::start_writer(dir.on(volume), histogram)
     }
 
     /// Opens a log on a volume that never lacks space.
@@ -69,19 +70,14 @@ impl SegmentLog {
         Self::open_on(Volume::unlimited(), path, histogram)
     }
 
-    /// Opens a log with segments of another size, and with a hook for fsyncs.
-    #[cfg(test)]
-    pub(super) fn open_with(
-        path: &Path,
-        histogram: Arc<FsyncHistogram>,
-        segment_bytes: u64,
-        sync_hook: Option<super::disk::SyncHook>,
-    ) -> io::Result<Self> {
-        Self::start_writer(LogDir::open(path, segment_bytes, sync_hook)?, path, histogram)
+    /// A log that can only be read. The caller runs the writer.
+    #[cfg(feature = "simulation")]
+    pub(super) fn reader_of(writer: &LogWriter) -> Self {
+        Self { index: writer.index(), jobs: None, writer: None, cache_budget: Arc::default() }
     }
 
-    fn start_writer(dir: LogDir, path: &Path, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
-        let writer = LogWriter::open(dir, &marker_path(path))?;
+    pub(super) fn start_writer(dir: LogDir, histogram: Arc<FsyncHistogram>) -> io::Result<Self> {
+        let writer = LogWriter::open(dir)?;
         let index = writer.index();
         let (jobs, queue) = channel();
         let thread = thread::Builder::new().name("log-writer".into());
@@ -92,7 +88,10 @@ impl SegmentLog {
     /// Opens a log with small segments.
     #[cfg(test)]
     pub(crate) fn open_small(path: &Path, segment_bytes: u64) -> io::Result<Self> {
-        Self::open_with(path, Arc::default(), segment_bytes, None)
+        Self::start_writer(
+            LogDir::open(Arc::new(OsFileSystem), path, segment_bytes)?,
+            Arc::default(),
+        )
     }
 
     /// The oldest segment. Holding the result has the same effect as a read in progress.
@@ -122,10 +121,6 @@ impl SegmentLog {
     }
 }
 
-fn marker_path(log_dir: &Path) -> PathBuf {
-    log_dir.with_extension("synced")
-}
-
 impl LogEngine for SegmentLog {
     fn submit(&self, job: LogJob) {
         let rejected = match &self.jobs {
@@ -141,7 +136,8 @@ impl LogEngine for SegmentLog {
         let (mut frames, mut bytes, mut next) = (Vec::new(), 0, from);
         while next < to {
             let Some(run) = self.find_run(shard, next, to)? else { break };
-            let mut blocks = BlockReader::new(&run.segment)?;
+            let end = self.index.read().synced_end_of(&run.segment);
+            let mut blocks = BlockReader::up_to(&run.segment, end)?;
             for offset in &run.offsets {
                 let record = blocks.record(*offset)?;
                 let frame = record.filter(|(header, _)| {
@@ -238,7 +234,12 @@ impl LogEngine for SegmentLog {
     }
 
     fn scrub(&self, from: ScrubPosition, max_bytes: u64) -> LogScrubStep {
-        scrub_step(&self.index, from, max_bytes)
+        let step = scrub_step(&self.index, from, max_bytes);
+        if step.next.is_none() {
+            // An empty job wakes the writer, which seals the newest segment if that is damaged.
+            self.submit(LogJob { shard: ShardId::DIRECTORY, ops: Vec::new(), done: None });
+        }
+        step
     }
 
     fn cache_budget(&self) -> Arc<CacheBudget> {

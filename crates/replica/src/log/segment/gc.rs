@@ -36,7 +36,7 @@ const DISK_BLOCK_BYTES: usize = 4096;
 /// A garbage collection in progress, which copies all entries of some shards.
 pub(super) struct SegmentGc {
     /// The output file. It is not part of the log until [`Self::finish`].
-    pub file: Segment,
+    pub output: Segment,
     /// The offset at which the records in the output file end.
     end: u64,
     /// The copied entries of each shard.
@@ -45,7 +45,7 @@ pub(super) struct SegmentGc {
 
 impl SegmentGc {
     /// Begins a copy in an empty file.
-    pub(super) fn new(file: Segment, index: &SegmentIndex, shards: &[ShardId]) -> Self {
+    pub(super) fn new(output: Segment, index: &SegmentIndex, shards: &[ShardId]) -> Self {
         let copy = |shard: &ShardId| {
             let first_index = index.shards.get(shard)?.runs.front()?.first_index;
             let footer = ShardFooter {
@@ -58,12 +58,12 @@ impl SegmentGc {
             Some((*shard, footer))
         };
         let copies = shards.iter().filter_map(copy).collect();
-        Self { file, end: SEGMENT_HEADER_BYTES as u64, copies }
+        Self { output, end: SEGMENT_HEADER_BYTES as u64, copies }
     }
 
     /// Copies the next entries, about [`GC_STEP_BYTES`]. Returns false if there are none.
     pub(super) fn copy_step(&mut self, index: &SegmentIndex) -> io::Result<bool> {
-        let mut batch = RecordBatch::new(self.file.header.salt, self.end);
+        let mut batch = RecordBatch::new(self.output.header.salt, self.end);
         let mut remaining_bytes = GC_STEP_BYTES;
         for (shard, copy) in &self.copies {
             let mut entry_index = next_index_to_copy(copy);
@@ -82,7 +82,7 @@ impl SegmentGc {
         }
         let EncodedBatch { parts, changes, end } = batch.finish();
         u32::try_from(end).map_err(|_| io::Error::other("a segment reaches 4 GiB"))?;
-        self.file.write(self.end, &parts)?;
+        self.output.file.write(self.end, &parts)?;
         for RecordedChange { shard, offset, .. } in changes {
             if let Some(copy) = self.copies.get_mut(&shard) {
                 copy.offsets.push(offset);
@@ -113,12 +113,12 @@ impl SegmentGc {
         index: &SegmentIndex,
         number: u64,
     ) -> io::Result<(Segment, Vec<ShardFooter>, u64)> {
-        let Self { file, end, mut copies } = self;
+        let Self { output, end, mut copies } = self;
         let footer = index.shards.iter().filter_map(|(shard, entries)| {
             Some(ShardFooter { metadata: entries.metadata, ..copies.remove(shard)? })
         });
         let footer: Vec<ShardFooter> = footer.collect();
-        let segment = dir.add_gc_output(file, number, index.end, end, &footer)?;
+        let segment = dir.add_gc_output(output, number, index.end, end, &footer)?;
         Ok((segment, footer, end))
     }
 }
@@ -142,6 +142,6 @@ fn read_frame(segment: &Segment, offset: u32, shard: ShardId) -> io::Result<Byte
         return Ok(frame);
     }
     // The damage may be only in the page cache, so the frame is read again from the disk.
-    segment.drop_cache(0, None);
+    segment.file.drop_cache(0, None);
     read()
 }

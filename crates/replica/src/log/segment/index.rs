@@ -194,7 +194,7 @@ impl SegmentIndex {
     }
 
     /// The end of the synced records in a segment.
-    fn synced_end_of(&self, segment: &Segment) -> u64 {
+    pub(super) fn synced_end_of(&self, segment: &Segment) -> u64 {
         let number = segment.header.number;
         let next_segment = self.segments.partition_point(|other| other.header.number <= number);
         self.segments.get(next_segment).map_or(self.end, |next_segment| next_segment.base)

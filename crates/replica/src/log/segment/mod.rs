@@ -13,6 +13,8 @@
 //! Invariant: a synced byte is never changed.
 
 mod batch;
+#[cfg(test)]
+mod crash_tests;
 mod disk;
 mod engine;
 mod footer;
@@ -21,8 +23,12 @@ mod index;
 mod record;
 mod scan;
 mod scrub;
+#[cfg(feature = "simulation")]
+mod simulated;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub(crate) use engine::SegmentLog;
+#[cfg(feature = "simulation")]
+pub(crate) use simulated::{MemoryDisk, RowsFile, SimulatedLog};

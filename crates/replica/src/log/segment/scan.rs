@@ -16,6 +16,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tercet_machine::DecodeError;
 
 use super::disk::{LogDir, Segment, damaged};
 use super::index::SegmentIndex;
@@ -38,8 +39,9 @@ pub(super) struct BlockReader<'a> {
 }
 
 impl<'a> BlockReader<'a> {
-    pub(super) fn new(segment: &'a Segment) -> io::Result<Self> {
-        let file_bytes = segment.file_bytes()?;
+    /// Reads nothing beyond the offset `end`. The writer may cut off what follows the synced records.
+    pub(super) fn up_to(segment: &'a Segment, end: u64) -> io::Result<Self> {
+        let file_bytes = segment.file.bytes()?.min(end);
         Ok(Self { segment, file_bytes, block: Bytes::new(), block_offset: 0 })
     }
 
@@ -70,6 +72,25 @@ impl<'a> BlockReader<'a> {
         let frame_bytes = header.frame_bytes as usize;
         let frame = self.read(offset_u64 + RECORD_HEADER_BYTES as u64, frame_bytes)?;
         Ok((frame.len() == frame_bytes).then_some((header, frame)))
+    }
+
+    /// Reads and checks all of the record at `offset`. The inner error says why it is invalid.
+    pub(super) fn verified_record(
+        &mut self,
+        offset: u32,
+    ) -> io::Result<Result<(RecordHeader, LogChange), DecodeError>> {
+        let Some((header, frame)) = self.record(offset)? else {
+            return Ok(Err(DecodeError::Invalid("record")));
+        };
+
+        let frame_end = RECORD_HEADER_BYTES + frame.len();
+        let padding_bytes = header.record_bytes() - frame_end;
+        let padding = self.read(u64::from(offset) + frame_end as u64, padding_bytes)?;
+        if padding.len() < padding_bytes || padding.iter().any(|byte| *byte != 0) {
+            return Ok(Err(DecodeError::Invalid("padding of a record")));
+        }
+
+        Ok(LogChange::decode(header.kind, &frame).map(|change| (header, change)))
     }
 }
 
@@ -102,7 +123,10 @@ pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
         let segment = dir.open_segment(*number, log.index.end)?;
         let is_newest = Some(number) == numbers.last();
         if is_newest {
-            segment.sync_and_drop_cache()?;
+            // The last process may have died before its sync. If a sync has failed, the page cache
+            // can have bytes that the disk does not have.
+            segment.file.sync()?;
+            segment.file.drop_cache(0, None);
         }
         match segment.footer()? {
             Some((footer, end)) => {
@@ -125,20 +149,12 @@ pub(super) fn scan_log(dir: &LogDir) -> io::Result<ScannedLog> {
 fn scan_records(segment: Segment, index: &mut SegmentIndex) -> io::Result<u64> {
     let segment = Arc::new(segment);
     index.begin_segment(Arc::clone(&segment));
-    let mut blocks = BlockReader::new(&segment)?;
+    let mut blocks = BlockReader::up_to(&segment, u64::MAX)?;
     let mut offset = to_offset(SEGMENT_HEADER_BYTES)?;
     let stop_reason = loop {
-        let Some((header, frame)) = blocks.record(offset)? else {
-            break "no valid record".to_owned();
-        };
-        let frame_end = RECORD_HEADER_BYTES + frame.len();
-        let padding_bytes = header.record_bytes() - frame_end;
-        let padding = blocks.read(u64::from(offset) + frame_end as u64, padding_bytes)?;
-        let is_padded = padding.len() == padding_bytes && padding.iter().all(|byte| *byte == 0);
-        let change = match LogChange::decode(header.kind, &frame) {
-            Ok(change) if is_padded => change,
-            Ok(_) => break "no zeros after a record".to_owned(),
-            Err(error) => break error.to_string(),
+        let (header, change) = match blocks.verified_record(offset)? {
+            Ok(record) => record,
+            Err(reason) => break reason,
         };
         index.apply(header.shard, change, offset)?;
         offset = to_offset(offset as usize + header.record_bytes())?;
@@ -177,6 +193,6 @@ fn find_later_write(blocks: &mut BlockReader<'_>, offset: u32) -> io::Result<Opt
     }
 }
 
-fn to_offset(offset: usize) -> io::Result<u32> {
+pub(super) fn to_offset(offset: usize) -> io::Result<u32> {
     u32::try_from(offset).map_err(|_| damaged("a segment reaches 4 GiB".to_owned()))
 }

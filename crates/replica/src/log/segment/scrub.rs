@@ -1,21 +1,27 @@
-//! Scrubbing of the log: reads the sealed (no longer written) segments in the background, to find
+//! Scrubbing of the log: reads the segments in the background, to find
 //! damage while other members still have the entries.
 //!
 //! A step checks the records of some entries. At the end of a segment its header and footer are
-//! checked, because the next start needs them. Purged and truncated entries are skipped, and so is
-//! the newest segment. The index is not locked while the disk is read.
+//! checked, because the next start needs them. Purged and truncated entries are skipped.
+//! The index is not locked while the disk is read.
+//!
+//! The newest segment has no footer, so a start needs all its records. If one is damaged, the writer seals
+//! the segment. The footer is made from the index in memory, and has the votes too.
 
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::RwLock;
 use tercet_machine::ShardId;
 
 use super::disk::Segment;
 use super::index::SegmentIndex;
-use super::record::{RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader, RecordKind};
-use super::scan::BlockReader;
+use super::record::{
+    RECORD_HEADER_BYTES, RECORD_PREFIX_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES,
+};
+use super::scan::{BlockReader, to_offset};
 use crate::codec::CHECKSUM_BYTES;
 use crate::log::engine::{LogScrubStep, ScrubPosition};
 
@@ -31,6 +37,9 @@ struct EntriesToScrub {
     entries: Vec<(u32, ShardId, u64)>,
     /// Whether the segment has no entries after these.
     ends_segment: bool,
+    /// The end of its synced records.
+    synced_end: u64,
+    is_sealed: bool,
 }
 
 /// Checks about `max_bytes` of the log, beginning at `from`.
@@ -39,17 +48,22 @@ pub(super) fn scrub_step(
     from: ScrubPosition,
     max_bytes: u64,
 ) -> LogScrubStep {
+    let newest = index.read().segments.back().map(|segment| segment.header.number);
+    let from = ScrubPosition { last_segment: from.last_segment.or(newest), ..from };
     let next = next_entries(&index.read(), from);
-    let Some(EntriesToScrub { segment, entries, ends_segment }) = next else {
+    let Some(EntriesToScrub { segment, entries, ends_segment, synced_end, is_sealed }) = next
+    else {
         return LogScrubStep::default();
     };
+
     let number = segment.header.number;
     if from.segment != number || from.offset == 0 {
         // The page cache may have bytes that the disk has lost.
-        segment.drop_cache(0, None);
+        segment.file.drop_cache(0, None);
     }
+
     let mut step = LogScrubStep::default();
-    let mut blocks = BlockReader::new(&segment);
+    let mut blocks = BlockReader::up_to(&segment, synced_end);
     let mut next_offset =
         entries.last().map_or(from.offset, |(offset, _, _)| offset.saturating_add(1));
     let mut has_checked_all = true;
@@ -75,13 +89,29 @@ pub(super) fn scrub_step(
             step.damaged.push((*shard, *entry_index));
         }
     }
-    step.next = Some(ScrubPosition { segment: number, offset: next_offset });
+
+    step.next = Some(ScrubPosition { segment: number, offset: next_offset, ..from });
     if ends_segment && has_checked_all {
-        step.bytes += check_header_and_footer(&segment, &mut step.damaged, index);
-        step.next = Some(ScrubPosition { segment: number + 1, offset: 0 });
+        if !is_sealed {
+            step.bytes += synced_end;
+            if let Err(error) = check_all_records(&segment, synced_end) {
+                tracing::error!(%error, "the newest segment of the log is damaged; sealing it");
+                segment.is_damaged.store(true, Ordering::Relaxed);
+            }
+        }
+        match check_header_and_footer(&segment, is_sealed) {
+            Ok(bytes) => step.bytes += bytes,
+            Err(error) => {
+                tracing::error!(%error, "the header or the footer of a log segment is damaged");
+                segment.is_damaged.store(true, Ordering::Relaxed);
+                step.damaged.extend(last_entries_up_to(&index.read(), number));
+            }
+        }
+        step.next = Some(ScrubPosition { segment: number + 1, offset: 0, ..from });
     }
+
     let first_offset = entries.first().map_or(0, |(offset, _, _)| u64::from(*offset));
-    segment.drop_cache(first_offset, NonZeroU64::new(step.bytes));
+    segment.file.drop_cache(first_offset, NonZeroU64::new(step.bytes));
     // Entries that were removed meanwhile are not needed any more.
     let index = index.read();
     step.damaged.retain(|(shard, entry_index)| {
@@ -90,12 +120,11 @@ pub(super) fn scrub_step(
     step
 }
 
-/// The next entries to check at or after `from`, all from one segment. Returns `None` if all sealed
+/// The next entries to check at or after `from`, all from one segment. Returns `None` if all
 /// segments were checked.
 fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToScrub> {
-    let sealed_count = index.segments.len().checked_sub(1)?;
-    let mut segments = index.segments.iter().take(sealed_count);
-    let segment = segments.find(|segment| segment.header.number >= from.segment)?;
+    let numbers = from.segment..=from.last_segment?;
+    let segment = index.segments.iter().find(|segment| numbers.contains(&segment.header.number))?;
     let number = segment.header.number;
     let first_offset = if number == from.segment { from.offset } else { 0 };
     // The step ends at `last_offset`, the lowest offset at which a shard reaches
@@ -123,6 +152,8 @@ fn next_entries(index: &SegmentIndex, from: ScrubPosition) -> Option<EntriesToSc
         segment: Arc::clone(segment),
         entries,
         ends_segment: last_offset.is_none(),
+        synced_end: index.synced_end_of(segment),
+        is_sealed: !Arc::ptr_eq(segment, index.segments.back()?),
     })
 }
 
@@ -155,27 +186,39 @@ fn check_record(
     Ok(header.record_bytes() as u64)
 }
 
-/// Checks the header and the footer of a segment. If one is damaged, the next start would fail, so
-/// the segment must be deleted first. To force that purge, each shard's last entry in this or an
-/// earlier segment is reported as damaged. Returns the bytes read.
-fn check_header_and_footer(
-    segment: &Segment,
-    damaged: &mut Vec<(ShardId, u64)>,
-    index: &RwLock<SegmentIndex>,
-) -> u64 {
-    let header = segment.read_header();
-    let footer = segment.footer();
-    let end = footer.as_ref().ok().and_then(|footer| footer.as_ref().map(|(_, end)| *end));
-    let is_header_valid = header.as_ref().is_ok_and(|header| *header == segment.header);
-    if is_header_valid && let Some(end) = end {
-        return segment.file_bytes().unwrap_or(end).saturating_sub(end);
+/// Checks the records up to the offset `end`, as a start does in a segment without a footer.
+fn check_all_records(segment: &Segment, end: u64) -> io::Result<()> {
+    let mut blocks = BlockReader::up_to(segment, end)?;
+    let mut offset = SEGMENT_HEADER_BYTES;
+    while (offset as u64) < end {
+        let record = blocks.verified_record(to_offset(offset)?)?;
+        let (header, _) = record.map_err(|reason| segment.damaged(reason))?;
+        offset += header.record_bytes();
     }
-    let number = segment.header.number;
-    tracing::error!(segment = number, "the header or the footer of a log segment is damaged");
-    for (shard, entries) in &index.read().shards {
-        let after = entries.runs.partition_point(|run| run.segment.header.number <= number);
-        let run = after.checked_sub(1).and_then(|at| entries.runs.get(at));
-        damaged.extend(run.map(|run| (*shard, run.end() - 1)));
+    Ok(())
+}
+
+/// Checks the header, and the footer of a sealed segment. Returns the size of the footer.
+fn check_header_and_footer(segment: &Segment, is_sealed: bool) -> io::Result<u64> {
+    if segment.read_header()? != segment.header {
+        return Err(segment.damaged("the header is that of another segment"));
     }
-    0
+    if !is_sealed {
+        return Ok(0);
+    }
+
+    let (_, end) = segment.footer()?.ok_or_else(|| segment.damaged("the footer is invalid"))?;
+    Ok(segment.file.bytes()?.saturating_sub(end))
+}
+
+/// Each shard's last entry in segment `number` or an earlier one. If they are reported as damaged, they
+/// are purged, and so the segment is deleted before a start needs it.
+fn last_entries_up_to(index: &SegmentIndex, number: u64) -> Vec<(ShardId, u64)> {
+    let mut last_entries = Vec::new();
+    for (shard, entries) in &index.shards {
+        if let Some(run) = entries.runs.iter().rfind(|run| run.segment.header.number <= number) {
+            last_entries.push((*shard, run.end() - 1));
+        }
+    }
+    last_entries
 }

@@ -1,8 +1,4 @@
-//! Tests of segment files: crashes at every fsync, failed fsyncs, damage, and garbage collection.
-//!
-//! The crash test runs a random script of jobs and copies the disk before each fsync. Each copy,
-//! also with a torn last write, must open with everything that was acknowledged. The copy may also
-//! contain a part of the job that was being written.
+//! Tests of segment files: failed fsyncs, damage, and garbage collection.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,33 +8,30 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
-use parking_lot::Mutex;
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use tempfile::TempDir;
 use tercet_machine::ShardId;
 
 use super::SegmentLog;
-use super::disk::SyncHook;
+use super::disk::LogDir;
 use crate::codec;
 use crate::log::engine::{LogEngine as _, LogJob, LogOp, ScrubPosition, reset_id};
+use crate::log::simulated_files::SimulatedFiles;
 use crate::raft_types::{Entry, LogId, Payload, Vote};
 
 /// A segment of this size holds only a few records.
-const SMALL_SEGMENT_BYTES: u64 = 2048;
-const SHARDS: [ShardId; 3] = [ShardId(0), ShardId(1), ShardId(2)];
+pub(super) const SMALL_SEGMENT_BYTES: u64 = 2048;
+pub(super) const SHARDS: [ShardId; 3] = [ShardId(0), ShardId(1), ShardId(2)];
 
-fn id(term: u64, index: u64) -> LogId {
+pub(super) fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
 }
 
-fn append(term: u64, index: u64, bytes: usize) -> LogOp {
+pub(super) fn append(term: u64, index: u64, bytes: usize) -> LogOp {
     let fill = u8::try_from(index % 251).expect("small");
     let payload = openraft::EntryPayload::Normal(Payload::new(Bytes::from(vec![fill; bytes])));
     LogOp::Append { index, frame: codec::Frame::of(&Entry { log_id: id(term, index), payload }) }
@@ -49,42 +42,17 @@ fn frame_of(op: &LogOp) -> Bytes {
     if let LogOp::Append { frame, .. } = op { frame.join() } else { Bytes::new() }
 }
 
-/// The number of jobs in the random script of the crash test.
-const SCRIPT_JOBS: usize = 50;
-
 /// The expected log of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ExpectedLog {
-    vote: Option<Vote>,
-    purged: Option<LogId>,
-    entries: BTreeMap<u64, Bytes>,
+pub(super) struct ExpectedLog {
+    pub vote: Option<Vote>,
+    pub purged: Option<LogId>,
+    pub entries: BTreeMap<u64, Bytes>,
 }
 
-type ExpectedLogs = BTreeMap<ShardId, ExpectedLog>;
+pub(super) type ExpectedLogs = BTreeMap<ShardId, ExpectedLog>;
 
-fn apply_op(expected_logs: &mut ExpectedLogs, shard: ShardId, op: &LogOp) {
-    let expected = expected_logs.entry(shard).or_default();
-    match op {
-        LogOp::Append { index, frame } => {
-            expected.entries.insert(*index, frame.join());
-        }
-        LogOp::TruncateFrom { index } => {
-            expected.entries.split_off(index);
-        }
-        LogOp::Purge { upto } => {
-            expected.purged = Some(*upto);
-            expected.entries = expected.entries.split_off(&(upto.index + 1));
-        }
-        LogOp::Vote(vote) => expected.vote = Some(*vote),
-        LogOp::Committed(_) | LogOp::Cleared(_) => {}
-    }
-    // `read_all` leaves out shards with an empty log, so the expectation must do that too.
-    if *expected == ExpectedLog::default() {
-        expected_logs.remove(&shard);
-    }
-}
-
-fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
+pub(super) fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
     let mut expected_logs = ExpectedLogs::new();
     for shard in SHARDS {
         let state = log.start(shard)?;
@@ -106,8 +74,8 @@ fn read_all(log: &SegmentLog) -> io::Result<ExpectedLogs> {
     Ok(expected_logs)
 }
 
-fn open(dir: &Path, hook: Option<SyncHook>) -> io::Result<SegmentLog> {
-    SegmentLog::open_with(&dir.join("log"), Arc::default(), SMALL_SEGMENT_BYTES, hook)
+fn open(dir: &Path) -> io::Result<SegmentLog> {
+    SegmentLog::open_small(&dir.join("log"), SMALL_SEGMENT_BYTES)
 }
 
 fn submit(log: &SegmentLog, shard: ShardId, ops: Vec<LogOp>) -> io::Result<()> {
@@ -127,43 +95,6 @@ fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// The next job of a script: mostly appends, sometimes a vote, a truncation or a purge.
-fn random_job(rng: &mut StdRng, expected_logs: &ExpectedLogs, term: u64) -> (ShardId, Vec<LogOp>) {
-    let shard = SHARDS[rng.random_range(0..SHARDS.len())];
-    let expected = expected_logs.get(&shard).cloned().unwrap_or_default();
-    let first = expected.purged.map_or(0, |id| id.index + 1);
-    let next = expected.entries.keys().next_back().map_or(first, |last| last + 1);
-    let ops = match rng.random_range(0..10) {
-        0 => vec![LogOp::Vote(Vote { leader_id: LeaderId { term, node_id: 1 }, committed: false })],
-        1 if next > first => vec![LogOp::TruncateFrom { index: rng.random_range(first..next) }],
-        2 | 3 if next > first => {
-            vec![LogOp::Purge { upto: id(term, rng.random_range(first..next)) }]
-        }
-        // A snapshot was installed: the log is empty, and continues after it.
-        4 if rng.random_range(0..4) == 0 => {
-            vec![LogOp::Purge { upto: id(term, next + 5) }, append(term, next + 6, 40)]
-        }
-        _ => {
-            let count = rng.random_range(1..4);
-            let mut ops: Vec<_> = (next..next + count)
-                .map(|at| append(term, at, rng.random_range(1..1500)))
-                .collect();
-            ops.push(LogOp::Committed(next.checked_sub(1).map(|last| id(term, last))));
-            ops
-        }
-    };
-    (shard, ops)
-}
-
-fn copy_log_files(from: &Path, to: &Path) {
-    fs::create_dir_all(to.join("log")).expect("a directory");
-    for item in fs::read_dir(from.join("log")).expect("the log") {
-        let path = item.expect("an item").path();
-        fs::copy(&path, to.join("log").join(path.file_name().expect("a name"))).expect("copied");
-    }
-    fs::copy(from.join("log.synced"), to.join("log.synced")).expect("copied");
-}
-
 fn read_log_files(image: &Path) -> BTreeMap<String, Vec<u8>> {
     let items =
         fs::read_dir(image.join("log")).expect("the log").map(|item| item.expect("an item").path());
@@ -171,197 +102,32 @@ fn read_log_files(image: &Path) -> BTreeMap<String, Vec<u8>> {
     items.map(|path| (name(&path), fs::read(&path).expect("a file"))).collect()
 }
 
-/// What a power failure can leave of the bytes that differ between two versions of a file.
-fn torn_versions(rng: &mut StdRng, old: &[u8], new: &[u8]) -> Vec<Vec<u8>> {
-    let Some(from) = (0..new.len()).find(|at| old.get(*at) != Some(&new[*at])) else {
-        return Vec::new();
-    };
-    let to =
-        (from..new.len()).rev().find(|at| old.get(*at) != Some(&new[*at])).expect("one differs")
-            + 1;
-    let mut versions = Vec::new();
-    for at in [from, rng.random_range(from..to), to - 1] {
-        let mut version = new[..at].to_vec();
-        match rng.random_range(0..3) {
-            0 => version.extend_from_slice(old.get(at..).unwrap_or_default()),
-            1 => version.resize(new.len(), 0),
-            _ => {}
-        }
-        versions.push(version);
-    }
-    // One sector was not written, but later ones were.
-    let sector = rng.random_range(from..to);
-    let mut with_gap = new.to_vec();
-    for (at, byte) in with_gap.iter_mut().enumerate().take(to).skip(sector).take(64) {
-        *byte = old.get(at).copied().unwrap_or(0);
-    }
-    versions.push(with_gap);
-    versions
-}
-
-/// Disk contents that a crash between two fsyncs can leave: all changes arrived, one write is torn,
-/// or a deleted segment is still there. `earlier` and `later` are the copies of the disk that were
-/// made before the earlier and the later fsync.
-fn crash_images(rng: &mut StdRng, earlier: &Path, later: &Path) -> Vec<BTreeMap<String, Vec<u8>>> {
-    let (old, new) = (read_log_files(earlier), read_log_files(later));
-    let mut images = vec![new.clone()];
-    for (name, bytes) in &new {
-        let Some(old_bytes) = old.get(name).filter(|old_bytes| *old_bytes != bytes) else {
-            continue;
-        };
-        for torn in torn_versions(rng, old_bytes, bytes) {
-            let mut image = new.clone();
-            image.insert(name.clone(), torn);
-            images.push(image);
-        }
-    }
-    for (name, bytes) in
-        old.iter().filter(|(name, _)| !new.contains_key(*name) && name.starts_with("segment-"))
-    {
-        let mut image = new.clone();
-        image.insert(name.clone(), bytes.clone());
-        images.push(image);
-    }
-    images
-}
-
-/// Summarizes logs as text, with checksums in place of frames, so that failures are readable.
-fn summarize(expected_logs: &ExpectedLogs) -> String {
-    let entry = |(index, frame): (&u64, &Bytes)| format!("{index}:{:08x}", crc32fast::hash(frame));
-    let expected = |(shard, expected): (&ShardId, &ExpectedLog)| {
-        let entries: Vec<String> = expected.entries.iter().map(entry).collect();
-        format!(
-            "{} voted {:?} purged {:?} {}",
-            shard.0,
-            expected.vote,
-            expected.purged,
-            entries.join(" ")
-        )
-    };
-    expected_logs.iter().map(expected).collect::<Vec<_>>().join("; ")
-}
-
-/// Runs a random script and copies the disk before each fsync. Returns the number of jobs that were
-/// acknowledged before each copy, and the script.
-fn run_script(
-    rng: &mut StdRng,
-    work: &Path,
-    jobs: usize,
-) -> (Vec<usize>, Vec<(ShardId, Vec<LogOp>)>) {
-    let acknowledged = Arc::new(AtomicUsize::new(0));
-    let images = Arc::new(Mutex::new(Vec::new()));
-    let (counter, acknowledged_at_copy, root) =
-        (Arc::clone(&acknowledged), Arc::clone(&images), work.to_owned());
-    let hook: SyncHook = Box::new(move |_| {
-        let mut acknowledged_at_copy = acknowledged_at_copy.lock();
-        copy_log_files(
-            &root.join("live"),
-            &root.join(format!("image-{}", acknowledged_at_copy.len())),
-        );
-        acknowledged_at_copy.push(counter.load(Ordering::SeqCst));
-        Ok(())
-    });
-    let log = open(&work.join("live"), Some(hook)).expect("a new log opens");
-    let (mut expected_logs, mut script) = (ExpectedLogs::new(), Vec::new());
-    for number in 0..jobs {
-        let (shard, ops) = random_job(rng, &expected_logs, 1 + number as u64 / 7);
-        submit(&log, shard, ops.clone()).expect("written");
-        acknowledged.fetch_add(1, Ordering::SeqCst);
-        ops.iter().for_each(|op| apply_op(&mut expected_logs, shard, op));
-        script.push((shard, ops));
-    }
-    assert_eq!(
-        read_all(&log).expect("the log is read"),
-        expected_logs,
-        "the log is read as it was written"
-    );
-    drop(log);
-    let images = images.lock().clone();
-    (images, script)
-}
-
-#[test]
-fn crash_at_any_fsync_keeps_acknowledged_jobs() {
-    let from_env = std::env::var("TERCET_SEED").ok().and_then(|text| text.parse().ok());
-    let seed: u64 = from_env.unwrap_or_else(rand::random);
-    let mut rng = StdRng::seed_from_u64(seed);
-    let work = temp_dir();
-    let (acknowledged_jobs, script) = run_script(&mut rng, work.path(), SCRIPT_JOBS);
-    let mut opened = 0;
-    for copy_number in 1..acknowledged_jobs.len() {
-        let mut acknowledged = ExpectedLogs::new();
-        for (shard, ops) in &script[..acknowledged_jobs[copy_number]] {
-            ops.iter().for_each(|op| apply_op(&mut acknowledged, *shard, op));
-        }
-        let mut allowed = vec![acknowledged.clone()];
-        if let Some((shard, ops)) = script.get(acknowledged_jobs[copy_number]) {
-            for op in ops {
-                apply_op(&mut acknowledged, *shard, op);
-                allowed.push(acknowledged.clone());
-            }
-        }
-        let (before, image) = (
-            work.path().join(format!("image-{}", copy_number - 1)),
-            work.path().join(format!("image-{copy_number}")),
-        );
-        for (crash_number, crash) in crash_images(&mut rng, &before, &image).into_iter().enumerate()
-        {
-            let crashed_dir = temp_dir();
-            copy_log_files(&image, crashed_dir.path());
-            fs::remove_dir_all(crashed_dir.path().join("log")).expect("removed");
-            fs::create_dir(crashed_dir.path().join("log")).expect("made");
-            for (name, bytes) in crash {
-                fs::write(crashed_dir.path().join("log").join(name), bytes).expect("written");
-            }
-            for nth in ["first", "second"] {
-                let what =
-                    format!("seed {seed}, image {copy_number}, crash {crash_number}, {nth} start");
-                let log = open(crashed_dir.path(), None)
-                    .unwrap_or_else(|error| panic!("{what}: {error}"));
-                let found = read_all(&log).unwrap_or_else(|error| panic!("{what}: {error}"));
-                let (found, allowed) =
-                    (summarize(&found), allowed.iter().map(summarize).collect::<Vec<_>>());
-                assert!(allowed.contains(&found), "{what}: {found:?} is none of {allowed:?}");
-            }
-            opened += 1;
-        }
-    }
-    assert!(opened > 200, "only {opened} crash images were tested");
+fn open_simulated(files: &SimulatedFiles, segment_bytes: u64) -> SegmentLog {
+    let dir = LogDir::open(Arc::new(files.clone()), Path::new("/log"), segment_bytes);
+    SegmentLog::start_writer(dir.expect("a directory"), Arc::default()).expect("a new log opens")
 }
 
 #[test]
 fn failed_fsync_stops_the_log() {
-    let (work, fails) = (temp_dir(), Arc::new(AtomicBool::new(false)));
-    let broken = Arc::clone(&fails);
-    let hook: SyncHook =
-        Box::new(
-            move |_| {
-                if broken.load(Ordering::SeqCst) { Err(io::Error::other("EIO")) } else { Ok(()) }
-            },
-        );
-    let log = open(work.path(), Some(hook)).expect("a new log opens");
+    let files = SimulatedFiles::default();
+    let log = open_simulated(&files, SMALL_SEGMENT_BYTES);
     submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect("written");
-    fails.store(true, Ordering::SeqCst);
+
+    files.set_syncs_failing(true);
     submit(&log, SHARDS[0], vec![append(1, 1, 10)]).expect_err("the sync failed");
-    fails.store(false, Ordering::SeqCst);
+    files.set_syncs_failing(false);
     submit(&log, SHARDS[1], vec![append(1, 0, 10)]).expect_err("the log has stopped");
 }
 
 #[test]
 fn zeros_are_written_ahead_of_small_writes_only() {
-    let (work, syncs) = (temp_dir(), Arc::new(AtomicUsize::new(0)));
-    let count = Arc::clone(&syncs);
-    let hook: SyncHook = Box::new(move |_| {
-        count.fetch_add(1, Ordering::SeqCst);
-        Ok(())
-    });
-    let log = SegmentLog::open_with(&work.path().join("log"), Arc::default(), 1 << 20, Some(hook))
-        .expect("opened");
+    let files = SimulatedFiles::default();
+    let log = open_simulated(&files, 1 << 20);
     let syncs_of = |index, bytes| {
-        let before = syncs.load(Ordering::SeqCst);
+        let before: usize = files.syncs().values().sum();
         submit(&log, SHARDS[0], vec![append(1, index, bytes)]).expect("written");
         wait_for_housekeeping(&log);
-        syncs.load(Ordering::SeqCst) - before
+        files.syncs().values().sum::<usize>() - before
     };
     let syncs_of_small =
         |indexes: Range<u64>| indexes.map(|index| syncs_of(index, 100)).sum::<usize>();
@@ -385,23 +151,19 @@ fn zeros_are_written_ahead_of_small_writes_only() {
 
 #[test]
 fn failed_deletion_of_a_segment_stops_the_log_after_the_reply() {
-    let work = temp_dir();
-    // Fails as soon as the first segment is deleted.
-    let hook: SyncHook = Box::new(|dir: &Path| {
-        let is_there = dir.join("segment-00000000000000000001").exists();
-        if is_there || !dir.join("segment-00000000000000000003").exists() {
-            Ok(())
-        } else {
-            Err(io::Error::other("EIO"))
-        }
-    });
-    let log = open(work.path(), Some(hook)).expect("a new log opens");
+    let files = SimulatedFiles::default();
+    let log = open_simulated(&files, SMALL_SEGMENT_BYTES);
     for index in 0..8 {
         submit(&log, SHARDS[1], vec![append(1, index, 900)]).expect("written");
     }
+    wait_for_housekeeping(&log);
+
+    // The job's write and sync, the marker's two writes and its sync, and the deletion.
+    files.fail_after(Some(6));
     submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, 6) }])
         .expect("the job itself is written");
     submit(&log, SHARDS[1], vec![append(1, 8, 10)]).expect_err("the directory could not be synced");
+    files.fail_after(None);
     submit(&log, SHARDS[0], vec![append(1, 0, 10)]).expect_err("the log has stopped");
 }
 
@@ -412,7 +174,7 @@ fn failed_write_of_the_sync_marker_stops_the_log_after_the_reply() {
     let marker = memfd_create("marker", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
     let path = format!("/proc/self/fd/{}", marker.as_raw_fd());
     symlink(path, work.path().join("log.synced")).expect("linked");
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     submit(&log, SHARDS[1], vec![append(1, 0, 10)]).expect("written");
     wait_for_housekeeping(&log);
     fcntl_add_seals(&marker, SealFlags::WRITE).expect("sealed");
@@ -424,7 +186,7 @@ fn failed_write_of_the_sync_marker_stops_the_log_after_the_reply() {
 #[test]
 fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     let ops: Vec<_> = (0..40).map(|index| append(1, index, 300)).collect();
     for op in &ops {
         submit(&log, SHARDS[1], vec![op.clone()]).expect("written");
@@ -451,7 +213,7 @@ fn reads_continue_in_the_next_segment_and_stop_at_the_limit() {
 #[test]
 fn segments_are_deleted_when_no_shard_needs_them() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     let count_files = |prefix: &str| {
         read_log_files(work.path()).keys().filter(|name| name.starts_with(prefix)).count()
     };
@@ -487,7 +249,7 @@ fn segments_are_deleted_when_no_shard_needs_them() {
     }
     assert!(count_files("spare-") > 0, "other files are reused");
     drop(log);
-    let log = open(work.path(), None).expect("opens");
+    let log = open(work.path()).expect("opens");
     let start = log.start(SHARDS[1]).expect("intact");
     assert_eq!((start.purged, start.last), (Some(id(1, 68)), Some(id(1, 69))));
 }
@@ -516,7 +278,7 @@ fn write_and_purge(log: &SegmentLog, indexes: Range<u64>) {
 #[test]
 fn shard_that_purges_nothing_keeps_only_its_own_entries() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     let mut kept = write_unpurged_entries(&log);
     for round in 0..10 {
         write_and_purge(&log, round * 40..(round + 1) * 40);
@@ -531,52 +293,23 @@ fn shard_that_purges_nothing_keeps_only_its_own_entries() {
     }
     assert_eq!(log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"), kept);
     drop(log);
-    let log = open(work.path(), None).expect("opens");
+    let log = open(work.path()).expect("opens");
     assert_eq!(log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"), kept, "after a start");
     let start = log.start(SHARDS[1]).expect("intact");
     assert_eq!((start.purged, start.last), (Some(id(1, 398)), Some(id(1, 399))));
 }
 
 #[test]
-fn crash_during_garbage_collection_loses_no_entry() {
-    let (work, images) = (temp_dir(), Arc::new(AtomicUsize::new(0)));
-    let live = work.path().join("live");
-    let kept = write_unpurged_entries(&open(&live, None).expect("a new log opens"));
-    let (root, count) = (work.path().to_owned(), Arc::clone(&images));
-    let hook: SyncHook = Box::new(move |_| {
-        let image = format!("image-{}", count.fetch_add(1, Ordering::SeqCst));
-        copy_log_files(&root.join("live"), &root.join(image));
-        Ok(())
-    });
-    let log = open(&live, Some(hook)).expect("opens");
-    write_and_purge(&log, 0..60);
-    drop(log);
-    assert!(
-        !live.join("log/segment-00000000000000000001").exists(),
-        "the old segments are deleted"
-    );
-    for image in 0..images.load(Ordering::SeqCst) {
-        let log = open(&work.path().join(format!("image-{image}")), None);
-        let log = log.unwrap_or_else(|error| panic!("image {image}: {error}"));
-        assert_eq!(
-            log.read(SHARDS[0], 0, u64::MAX, usize::MAX).expect("read"),
-            kept,
-            "image {image}"
-        );
-    }
-}
-
-#[test]
 fn garbage_collection_copies_damaged_entries_unchanged() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     write_unpurged_entries(&log);
     let first = work.path().join("log/segment-00000000000000000001");
     flip_bit(&first, 400);
     write_and_purge(&log, 0..60);
     drop(log);
     assert!(!first.exists(), "the old segments are deleted");
-    let log = open(work.path(), None).expect("opens");
+    let log = open(work.path()).expect("opens");
     let frames = log.read(SHARDS[0], 0, UNPURGED_ENTRIES, usize::MAX).expect("read");
     let is_intact: Vec<bool> =
         frames.iter().map(|frame| codec::read_entry(frame).is_ok()).collect();
@@ -586,7 +319,7 @@ fn garbage_collection_copies_damaged_entries_unchanged() {
 /// A closed log of one shard with several sealed segments.
 fn sealed_log() -> TempDir {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     for index in 0..20 {
         submit(&log, SHARDS[1], vec![append(1, index, 300)]).expect("written");
     }
@@ -605,14 +338,14 @@ fn damaged_sealed_segment_fails_at_start_or_when_it_is_read() {
     let second = |work: &TempDir| work.path().join("log/segment-00000000000000000002");
     let work = sealed_log();
     flip_bit(&second(&work), 800);
-    let log = open(work.path(), None).expect("a start does not read the records");
+    let log = open(work.path()).expect("a start does not read the records");
     let read = read_all(&log);
     assert!(read.as_ref().is_err_and(|error| error.to_string().contains("checksum")), "{read:?}");
     for back in [1, 9, 14, 40] {
         let work = sealed_log();
         let length = fs::metadata(second(&work)).expect("the file").len();
         flip_bit(&second(&work), length - back);
-        let refused = open(work.path(), None).err().expect("refused");
+        let refused = open(work.path()).err().expect("refused");
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData, "{back} from the end: {refused}");
     }
 }
@@ -630,7 +363,7 @@ fn missing_segment_prevents_the_start() {
         let work = sealed_log();
         let name = name.or_else(|| newest(&work)).expect("segments");
         fs::remove_file(work.path().join("log").join(name)).expect("removed");
-        let refused = open(work.path(), None).err().expect("refused");
+        let refused = open(work.path()).err().expect("refused");
         assert!(refused.to_string().contains(what), "{refused}");
     }
 }
@@ -647,7 +380,7 @@ fn damage_before_the_last_write_is_found_with_an_outdated_sync_marker() {
     fs::write(work.path().join("log.synced"), outdated).expect("written");
     let path = work.path().join("log/segment-00000000000000000001");
     flip_bit(&path, 400);
-    let refused = open(work.path(), None).err().expect("refused");
+    let refused = open(work.path()).err().expect("refused");
     assert!(refused.to_string().contains("later write"), "{refused}");
 }
 
@@ -681,7 +414,7 @@ fn payload_position(work: &TempDir, index: u8) -> (PathBuf, u64) {
 #[test]
 fn scrub_finds_all_damaged_entries_that_are_not_purged() {
     let work = sealed_log();
-    let log = open(work.path(), None).expect("opens");
+    let log = open(work.path()).expect("opens");
     let (damaged, all_bytes) = scrub_all(&log);
     assert!(
         damaged.is_empty() && all_bytes > 20 * 300,
@@ -709,7 +442,7 @@ fn scrub_finds_all_damaged_entries_that_are_not_purged() {
 fn scrub_finds_damaged_headers_and_footers() {
     for (from_end, at) in [(Some(1), 0), (Some(14), 0), (Some(40), 0), (None, 3), (None, 30)] {
         let work = sealed_log();
-        let log = open(work.path(), None).expect("opens");
+        let log = open(work.path()).expect("opens");
         let path = work.path().join("log/segment-00000000000000000002");
         let length = fs::metadata(&path).expect("the file").len();
         flip_bit(&path, from_end.map_or(at, |back| length - back));
@@ -721,19 +454,16 @@ fn scrub_finds_damaged_headers_and_footers() {
         wait_for_housekeeping(&log);
         assert_eq!(scrub_all(&log).0, []);
         drop(log);
-        open(work.path(), None).expect("the log opens without the segment");
+        open(work.path()).expect("the log opens without the segment");
     }
 }
 
 #[test]
 fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     submit(&log, SHARDS[1], vec![append(1, 0, 300)]).expect("written");
-    let (path, at) = (work.path().join("log/segment-00000000000000000001"), 400);
-    flip_bit(&path, at);
-    assert_eq!(scrub_all(&log), (Vec::new(), 0), "the newest segment is not checked");
-    flip_bit(&path, at);
+    assert_eq!(scrub_all(&log).0, []);
     let mut index = 0;
     let mut write = |count: u64| {
         for _ in 0..count {
@@ -744,7 +474,10 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
     };
     write(30);
     for round in 0..20 {
-        let from = ScrubPosition { segment: log.oldest_segment().header.number, offset: 0 };
+        let from = ScrubPosition {
+            segment: log.oldest_segment().header.number,
+            ..ScrubPosition::default()
+        };
         let before = log.scrub(from, 400);
         let last = write(12);
         submit(&log, SHARDS[1], vec![LogOp::Purge { upto: id(1, last - 3) }]).expect("written");
@@ -759,9 +492,47 @@ fn scrub_reports_no_damage_in_new_purged_or_reused_segments() {
 }
 
 #[test]
+fn after_a_scrub_the_log_opens_wherever_a_bit_of_the_newest_segment_has_flipped() {
+    let vote = Vote { leader_id: LeaderId { term: 3, node_id: 1 }, committed: false };
+    for offset in (0..200).step_by(7) {
+        let work = temp_dir();
+        let log = open(work.path()).expect("a new log opens");
+        for op in
+            [LogOp::Vote(vote), append(1, 0, 10), LogOp::Purge { upto: id(1, 0) }, append(1, 1, 10)]
+        {
+            submit(&log, SHARDS[1], vec![op]).expect("written");
+        }
+
+        flip_bit(&work.path().join("log/segment-00000000000000000001"), offset);
+        for (shard, entry) in scrub_all(&log).0 {
+            submit(&log, shard, vec![LogOp::Purge { upto: id(1, entry) }]).expect("written");
+        }
+        drop(log);
+
+        let state = open(work.path()).and_then(|log| log.start(SHARDS[1]));
+        let state = state.unwrap_or_else(|error| panic!("offset {offset}: {error}"));
+        assert_eq!((state.vote, state.last), (Some(vote), Some(id(1, 1))));
+    }
+}
+
+#[test]
+fn a_scrub_ends_although_the_log_grows_faster() {
+    let log = open_simulated(&SimulatedFiles::default(), SMALL_SEGMENT_BYTES);
+    let mut position = ScrubPosition::default();
+    for round in 0..20 {
+        for index in 9 * round..9 * (round + 1) {
+            submit(&log, SHARDS[1], vec![append(1, index, 900)]).expect("written");
+        }
+        let Some(next) = log.scrub(position, u64::MAX).next else { return };
+        position = next;
+    }
+    panic!("the scrub never gets to the rows");
+}
+
+#[test]
 fn cleared_log_keeps_only_the_vote_even_within_one_write() {
     let work = temp_dir();
-    let log = open(work.path(), None).expect("a new log opens");
+    let log = open(work.path()).expect("a new log opens");
     let vote = Vote { leader_id: LeaderId { term: 1, node_id: 1 }, committed: false };
     submit(&log, SHARDS[1], vec![LogOp::Vote(vote)]).expect("written");
     let added = [append(1, 0, 10), LogOp::Committed(Some(id(1, 0)))];

@@ -14,13 +14,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use parking_lot::RwLock;
-use rand::TryRngCore as _;
 use tercet_machine::ShardId;
 
 use super::batch::{EncodedBatch, NextIndexes, RecordBatch, RecordedChange};
@@ -35,6 +34,7 @@ use crate::log::fsync_stats::{Fsync, FsyncHistogram};
 use crate::log::read_buffer::LogFile;
 use crate::log::sync_marker::SyncMarker;
 use crate::raft_types::LogId;
+use crate::rng::random_u64;
 
 /// Zeros are written ahead after this many small writes in a row.
 const PREZERO_AFTER_SMALL_WRITES: u32 = 8;
@@ -54,21 +54,22 @@ pub(super) struct LogWriter {
     gc: Option<SegmentGc>,
     /// The length of the log at which a new `gc` can begin.
     next_gc_at: u64,
+    /// Why the log cannot be written any more.
+    failure: Option<String>,
 }
 
 impl LogWriter {
     /// Reads and checks the log, and begins a new segment. An `InvalidData` error means damage.
-    pub(super) fn open(dir: LogDir, marker: &Path) -> io::Result<Self> {
+    pub(super) fn open(dir: LogDir) -> io::Result<Self> {
         let scanned = scan_log(&dir)?;
         let extent = scanned.extent();
-        SyncMarker::check(marker, extent)?;
+        SyncMarker::check(&*dir.files, &dir.marker_path(), extent)?;
         let ScannedLog { index, end, is_sealed } = scanned;
         let newest = index.segments.back().cloned();
         if let Some(newest) = newest.as_ref().filter(|_| !is_sealed) {
             dir.write_footer(newest, end, &index.footer())?;
         }
-        // After a kill, the end of the log was in the page cache until the footer synced it.
-        let marker = SyncMarker::create(marker, extent)?;
+        let marker = SyncMarker::create(&*dir.files, &dir.marker_path(), extent)?;
         let number = newest.map_or(1, |newest| newest.header.number + 1);
         dir.delete_gc_output()?;
         let (segment, end) = create_segment(&dir, &index, number)?;
@@ -83,6 +84,7 @@ impl LogWriter {
             may_have_unneeded_segments: false,
             gc: None,
             next_gc_at: 0,
+            failure: None,
         };
         writer.begin_segment()?;
         Ok(writer)
@@ -92,13 +94,8 @@ impl LogWriter {
         Arc::clone(&self.index)
     }
 
-    /// Writes jobs until the queue is closed. After a failure all later jobs fail.
+    /// Writes jobs until the queue is closed.
     pub(super) fn run(mut self, queue: &Receiver<LogJob>, histogram: &FsyncHistogram) {
-        let mut failure: Option<String> = None;
-        let stop = |error: io::Error| {
-            tracing::error!(%error, "the log cannot be written any more");
-            error.to_string()
-        };
         while let Ok(first) = queue.recv() {
             let mut bytes = first.bytes();
             let mut jobs = vec![first];
@@ -107,15 +104,27 @@ impl LogWriter {
                 bytes += next.bytes();
                 jobs.push(next);
             }
-            if failure.is_none() {
-                failure = self.write(&jobs, histogram).err().map(stop);
-            }
-            for done in jobs.into_iter().filter_map(|job| job.done) {
-                done(failure.as_ref().map_or(Ok(()), |text| Err(io::Error::other(text.clone()))));
-            }
-            if failure.is_none() {
-                failure = self.do_housekeeping().err().map(stop);
-            }
+            self.commit(jobs, histogram);
+        }
+    }
+
+    /// Writes jobs with one fsync, and calls their callbacks. After a failure all later jobs fail.
+    pub(super) fn commit(&mut self, jobs: Vec<LogJob>, histogram: &FsyncHistogram) {
+        self.unless_failed(|writer| writer.write(&jobs, histogram));
+
+        for done in jobs.into_iter().filter_map(|job| job.done) {
+            done(self.failure.clone().map_or(Ok(()), |text| Err(io::Error::other(text))));
+        }
+
+        self.unless_failed(Self::do_housekeeping);
+    }
+
+    fn unless_failed(&mut self, step: impl FnOnce(&mut Self) -> io::Result<()>) {
+        if self.failure.is_none()
+            && let Err(error) = step(self)
+        {
+            tracing::error!(%error, "the log cannot be written any more");
+            self.failure = Some(error.to_string());
         }
     }
 
@@ -144,7 +153,7 @@ impl LogWriter {
             return Ok(());
         }
         self.segment.write_zeros(from..from + bytes)?;
-        self.dir.sync(&self.segment)?;
+        self.segment.file.sync()?;
         self.initialized_end = from + bytes;
         Ok(())
     }
@@ -155,7 +164,7 @@ impl LogWriter {
 
     /// Writes and syncs jobs.
     fn write(&mut self, jobs: &[LogJob], histogram: &FsyncHistogram) -> io::Result<()> {
-        if self.end >= self.dir.segment_bytes() {
+        if self.end >= self.dir.segment_bytes() || self.segment.is_damaged.load(Ordering::Relaxed) {
             self.rotate_segment()?;
         }
         let EncodedBatch { parts, changes, end } = self.encode(jobs)?.finish();
@@ -164,8 +173,8 @@ impl LogWriter {
             return Ok(());
         }
         let began = Instant::now();
-        self.segment.write(self.end, &parts)?;
-        self.dir.sync(&self.segment)?;
+        self.segment.file.write(self.end, &parts)?;
+        self.segment.file.sync()?;
         let fsync = Fsync { began, ended: Instant::now() };
         histogram.record(fsync.ended.saturating_duration_since(began));
         let entries = changes.iter().filter_map(|record| match record.change {
@@ -251,7 +260,7 @@ impl LogWriter {
             kept_bytes = pinned_bytes,
             "shards keep old segments of the log: their entries are copied to its end"
         );
-        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_salt()?)?, &index, &shards));
+        self.gc = Some(SegmentGc::new(self.dir.create_gc_output(random_u64())?, &index, &shards));
         Ok(())
     }
 
@@ -262,7 +271,7 @@ impl LogWriter {
         let has_copied = gc.copy_step(&self.index.read());
         match has_copied {
             Ok(false) => Ok(()),
-            Ok(true) => self.dir.sync(&gc.file),
+            Ok(true) => gc.output.file.sync(),
             Err(error) => {
                 tracing::error!(%error, "entries in old segments of the log cannot be copied");
                 self.gc = None;
@@ -312,7 +321,7 @@ fn create_segment(
     index: &SegmentIndex,
     number: u64,
 ) -> io::Result<(Arc<Segment>, u64)> {
-    let salt = random_salt()?;
+    let salt = random_u64();
     let mut batch = RecordBatch::new(salt, SEGMENT_HEADER_BYTES as u64);
     for (shard, entries) in &index.shards {
         let vote = entries.metadata.vote.map(LogOp::Vote);
@@ -328,10 +337,6 @@ fn create_segment(
     Ok((Arc::new(segment), end))
 }
 
-fn random_salt() -> io::Result<u64> {
-    rand::rngs::OsRng.try_next_u64().map_err(io::Error::other)
-}
-
 /// A position in the whole log as one number that only grows: the segment's number and an offset.
 pub(super) fn log_position(segment: &Segment, offset: u64) -> u64 {
     segment.header.number << 32 | offset
@@ -339,6 +344,6 @@ pub(super) fn log_position(segment: &Segment, offset: u64) -> u64 {
 
 impl LogFile for Segment {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.read_into(position - log_position(self, 0), buffer)
+        self.file.read(position - log_position(self, 0), buffer)
     }
 }
