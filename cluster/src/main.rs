@@ -71,7 +71,7 @@ fn run() -> Result<ExitCode, clap::Error> {
         Some((name, _)) if HelpCommand::has_subcommand(name) => {
             Ok(write_help(HelpCommand::from_arg_matches(&matches)?))
         }
-        _ => tercet_cli::run(&matches, tercet_queue_server::read_stored_queue),
+        _ => tercet_cli::run(&matches, &tercet_queue_server::StoredShards),
     }
 }
 

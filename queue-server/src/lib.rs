@@ -34,4 +34,4 @@ pub use oidc::IssuerConfig;
 pub use program::{run_dev, run_server};
 #[cfg(feature = "simulation")]
 pub use serve::run_simulated;
-pub use service::cluster::stored_queue::read_stored_queue;
+pub use service::cluster::stored_queue::StoredShards;

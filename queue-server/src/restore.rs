@@ -76,7 +76,10 @@ mod tests {
                 pieces.push((part.file, part.data));
             }
         }
-        let files = Box::new(move || futures::stream::iter(pieces.clone()).map(Ok).boxed());
+        let files = Box::new(move |skipped: u64| {
+            let skipped = usize::try_from(skipped).expect("few pieces");
+            futures::stream::iter(pieces.clone()).skip(skipped).map(Ok).boxed()
+        });
         ShardBackup { shard, is_behind: shard == ShardId::DIRECTORY, bytes: 0, machine, files }
     }
 

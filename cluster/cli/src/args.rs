@@ -237,7 +237,7 @@ pub(crate) enum ClusterCommand {
 pub(crate) async fn run(
     options: CommonOptions,
     command: TercetCommand,
-    read_queue: tercet_backup::QueueReader,
+    shard_reader: &'static dyn tercet_backup::ShardReader,
 ) -> Result<bool, Error> {
     let options = &options;
     match command {
@@ -274,7 +274,9 @@ pub(crate) async fn run(
         TercetCommand::Role(command) => role::run(options, command).await,
         TercetCommand::Quota(command) => quota::run(options, command).await,
         TercetCommand::Cert(command) => cert::run(options, command).await,
-        TercetCommand::Backup(command) => Box::pin(backup::run(options, command, read_queue)).await,
+        TercetCommand::Backup(command) => {
+            Box::pin(backup::run(options, command, shard_reader)).await
+        }
         TercetCommand::Recover(command) => Box::pin(node::recover(options, command)).await,
         TercetCommand::Check(command) => check::run(options, command).await,
         TercetCommand::Context(command) => context::run(options, command),

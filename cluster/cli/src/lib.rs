@@ -72,14 +72,14 @@ const USAGE_EXIT_CODE: u8 = 2;
 /// The exit code for an error. Code 1 is a negative result.
 const ERROR_EXIT_CODE: u8 = 3;
 
-/// Runs a command of [`command_line`]. `read_queue` comes from the server, which has the state machine.
+/// Runs a command of [`command_line`]. `shard_reader` comes from the server, which has the state machine.
 pub fn run(
     matches: &clap::ArgMatches,
-    read_queue: tercet_backup::QueueReader,
+    shard_reader: &'static dyn tercet_backup::ShardReader,
 ) -> Result<ExitCode, clap::Error> {
     let args = Args::from_arg_matches(matches)?;
     let credentials = args.options.cluster.credentials.clone();
-    let command = args::run(args.options, args.command, read_queue);
+    let command = args::run(args.options, args.command, shard_reader);
     Ok(run_command(credentials, Effect::of(matches), command))
 }
 

@@ -30,7 +30,7 @@ pub use create::{CreateOptions, Created, check_request, create};
 pub use error::BackupError;
 pub use key::{BackupKeys, LOCAL_KEY, read_key_file};
 pub use manifest::{BackupFile, BackupShard, Chunk, Header};
-pub use reader::{Backup, BackupName, QueueContents, QueueReader, StoredMessage};
+pub use reader::{Backup, BackupName, FilePieces, QueueContents, ShardReader, StoredMessage};
 pub use restoration::{RESTORATION_FILE, Restoration, check_before_restore, check_restored_from};
 pub use schedule::{Schedule, ScheduleHost, Scheduler, Turn};
 pub use survey::{Cluster, NodeAddress};

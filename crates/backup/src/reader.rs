@@ -96,6 +96,9 @@ impl FromStr for BackupName {
     }
 }
 
+/// The files of a shard. Each item is a name, and the next bytes of that file. Errors: `InvalidData` for damage.
+pub type FilePieces = BoxStream<'static, io::Result<(String, Bytes)>>;
+
 /// A backup whose manifest is verified.
 #[derive(Clone, Debug)]
 pub struct Backup {
@@ -171,25 +174,24 @@ impl Backup {
     }
 
     /// Reads a chunk, and verifies it.
-    pub async fn read_chunk(&self, chunk: &Chunk) -> Result<Bytes, BackupError> {
+    #[cfg(test)]
+    pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> Result<Bytes, BackupError> {
         read_chunk(&self.target, &self.keys, chunk).await
     }
 
-    /// A function that begins to read the files of a shard: each item is a name, and the next bytes of that file.
-    pub fn files(
-        &self,
-        shard: &BackupShard,
-    ) -> impl Fn() -> BoxStream<'static, io::Result<(String, Bytes)>> + Send + Sync + use<> {
+    /// A function that begins to read the files of a shard, without so many of the first pieces.
+    pub fn files(&self, shard: &BackupShard) -> impl Fn(u64) -> FilePieces + Send + Sync + use<> {
         let target = self.target.clone();
         let keys = self.keys.clone();
         let mut pieces = Vec::new();
         for file in &shard.files {
             pieces.extend(file.chunks.iter().map(|chunk| (file.name.clone(), chunk.clone())));
         }
-        move || {
+        move |skipped| {
             let target = target.clone();
             let keys = keys.clone();
             let reads = futures::stream::iter(pieces.clone())
+                .skip(usize::try_from(skipped).unwrap_or(usize::MAX))
                 .map(move |(name, chunk)| read_piece(target.clone(), keys.clone(), name, chunk));
             reads.buffered(CONCURRENT_CHUNKS).boxed()
         }
@@ -230,7 +232,14 @@ async fn read_piece(
     if name.is_empty() || name.starts_with('.') || name.contains(['/', '\\']) {
         return Err(io::Error::other(format!("invalid file name {name:?}")));
     }
-    Ok((name, read_chunk(&target, &keys, &chunk).await.map_err(io::Error::other)?))
+
+    match read_chunk(&target, &keys, &chunk).await {
+        Ok(bytes) => Ok((name, bytes)),
+        Err(error @ BackupError::Damaged { .. }) => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, error))
+        }
+        Err(error) => Err(io::Error::other(error)),
+    }
 }
 
 async fn read_chunk(
@@ -264,7 +273,30 @@ pub struct QueueContents {
     pub messages: Box<dyn Iterator<Item = Result<StoredMessage, String>> + Send>,
 }
 
-/// Reads a queue from a backup, which takes the queue's state machine. The arguments are the backup, the
-/// name of the queue, the cluster keys, and an empty directory that exists as long as the result.
-pub type QueueReader =
-    fn(Backup, String, Vec<String>, PathBuf) -> BoxFuture<'static, Result<QueueContents, String>>;
+/// Looks into the shards of a backup, which takes the server's code. Each `scratch` is an empty directory
+/// that exists as long as the result.
+pub trait ShardReader: Sync {
+    /// Reads the queue `name`.
+    fn read_queue(
+        &self,
+        backup: Backup,
+        name: String,
+        cluster_keys: Vec<String>,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, Result<QueueContents, String>>;
+
+    /// Whether the messages can be decrypted with these cluster keys.
+    fn can_decrypt(
+        &self,
+        backup: Backup,
+        cluster_keys: Vec<String>,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, Result<bool, String>>;
+
+    /// Verifies the files of a shard of either server. Errors: `InvalidData` for damage, and those of `pieces`.
+    fn verify_files(
+        &self,
+        pieces: FilePieces,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, io::Result<()>>;
+}

@@ -60,7 +60,7 @@ impl Fixture {
     async fn read(&self, number: u64, shard: u32) -> Result<String, String> {
         let backup = self.open(&format!("@{number}")).await.map_err(|error| error.to_string())?;
         let pieces =
-            backup.files(backup.shard(NodeKind::Queue, shard).expect("it has the shard"))();
+            backup.files(backup.shard(NodeKind::Queue, shard).expect("it has the shard"))(0);
         let pieces: Vec<(String, Bytes)> =
             pieces.try_collect().await.map_err(|error| error.to_string())?;
         Ok(pieces.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect())

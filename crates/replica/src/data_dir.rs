@@ -8,6 +8,7 @@
 //!  DRAINED           marker: an operator has drained this node, so it must lead no shard
 //!  RESTORING         marker: the restore of a backup is under way, or was interrupted
 //!  RESTORED          marker: a backup was restored
+//!  staging/          what a restore has loaded so far
 //!  log/              the Raft log of all shards
 //!  log.synced        where the log begins, and how far it was synced
 //!  shard-0/ …        the rows (key-value pairs) of each shard's state machine
@@ -27,6 +28,7 @@ pub(crate) const IDENTITY: &str = tercet_machine::IDENTITY_FILE;
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
 pub(crate) const RESTORING: &str = "RESTORING";
+pub(crate) const STAGING: &str = "staging";
 pub(crate) const DRAINED: &str = "DRAINED";
 const SHARD_DIR_PREFIX: &str = "shard-";
 const REMOVED_PREFIX: &str = "removed-";
@@ -58,8 +60,9 @@ pub(crate) fn delete_shard_dir(data_dir: &Path, shard: ShardId) -> io::Result<()
     fs::remove_dir_all(removed)
 }
 
-/// Completes the deletions that a crash has interrupted.
-pub(crate) fn delete_removed_shards(data_dir: &Path) -> io::Result<()> {
+/// Completes the deletions that a crash has interrupted, and deletes what an abandoned restore has loaded.
+pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
+    remove_dir_if_exists(&data_dir.join(STAGING))?;
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
@@ -67,6 +70,13 @@ pub(crate) fn delete_removed_shards(data_dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Locks a data directory by its lock file.

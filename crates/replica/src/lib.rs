@@ -57,7 +57,7 @@ pub use net::{
     ReplicationService, Transport, TransportError, VectoredMessage, wire,
 };
 pub use node::{Fsyncs, RaftNode, RaftNodeConfig};
-pub use restore::{FilePieces, RestoreHooks, ShardBackup, open_backup_rows};
+pub use restore::{FilePieces, RestoreHooks, ShardBackup, open_backup_rows, verify_backup_files};
 pub use scrub::{ScrubSchedule, ScrubStats};
 pub use shard::{
     Applied, Commit, ErrorClass, ExportPart, ExportStream, Leader, LeaderMessage, LeaderRequest,

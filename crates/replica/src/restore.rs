@@ -1,6 +1,7 @@
 //! Restores a backup into a blank node, which is one without data.
 //!
 //! All shards are first written to a staging directory and checked, as received snapshots are.
+//! After a restart that continues where it was.
 //! Then each shard is installed, and gets the members of the new cluster. A node does not
 //! start if this second step was interrupted or failed.
 //!
@@ -12,7 +13,6 @@
 //! earlier instant continues as a recovered one. All are held; see [`tercet_machine::RecoveryState`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,20 +32,23 @@ use tercet_machine::{
 
 use crate::cluster::place_units;
 use crate::cluster_id::ClusterId;
-use crate::data_dir::{LOG, RESTORING, create_marker, remove_marker, shard_dir, shards_in};
+use crate::data_dir::{
+    LOG, RESTORING, STAGING, create_marker, remove_dir_if_exists, remove_marker, shard_dir,
+    shards_in,
+};
 use crate::errors::StartError;
 use crate::log::{LogEngine, SegmentLog, ShardLog};
 use crate::node::RaftNode;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::state::{
-    Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, read_checkpoint_topology,
-    snapshot_writer,
+    Position, RocksBudget, RocksRows, RowEngine as _, SnapshotData, StagedSnapshot, StreamCheck,
+    read_checkpoint_topology,
 };
 use crate::volume::Volume;
 
 /// The name of the marker file that exists after a successful restore.
 const RESTORED: &str = "RESTORED";
-const STAGING_DIR: &str = "restoring";
+/// How often a restore saves and logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The files of a shard in the order of the export: a name, and the next bytes of that file.
@@ -76,11 +79,12 @@ pub struct ShardBackup {
     pub bytes: u64,
     /// The hooks of its state machine.
     pub machine: RestoreHooks,
-    /// Begins to read its files.
-    pub files: Box<dyn Fn() -> FilePieces + Send + Sync>,
+    /// Begins to read its files, without this many of the first pieces.
+    pub files: Box<dyn Fn(u64) -> FilePieces + Send + Sync>,
 }
 
-type StagedShard<'a> = (&'a ShardBackup, SnapshotData);
+/// A shard, and the directory with its database.
+type StagedShard<'a> = (&'a ShardBackup, PathBuf);
 
 /// Where a shard is installed.
 struct RestoreTarget<'a> {
@@ -119,19 +123,13 @@ impl RaftNode {
         replicas: usize,
     ) -> Result<(), StartError> {
         let dir = &self.config.data_dir;
-        let staging_dir = dir.join(STAGING_DIR);
-        remove_dir_if_exists(&staging_dir)?;
-        let (topology, staged) = match self.stage_own(shards, replicas, &staging_dir).await {
-            Ok(staged) => staged,
-            Err(error) => {
-                remove_dir_if_exists(&staging_dir)?;
-                return Err(error);
-            }
-        };
+        let staging_dir = dir.join(STAGING);
+        let (topology, staged) = self.stage_own(backup_id, shards, replicas, &staging_dir).await?;
+
         create_marker(dir, RESTORING)?;
         let adopted = self.metadata.cluster_guard.adopt_first_id(self.restored_id(backup_id));
         adopted.map_err(|reason| StartError::DataDir(io::Error::other(reason)))?;
-        for (shard, snapshot) in &staged {
+        for (shard, database) in staged {
             let mut members = self.config.members.clone();
             let unit = topology.unit_of(shard.shard).map(|(_, unit)| &unit.first_members);
             members.retain(|node, _| unit.is_none_or(|members| members.contains(node)));
@@ -146,7 +144,7 @@ impl RaftNode {
                 log: Arc::clone(&self.log),
                 budget: self.budget.clone(),
             };
-            install(target, shard, snapshot).await?;
+            install(target, shard, &SnapshotData::of_dir(database)?).await?;
             tracing::info!(shard = shard.shard.0, "restored");
         }
         remove_dir_if_exists(&staging_dir)?;
@@ -165,6 +163,7 @@ impl RaftNode {
     /// Stages the directory, places the shards that it lists, and stages those of this node.
     async fn stage_own<'a>(
         &self,
+        backup_id: &str,
         shards: &'a [ShardBackup],
         replicas: usize,
         staging_dir: &Path,
@@ -176,10 +175,10 @@ impl RaftNode {
         let failed =
             |shard, error: io::Error| StartError::Restore { shard, reason: error.to_string() };
         let directory = find(ShardId::DIRECTORY.0)?;
-        let directory = (directory, stage(directory, staging_dir, self.budget.clone()).await?);
-        let topology = directory.1.dir().map(read_checkpoint_topology).transpose();
-        let mut topology =
-            topology.map_err(|error| failed(ShardId::DIRECTORY, error))?.unwrap_or_default();
+        let directory =
+            (directory, stage(directory, backup_id, staging_dir, self.budget.clone()).await?);
+        let topology = read_checkpoint_topology(&directory.1);
+        let mut topology = topology.map_err(|error| failed(ShardId::DIRECTORY, error))?;
         topology.zones.retain(|node, _| self.config.members.contains_key(node));
         let count = u32::try_from(topology.units.len()).unwrap_or(u32::MAX);
         topology.units = place_units(&mut self.candidates(&topology), count, replicas);
@@ -193,7 +192,10 @@ impl RaftNode {
         for id in 1..=topology.shard_count() {
             let (shard, unit) = (find(id)?, topology.unit_of(ShardId(id)));
             if unit.is_some_and(|(_, unit)| unit.first_members.contains(&self.config.node)) {
-                staged.push((shard, stage(shard, staging_dir, self.budget.clone()).await?));
+                staged.push((
+                    shard,
+                    stage(shard, backup_id, staging_dir, self.budget.clone()).await?,
+                ));
             }
         }
         Ok((topology, staged))
@@ -206,38 +208,70 @@ impl RaftNode {
     }
 }
 
-/// Writes the database of a shard into a new directory in `staging_dir`.
+/// Why a shard was not staged.
+#[derive(Debug, thiserror::Error)]
+enum StagingError {
+    /// The backup cannot be read. What was loaded before is good.
+    #[error(transparent)]
+    Source(io::Error),
+    /// What was loaded cannot be trusted.
+    #[error(transparent)]
+    Database(#[from] io::Error),
+}
+
+/// Writes the database of a shard into a directory in `staging_dir`, and returns that.
 async fn stage(
     shard: &ShardBackup,
+    backup_id: &str,
     staging_dir: &Path,
     budget: RocksBudget,
-) -> Result<SnapshotData, StartError> {
-    let staged = async {
-        let dir = staging_dir.join(shard.shard.0.to_string());
-        let mut writer = snapshot_writer(dir, budget, shard.machine.dense_keys)?;
-        let mut pieces = (shard.files)();
-        let mut loaded_bytes = 0;
-        let mut next_report_at = Instant::now();
+) -> Result<PathBuf, StartError> {
+    let dir = staging_dir.join(shard.shard.0.to_string());
+    let staged = StagedSnapshot::open(dir.clone(), backup_id, budget, shard.machine.dense_keys)?;
 
-        while let Some((name, bytes)) = pieces.next().await.transpose()? {
-            writer.append(&name, &bytes)?;
-            loaded_bytes += bytes.len() as u64;
-            if Instant::now() >= next_report_at {
-                let total_bytes = shard.bytes;
-                tracing::info!(
-                    shard = shard.shard.0,
-                    loaded_bytes,
-                    total_bytes,
-                    "loading the backup"
-                );
-                next_report_at = Instant::now() + PROGRESS_INTERVAL;
-            }
+    let loaded = load(shard, staged).await;
+    if let Err(StagingError::Database(_)) = loaded {
+        StagedSnapshot::delete(&dir)?;
+    }
+    loaded.map_err(|error| StartError::Restore { shard: shard.shard, reason: error.to_string() })
+}
+
+async fn load(shard: &ShardBackup, mut staged: StagedSnapshot) -> Result<PathBuf, StagingError> {
+    let mut pieces = (shard.files)(staged.pieces());
+    let mut next_report_at = Instant::now();
+    loop {
+        if Instant::now() >= next_report_at {
+            staged.save()?;
+            tracing::info!(
+                shard = shard.shard.0,
+                loaded_bytes = staged.bytes(),
+                total_bytes = shard.bytes,
+                "loading the backup"
+            );
+            next_report_at = Instant::now() + PROGRESS_INTERVAL;
         }
-        writer.finish()
-    };
-    staged
-        .await
-        .map_err(|error| StartError::Restore { shard: shard.shard, reason: error.to_string() })
+
+        match pieces.next().await {
+            Some(Ok((name, bytes))) => staged.append(&name, &bytes)?,
+            Some(Err(error)) => {
+                staged.save()?;
+                return Err(StagingError::Source(error));
+            }
+            None => return Ok(staged.finish()?),
+        }
+    }
+}
+
+/// Verifies the files of one shard of a backup against the checksums that were made when the node wrote
+/// them. `scratch` is an empty directory for a few small files.
+///
+/// Errors: `InvalidData` for damage, and those of `pieces`.
+pub async fn verify_backup_files(mut pieces: FilePieces, scratch: PathBuf) -> io::Result<()> {
+    let mut check = StreamCheck::new(scratch);
+    while let Some((name, bytes)) = pieces.next().await.transpose()? {
+        check.append(&name, &bytes)?;
+    }
+    check.finish()
 }
 
 /// The rows and bodies of one shard of a backup, without a node. They are kept in the empty directory
@@ -247,20 +281,14 @@ pub async fn open_backup_rows(
     scratch: &Path,
 ) -> Result<Box<dyn RowSource + Send + Sync>, StartError> {
     let budget = RocksBudget::default();
-    let snapshot = stage(shard, &scratch.join(STAGING_DIR), budget.clone()).await?;
+    let snapshot =
+        SnapshotData::of_dir(stage(shard, "", &scratch.join(STAGING), budget.clone()).await?)?;
     let log = SegmentLog::open_on(Volume::of(scratch), &scratch.join(LOG), Arc::default());
     let log = ShardLog::open(shard.shard, Arc::new(log.map_err(StartError::log)?))?;
     let dir = shard_dir(scratch, shard.shard);
     let rows = RocksRows::open(&dir, budget, log, shard.machine.dense_keys)?;
     rows.install(&snapshot).map_err(io::Error::other)?;
     Ok(Box::new(rows))
-}
-
-fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// Installs the staged `snapshot` of one shard, and sets the new members.

@@ -89,6 +89,12 @@ fn backups_of_both_servers_go_on_when_the_node_that_takes_them_dies() {
     let other = LocalCluster::empty();
     let refused = output_text(&other.run(&["backup", "verify", target]));
     assert!(refused.contains("--backup-key"), "{refused}");
+
+    let wrong_key = other.path().join("wrong.key").display().to_string();
+    std::fs::write(&wrong_key, "0123456789abcdef".repeat(4)).expect("write the key");
+    let verified = cluster.run(&["backup", "verify", target, "--cluster-key", &wrong_key]);
+    assert_eq!(verified.status.code(), Some(1), "{verified:?}");
+    assert!(output_text(&verified).contains("do not decrypt"), "{verified:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

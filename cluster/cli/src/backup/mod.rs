@@ -1,20 +1,23 @@
 //! `tercet backup`: takes, lists and verifies the backups of a target, and restores from them. The crate
 //! `tercet-backup` does the work, as it does for the backups that a cluster takes by itself.
 
+mod cluster_key;
 mod restore_queue;
 
-use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
 use futures::StreamExt as _;
+use tercet_admin::NodeKind;
 use tercet_backup::limits::CONCURRENT_CHUNKS;
 use tercet_backup::{
-    Backup, BackupError, BackupKeys, BackupName, BackupShard, Chunk, Cluster, CreateOptions,
-    Created, Header, Location, NodeAddress, QueueReader, Target,
+    Backup, BackupError, BackupKeys, BackupName, Cluster, CreateOptions, Created, FilePieces,
+    Header, Location, NodeAddress, ShardReader, Target,
 };
 
+use self::cluster_key::ClusterKeyOption;
 use self::restore_queue::RestoreQueue;
 use crate::connection;
 use crate::error::Error;
@@ -23,6 +26,9 @@ use crate::output::{Confirmation, Output, Progress, Record, note};
 use crate::target::CommonOptions;
 use crate::time::own_time_ms;
 use crate::units::{self, format_bytes, format_duration_ms, format_time_ms};
+
+const LACKS_CLUSTER_KEY: &str = "the files are intact, but the keys at hand do not decrypt the messages; \
+                                 name the cluster key of the backup's time with --cluster-key";
 
 /// `tercet backup` and its options.
 #[derive(Debug, clap::Args)]
@@ -66,11 +72,13 @@ enum BackupCommand {
         #[arg(long, value_name = "COUNT")]
         last: Option<usize>,
     },
-    /// Read all of a backup, and check it. Exits with 1 if it is damaged.
+    /// Read all of a backup, and check it. Exits with 1 unless it can be restored with the keys at hand.
     #[command(after_help = "Example: tercet backup verify s3://backups/tercet@42")]
     Verify {
         /// TARGET@NUMBER, or a target for its latest backup.
         backup: BackupName,
+        #[command(flatten)]
+        cluster_key: ClusterKeyOption,
     },
     /// Print how to restore a backup. New, empty nodes load it when they start.
     #[command(after_help = "Example: tercet backup restore s3://backups/tercet@latest")]
@@ -89,7 +97,7 @@ enum BackupCommand {
 pub(crate) async fn run(
     options: &CommonOptions,
     args: BackupArgs,
-    read_queue: QueueReader,
+    shard_reader: &dyn ShardReader,
 ) -> Result<bool, Error> {
     let local_key = options
         .cluster
@@ -114,8 +122,10 @@ pub(crate) async fn run(
             }
         }
         BackupCommand::List { target, last } => list(options.output, &target, last).await?,
-        BackupCommand::Verify { backup } => {
-            return verify(options.output, &backup.or_latest(), &keys).await;
+        BackupCommand::Verify { backup, cluster_key } => {
+            let cluster_keys = cluster_key.read(local_key.or(key_file))?;
+            return verify(options.output, &backup.or_latest(), &keys, cluster_keys, shard_reader)
+                .await;
         }
         BackupCommand::Restore { backup } => {
             let backup = Backup::open(&backup, &keys).await?;
@@ -123,7 +133,7 @@ pub(crate) async fn run(
         }
         BackupCommand::RestoreQueue(restore) => {
             tokio::select! {
-                restored = restore.run(options, &keys, local_key.or(key_file), read_queue) => restored?,
+                restored = restore.run(options, &keys, local_key.or(key_file), shard_reader) => restored?,
                 interrupted = interruption() => return Err(interrupted),
             }
         }
@@ -256,7 +266,13 @@ async fn list(output: Output, location: &Location, last: Option<usize>) -> Resul
     Ok(())
 }
 
-async fn verify(output: Output, name: &BackupName, keys: &BackupKeys) -> Result<bool, Error> {
+async fn verify(
+    output: Output,
+    name: &BackupName,
+    keys: &BackupKeys,
+    cluster_keys: Vec<String>,
+    shard_reader: &dyn ShardReader,
+) -> Result<bool, Error> {
     let backup = match Backup::open(name, keys).await {
         Err(error @ (BackupError::Damaged { .. } | BackupError::OtherFormatVersion { .. })) => {
             let text = error.to_string();
@@ -266,40 +282,70 @@ async fn verify(output: Output, name: &BackupName, keys: &BackupKeys) -> Result<
         }
         result => result?,
     };
-    let chunks: BTreeSet<&Chunk> = backup.shards.iter().flat_map(BackupShard::chunks).collect();
-    let mut reads = futures::stream::iter(&chunks)
-        .map(|chunk| backup.read_chunk(chunk))
-        .buffered(CONCURRENT_CHUNKS);
-    let mut progress = Progress::default();
-    let mut checked_bytes = 0;
-    let mut damaged = 0_u64;
-    while let Some(read) = reads.next().await {
-        match read {
-            Ok(bytes) => checked_bytes += bytes.len() as u64,
-            Err(error @ BackupError::Damaged { .. }) => {
-                progress.note(&error.to_string());
-                damaged += 1;
-            }
-            Err(error) => return Err(error.into()),
+
+    let mut problems = find_damage(&backup, shard_reader).await?;
+    if problems.is_empty() && backup.shard(NodeKind::Queue, 0).is_some() {
+        let scratch = scratch_dir()?;
+        let can_decrypt =
+            shard_reader.can_decrypt(backup.clone(), cluster_keys, scratch.path().to_owned());
+        if !can_decrypt.await.map_err(Error::Other)? {
+            problems.push(LACKS_CLUSTER_KEY.to_owned());
         }
-        progress.show(&format!("{} checked", format_bytes(checked_bytes)));
     }
-    drop(progress);
     let missing = backup.missing_shards();
-    let is_intact = damaged == 0 && missing.is_empty();
-    let record = record(&backup.to_string(), &backup.header);
-    output.details(
-        &record.with("chunks", chunks.len()).with("damaged_chunks", damaged).with("ok", is_intact),
-    );
-    if damaged > 0 {
+    if !missing.is_empty() {
+        problems.push(no_copy(&backup, &missing));
+    }
+
+    let mut record = record(&backup.to_string(), &backup.header).with("ok", problems.is_empty());
+    if !problems.is_empty() {
+        record = record.with("problem", problems.join("; "));
+    }
+    output.details(&record);
+    if backup.header.app_shards > 0 {
+        note("the payment nodes also need their old session key, which is not checked");
+    }
+    Ok(problems.is_empty())
+}
+
+/// Describes the first damage in each shard.
+async fn find_damage(
+    backup: &Backup,
+    shard_reader: &dyn ShardReader,
+) -> Result<Vec<String>, Error> {
+    let mut problems = Vec::new();
+    for shard in &backup.shards {
+        let name = format!("{} shard {}", shard.kind, shard.shard);
+        let pieces = with_progress(backup.files(shard)(0), name.clone());
+        let scratch = scratch_dir()?;
+        match shard_reader.verify_files(pieces, scratch.path().to_owned()).await {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                problems.push(format!("{name}: {error}"));
+            }
+            Err(error) => return Err(Error::Other(format!("{name}: {error}"))),
+        }
+    }
+
+    if !problems.is_empty() {
         note(
-            "later backups share these chunks; store them anew with: tercet backup create TARGET --full",
+            "later backups share the damaged parts; store them anew with: tercet backup create TARGET --full",
         );
     }
-    if !missing.is_empty() {
-        note(&no_copy(&backup, &missing));
-    }
-    Ok(is_intact)
+    Ok(problems)
+}
+
+fn with_progress(pieces: FilePieces, shard: String) -> FilePieces {
+    let mut progress = Progress::default();
+    let mut checked_bytes = 0;
+    Box::pin(pieces.inspect(move |piece| {
+        checked_bytes += piece.as_ref().map_or(0, |(_, bytes)| bytes.len() as u64);
+        progress.show(&format!("{shard}: {} checked", format_bytes(checked_bytes)));
+    }))
+}
+
+fn scratch_dir() -> Result<tempfile::TempDir, Error> {
+    tempfile::tempdir().map_err(Error::on(&std::env::temp_dir()))
 }
 
 fn no_copy(backup: &Backup, shards: &[String]) -> String {

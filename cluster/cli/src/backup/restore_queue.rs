@@ -5,15 +5,14 @@
 
 use std::path::PathBuf;
 
-use tercet_backup::{
-    Backup, BackupKeys, BackupName, LOCAL_KEY, QueueReader, StoredMessage, read_key_file,
-};
+use tercet_backup::{Backup, BackupKeys, BackupName, ShardReader, StoredMessage};
 use tercet_client::{Client, NewMessage, QueueAttributes};
 use tercet_proto::Message as _;
 use tercet_proto::controls::{DELIVER_AT, UNIQUE_KEY, UNIQUE_MODE};
 use tercet_proto::limits::MAX_MESSAGES_PER_CALL;
 use tercet_proto::outcome::{DEAD_LETTER_QUEUE_MISSING, NAME_UNKNOWN};
 
+use super::cluster_key::ClusterKeyOption;
 use crate::error::Error;
 use crate::output::{Progress, Record, note};
 use crate::target::CommonOptions;
@@ -37,9 +36,8 @@ pub(super) struct RestoreQueue {
     /// Name of the new queue. Send nothing to it until the command has ended.
     #[arg(long = "as", value_name = "NAME")]
     new_name: String,
-    /// File with the cluster key of the backup's time, if that is not the backup key.
-    #[arg(long, value_name = "FILE")]
-    cluster_key: Option<PathBuf>,
+    #[command(flatten)]
+    cluster_key: ClusterKeyOption,
 }
 
 impl RestoreQueue {
@@ -49,7 +47,7 @@ impl RestoreQueue {
         options: &CommonOptions,
         keys: &BackupKeys,
         default_cluster_key: Option<PathBuf>,
-        read_queue: QueueReader,
+        shard_reader: &dyn ShardReader,
     ) -> Result<(), Error> {
         let name = self.new_name.as_str();
         if is_fifo(name) != is_fifo(&self.queue) {
@@ -68,13 +66,14 @@ impl RestoreQueue {
                 "warning: the backup lacks {shard}; a queue there is from an earlier backup"
             ));
         }
-        let cluster_keys = match self.cluster_key.or(default_cluster_key) {
-            Some(file) => read_key_file(&file)?,
-            None => vec![LOCAL_KEY.to_owned()],
-        };
+        let cluster_keys = self.cluster_key.read(default_cluster_key)?;
         let scratch = tempfile::tempdir().map_err(Error::on(&std::env::temp_dir()))?;
-        let contents =
-            read_queue(backup.clone(), self.queue.clone(), cluster_keys, scratch.path().to_owned());
+        let contents = shard_reader.read_queue(
+            backup.clone(),
+            self.queue.clone(),
+            cluster_keys,
+            scratch.path().to_owned(),
+        );
         let contents = contents.await.map_err(Error::Other)?;
         let source = format!("{} {}", backup.id(), self.queue);
         let mut messages = contents.messages.peekable();

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::RowEngine as _;
 use super::tests::{TestStore, copy};
+use super::{RowEngine as _, StreamCheck};
 
 const KINDS: [&str; 3] = [".sst", ".blob", "MANIFEST"];
 
@@ -70,5 +70,25 @@ fn the_receiver_finds_what_has_happened_on_the_way() {
 
         let error = received.and_then(|()| writer.finish()).expect_err(kind).to_string();
         assert!(error.contains("Corruption"), "{kind}: {error}");
+    }
+}
+
+#[test]
+fn the_verification_of_a_backup_finds_it() {
+    let source = filled_store();
+    let reader = source.rows.checkpoint().expect("a checkpoint").1.open().expect("opened");
+
+    for kind in KINDS.into_iter().chain([super::bodies::BODIES_FILE, "no file"]) {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let mut check = StreamCheck::new(scratch.path().to_owned());
+        let checked = reader.files.iter().filter(|file| file.bytes > 0).try_for_each(|file| {
+            let mut bytes = reader.read(&file.name, 0, usize::MAX)?.to_vec();
+            if file.name.contains(kind) {
+                flip_bit(&mut bytes);
+            }
+            check.append(&file.name, &bytes)
+        });
+
+        assert_eq!(checked.and_then(|()| check.finish()).is_ok(), kind == "no file", "{kind}");
     }
 }

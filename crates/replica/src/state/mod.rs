@@ -48,6 +48,8 @@ mod row_snapshot;
 mod scrub;
 mod snapshot;
 mod snapshot_bodies;
+mod staging;
+mod stream_check;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -64,6 +66,7 @@ pub(crate) use rocks::RocksRows;
 pub(crate) use snapshot::{
     BackupChunk, SnapshotData, SnapshotFile, SnapshotReader, SnapshotWriter,
 };
-pub(crate) use snapshot_bodies::snapshot_writer;
+pub(crate) use staging::StagedSnapshot;
+pub(crate) use stream_check::StreamCheck;
 pub(crate) use tables::RocksBudget;
 pub use tables::RowStoreMemory;

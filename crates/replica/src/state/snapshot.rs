@@ -290,7 +290,7 @@ fn files_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
 }
 
 /// Whether a received file name stays within the snapshot's directory.
-fn is_safe_name(name: &str) -> bool {
+pub(super) fn is_safe_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(['/', '\\']) && !name.starts_with('.')
 }
 

@@ -228,18 +228,17 @@ impl BodiesReader for LogBodiesReader {
 }
 
 /// A writer that receives a snapshot into the new directory `dir`.
-pub(crate) fn snapshot_writer(
+pub(super) fn snapshot_writer(
     dir: PathBuf,
     budget: RocksBudget,
     dense: Option<DenseKeyRange>,
 ) -> io::Result<SnapshotWriter> {
-    let loader =
-        BodyLoader { dir: dir.clone(), budget, dense, db: None, partial: Vec::new(), last: None };
+    let loader = BodyLoader::new(dir.clone(), budget, dense, None);
     SnapshotWriter::of_dir(dir, Box::new(loader))
 }
 
 /// Writes arriving bodies into the received database.
-struct BodyLoader {
+pub(super) struct BodyLoader {
     dir: PathBuf,
     budget: RocksBudget,
     dense: Option<DenseKeyRange>,
@@ -251,6 +250,26 @@ struct BodyLoader {
 }
 
 impl BodyLoader {
+    /// `last` is the last body that the database has already.
+    pub(super) const fn new(
+        dir: PathBuf,
+        budget: RocksBudget,
+        dense: Option<DenseKeyRange>,
+        last: Option<BodyRef>,
+    ) -> Self {
+        Self { dir, budget, dense, db: None, partial: Vec::new(), last }
+    }
+
+    pub(super) const fn is_between_bodies(&self) -> bool {
+        self.partial.is_empty()
+    }
+
+    /// Makes the bodies durable, and returns the last one.
+    pub(super) fn flush(&self) -> Result<Option<BodyRef>, StoreFailure> {
+        self.db.as_ref().map_or(Ok(()), flush_families)?;
+        Ok(self.last)
+    }
+
     fn take_db(&mut self) -> Result<DB, StoreFailure> {
         let open = || open_db(&self.dir, &self.budget, self.dense).map_err(failed);
         self.db.take().map_or_else(open, Ok)

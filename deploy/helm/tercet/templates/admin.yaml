@@ -86,6 +86,7 @@ spec:
           env:
             - {name: TERCET_CONTEXTS, value: /etc/tercet/admin/contexts}
             - {name: TERCET_BACKUP_KEY, value: /etc/tercet/backup-key/key}
+            - {name: TERCET_CLUSTER_KEY, value: /etc/tercet/cluster-key/key}
             - {name: TMPDIR, value: /var/tmp/tercet}
           {{- with .Values.backup.credentialsSecret }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]

@@ -1,18 +1,18 @@
-//! Reads one queue from a backup, without a node, for `tercet backup restore-queue`.
+//! Reads a backup without a node, for `tercet backup restore-queue` and `tercet backup verify`.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use tercet_admin::NodeKind;
-use tercet_backup::{Backup, QueueContents, StoredMessage};
+use tercet_backup::{Backup, FilePieces, QueueContents, ShardReader, StoredMessage};
 use tercet_machine::{FeatureLevel, Host, Machine, RowSource, ShardId};
 use tercet_queue_core::limits::MAX_LIST_ITEMS;
 use tercet_queue_core::{
     MessageView, PeekState, QueueId, QueueMachine, SearchCursor, SearchFilter, SearchPage,
 };
 use tercet_queue_directory::DirectoryMachine;
-use tercet_replica::open_backup_rows;
+use tercet_replica::{open_backup_rows, verify_backup_files};
 
 use crate::restore::shard_backup;
 use crate::service::access::cluster_key::ClusterKeys;
@@ -21,47 +21,79 @@ use crate::service::convert::{stored_message, wire_attributes};
 
 type Rows = Box<dyn RowSource + Send + Sync>;
 
-/// See [`tercet_backup::QueueReader`].
-#[must_use]
-pub fn read_stored_queue(
-    backup: Backup,
-    name: String,
-    cluster_keys: Vec<String>,
-    scratch: PathBuf,
-) -> BoxFuture<'static, Result<QueueContents, String>> {
-    Box::pin(async move {
-        let (directory, _) = open_shard::<DirectoryMachine>(&backup, 0, &scratch).await?;
-        let not_found = || format!("the backup {backup} has no queue {name:?}");
-        let listed = directory.location(&name).ok_or_else(not_found)?.shard.0;
-        let keys = DataKeys::new(ClusterKeys::of(
-            &cluster_keys.iter().map(String::as_str).collect::<Vec<_>>(),
-        ));
-        if !keys.learn(&directory.data_keys().keys) {
-            return Err("the messages of the backup are encrypted under another cluster key; name the file \
+/// Reads the shards of a backup with this server's state machines.
+#[derive(Debug)]
+pub struct StoredShards;
+
+impl ShardReader for StoredShards {
+    fn read_queue(
+        &self,
+        backup: Backup,
+        name: String,
+        cluster_keys: Vec<String>,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, Result<QueueContents, String>> {
+        Box::pin(async move {
+            let (directory, _) = open_shard::<DirectoryMachine>(&backup, 0, &scratch).await?;
+            let not_found = || format!("the backup {backup} has no queue {name:?}");
+            let listed = directory.location(&name).ok_or_else(not_found)?.shard.0;
+            let Some(keys) = data_keys(&directory, &cluster_keys) else {
+                return Err("the messages of the backup are encrypted under another cluster key; name the file \
                         of that time with --cluster-key".to_owned());
-        }
-        // A queue that was migrating may be in another shard than the directory says.
-        let others =
-            backup.shards.iter().filter(|it| it.kind == NodeKind::Queue).map(|it| it.shard);
-        let others: Vec<u32> = others.filter(|shard| ![0, listed].contains(shard)).collect();
-        for shard in std::iter::once(listed).chain(others) {
-            let (machine, rows) = open_shard::<QueueMachine>(&backup, shard, &scratch).await?;
-            if machine.is_split_by_migration(&name) {
-                return Err(format!(
-                    "the queue {name:?} was moving between two shards at the time of {backup}; use the \
+            };
+
+            // A queue that was migrating may be in another shard than the directory says.
+            let others =
+                backup.shards.iter().filter(|it| it.kind == NodeKind::Queue).map(|it| it.shard);
+            let others: Vec<u32> = others.filter(|shard| ![0, listed].contains(shard)).collect();
+            for shard in std::iter::once(listed).chain(others) {
+                let (machine, rows) = open_shard::<QueueMachine>(&backup, shard, &scratch).await?;
+                if machine.is_split_by_migration(&name) {
+                    return Err(format!(
+                        "the queue {name:?} was moving between two shards at the time of {backup}; use the \
                      backup before it, or the one after it"
-                ));
+                    ));
+                }
+                if let Some(status) =
+                    machine.queue_id(&name).and_then(|queue| machine.status(queue))
+                {
+                    return Ok(QueueContents {
+                        attributes: wire_attributes(&status.attributes),
+                        half_messages: status.counts.half,
+                        messages: Box::new(Messages::new(machine, rows, keys, status.queue)?),
+                    });
+                }
             }
-            if let Some(status) = machine.queue_id(&name).and_then(|queue| machine.status(queue)) {
-                return Ok(QueueContents {
-                    attributes: wire_attributes(&status.attributes),
-                    half_messages: status.counts.half,
-                    messages: Box::new(Messages::new(machine, rows, keys, status.queue)?),
-                });
-            }
-        }
-        Err(not_found())
-    })
+            Err(not_found())
+        })
+    }
+
+    fn can_decrypt(
+        &self,
+        backup: Backup,
+        cluster_keys: Vec<String>,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, Result<bool, String>> {
+        Box::pin(async move {
+            let (directory, _) = open_shard::<DirectoryMachine>(&backup, 0, &scratch).await?;
+            Ok(data_keys(&directory, &cluster_keys).is_some())
+        })
+    }
+
+    fn verify_files(
+        &self,
+        pieces: FilePieces,
+        scratch: PathBuf,
+    ) -> BoxFuture<'static, std::io::Result<()>> {
+        Box::pin(verify_backup_files(pieces, scratch))
+    }
+}
+
+/// The keys of the messages, if the cluster keys open them.
+fn data_keys(directory: &DirectoryMachine, cluster_keys: &[String]) -> Option<DataKeys> {
+    let cluster_keys: Vec<&str> = cluster_keys.iter().map(String::as_str).collect();
+    let keys = DataKeys::new(ClusterKeys::of(&cluster_keys));
+    keys.learn(&directory.data_keys().keys).then_some(keys)
 }
 
 async fn open_shard<M: Machine>(
