@@ -359,7 +359,10 @@ fn problems(view: &NodeView) -> Vec<String> {
     };
     let certificate =
         status.certificate.as_ref().map(|certificate| certificate.reload_error.clone());
-    let shard_problems = status.shards.iter().flat_map(|shard| [&shard.halted, &shard.repairing]);
+    let shard_problems = status
+        .shards
+        .iter()
+        .flat_map(|shard| [&shard.halted, &shard.repairing, &shard.snapshot_error]);
     let drained = status.drained.then(|| "drained".to_owned());
     let problems = disk_problem(status).into_iter().chain(certificate).chain(drained);
     problems.chain(shard_problems.cloned()).filter(|problem| !problem.is_empty()).collect()

@@ -514,6 +514,12 @@ fn replica_problems<'a>(
     if matches!(replica.role(), Role::Stopped | Role::Unspecified) {
         problems.push(Problem::Stopped);
     }
+    if !replica.snapshot_error.is_empty() {
+        // This is also why it is behind.
+        problems.push(Problem::SnapshotFailed { error: &replica.snapshot_error });
+        return problems;
+    }
+
     let Some(leader) = leader else { return problems };
     if replica.leader != leader.leader || (replica.cut_off && replica.role() != Role::Leader) {
         problems.push(Problem::NotFollowing);

@@ -120,6 +120,8 @@ pub(crate) enum Problem<'a> {
     Halted { reason: &'a str },
     #[error("is repairing its replica: {damage}; if this repeats, replace the disk")]
     Repairing { damage: &'a str },
+    #[error("cannot receive its copy of the shard: {error}")]
+    SnapshotFailed { error: &'a str },
     #[error("is read-only after a recovery; run: redpacket-app unlock")]
     ReadOnly,
     #[error("has stopped; read its log")]

@@ -106,6 +106,7 @@ fn shard_status(
         halted: status.halted.unwrap_or_default(),
         damaged: status.is_damaged,
         repairing: status.repairing.unwrap_or_default(),
+        snapshot_error: status.snapshot_error.unwrap_or_default(),
         feature_level: status.feature_level,
         read_only: status.recovery.is_read_only,
         restored: status.recovery.is_held,

@@ -54,6 +54,7 @@ fn valid_messages() -> Vec<Bytes> {
         },
         Request::Hello { node: 2 },
         Request::ReadIndex,
+        Request::VerifyCopy,
         Request::MembershipInfo,
         Request::ForwardedCall { level: FeatureLevel::FIRST, payload: Bytes::from_static(b"call") },
         Request::Body { body: BodyRef(7) },
@@ -70,6 +71,7 @@ fn valid_messages() -> Vec<Bytes> {
     let mut messages: Vec<Bytes> =
         requests.iter().map(|request| request.encode(ShardId(1))).collect();
     let hello = Hello {
+        is_damaged: false,
         zone: "a".to_owned(),
         is_initialized: true,
         is_voter: true,

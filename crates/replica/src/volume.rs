@@ -125,6 +125,20 @@ impl VolumeSpace {
         self.free_bytes.saturating_sub(reserve / 2)
     }
 
+    /// As [`Self::snapshot_room`], once so many bytes of rows and of the log are given back. The log keeps its
+    /// newest entries, and whole segments.
+    pub(crate) fn snapshot_room_without(&self, rows_bytes: u64, log_bytes: u64) -> u64 {
+        let tail = CATCH_UP_BYTES.max(self.segment_bytes())
+            + MAX_SPARE_SEGMENTS as u64 * self.segment_bytes();
+        let freed = rows_bytes + log_bytes.saturating_sub(tail);
+        Self { free_bytes: self.free_bytes.saturating_add(freed), ..*self }.snapshot_room()
+    }
+
+    /// Whether even the part of the reserve that a snapshot leaves free is running out.
+    pub(crate) fn is_running_out(&self) -> bool {
+        self.free_bytes < self.reserve_bytes.min(default_reserve(self.total_bytes)) / 4
+    }
+
     /// The bytes that one step of relocation or compaction may write before it frees any.
     pub(crate) const fn copy_room(&self) -> u64 {
         self.free_bytes / 2

@@ -204,8 +204,13 @@ impl<'a> Members<'a> {
                 }
                 committed_before = committed;
             }
-            let text =
-                format!("shard {shard}: node {node} has applied {applied} of {committed} entries");
+
+            let text = match replica.map_or("", |replica| &replica.snapshot_error) {
+                "" => format!(
+                    "shard {shard}: node {node} has applied {applied} of {committed} entries"
+                ),
+                error => format!("shard {shard}: node {node} cannot receive its copy yet: {error}"),
+            };
             if Instant::now() > until {
                 return Err(Error::Other(text));
             }

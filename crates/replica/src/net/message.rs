@@ -53,6 +53,7 @@ mod kind {
     pub(super) const CLAIM_LEADERSHIP: u8 = 16;
     pub(super) const HEALTH: u8 = 17;
     pub(super) const CLOCK: u8 = 18;
+    pub(super) const VERIFY_COPY: u8 = 19;
 }
 
 /// A request from one node to another.
@@ -90,6 +91,8 @@ pub(crate) enum Request {
     },
     /// Requests the leader's read index.
     ReadIndex,
+    /// Makes the receiver verify all its rows and bodies. The response is their applied index.
+    VerifyCopy,
     /// Requests the payload of a queue message, to repair a damaged copy.
     Body {
         body: BodyRef,
@@ -149,6 +152,8 @@ pub(crate) struct Hello {
     pub cluster_id: ClusterId,
     /// The responding node's zone.
     pub zone: String,
+    /// The responding node's rows wait for a copy from another one.
+    pub is_damaged: bool,
 }
 
 impl Tagged for Hello {
@@ -273,6 +278,7 @@ impl Request {
                 out.bytes(command);
             }
             Self::ReadIndex => out.u8(kind::READ_INDEX),
+            Self::VerifyCopy => out.u8(kind::VERIFY_COPY),
             Self::Body { body } => {
                 out.u8(kind::BODY);
                 body.encode(out);
@@ -374,6 +380,7 @@ impl Request {
             }
             kind::HELLO => Self::Hello { node: input.u64()? },
             kind::READ_INDEX => Self::ReadIndex,
+            kind::VERIFY_COPY => Self::VerifyCopy,
             kind::BODY => Self::Body { body: BodyRef::decode(&mut input)? },
             kind::MEMBERSHIP_INFO => Self::MembershipInfo,
             kind::FORWARDED_CALL => {
@@ -650,6 +657,7 @@ mod tests {
             ),
             request_row(&Request::Hello { node: 8 }, &format!("09 {EIGHT}")),
             request_row(&Request::ReadIndex, "0a"),
+            request_row(&Request::VerifyCopy, "13"),
             request_row(&Request::Body { body: BodyRef(8) }, &format!("0b {EIGHT}")),
             request_row(&Request::MembershipInfo, "0c"),
             request_row(
@@ -712,6 +720,7 @@ mod tests {
             layout_row(&applied(Answer::Refused(refusal)), &format!("00 01 {tag} {LOG_ID}"))
         };
         let hello = Hello {
+            is_damaged: false,
             is_initialized: true,
             is_voter: false,
             declines_leadership: false,

@@ -59,6 +59,7 @@ fn claimed_sender(request: &Request) -> Option<u64> {
         // change nothing.
         Request::Propose { .. }
         | Request::ReadIndex
+        | Request::VerifyCopy
         | Request::Clock(_)
         | Request::MembershipInfo
         | Request::ForwardedCall { .. }

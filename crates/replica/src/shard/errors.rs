@@ -113,8 +113,14 @@ pub enum ShardError {
     #[error("the disk is nearly full on node {}; free or add space", list(.0))]
     DiskFull(Vec<u64>),
     /// A snapshot does not fit.
-    #[error("the disk has no room for the snapshot")]
-    NoRoom,
+    #[error(
+        "the disk has no room for the snapshot, which needs {} MiB more; add space, or consume the backlog",
+        .lacking_bytes.div_ceil(1 << 20)
+    )]
+    NoRoom {
+        /// How much more would have to be free.
+        lacking_bytes: u64,
+    },
     /// A snapshot transfer cannot go on, for this reason.
     #[error("{0}")]
     Snapshot(&'static str),

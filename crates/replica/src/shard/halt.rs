@@ -8,7 +8,8 @@
 //!  a follower is halted    it requests a snapshot, which a leader that is not halted sends
 //!  all are halted          the shard waits for a release that can apply the entry
 //! ```
-//! Invariant: the rows of a halted replica stay until a verified copy is on its own disk.
+//! Invariant: the rows of a halted replica stay until a verified copy is on its own disk, unless
+//! the two do not fit there together (see `discard`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,8 +122,15 @@ impl<M: Machine> RaftGroup<M> {
         if let Some(reason) = self.halted() {
             return Err(ShardError::Halted(reason));
         }
-        let member = self.members().into_iter().find(|(member, _)| *member == node);
-        let (_, address) = member.ok_or(ShardError::NotMember(node))?;
+
+        let status = self.status();
+        let member = status.members.into_iter().find(|(member, ..)| *member == node);
+        let (_, address, matched) = member.ok_or(ShardError::NotMember(node))?;
+        if matched.unwrap_or(0) < status.purged {
+            // Two transfers would keep replacing each other.
+            return Err(ShardError::Snapshot("Raft itself sends a snapshot to this member"));
+        }
+
         let permit = Arc::clone(&self.0.snapshot_send_permit).try_acquire_owned();
         let permit =
             permit.map_err(|_| ShardError::Snapshot("a snapshot is already being sent"))?;

@@ -27,6 +27,7 @@ use super::health::HealthState;
 use super::leadership::Leadership;
 use super::outbox_relay::OutboxBackoffs;
 use super::proposer::{Proposal, ProposalResult, bytes_of};
+use super::status::SnapshotError;
 use super::write_pause::InFlightSlots;
 use crate::clock::MachineClock;
 use crate::limits::{BACKGROUND_LINGER, DEFERRED_LINGER, MAX_OUTBOX_DELIVERY_BYTES};
@@ -103,6 +104,7 @@ pub(super) struct ShardInner<M: Machine> {
     pub outbox_backoffs: OutboxBackoffs,
     /// Has one permit, which is held while a snapshot is sent to a halted member.
     pub snapshot_send_permit: Arc<Semaphore>,
+    pub snapshot_error: Mutex<Option<SnapshotError>>,
     pub tasks: Mutex<Vec<JoinHandle<()>>>,
     /// See [`RaftGroup::set_timer_source`].
     pub timer_source: OnceLock<Box<dyn TimerSource<M>>>,
@@ -239,6 +241,19 @@ impl<M: Machine> RaftGroup<M> {
         self.0.state.halted_at().is_some()
     }
 
+    /// Whether the rows of this replica wait for a copy from another one.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.0.state.rows.damage().is_some()
+    }
+
+    /// Completes within a tick after [`Self::is_damaged`] has become true.
+    pub async fn wait_damaged(&self) {
+        while !self.is_damaged() {
+            self.0.ticker.tick().await;
+        }
+    }
+
     /// Fails if the rows are damaged. They may then be empty ones that stand in for the real ones.
     pub(super) fn check_intact(&self) -> Result<(), StoreFailure> {
         self.0.state.rows.damage().map_or(Ok(()), |damage| Err(StoreFailure(damage)))
@@ -368,10 +383,11 @@ impl<M: Machine> RaftGroup<M> {
     /// must have no side effects. This holds for all reads with a [`View`].
     pub fn read_stale<T>(&self, read: impl Fn(&View<'_, M>) -> T) -> Result<T, ReadError> {
         self.check_readable()?;
-        Ok(self.with_host(|host, rows| {
+        self.with_host(|host, rows| {
+            self.check_has_rows()?;
             let index = *self.0.state.applied_index.borrow();
-            read(&View { machine: host.machine(), rows, now: self.now(host), index })
-        }))
+            Ok(read(&View { machine: host.machine(), rows, now: self.now(host), index }))
+        })
     }
 
     /// As [`Self::read_stale`], for long scans. It reads a snapshot of the rows, so later entries
@@ -386,6 +402,8 @@ impl<M: Machine> RaftGroup<M> {
         while self.0.state.rows.is_flushing() {
             RwLockReadGuard::unlocked(&mut host, || std::thread::sleep(FLUSH_POLL_INTERVAL));
         }
+        self.check_has_rows()?;
+
         let now = self.now(&host);
         // `read_snapshot` takes `FnMut` closures, so what they consume is wrapped in `Option`. The
         // lock on the host is released as soon as the snapshot exists.
@@ -429,6 +447,14 @@ impl<M: Machine> RaftGroup<M> {
     pub fn with_machine<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
         self.check_readable()?;
         Ok(read(self.0.state.read_host().machine()))
+    }
+
+    /// The rows may have been discarded while a read waited for the lock, so call this under it.
+    fn check_has_rows(&self) -> Result<(), ReadError> {
+        if self.0.state.rows.is_discarded() {
+            return Err(ReadError::Stopped("this replica waits for a snapshot".to_owned()));
+        }
+        Ok(())
     }
 
     fn check_readable(&self) -> Result<(), ReadError> {

@@ -135,6 +135,7 @@ impl ShardSetup {
             closed: watch::Sender::new(false),
             outbox_backoffs: OutboxBackoffs::default(),
             snapshot_send_permit: Arc::new(Semaphore::new(1)),
+            snapshot_error: Mutex::default(),
             tasks: Mutex::default(),
             timer_source: std::sync::OnceLock::new(),
             expects_timer_source: self.expects_timer_source,

@@ -94,6 +94,16 @@ async fn poll_membership<M: Machine>(
     }
 }
 
+/// The committed membership, as the present leader reports it.
+pub(super) async fn membership_of_leader<M: Machine>(
+    shard: &RaftGroup<M>,
+) -> Option<StoredMembership> {
+    let reported = query(shard, known_members(shard)).await;
+    let confirmed =
+        confirm_with_leader(&reported, |node, address| query(shard, [(node, address)].into()));
+    Some(confirmed.await?.membership)
+}
+
 /// The members of this shard, as far as this node knows them.
 fn known_members<M: Machine>(shard: &RaftGroup<M>) -> BTreeMap<u64, String> {
     let reported = shard.0.leadership.reported_membership.read().clone();

@@ -24,7 +24,7 @@
 //! from peers.
 //!
 //! Invariant: an entry is purged only after its changes are flushed and its live bodies are
-//! relocated.
+//! relocated, or after the rows were discarded (see `discard`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,6 +51,8 @@ const MAX_RECLAIM_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Retention {
     next_purge_at: Instant,
     has_stopped: bool,
+    /// The end of the log at the last look at damaged rows.
+    last_index: Option<u64>,
     /// The task that frees space in the row store. It returns whether it has replaced files.
     reclaim: Option<JoinHandle<bool>>,
     /// The applied and the relocated index when that task began.
@@ -64,6 +66,7 @@ impl Default for Retention {
         Self {
             next_purge_at: Instant::now() + PURGE_INTERVAL,
             has_stopped: false,
+            last_index: None,
             reclaim: None,
             reclaimed_at: None,
             next_reclaim_at: Instant::now() + RECLAIM_INTERVAL,
@@ -83,13 +86,22 @@ impl Retention {
             return;
         }
         if shard.0.state.halt_if_damaged() {
-            // It cannot purge its entries, and they would take the space of the other shards.
-            if shard.0.state.metadata.volume.space().snapshot_room() == 0 {
+            let status = shard.status();
+            let has_grown =
+                self.last_index.replace(status.last).is_some_and(|last| last < status.last);
+            if shard.0.state.rows.is_discarded() && status.purged < status.applied {
+                flush(shard).await;
+                // If the flush is not done yet, the next call purges.
+                let _ = shard.0.raft.trigger().purge_log(status.applied).await;
+            } else if has_grown && shard.0.state.metadata.volume.space().is_running_out() {
+                // It cannot purge its new entries, and they would take the space of the other shards.
                 self.has_stopped = true;
                 stop(shard, "the rows are damaged, and the disk has no room for a copy").await;
             }
             return;
         }
+        self.last_index = None;
+
         if shard.0.state.unflushed_bytes.load(Ordering::Relaxed) > FLUSH_AFTER_LOG_BYTES {
             flush(shard).await;
         }

@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tercet_machine::{Command, Layout as _, Machine, SystemCommand};
 use tercet_runtime::{run_blocking, run_in_place};
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::errors::{ProposeError, ShardError};
 use super::handle::RaftGroup;
-use super::leader_balance;
 use super::leadership::Leadership;
+use super::{discard, leader_balance};
 use crate::codec;
 use crate::net::{
     AppendResult, Hello, IncomingSnapshot, OfferDecision, PeerIdentity, ProposeResponse, Request,
@@ -33,9 +33,11 @@ use crate::state::{ApplyLoop, SnapshotFile};
 
 /// A snapshot transfer that receives nothing for this long is deleted.
 const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The refusal of a snapshot that does not fit is delayed by this time, because the sender retries
+/// The refusal of a snapshot that cannot be stored is delayed by this time, because the sender retries
 /// at once.
-const NO_ROOM_DELAY: Duration = Duration::from_secs(2);
+const REFUSAL_DELAY: Duration = Duration::from_secs(2);
+/// The pause after an attempt to discard the rows, as a multiple of the time that it took.
+const DISCARD_PAUSE_FACTOR: u32 = 4;
 
 pub(super) struct RpcHandler<M: Machine> {
     shard: RaftGroup<M>,
@@ -43,11 +45,18 @@ pub(super) struct RpcHandler<M: Machine> {
     /// Has one permit, which is held while a snapshot is installed, so that no other transfer
     /// touches its files.
     install_permit: Arc<Semaphore>,
+    /// Has one permit, which is held while this replica tries to discard its rows, or verifies them for a peer.
+    discard_permit: Arc<Semaphore>,
 }
 
 impl<M: Machine> RpcHandler<M> {
     pub(super) fn new(shard: RaftGroup<M>) -> Self {
-        Self { shard, incoming: Arc::default(), install_permit: Arc::new(Semaphore::new(1)) }
+        Self {
+            shard,
+            incoming: Arc::default(),
+            install_permit: Arc::new(Semaphore::new(1)),
+            discard_permit: Arc::new(Semaphore::new(1)),
+        }
     }
 
     async fn handle_request(
@@ -75,14 +84,13 @@ impl<M: Machine> RpcHandler<M> {
                     .map(|result| write_append_result(&result))
             }
             Request::SnapshotOffer { id, files } => {
-                match run_in_place(|| self.accept_offer(peer, id, files))? {
-                    Some(progress) => Ok(progress),
-                    None => {
-                        sleep(NO_ROOM_DELAY).await;
-                        Err(ShardError::NoRoom)
-                    }
+                let accepted = run_in_place(|| self.accept_offer(peer, id, files));
+                if matches!(accepted, Err(ShardError::NoRoom { .. } | ShardError::Store(_))) {
+                    sleep(REFUSAL_DELAY).await;
                 }
+                accepted
             }
+            Request::VerifyCopy => self.vouch_for_copy().await,
             Request::SnapshotChunk { id, name, offset, chunk } => {
                 run_in_place(|| self.write_chunk((peer, id), &name, offset, &chunk))
             }
@@ -149,13 +157,13 @@ impl<M: Machine> RpcHandler<M> {
     }
 
     /// Starts or resumes a snapshot transfer, and returns how many bytes of each file have arrived.
-    /// Only one snapshot is received at a time. Returns `None` if the volume has no room for it.
+    /// Only one snapshot is received at a time.
     fn accept_offer(
         &self,
         from: PeerIdentity,
         id: u64,
         files: Vec<SnapshotFile>,
-    ) -> Result<Option<Bytes>, ShardError> {
+    ) -> Result<Bytes, ShardError> {
         let leader = self.shard.leader().map(|leader| leader.node);
         let mut incoming = self.incoming.lock();
         if self.install_permit.available_permits() == 0 {
@@ -164,30 +172,95 @@ impl<M: Machine> RpcHandler<M> {
         if let Some(transfer) = incoming.as_ref()
             && OfferDecision::of(transfer.key(), (from, id), leader)? == OfferDecision::Resume
         {
-            return Ok(Some(transfer.progress()));
+            return Ok(transfer.progress());
         }
         *incoming = None;
-        if !self.has_room(files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)) {
-            return Ok(None);
-        }
-        let mut writer = self.shard.0.state.rows.receive()?;
+
+        let bytes = files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+        let writer =
+            self.check_offered_size(bytes).and_then(|()| Ok(self.shard.0.state.rows.receive()?));
+        let mut writer = writer.inspect_err(|error| self.shard.record_snapshot_error(error))?;
         // No chunk is sent for an empty file.
         for file in files.iter().filter(|file| file.bytes == 0) {
             writer.append(&file.name, &[])?;
         }
         let transfer = incoming.insert(IncomingSnapshot { from, id, files, writer });
         tercet_runtime::spawn(delete_when_idle(Arc::downgrade(&self.incoming), (from, id)));
-        Ok(Some(transfer.progress()))
+        Ok(transfer.progress())
     }
 
-    /// Whether this many more bytes of a snapshot fit on the volume. Logs an error if not.
-    fn has_room(&self, needed_bytes: u64) -> bool {
-        let room_bytes = self.shard.0.state.metadata.volume.space().snapshot_room();
-        if needed_bytes > room_bytes {
-            let shard = self.shard.0.id.0;
-            tracing::error!(shard, needed_bytes, room_bytes, "{}; add space", ShardError::NoRoom);
+    /// Fails unless a snapshot of this size fits. If only the old rows are in the way, they are discarded
+    /// for a later offer.
+    fn check_offered_size(&self, bytes: u64) -> Result<(), ShardError> {
+        if self.shard.0.state.rows.is_discarded() {
+            // The other shards give back the rest of the log only as the space becomes short.
+            return check_room(bytes, discard::room_without_rows(&self.shard));
         }
-        needed_bytes <= room_bytes
+
+        let fits = check_room(bytes, self.room());
+        if fits.is_err() && discard::would_help(&self.shard, bytes) {
+            self.start_discard(bytes);
+        }
+        fits
+    }
+
+    fn room(&self) -> u64 {
+        self.shard.0.state.metadata.volume.space().snapshot_room()
+    }
+
+    fn start_discard(&self, snapshot_bytes: u64) {
+        let Ok(permit) = Arc::clone(&self.discard_permit).try_acquire_owned() else { return };
+        let handler = Self {
+            shard: self.shard.clone(),
+            incoming: Arc::clone(&self.incoming),
+            install_permit: Arc::clone(&self.install_permit),
+            discard_permit: Arc::clone(&self.discard_permit),
+        };
+
+        tercet_runtime::spawn(async move {
+            let shard = handler.shard.0.id.0;
+            let began = Instant::now();
+            tokio::select! {
+                discarded = handler.discard_rows(snapshot_bytes) => match discarded {
+                    Ok(()) => tracing::warn!(shard, "deleted the old rows to make room for a snapshot"),
+                    Err(reason) => tracing::warn!(shard, %reason, "cannot make room for a snapshot"),
+                },
+                () = handler.shard.wait_closed() => {}
+            }
+
+            // The peers should not spend most of their time on verifications.
+            drop(handler);
+            sleep(began.elapsed() * DISCARD_PAUSE_FACTOR).await;
+            drop(permit);
+        });
+    }
+
+    async fn discard_rows(&self, snapshot_bytes: u64) -> Result<(), ShardError> {
+        let applied = *self.shard.0.state.applied_index.borrow();
+        discard::verify_other_copies(&self.shard, applied, snapshot_bytes).await?;
+        self.shard.0.log.wait_durable(applied).await?;
+
+        run_in_place(|| {
+            // No transfer begins while this is locked.
+            let incoming = self.incoming.lock();
+            if incoming.is_some()
+                || self.install_permit.available_permits() == 0
+                || self.shard.snapshot_error().is_none()
+                || !discard::would_help(&self.shard, snapshot_bytes)
+            {
+                return Err(ShardError::Snapshot("deleting the old rows would no longer help"));
+            }
+            Ok(self.shard.0.state.discard_rows(applied)?)
+        })
+    }
+
+    /// Verifies this replica's copy for a peer that wants to discard its own.
+    async fn vouch_for_copy(&self) -> Result<Bytes, ShardError> {
+        // With the permit, two replicas cannot each rely on the other.
+        let permit = self.discard_permit.try_acquire();
+        let _permit = permit
+            .map_err(|_| ShardError::Snapshot("this replica is busy with another discard"))?;
+        Ok(discard::verify_own_copy(&self.shard).await?.to_bytes())
     }
 
     fn write_chunk(
@@ -207,12 +280,11 @@ impl<M: Machine> RpcHandler<M> {
         if transfer.writer.received(name) != offset {
             return Err(ShardError::Snapshot("a snapshot chunk is out of order"));
         }
-        let written = match self.has_room(chunk.len() as u64) {
-            true => transfer.writer.append(name, chunk).map_err(ShardError::from),
-            false => Err(ShardError::NoRoom),
-        };
-        if let Err(reason) = &written {
-            tracing::warn!(shard = self.shard.0.id.0, %reason, "a partial snapshot is deleted");
+
+        let written = check_room(chunk.len() as u64, self.room())
+            .and_then(|()| Ok(transfer.writer.append(name, chunk)?));
+        if let Err(error) = &written {
+            self.shard.record_snapshot_error(error);
             *incoming = None;
         }
         written.map(|()| Bytes::new())
@@ -237,7 +309,7 @@ impl<M: Machine> RpcHandler<M> {
         // The installation runs in its own task, so that it finishes even if the sender gives up.
         let installed = tercet_runtime::spawn(async move {
             let finished = run_blocking(move || transfer.finish()).await?;
-            let data = finished?;
+            let data = finished.inspect_err(|error| shard.record_snapshot_error(error))?;
             let last = meta.last_log_id;
             let snapshot = Snapshot { meta, snapshot: data };
             let installed = shard.0.raft.install_full_snapshot(vote, snapshot.clone());
@@ -254,6 +326,7 @@ impl<M: Machine> RpcHandler<M> {
             {
                 wait_for_log(&shard, last.index).await?;
             }
+            *shard.0.snapshot_error.lock() = None;
             drop(permit);
             Ok::<_, ShardError>(response)
         });
@@ -271,12 +344,13 @@ impl<M: Machine> RpcHandler<M> {
                 || self.shard.0.log.state().cleared.is_some(),
             is_voter: membership.voter_ids().any(|voter| voter == node),
             declines_leadership: self.shard.0.leadership.declines_leadership()
-                || self.shard.0.state.rows.damage().is_some(),
+                || self.shard.is_damaged(),
             acknowledged: matched.and_then(|id| id.as_ref().map(|id| id.index)),
             max_feature_level: self.shard.0.state.metadata.level.supported(),
             cluster_id: self.shard.0.state.metadata.cluster_guard.own(),
             applied: *self.shard.0.state.applied_index.borrow(),
             zone: self.shard.0.state.metadata.zone.to_string(),
+            is_damaged: self.shard.is_damaged(),
         }
     }
 }
@@ -309,6 +383,13 @@ impl<M: Machine> ShardRpc for RpcHandler<M> {
         });
         append(&self.shard.0.raft, Arc::clone(&self.shard.0.leadership), requests.boxed())
     }
+}
+
+const fn check_room(needed_bytes: u64, room_bytes: u64) -> Result<(), ShardError> {
+    if needed_bytes > room_bytes {
+        return Err(ShardError::NoRoom { lacking_bytes: needed_bytes - room_bytes });
+    }
+    Ok(())
 }
 
 /// Deletes the transfer with this key if its sender has given up, so that its space is free again.

@@ -32,6 +32,16 @@ use crate::state::RowScrub;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A snapshot that is still needed is offered again within this time.
+const SNAPSHOT_ERROR_LIFETIME: Duration = Duration::from_secs(90);
+
+/// The last failure to receive a snapshot.
+pub(super) struct SnapshotError {
+    text: String,
+    at: Instant,
+    /// The applied index at that time.
+    applied: u64,
+}
 
 /// The role of a replica in its shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +122,8 @@ pub struct ShardStatus {
     pub is_damaged: bool,
     /// What is damaged and being repaired, if anything. The shard serves meanwhile.
     pub repairing: Option<String>,
+    /// Why this replica could not take the snapshot that it needs.
+    pub snapshot_error: Option<String>,
     /// Whether the replica works.
     pub health: ReplicaHealth,
 }
@@ -173,6 +185,26 @@ fn halted_and_repairing(
 }
 
 impl<M: Machine> RaftGroup<M> {
+    pub(super) fn record_snapshot_error(&self, error: &ShardError) {
+        tracing::error!(shard = self.0.id.0, %error, "cannot receive a snapshot");
+        let applied = *self.0.state.applied_index.borrow();
+        *self.0.snapshot_error.lock() =
+            Some(SnapshotError { text: error.to_string(), at: Instant::now(), applied });
+    }
+
+    /// Why the last snapshot was not received, unless the replica has got on since.
+    pub(super) fn snapshot_error(&self) -> Option<String> {
+        let applied = *self.0.state.applied_index.borrow();
+        match &*self.0.snapshot_error.lock() {
+            Some(error)
+                if error.applied == applied && error.at.elapsed() < SNAPSHOT_ERROR_LIFETIME =>
+            {
+                Some(error.text.clone())
+            }
+            _ => None,
+        }
+    }
+
     /// Describes damage that is about to halt or stop the replica, if there is any.
     fn damage(&self) -> Option<String> {
         self.0.state.rows.damage().or_else(|| self.0.log.conflict())
@@ -255,7 +287,8 @@ impl<M: Machine> RaftGroup<M> {
             recovery: self.0.state.recovery(),
             time: self.0.state.time(),
             halted,
-            is_damaged: self.0.state.rows.damage().is_some(),
+            is_damaged: self.is_damaged(),
+            snapshot_error: self.snapshot_error(),
             repairing,
             health: ReplicaHealth::default(),
         };

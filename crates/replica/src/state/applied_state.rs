@@ -303,6 +303,21 @@ impl<M: Machine> AppliedState<M> {
         drop_damaged_bodies(&*self.rows).map_err(io::Error::other)
     }
 
+    /// Deletes the rows and halts, unless they are no longer at the index `applied`. The log can then be
+    /// purged up to that index.
+    pub(crate) fn discard_rows(&self, applied: u64) -> io::Result<()> {
+        let _host = self.write_host();
+        self.check_running()?;
+        if *self.applied_index.borrow() != applied {
+            return Err(io::Error::other("the replica has applied further entries"));
+        }
+
+        let position = self.position.lock().clone();
+        let discarded = self.rows.discard(&position);
+        self.halt_if_damaged_locked();
+        discarded.map_err(io::Error::other)
+    }
+
     /// Stops applying entries. Raft's task may still run for a while.
     pub(crate) fn stop_applying(&self) {
         let _host = self.write_host();
@@ -325,6 +340,10 @@ impl<M: Machine> Applier for AppliedState<M> {
         let commands: Vec<(LogIndex, Bytes)> = entries.iter().filter_map(commands_of).collect();
         let mut host = self.write_host();
         self.check_running()?;
+        if self.rows.is_discarded() {
+            return Ok(Vec::new());
+        }
+
         let batch = match commands.is_empty() {
             true => None,
             false => match self.apply_batch(&mut host, &commands) {

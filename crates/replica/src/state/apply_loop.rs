@@ -204,7 +204,13 @@ impl RaftSnapshotBuilder<Config> for RowSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotData>, io::Error> {
-        let applied = self.state.position.lock().applied.as_ref().map_or(0, |id| id.index);
+        let meta = self.state.position.lock().meta();
+        if self.state.rows.is_discarded() {
+            // Raft purges only the entries that a snapshot covers.
+            return Ok(unavailable(meta));
+        }
+
+        let applied = meta.last_log_id.map_or(0, |id| id.index);
         let max_unrelocated = self.state.max_unrelocated.load(Ordering::Relaxed);
         let relocate_upto = self.state.relocation_index(&self.log).unwrap_or(0).min(applied);
         let snapshot =

@@ -44,6 +44,14 @@ impl Layout for Position {
     }
 }
 
+/// The space that the rows and bodies of one shard take on the volume.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Footprint {
+    pub file_bytes: u64,
+    /// Its flushed part of [`RowEngine::live_log_bytes`].
+    pub live_log_bytes: u64,
+}
+
 /// One pass over the files of a store. Each step verifies a file, and returns its size in bytes.
 pub(crate) type RowScrub = Box<dyn Iterator<Item = Result<u64, StoreFailure>> + Send>;
 
@@ -127,6 +135,22 @@ pub(crate) trait RowEngine: RowSource + Send + Sync + 'static {
 
     /// Deletes all content. After a crash the store has either all of it or none.
     fn clear(&self) -> Result<(), StoreFailure>;
+
+    /// Deletes all content but `position`, to make room for a snapshot. Until one is installed, the store
+    /// has [`Self::damage`], also after a restart.
+    fn discard(&self, _position: &Position) -> Result<(), StoreFailure> {
+        Err(StoreFailure("rows in memory take no space on the disk".to_owned()))
+    }
+
+    /// Whether no snapshot has followed [`Self::discard`] yet. Reads then find no rows.
+    fn is_discarded(&self) -> bool {
+        false
+    }
+
+    /// The space that this shard takes.
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
+    }
 
     /// Begins to receive a snapshot.
     fn receive(&self) -> Result<SnapshotWriter, StoreFailure>;

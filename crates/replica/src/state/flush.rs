@@ -227,8 +227,8 @@ impl Flusher {
         self.last.lock().wait()
     }
 
-    /// Discards all changes that are not flushed, because other rows replace the store.
-    pub(super) fn discard(&self) -> Result<(), StoreFailure> {
+    /// Drops all changes that are not flushed, because other rows replace the store.
+    pub(super) fn drop_unflushed(&self) -> Result<(), StoreFailure> {
         // The lock keeps another flush from writing old changes into the new database.
         let mut last = self.last.lock();
         let flushed = last.wait();

@@ -49,6 +49,10 @@ pub(super) struct LivePart {
 }
 
 impl LivePart {
+    pub(super) const fn get(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn set(&mut self, bytes: u64) {
         // The addition wraps around too, so this can lower the total.
         self.total.0.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);

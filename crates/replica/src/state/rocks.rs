@@ -36,7 +36,7 @@ use super::bodies::{BodyIndexEntry, EntrySlices};
 use super::body_relocation::{read_log_body, relocate, store_bodies};
 use super::compaction::compact_dead;
 use super::damage::{Damage, corruption, shows_damage};
-use super::engine::{Position, RowEngine, RowScrub, read_position};
+use super::engine::{Footprint, Position, RowEngine, RowScrub, read_position};
 use super::flush::{Flusher, RowStore, WriteState};
 use super::memtable::{BodyState, Memtables};
 use super::offline_reader::read_position_offline;
@@ -56,8 +56,11 @@ use crate::volume::Volume;
 
 pub(super) const CURRENT: &str = "CURRENT";
 const ROWS_FOLDER: &str = "rows";
-/// The folder of the empty database that stands in for one that does not open.
-const STAND_IN: &str = "empty-0";
+/// The kind of folder of an empty database, which stands in for one that does not open or was discarded.
+const STAND_IN: &str = "empty";
+/// What [`CURRENT`] says after [`RowEngine::discard`].
+const DISCARDED: &str = "discarded";
+const DISCARDED_REASON: &str = "they were deleted to make room for that copy";
 
 /// The rows of one shard.
 pub(crate) struct RocksRows {
@@ -69,6 +72,7 @@ pub(crate) struct RocksRows {
     next_number: AtomicU64,
     pub(super) log: ShardLog,
     position_file: PositionFile,
+    is_discarded: AtomicBool,
     pub(super) quarantine: Arc<Quarantine>,
 }
 
@@ -100,11 +104,15 @@ impl RocksRows {
             return Err(error);
         }
 
-        delete_folders(dir, |name| !name.starts_with(ROWS_FOLDER))?;
-        let empty = open_db(&dir.join(STAND_IN), &budget, dense).map_err(io::Error::other)?;
+        let is_discarded =
+            matches!(read_file(&dir.join(CURRENT)), Ok(Some(name)) if name == DISCARDED);
+        delete_folders(dir, |name| is_discarded || !name.starts_with(ROWS_FOLDER))?;
+        let empty = open_db(&dir.join(format!("{STAND_IN}-0")), &budget, dense)
+            .map_err(io::Error::other)?;
         let rows = Self::new(dir, empty, budget, log, dense)?;
         rows.commit(None, &[], &position).map_err(io::Error::other)?;
         rows.store.damage.report_read(&failed(error));
+        rows.is_discarded.store(is_discarded, Ordering::SeqCst);
         Ok(rows)
     }
 
@@ -136,6 +144,7 @@ impl RocksRows {
             next_number: AtomicU64::new(highest_number.unwrap_or(0).saturating_add(1)),
             log,
             position_file: PositionFile::in_dir(dir),
+            is_discarded: AtomicBool::new(false),
             quarantine: Arc::default(),
         })
     }
@@ -177,15 +186,14 @@ impl RocksRows {
         replace_file(&self.dir.join(CURRENT), &name).map_err(failed)?;
         self.position_file.reset(&read_position_of(&db)?)?;
 
-        let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
-        drop(self.store.memtables.forget_gaps(swap));
-        self.store.write_lock.lock().live_bytes.set(0);
+        self.swap_db(db);
         self.store.has_dead_bodies.store(true, Ordering::Relaxed);
+        self.is_discarded.store(false, Ordering::SeqCst);
         self.store.damage.clear();
 
         // If readers still use the old database, the next start deletes the rest.
         let deleted = delete_folders(&self.dir, |other| {
-            other == STAND_IN || (other.starts_with(ROWS_FOLDER) && other != name)
+            other.starts_with(STAND_IN) || (other.starts_with(ROWS_FOLDER) && other != name)
         });
         if let Err(error) = deleted {
             let dir = self.dir.display();
@@ -199,12 +207,24 @@ impl RocksRows {
         &self,
         work: impl Fn(&DB) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
-        if let Some(damage) = self.store.damage.get() {
-            return Err(StoreFailure(damage));
-        }
-
+        self.check_intact()?;
         self.flusher.flush()?;
-        self.store.read(work).inspect_err(|failure| self.store.damage.report_write(failure))
+        let result =
+            self.store.read(work).inspect_err(|failure| self.store.damage.report_write(failure))?;
+
+        // The rows may have been discarded meanwhile.
+        self.check_intact()?;
+        Ok(result)
+    }
+
+    fn check_intact(&self) -> Result<(), StoreFailure> {
+        self.store.damage.get().map_or(Ok(()), |damage| Err(StoreFailure(damage)))
+    }
+
+    fn swap_db(&self, db: DB) {
+        let swap = || std::mem::replace(&mut *self.store.db.write(), Arc::new(db));
+        drop(self.store.memtables.forget_gaps(swap));
+        self.store.write_lock.lock().live_bytes.set(0);
     }
 
     /// Makes a checkpoint of `db`, and verifies its manifest.
@@ -473,7 +493,7 @@ impl RowEngine for RocksRows {
     }
 
     fn install(&self, data: &SnapshotData) -> Result<(), StoreFailure> {
-        self.flusher.discard()?;
+        self.flusher.drop_unflushed()?;
         let source = data
             .dir()
             .ok_or_else(|| StoreFailure("the snapshot is not in a directory".to_owned()))?;
@@ -487,10 +507,46 @@ impl RowEngine for RocksRows {
     }
 
     fn clear(&self) -> Result<(), StoreFailure> {
-        self.flusher.discard()?;
+        self.flusher.drop_unflushed()?;
         let path = self.new_path(ROWS_FOLDER);
         let db = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
         self.replace_db(&path, db)
+    }
+
+    fn discard(&self, position: &Position) -> Result<(), StoreFailure> {
+        let path = self.new_path(STAND_IN);
+        let empty = open_db(&path, &self.budget, self.store.dense).map_err(failed)?;
+        self.store.damage.report_read(&failed(DISCARDED_REASON));
+        self.flusher.drop_unflushed()?;
+
+        self.position_file.reset(position)?;
+        replace_file(&self.dir.join(CURRENT), DISCARDED).map_err(failed)?;
+        self.is_discarded.store(true, Ordering::SeqCst);
+
+        self.swap_db(empty);
+        delete_folders(&self.dir, |name| !path.ends_with(name)).map_err(failed)
+    }
+
+    fn is_discarded(&self) -> bool {
+        self.is_discarded.load(Ordering::SeqCst)
+    }
+
+    fn footprint(&self) -> Footprint {
+        // The files are listed, because damaged rows may not be open. Those that vanish count as empty.
+        let mut file_bytes = 0;
+        for (name, _) in folders(&self.dir).unwrap_or_default() {
+            if name.starts_with(ROWS_FOLDER)
+                && let Ok(files) = fs::read_dir(self.dir.join(name))
+            {
+                file_bytes += files
+                    .flatten()
+                    .flat_map(|file| file.metadata())
+                    .map(|it| it.len())
+                    .sum::<u64>();
+            }
+        }
+
+        Footprint { file_bytes, live_log_bytes: self.store.write_lock.lock().live_bytes.get() }
     }
 
     fn receive(&self) -> Result<SnapshotWriter, StoreFailure> {
@@ -549,6 +605,11 @@ fn open_current(
     log: &ShardLog,
     dense: Option<DenseKeyRange>,
 ) -> io::Result<DB> {
+    let stored_name = read_file(&dir.join(CURRENT))?;
+    if stored_name.as_deref() == Some(DISCARDED) {
+        return Err(io::Error::other(DISCARDED_REASON));
+    }
+
     // RocksDB deletes the tables that its manifest does not list, and takes a truncated manifest
     // for an older one. So the rows are checked before they are opened for writing.
     let applied = read_position_offline(dir)?.and_then(|position| position.applied);
@@ -557,7 +618,6 @@ fn open_current(
         return Err(damaged_file(dir, reason));
     }
 
-    let stored_name = read_file(&dir.join(CURRENT))?;
     let current = stored_name.as_deref().unwrap_or("rows-0");
     let db = open_db(&dir.join(current), budget, dense).map_err(io::Error::other)?;
     if stored_name.is_none() {
@@ -573,7 +633,7 @@ fn folders(dir: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut folders = Vec::new();
     for item in fs::read_dir(dir)? {
         let name = item?.file_name().to_string_lossy().into_owned();
-        if let Some((ROWS_FOLDER | "checkpoint" | "incoming" | "empty", number)) = name.rsplit_once('-')
+        if let Some((ROWS_FOLDER | "checkpoint" | "incoming" | STAND_IN, number)) = name.rsplit_once('-')
             // RocksDB builds a checkpoint under such a name.
             && let Ok(number) = number.trim_end_matches(".tmp").parse()
         {

@@ -1,6 +1,7 @@
 //! A replica with a flipped bit in its row store gets a copy from another one, without a person.
 
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tercet_machine::{BodyRef, ShardId};
-use tercet_replica::{ScrubSchedule, read_file};
+use tercet_replica::{ScrubSchedule, Volume, read_file};
 
 use crate::loopback::{LoopbackCluster, body, wait_for, write};
 use crate::register::Command;
+use crate::scrub::wait_for_full_pass;
 
 const SHARD: ShardId = ShardId(1);
 const BODIES: u64 = 20;
@@ -57,7 +59,11 @@ fn flip_bits(cluster: &LoopbackCluster, node: u64, kind: &str, percent: usize) -
 
 /// Whether a node can read all bodies. It must never return a wrong one.
 fn has_all_bodies(cluster: &LoopbackCluster, node: u64) -> bool {
-    (1..=BODIES).all(|number| {
+    has_bodies_up_to(cluster, node, BODIES)
+}
+
+fn has_bodies_up_to(cluster: &LoopbackCluster, node: u64, last: u64) -> bool {
+    (1..=last).all(|number| {
         let read = cluster.shard(node, SHARD).read_stale(|view| view.rows.body(BodyRef(number)));
         let Ok(Ok(stored)) = read else { return false };
         assert_eq!(stored, Some(body(number)), "body {number} on node {node}");
@@ -122,6 +128,76 @@ async fn a_replica_that_starts_damaged_votes_and_survives_a_crash_during_its_rep
     cluster.stop_all().await;
 }
 
+/// A volume that has no room for a snapshot while one of these exists.
+fn volume_filled_by(paths: [PathBuf; 2]) -> Volume {
+    const GIB: u64 = 1 << 30;
+    Volume::from_fn(move || {
+        (if paths.iter().any(|path| path.exists()) { GIB / 8 } else { GIB }, GIB)
+    })
+}
+
+#[cfg(feature = "slow")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_are_discarded_for_room_only_when_the_two_other_copies_are_verified() {
+    let mut cluster = start().await;
+    cluster.stop(3).await;
+    cluster.stop(2).await;
+    cluster.wait_until_unlocked(2).await;
+    let damaged = flip_bits(&cluster, 2, BLOB, 52);
+    fs::write(damaged.join("much"), vec![0; 1 << 20]).expect("written");
+    let other_file = cluster.data_dir(2).join("other");
+    fs::write(&other_file, "").expect("written");
+    cluster.volumes.insert(2, volume_filled_by([damaged.clone(), other_file.clone()]));
+
+    cluster.restart_when_free(2).await;
+    assert!(!has_all_bodies(&cluster, 2));
+    let error =
+        wait_for("a snapshot is refused", || cluster.shard(2, SHARD).status().snapshot_error).await;
+    assert!(error.contains("no room"), "{error}");
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(damaged.exists(), "only one other copy can be verified");
+
+    // Nobody knows of this damage before that copy is verified.
+    let also_damaged = flip_bits(&cluster, 3, BLOB, 52);
+    cluster.restart_when_free(3).await;
+    wait_for("node 3 is repaired first", || {
+        assert!(damaged.exists() || !also_damaged.exists());
+        (!also_damaged.exists()).then_some(())
+    })
+    .await;
+    wait_for("the rows are discarded", || (!damaged.exists()).then_some(())).await;
+
+    // Without its rows it starts, votes and stores entries.
+    cluster.kill(2);
+    cluster.stop(3).await;
+    cluster.restart_when_free(2).await;
+    wait_for("node 1 leads", || cluster.shard(1, SHARD).is_active_leader().then_some(())).await;
+    cluster.propose(SHARD, &write(7, 1)).await.expect("the proposal is applied");
+    assert!(!has_all_bodies(&cluster, 2));
+
+    fs::remove_file(other_file).expect("removed");
+    wait_for_repair(&cluster, 2, damaged).await;
+    write_and_converge(&cluster).await;
+    cluster.stop_all().await;
+}
+
+/// Flips one bit in the written part of a file of the log or the rows. Returns `None` if the chosen file is
+/// empty or has vanished.
+fn flip_random_bit(cluster: &LoopbackCluster, node: u64, rng: &mut StdRng) -> Option<()> {
+    let dir =
+        if rng.random() { cluster.data_dir(node).join("log") } else { database(cluster, node) };
+    let mut paths: Vec<_> = fs::read_dir(dir).ok()?.flatten().map(|item| item.path()).collect();
+    paths.sort();
+    let path = paths.choose(rng)?;
+
+    let file = fs::File::options().read(true).write(true).open(path).ok()?;
+    let mut bytes = Vec::new();
+    (&file).take(1 << 20).read_to_end(&mut bytes).ok()?;
+    let offset = rng.random_range(0..=bytes.iter().rposition(|byte| *byte != 0)?);
+    eprintln!("flipping a bit at {offset} of {}", path.display());
+    file.write_all_at(&[bytes[offset] ^ (1 << rng.random_range(0..8))], offset as u64).ok()
+}
+
 /// `TERCET_FLIPS` sets the number of rounds.
 #[cfg(feature = "slow")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,15 +213,31 @@ async fn the_scrub_leads_to_a_repair_wherever_a_bit_flips() {
         cluster.restart_when_free(node).await;
     }
 
-    let rounds = std::env::var("TERCET_FLIPS").map_or(8, |text| text.parse().expect("a number"));
+    let rounds: u64 =
+        std::env::var("TERCET_FLIPS").map_or(8, |text| text.parse().expect("a number"));
     let mut rng = StdRng::seed_from_u64(0);
-    for _ in 0..rounds {
-        let node = rng.random_range(1..=3);
-        let kind = [".sst", BLOB, "MANIFEST"].choose(&mut rng).expect("there are kinds");
-        let damaged = flip_bits(&cluster, node, kind, rng.random_range(0..100));
+    for number in BODIES + 1..=BODIES + rounds {
+        let command = Command::Write { client: 5, number, body: body(number) };
+        cluster.propose(SHARD, &command).await.expect("the proposal is applied");
+        cluster.converge(SHARD).await;
 
-        wait_for_repair(&cluster, node, damaged).await;
-        write_and_converge(&cluster).await;
+        let node = rng.random_range(1..=3);
+        wait_for("a bit is flipped", || flip_random_bit(&cluster, node, &mut rng)).await;
+        wait_for_full_pass(&cluster, node).await;
+        wait_for("the damage is repaired", || {
+            let status = cluster.shard(node, SHARD).status();
+            (status.halted.is_none() && status.repairing.is_none()).then_some(())
+        })
+        .await;
+
+        // After a restart no cache hides what the scrub has missed.
+        cluster.stop(node).await;
+        cluster.restart_when_free(node).await;
+        wait_for("all bodies are there", || {
+            let total = cluster.shard(node, SHARD).read_stale(|view| view.machine.total());
+            (total.ok()? == number && has_bodies_up_to(&cluster, node, number)).then_some(())
+        })
+        .await;
     }
     cluster.stop_all().await;
 }

@@ -36,7 +36,7 @@ async fn start_scrubbing_cluster() -> LoopbackCluster {
 }
 
 /// Waits until a scrub pass that started after this call has ended.
-async fn wait_for_full_pass(cluster: &LoopbackCluster, node: u64) {
+pub(crate) async fn wait_for_full_pass(cluster: &LoopbackCluster, node: u64) {
     let replica = &cluster.nodes[&node].replica;
     for _ in 0..2 {
         let before = replica.scrub_stats();
